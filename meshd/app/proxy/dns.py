@@ -30,15 +30,45 @@ from meshd.proxy.limits import DnsLimits
 logger = logging.getLogger(__name__)
 
 
+def has_route(host: str) -> bool:
+    """Whether this machine has a route to an address. Without one, a connection fails before it is captured."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            # To connect a datagram socket sends nothing; it only selects the route.
+            probe.connect((host, PORT))
+    except OSError:
+        return False
+    return True
+
+
 @attrs.frozen
 class Ipv6Names:
-    """Names whose virtual addresses also have an IPv6 form, for a machine that may have no route for IPv4."""
+    """Names whose virtual addresses have an IPv6 form where the machine needs it. Routes can change, so each query asks."""
 
     names: Names
+    has_route: Callable[[str], bool]
+    prefers_ipv6: bool = False
+    """Whether the IPv6 form is also wanted beside a working IPv4 address."""
+    is_shared: bool = False
+    """Whether other machines can ask too, whose routes are unknown."""
 
     def find(self, name: str) -> tuple[str, ...] | None:
         found = self.names.find(name)
-        return found and (*found, *(to_virtual_ipv6(each) for each in found if each.startswith(VIRTUAL_PREFIX)))
+        if found is None:
+            return None
+        return tuple(form for address in found for form in self._forms(address))
+
+    def _forms(self, address: str) -> tuple[str, ...]:
+        if not address.startswith(VIRTUAL_PREFIX):
+            return (address,)
+        ipv6 = to_virtual_ipv6(address)
+        needs_ipv6 = not self.has_route(address) and self.has_route(ipv6)
+        if needs_ipv6 and not self.is_shared:
+            return (ipv6,)
+        if needs_ipv6 or self.prefers_ipv6:
+            return (address, ipv6)
+        return (address,)
 
     def owner(self, address: str) -> str:
         return self.names.owner(address)
@@ -62,7 +92,8 @@ def open_dns(
     assert settings.dns is not None
     listener = listen(deps, settings.dns, "dns")
     assert listener is not None
-    if not is_loopback(listener.address.host):
+    is_shared = not is_loopback(listener.address.host)
+    if is_shared:
         logger.warning("--dns %s also answers other machines (use 127.0.0.1 for only this one)", listener.address)
 
     addresses = [listener.address]
@@ -72,14 +103,18 @@ def open_dns(
 
     outbound = settings.outbound.address
     accepts_ipv6 = settings.captured or (outbound is not None and outbound.host in {"", "::"})
-    prefers_ipv6 = accepts_ipv6 and settings.advertise is not None and ":" in settings.advertise.host
+    prefers_ipv6 = settings.advertise is not None and ":" in settings.advertise.host
     network = deps.network if isinstance(deps.network, NamingNetwork) else None
+    # The sidecar of a labelled container does not share the routes of its application.
+    is_routed = has_route if network is None else lambda _host: True
 
     def current_names() -> Names | None:
         current = None if engine.config is None else leases.recording(engine.config.names())
         if network is not None and current is not None:
             current = network.with_local_names(current)
-        return Ipv6Names(current) if prefers_ipv6 and current is not None else current
+        if accepts_ipv6 and current is not None:
+            current = Ipv6Names(current, is_routed, prefers_ipv6=prefers_ipv6, is_shared=is_shared)
+        return current
 
     server = DnsServer(
         deps.network,
