@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 
 import attrs
 
-from meshd.config.kinds.problems import IRRELEVANT_KIND, NO_OBJECT, Level
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, IRRELEVANT_KIND, NO_OBJECT, Level
 from meshd.config.model.findings import Finding
 from meshd.text import format_count
 
@@ -20,6 +20,7 @@ MAX_LOGGED_FILES = 3
 """Maximum number of file names in that line."""
 MAX_LINES_PER_CHANGE = 100
 """Maximum lines for one change. A directory full of other files must not fill the log."""
+_TRUST_DOMAIN_PATHS = frozenset({"data.mesh.trustDomain", "data.mesh.trust_domain"})
 
 
 @attrs.define
@@ -52,6 +53,13 @@ class FindingLog:
         if Level.ERROR in self._logged.values() and Level.ERROR not in levels.values():
             logger.info("the configuration has no errors any more")
         self._logged = levels
+
+
+def without_applied_trust_domain(findings: Iterable[Finding], configured: str, in_force: str) -> tuple[Finding, ...]:
+    """Drop the warning about ``trustDomain`` if its value is in force, which the reader of a file cannot know."""
+    if configured != in_force:
+        return tuple(findings)
+    return tuple(each for each in findings if each.code != FIELD_NOT_SUPPORTED or each.path not in _TRUST_DOMAIN_PATHS)
 
 
 def error_lines(findings: Iterable[Finding]) -> list[str]:

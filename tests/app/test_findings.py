@@ -6,7 +6,7 @@ import logging
 
 import pytest
 
-from meshd.app.findings import MAX_LINES_PER_CHANGE, FindingLog
+from meshd.app.findings import MAX_LINES_PER_CHANGE, FindingLog, without_applied_trust_domain
 from meshd.config.model.findings import Finding
 from tests.support.builders.documents import load_paths
 
@@ -61,3 +61,13 @@ def test_what_configures_no_proxy_has_one_line(found, caplog):
     assert line.startswith("10 documents are not proxy configuration, in ")
     log.update(found(jobs + "replicas: 3\n"))
     assert len(caplog.records) == 1
+
+
+@pytest.mark.parametrize("field", ["trustDomain", "trust_domain"])
+@pytest.mark.parametrize(("in_force", "count"), [("a.test", 1), ("b.test", 2)])
+def test_a_trust_domain_in_force_gets_no_warning(found, field, in_force, count) -> None:
+    findings = found(
+        "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio, namespace: istio-system}\n"
+        f"data: {{mesh: '{{{field}: a.test, proxyListenPort: 1}}'}}\n"
+    )
+    assert len(without_applied_trust_domain(findings, "a.test", in_force)) == count

@@ -22,7 +22,7 @@ import trio
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
 from meshd.analysis.analyzers.meshd.rollouts import without_control_plane
-from meshd.app.findings import FindingLog, error_lines
+from meshd.app.findings import FindingLog, error_lines, without_applied_trust_domain
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.proxy.sources.abc import Apply, NoIdentity
 from meshd.app.proxy.sources.errors import start_error
@@ -335,7 +335,8 @@ class StaticFeed:
                 self._cross_findings = self._analysis.update(documents, published=mesh)
         if analysis.error is not None:
             self._analysis = IncrementalAnalysis()
-        self._source_findings = (*merged.findings, *self._quarantine.findings, *without_control_plane(documents))
+        findings = without_applied_trust_domain(merged.findings, mesh.config.trustDomain, self.scope.trust_domain)
+        self._source_findings = (*findings, *self._quarantine.findings, *without_control_plane(documents))
         self._all_findings, self._apply_error = (*self._source_findings, *self._cross_findings), ""
         self._findings.update(self._all_findings)
         if change is not Change.CONTENT:
