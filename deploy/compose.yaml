@@ -18,6 +18,7 @@
 #     MESHD_ADDRESS                    the IP address at which other machines of the mesh reach this one
 #     MESHD_CONTROL, MESHD_CA_HASH, MESHD_TOKEN  join the mesh of another machine
 #     MESHD_HTTPS_PROXY, MESHD_NO_PROXY  the forward proxy for meshd's own calls, and its exceptions
+#     MESHD_ADAPTERS                   the directory with your Python filters, such as ./adapters
 #     MESHD_IMAGE                      another image of meshd
 #     MESHD_OPEN_NETWORK               true: containers can reach each other before the agent runs
 
@@ -91,11 +92,16 @@ services:
       MESHD_AGENT_ADVERTISE: ${MESHD_ADDRESS:-}
       MESHD_AGENT_HTTP_PORT: ${MESHD_HTTP_PORT:-80}
       MESHD_AGENT_HTTPS_PORT: ${MESHD_HTTPS_PORT:-443}
+      MESHD_AGENT_ADAPTERS: ${MESHD_ADAPTERS:+/adapters}
       MESHD_AGENT_STATE: /agent/state
       HTTPS_PROXY: ${MESHD_HTTPS_PROXY:-}
       NO_PROXY: ${MESHD_NO_PROXY:-}
     labels: {meshd.dev/role: agent, com.centurylinklabs.watchtower.enable: "false"}
-    volumes: ["/var/run/docker.sock:/var/run/docker.sock", "mesh-state:/control:ro", "mesh-agent:/agent"]
+    volumes:
+    - /var/run/docker.sock:/var/run/docker.sock
+    - mesh-state:/control:ro
+    - mesh-agent:/agent
+    - ${MESHD_ADAPTERS:-/dev/null}:/adapters:ro
     tmpfs: [/run/meshd-agent, /var/lib/meshd]
     user: "0:0"
     network_mode: host

@@ -152,6 +152,12 @@ class DockerFlags(NamedTuple):
             "agent joins that one and needs no token.",
         ),
     ] = None
+    adapters: Annotated[
+        Path | None,
+        parsers.directory_option(
+            "--adapters", help="The directory with Python filters, which all sidecars and the gateway can read."
+        ),
+    ] = None
 
     def settings(self, access: ControlAccess) -> DockerSettings | None:
         """The settings of these flags; None without ``--docker``."""
@@ -170,6 +176,7 @@ class DockerFlags(NamedTuple):
             http_port=self.http_port,
             https_port=self.https_port,
             local_control=None if access.ca_hash or access.trust_bundle else self.control_state,
+            adapters=None if self.adapters is None else self.adapters.absolute(),
         )
 
 

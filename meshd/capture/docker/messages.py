@@ -17,6 +17,7 @@ from meshd.protocol.messages.proxy import ContainerPort
 
 REPLACEMENT_WAIT: Final = 15.0
 """Seconds for which calls wait for the next container of a service, as for the sidecar of a new one."""
+ADAPTERS_DIRECTORY: Final = "/etc/meshd/adapters"
 PLAN_VARIABLE: Final = "MESHD_PROXY_PLAN"
 AGENT_SOCKET: Final = "\0meshd-agent"
 MAX_INBOUND_PORTS_SIZE: Final = 2 * 7 * 65536
@@ -58,6 +59,8 @@ class ProxyPlan:
     service_account: str
     labels: tuple[tuple[str, str], ...] = ()
     sites: tuple[str, ...] = ()
+    has_adapters: bool = False
+    """Whether its container has ``ADAPTERS_DIRECTORY``."""
     control: str = ""
     token: str = attrs.field(default="", repr=False)
     trust_bundle: str = attrs.field(default="", repr=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
 import attrs
@@ -20,3 +21,14 @@ class DockerSettings:
     https_port: int = 443
     local_control: Path | None = None
     """The state directory of a control plane on this machine. The agent then needs no join token."""
+    adapters: Path | None = None
+    """The directory with the Python filters of all proxies, as the agent sees it."""
+
+    def adapters_source(self, mounts: Mapping[str, str]) -> str:
+        """That directory as the engine sees it, or "". ``mounts`` has the sources of the agent's own mounts."""
+        if self.adapters is None:
+            return ""
+        for target in (self.adapters, *self.adapters.parents):
+            if source := mounts.get(str(target)):
+                return str(source / self.adapters.relative_to(target))
+        return str(self.adapters)

@@ -48,7 +48,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "agent": {
         COMMON: "control token token-file ca-hash trust-bundle socket docker",
-        "Node attestation": "node certificate key kubernetes-token control-state",
+        "Node attestation": "node certificate key kubernetes-token control-state adapters",
         "Docker": "docker-* proxy-image advertise http-port https-port",
         "State, logs and metrics": "state keep-keys log-* admin",
     },

@@ -18,6 +18,7 @@ from meshd.protocol.messages.problems import (
     OWN_LISTENER,
     OWN_PROCESS,
     REFUSED_CALLER,
+    REPLACED_ADAPTER,
     STALLING_ADAPTER,
     UNUSED_SETTING,
 )
@@ -90,6 +91,12 @@ OUTAGES: Final = {
         WARNING,
         "were stalled by a Python filter in the last 10 minutes",
         "set `threaded: true` in the Adapter, so that other requests do not wait for its code",
+    ),
+    REPLACED_ADAPTER: (
+        Check.PROCESSES,
+        WARNING,
+        "replaced the process of a Python filter several times in the last 10 minutes",
+        "read the proxy's log, and check the filter's memory use and the timeouts of its libraries",
     ),
     UNUSED_SETTING: (Check.PROCESSES, WARNING, "ignore a flag or variable", "correct or remove it, and restart them"),
     REFUSED_CALLER: (
