@@ -157,7 +157,8 @@ def _directories() -> Iterator[Member]:
 
 def _programs(release: Release) -> Iterator[Member]:
     yield Member(f"{PROGRAM}/ready.py", release.source / "examples/containers/ready.py")
-    yield Member(f"{PROGRAM}/bin/pilot-agent", (release.source / "deploy/image/pilot-agent").read_bytes(), 0o755)
+    for name in ("pilot-agent", "meshd-export"):
+        yield Member(f"{PROGRAM}/bin/{name}", (release.source / "deploy/image" / name).read_bytes(), 0o755)
     yield Member(f"{PROGRAM}/bin/python", link="python3")
 
 

@@ -12,7 +12,7 @@ import re
 import socket
 import stat
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice, takewhile
 from pathlib import Path
@@ -317,15 +317,22 @@ class Kernel:
 
         The kernel needs milliseconds for these files, because it visits all buckets of its table of connections.
         """
-        ports = set()
+        ports: set[int] = set()
         for table in ("tcp", "tcp6"):
             with (
                 suppress(OSError),
                 (self.processes / str(container.pid) / "net" / table).open(encoding="ascii") as lines,
             ):
-                # The listening sockets come first.
-                for row in takewhile(lambda row: row[3] == _LISTEN, map(str.split, islice(lines, 1, None))):
-                    host, _, port = row[1].partition(":")
-                    if not _LOOPBACK.fullmatch(host):
-                        ports.add(int(port, 16))
+                ports |= parse_listening_ports(lines)
         return frozenset(ports)
+
+
+def parse_listening_ports(lines: Iterable[str]) -> set[int]:
+    """The ports in ``/proc/net/tcp`` or ``tcp6`` that accept connections of other containers."""
+    ports = set()
+    # The listening sockets come first.
+    for row in takewhile(lambda row: row[3] == _LISTEN, map(str.split, islice(lines, 1, None))):
+        host, _, port = row[1].partition(":")
+        if not _LOOPBACK.fullmatch(host):
+            ports.add(int(port, 16))
+    return ports

@@ -1,0 +1,1 @@
+"""``meshd rollout deploy``: releases a service of a Docker Compose project."""

@@ -1,0 +1,48 @@
+"""What ``relay.py`` reports. The command may be of another release, so new fields need defaults. Pure values."""
+
+from __future__ import annotations
+
+import attrs
+
+from meshd.protocol.messages.builds import build_key, creation_time
+from meshd.protocol.messages.proxy import RegisteredWorkload
+from meshd.protocol.messages.rollouts import RolloutRow
+
+
+@attrs.frozen(kw_only=True)
+class Sidecar:
+    """One registered proxy."""
+
+    node: str
+    service: str
+    label: str = ""
+    """The value of its label ``version``."""
+    build: str = ""
+    created: int = 0
+    """When its application's container was created. A sidecar up to 0.4.0 reports neither this nor its build."""
+    is_ready: bool = False
+
+    @classmethod
+    def of(cls, workload: RegisteredWorkload) -> Sidecar:
+        registration = workload.registration
+        labels = dict(registration.labels)
+        label, build = build_key(labels)
+        return cls(
+            node=workload.node,
+            service=registration.service,
+            label=label,
+            build=build,
+            created=creation_time(labels),
+            is_ready=bool(registration.ports) and registration.healthy and not registration.problem,
+        )
+
+
+@attrs.frozen(kw_only=True)
+class MeshState:
+    """The Rollouts and proxies of a namespace, or why they are unknown."""
+
+    rollouts: tuple[RolloutRow, ...] = ()
+    sidecars: tuple[Sidecar, ...] = ()
+    problem: str = ""
+    is_rejected: bool = False
+    """Whether the request does not fit the state of the Rollout."""

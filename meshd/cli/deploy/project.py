@@ -1,0 +1,216 @@
+"""A Compose service as its file and the engine describe it, and whether it can run twice. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+from pathlib import PurePosixPath
+from typing import Any, Final, NamedTuple
+
+import attrs
+
+from meshd.capture.docker import containers
+from meshd.capture.docker.containers import COMPOSE_SERVICE, Container
+
+CONFIG_HASH: Final = "com.docker.compose.config-hash"
+IMAGE_DIGEST: Final = "com.docker.compose.image"
+FIXED_ADDRESSES: Final = ("ipv4_address", "ipv6_address", "mac_address")
+
+
+class Build(NamedTuple):
+    """What Compose compares to decide whether a container is up to date."""
+
+    config_hash: str
+    image: str
+
+
+class Mount(NamedTuple):
+    """A volume, or a path of the host."""
+
+    source: str
+    target: str
+    is_writable: bool
+
+    @property
+    def is_anonymous(self) -> bool:
+        """The engine gives such a volume 64 hexadecimal digits as its name."""
+        return len(self.source) == 64 and set(self.source) <= set("0123456789abcdef")
+
+
+@attrs.frozen(kw_only=True)
+class Replica:
+    """One container of a service."""
+
+    container: Container
+    state: str
+    exit_code: int
+    restarts: int
+    created: float
+    """In seconds since the epoch."""
+    mounts: tuple[Mount, ...]
+
+    @classmethod
+    def of(cls, plain: Mapping[str, Any]) -> Replica:
+        """Read one result of ``docker inspect``."""
+        mounts = []
+        for mount in plain.get("Mounts") or ():
+            if mount["Type"] in {"volume", "bind"}:
+                mounts.append(Mount(mount.get("Name") or mount["Source"], mount["Destination"], mount["RW"]))
+        return cls(
+            container=Container.of(plain),
+            state=plain["State"]["Status"],
+            exit_code=plain["State"]["ExitCode"],
+            restarts=plain["RestartCount"],
+            created=datetime.fromisoformat(plain["Created"]).timestamp(),
+            mounts=tuple(sorted(mounts)),
+        )
+
+    @property
+    def id(self) -> str:
+        return self.container.id
+
+    @property
+    def name(self) -> str:
+        return self.container.name
+
+    @property
+    def service(self) -> str:
+        return self.container.labels.get(COMPOSE_SERVICE, "")
+
+    @property
+    def build(self) -> Build:
+        labels = self.container.labels
+        return Build(labels.get(CONFIG_HASH, ""), labels.get(IMAGE_DIGEST) or self.container.image)
+
+    @property
+    def is_running(self) -> bool:
+        return self.state == "running"
+
+    @property
+    def has_started(self) -> bool:
+        return self.state != "created"
+
+
+@attrs.frozen
+class Service:
+    """A service in the output of ``docker compose config --format json SERVICE``, which also has its dependencies."""
+
+    name: str
+    config: Mapping[str, Any] = attrs.field(repr=False)
+
+    @property
+    def project(self) -> str:
+        return str(self.config["name"])
+
+    @property
+    def settings(self) -> Mapping[str, Any]:
+        settings: Mapping[str, Any] = self.config["services"][self.name]
+        return settings
+
+    @property
+    def labels(self) -> Mapping[str, str]:
+        return self.settings.get("labels") or {}
+
+    @property
+    def image(self) -> str:
+        return self.settings.get("image") or f"{self.project}-{self.name}"
+
+    @property
+    def scale(self) -> int | None:
+        """The number of containers, if the file sets it."""
+        deploy = self.settings.get("deploy") or {}
+        scale: int | None = self.settings.get("scale", deploy.get("replicas"))
+        return scale
+
+    @property
+    def dependencies(self) -> list[Service]:
+        """The services with containers that it needs, also indirectly."""
+        others = [Service(name, self.config) for name in self.config["services"] if name != self.name]
+        return [each for each in others if each.scale != 0 and "provider" not in each.settings]
+
+    @property
+    def mounts(self) -> Iterator[Mount]:
+        """An anonymous volume has no source."""
+        for volume in self.settings.get("volumes") or ():
+            source = volume.get("source", "")
+            if volume["type"] == "volume" and source:
+                source = self.config["volumes"][source].get("name", source)
+            elif volume["type"] not in {"volume", "bind"}:
+                source = volume["type"]
+            yield Mount(source, str(PurePosixPath(volume["target"])), not volume.get("read_only"))
+
+    def mesh_name(self, labels: Mapping[str, str]) -> tuple[str, str]:
+        """Return the service and the namespace that a container with these labels has in the mesh."""
+        name = labels.get(containers.SERVICE) or containers.default_name(self.name)
+        return name, labels.get(containers.NAMESPACE) or containers.default_name(self.project)
+
+
+def wanted_count(service: Service, replicas: Sequence[Replica]) -> int:
+    """Return the number of new containers. Without one in the file, an earlier ``--scale`` stays in force."""
+    if service.scale is not None:
+        return service.scale
+    counts = Counter(each.build for each in replicas if each.has_started)
+    return max(counts.values(), default=1)
+
+
+def find_conflicts(service: Service, old: Sequence[Replica], others: Sequence[Replica]) -> Iterator[str]:
+    """Yield why new containers cannot run beside the old ones. ``others``: those of the project's other services."""
+    settings = service.settings
+    if "container_name" in settings:
+        yield "it has a fixed name: remove container_name"
+    for port in settings.get("ports") or ():
+        published = str(port.get("published") or 0)
+        # The engine chooses a free port of a range.
+        if published != "0" and "-" not in published:
+            yield f"it has the fixed port {published}: publish it with the label {containers.HOST} instead"
+            break
+    mode = settings.get("network_mode", "")
+    if mode.partition(":")[0] in {"host", "none", "service", "container"}:
+        yield f"it has no network of its own: remove network_mode {mode}"
+    networks = settings.get("networks") or {}
+    for field in FIXED_ADDRESSES:
+        if any(each and each.get(field) for each in (settings, *networks.values())):
+            yield f"it has a fixed address: remove {field}"
+    shared_networks = {f"container:{each.id}" for each in old}
+    for other in others:
+        if other.container.network_mode in shared_networks:
+            yield f"{other.name} would lose its network: remove its network_mode"
+    for replica in old:
+        labels = replica.container.labels
+        if not containers.is_labelled(labels) or service.mesh_name(labels) != service.mesh_name(service.labels):
+            yield f"{replica.name} is not an instance of the same service in the mesh: replace it once"
+            break
+
+
+def shared_volumes(service: Service, old: Sequence[Replica]) -> list[str]:
+    """Return the volumes and paths that one version could write while the other one uses them."""
+    shared = {each for each in service.settings.get("volumes_from") or () if not each.endswith(":ro")}
+    old_mounts = {mount for each in old for mount in each.mounts}
+    for mount in service.mounts:
+        for old_mount in old_mounts:
+            if _overlap(mount.source, old_mount.source) and (mount.is_writable or old_mount.is_writable):
+                shared.add(mount.source)
+    return sorted(shared)
+
+
+def _overlap(first: str, second: str) -> bool:
+    if not (first and second):
+        return False
+    return PurePosixPath(first).is_relative_to(second) or PurePosixPath(second).is_relative_to(first)
+
+
+def anonymous_volumes(service: Service, old: Sequence[Replica]) -> list[str]:
+    """Return the paths whose data ``docker compose up`` would pass on, and that a second container does not get."""
+    anonymous = {mount.target for each in old for mount in each.mounts if mount.is_anonymous}
+    replaced = {each.target for each in service.mounts if each.source}
+    replaced.update(each.partition(":")[0] for each in service.settings.get("tmpfs") or ())
+    return sorted(anonymous - replaced)
+
+
+def find_dependents(service: Service, replicas: Sequence[Replica]) -> Iterator[tuple[Replica, bool]]:
+    """Yield each running container that depends on a service, and whether that dependency has ``restart: true``."""
+    for replica in replicas:
+        for dependency in replica.container.labels.get(containers.COMPOSE_DEPENDENCIES, "").split(","):
+            if replica.is_running and dependency.partition(":")[0] == service.name:
+                yield replica, dependency.endswith(":true")

@@ -1,0 +1,42 @@
+"""A program that passes requests about Rollouts to the control plane, one for each line of its input.
+
+It runs where the control plane's local credential is: in its container, or as the user of its systemd unit.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from meshd.cli.clients.control import send_operator_request
+from meshd.cli.deploy.messages import MeshState, Sidecar
+from meshd.cli.sudo import find_systemd_user, switch_user
+from meshd.errors import MeshdError, StartError
+from meshd.protocol.messages.proxy import RegistrationsResponse, write
+from meshd.protocol.messages.rollouts import RolloutsResponse
+
+
+def relay(control: str, namespace: str, line: bytes) -> MeshState:
+    """Send a ``RolloutRequest``, or with an empty line, read the state of a namespace."""
+    try:
+        rows = send_operator_request(control, RolloutsResponse, "rollouts", line.strip() or None).rollouts
+        workloads = send_operator_request(control, RegistrationsResponse, "registrations").workloads
+    except MeshdError as error:
+        return MeshState(problem=str(error), is_rejected=not isinstance(error, StartError))
+    return MeshState(
+        rollouts=tuple(each for each in rows if each.namespace == namespace),
+        sidecars=tuple(Sidecar.of(each) for each in workloads if each.namespace == namespace),
+    )
+
+
+def main() -> None:
+    """The arguments are the value of ``--control``, and the namespace."""
+    if os.geteuid() == 0 and (user := find_systemd_user(os.environ)) is not None:
+        switch_user(user)
+    control, namespace = sys.argv[1:]
+    for line in sys.stdin.buffer:
+        print(write(relay(control, namespace, line)).decode(), flush=True)
+
+
+if __name__ == "__main__":
+    main()

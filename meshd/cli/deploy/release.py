@@ -1,0 +1,336 @@
+"""Runs one deployment: checks the service, starts the new containers, follows ``steps.py``, and removes the losers."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, suppress
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.capture.docker.containers import INJECT, ROLE, ROLLOUT, has_rollout_label, is_labelled
+from meshd.capture.docker.gateway import gateway_name
+from meshd.cli.clients.runner import run_async
+from meshd.cli.deploy import project, steps
+from meshd.cli.deploy.compose import Compose, read_service
+from meshd.cli.deploy.docker import Docker, DockerError
+from meshd.cli.deploy.lock import lock_project
+from meshd.cli.deploy.mesh import ControlPlane, find_control
+from meshd.cli.deploy.messages import MeshState
+from meshd.cli.deploy.probes import Prober
+from meshd.cli.deploy.project import Replica
+from meshd.cli.deploy.steps import Attempt, Failure, Observation, Success, Wait
+from meshd.cli.output import print_message
+from meshd.config.model.hosts import service_host
+from meshd.durations import compact_duration
+from meshd.errors import ConfigError, MeshdError, StartError
+from meshd.protocol.messages.rollouts import PROGRESSING, RETRY, RolloutRequest, RolloutRow, version_name
+from meshd.text import first_names, mask_unprintable
+from meshd.units import SECONDS
+
+POLL_INTERVAL: Final = 2 * SECONDS
+PRINT_INTERVAL: Final = 15 * SECONDS
+"""Between two lines about the same step."""
+RESTART_TIMEOUT: Final = 60 * SECONDS
+"""How long a deployment continues without the control plane."""
+DELIVERY_TIME: Final = 2 * SECONDS
+"""Until callers have stopped sending requests to a version."""
+LOG_LINES: Final = 20
+
+
+@attrs.frozen(kw_only=True)
+class Options:
+    """The arguments of the command."""
+
+    service: str
+    compose_flags: tuple[str, ...] = ()
+    image_flags: tuple[str, ...] = ()
+    timeout: float
+    drain_timeout: float
+    probes: tuple[str, ...] = ()
+    probe_rate: float
+    share_volumes: bool = False
+    renew_anon_volumes: bool = False
+    control: str = ""
+
+
+def run_command(options: Options, confirm: Callable[[str], bool], started: float) -> str:
+    """Run ``deploy``, and tell the user how to continue after an interruption."""
+    try:
+        return run_async(deploy, options, Docker(), confirm, started)
+    except* KeyboardInterrupt:
+        print_message("interrupted; the containers keep running, and the same command finishes the job")
+        raise
+    except* BrokenPipeError:
+        # Other commands exit with 0 when their reader has gone, which would mean a promotion here.
+        sys.exit(1)
+
+
+async def deploy(options: Options, docker: Docker, confirm: Callable[[str], bool], started: float) -> str:
+    """Release a service, and return the result. ``started``: the present time, in seconds since the epoch.
+
+    Raises:
+        ConfigError: the service was refused, and nothing has changed.
+        StartError: Docker or the control plane cannot be reached.
+        MeshdError: the release has failed.
+
+    Cancellation: all containers continue, and the control plane still decides.
+    """
+    service = await read_service(docker, options.compose_flags, options.service)
+    mesh = await docker.list_containers(ROLE)
+    container = find_control(service.project, mesh)
+    async with AsyncExitStack() as stack:
+        has_waited = False
+        # With the agent of systemd, there is no such container before the first service runs.
+        if mesh:
+            image = (container or mesh[-1]).container.image
+            has_waited = await stack.enter_async_context(lock_project(docker, service.project, image, options.timeout))
+        if has_waited:
+            service = await read_service(docker, options.compose_flags, options.service)
+        _, namespace = service.mesh_name(service.labels)
+        control = ControlPlane.of(docker, container, options.control, namespace)
+        stack.push_async_callback(control.aclose)
+        compose = Compose(docker=docker, service=service, flags=options.compose_flags, image_flags=options.image_flags)
+        gateway = gateway_name(container.container.project if container else None)
+        release = Release(options, compose, control, Prober(docker, gateway, options.probes, options.probe_rate))
+        # After a reboot, the control plane may still be starting.
+        is_starting = container is not None and container.container.health == "starting"
+        await release.check(confirm, RESTART_TIMEOUT if is_starting else 0)
+        return await release.run(started if has_waited else None)
+
+
+def _has_old_version(replicas: Sequence[Replica]) -> bool:
+    """Whether there is a version to keep. After a reboot, both versions of a release may be stopped."""
+    return any(each.is_running for each in replicas) or len({each.build for each in replicas}) > 1
+
+
+@attrs.define(eq=False)
+class Release:
+    """One run of the command, while it has the project's lock."""
+
+    options: Options
+    compose: Compose
+    control: ControlPlane
+    prober: Prober
+    _new_ids: frozenset[str] = attrs.field(default=frozenset(), init=False)
+    _printed: object = attrs.field(default=None, init=False)
+    _printed_at: float = attrs.field(default=0.0, init=False)
+
+    async def check(self, confirm: Callable[[str], bool], max_wait: float) -> None:
+        """Raise ``ConfigError`` if the service cannot be released. ``max_wait``: for the control plane."""
+        service = self.compose.service
+        if not is_labelled(service.labels):
+            raise ConfigError(f'{service.name} is not in the mesh: add the label {INJECT}: "true"')
+        if service.scale == 0:
+            raise ConfigError(f"{service.name} has no container to release: set its replicas to 1 or more")
+        observation = await self._observe(max_wait)
+        if observation.row is None and not has_rollout_label(service.labels):
+            hint = f'add the label {ROLLOUT}: "true" to it, and run this command again'
+            raise ConfigError(f"{service.name} has no Rollout: {hint}")
+        old = observation.old
+        if not _has_old_version(old):
+            return
+        conflicts = list(project.find_conflicts(service, old, await self.compose.list_project()))
+        if not conflicts and (changed := await self.compose.find_recreated()):
+            conflicts.append(f"the settings of {changed} have changed, so Compose would stop its containers")
+        if conflicts:
+            hint = f"`docker compose up --detach {service.name}` replaces it without a comparison"
+            raise ConfigError(f"{service.name} cannot run twice: {'; '.join(conflicts)}. {hint}")
+        if not self.options.share_volumes and (shared := project.shared_volumes(service, old)):
+            problem = f"two versions of {service.name} would write to {', '.join(shared)}, which can damage a database"
+            await _require_consent(confirm, problem, "mount it with :ro, or allow this with --share-volumes")
+        if not self.options.renew_anon_volumes and (paths := project.anonymous_volumes(service, old)):
+            problem = f"the new version of {service.name} would not get the anonymous volume at {', '.join(paths)}"
+            await _require_consent(confirm, problem, "use a named volume, or allow this with --renew-anon-volumes")
+
+    async def run(self, waited_since: float | None) -> str:
+        """Return the result, or raise as ``deploy``. A version that has failed after ``waited_since`` is not retried."""
+        deadline = trio.current_time() + self.options.timeout
+        before = await self.compose.list_replicas()
+        new = await self._create(before, deadline)
+        self._new_ids = frozenset(each.id for each in new)
+        observation = await self._observe()
+        await self._remove(observation, steps.find_leftovers(observation))
+        since = min(each.created for each in new)
+        attempt = Attempt(restarts={each.id: each.restarts for each in new}, since=min(since, waited_since or since))
+        verdict = await self._start(new, deadline) or await self._wait_verdict(attempt, deadline)
+        observation = await self._observe()
+        if isinstance(verdict, Failure):
+            observation = await self._abort(observation, observation.new)
+            # The promotion may have come just before the abort.
+            if not isinstance(last_step := steps.decide(observation, attempt), Success):
+                raise MeshdError(await self._roll_back(observation, verdict))
+            verdict = last_step
+        if self._new_ids == {each.id for each in before} and all(each.is_running for each in before):
+            return self._describe_unchanged()
+        await self._remove(observation, observation.old)
+        await self._update_dependents(observation, since)
+        return verdict.reason
+
+    async def _create(self, before: Sequence[Replica], deadline: float) -> list[Replica]:
+        count = project.wanted_count(self.compose.service, before)
+        limit = compact_duration(round(self.options.timeout))
+        self._print(f"deploying {self.compose.service.image}, with a time limit of {limit}")
+        if not _has_old_version(before):
+            return await self.compose.replace_stopped(count, deadline)
+        try:
+            return await self.compose.create_beside(count, deadline)
+        except DockerError as error:
+            for replica in await self.compose.list_replicas():
+                if not replica.has_started:
+                    await self.compose.remove(replica, 0)
+            raise MeshdError(f"{error}. The old version stays. {self._describe_file()}") from error
+
+    async def _start(self, new: Sequence[Replica], deadline: float) -> Failure | None:
+        if not all(each.is_running for each in new):
+            try:
+                await self.compose.start(deadline)
+            except DockerError as error:
+                return Failure(str(error))
+        return None
+
+    async def _wait_verdict(self, attempt: Attempt, deadline: float) -> Success | Failure:
+        needs_probes = bool(self.options.probes)
+        # The prober reports its own errors.
+        async with trio.open_nursery() as nursery:
+            while True:
+                observation = await self._observe()
+                if observation.is_released(observation.new):
+                    attempt = attrs.evolve(attempt, has_begun=True)
+                step = steps.decide(observation, attempt)
+                if isinstance(step, RolloutRequest):
+                    step = await self._request(step)
+                if isinstance(step, Wait) and trio.current_time() >= deadline:
+                    step = self._describe_timeout(observation, step)
+                if not isinstance(step, Wait):
+                    nursery.cancel_scope.cancel()
+                    break
+                if needs_probes and (ready := observation.ready(observation.old + observation.new)):
+                    nursery.start_soon(self.prober.run, ready[0])
+                    needs_probes = False
+                self._print_progress(observation.row, step)
+                await trio.sleep(POLL_INTERVAL)
+        return step
+
+    async def _request(self, request: RolloutRequest) -> Wait:
+        try:
+            await self.control.send(request)
+        except (ConfigError, StartError) as error:
+            # The next observation shows whether the request is still needed.
+            return Wait(str(error))
+        if request.action == RETRY:
+            return Wait(f"starting a new release of {version_name(request.version)}")
+        return Wait(f"{version_name(request.version)} is the stable version")
+
+    async def _observe(self, max_wait: float = RESTART_TIMEOUT) -> Observation:
+        service = self.compose.service
+        name, namespace = service.mesh_name(service.labels)
+        state = await self._fetch_state(max_wait)
+        replicas = await self.compose.list_replicas()
+        return Observation(
+            new=tuple(each for each in replicas if each.id in self._new_ids),
+            old=tuple(each for each in replicas if each.id not in self._new_ids),
+            row=next((each for each in state.rollouts if each.service == service_host(name, namespace)), None),
+            sidecars=tuple(each for each in state.sidecars if each.service == name),
+        )
+
+    async def _fetch_state(self, max_wait: float) -> MeshState:
+        deadline = trio.current_time() + max_wait
+        while True:
+            try:
+                return await self.control.send()
+            except StartError:
+                if trio.current_time() >= deadline:
+                    raise
+            self._print_progress(None, Wait("waiting for the control plane"))
+            await trio.sleep(POLL_INTERVAL)
+
+    async def _abort(self, observation: Observation, losers: Sequence[Replica]) -> Observation:
+        if (request := steps.abort_request(observation, losers)) is None:
+            return observation
+        with suppress(ConfigError):
+            await self.control.send(request)
+        return await self._observe()
+
+    async def _remove(self, observation: Observation, losers: Sequence[Replica]) -> None:
+        await self._abort(observation, losers)
+        if any(each.is_running for each in losers):
+            self._print(f"draining and removing {first_names(each.name for each in losers)}")
+            await trio.sleep(DELIVERY_TIME)
+        # An error ends the command, and the next run removes the rest.
+        async with trio.open_nursery() as nursery:
+            for replica in losers:
+                nursery.start_soon(self.compose.remove, replica, self.options.drain_timeout)
+
+    async def _roll_back(self, observation: Observation, failure: Failure) -> str:
+        """Remove the new containers, and return the last message."""
+        replica = failure.replica or next(iter(observation.new), None)
+        if replica is not None and replica.has_started:
+            log = await self.compose.docker.attempt("logs", f"--tail={LOG_LINES}", replica.id)
+            self._print(f"the last log lines of {replica.name}:" if log else f"the log of {replica.name} is empty")
+            for line in log.splitlines():
+                print(f"  {mask_unprintable(line.expandtabs())}", file=sys.stderr)
+        if not observation.new:
+            return f"{self.options.service}: {failure.reason}"
+        if steps.may_remove_new(observation):
+            await self._remove(observation, observation.new)
+            result = "The old version stays"
+        else:
+            result = "Its containers stay, because no other version can take their place"
+        return f"{self.options.service}: {failure.reason}. {result}. {self._describe_file()}"
+
+    async def _update_dependents(self, observation: Observation, since: float) -> None:
+        """Restart the containers that ask for it, as Compose does, and name those that may have kept an old address."""
+        replaced = [each for each in observation.old if each.created < since]
+        if not replaced:
+            return
+        had_virtual_address = all(has_rollout_label(each.container.labels) for each in replaced)
+        for replica, wants_restart in project.find_dependents(self.compose.service, await self.compose.list_project()):
+            if wants_restart:
+                self._print(f"restarting {replica.name}, because its depends_on has `restart: true`")
+                await self.compose.docker.run("restart", replica.id)
+            elif not (had_virtual_address and is_labelled(replica.container.labels)):
+                self._print(
+                    f"warning: its address has changed: restart {replica.name} if it keeps addresses, as nginx does"
+                )
+
+    def _describe_timeout(self, observation: Observation, wait: Wait) -> Failure:
+        hint = "raise --timeout"
+        if not self.options.probes and observation.ready(observation.new):
+            hint += ", or send requests with --probe /PATH"
+        limit = compact_duration(round(self.options.timeout))
+        return Failure(f"there was no verdict within {limit} ({wait.reason}): {hint}")
+
+    def _describe_unchanged(self) -> str:
+        service = self.compose.service
+        if self.options.image_flags:
+            return "nothing has changed"
+        hint = "--build builds" if "build" in service.settings else "--pull always pulls"
+        return f"nothing has changed; {hint} {service.image} again"
+
+    def _describe_file(self) -> str:
+        return (
+            f"The Compose file still names the new version ({self.compose.service.image}): "
+            "change it, or the next `docker compose up` starts that version"
+        )
+
+    def _print_progress(self, row: RolloutRow | None, wait: Wait) -> None:
+        state: object = wait.reason
+        if row is not None and row.phase == PROGRESSING and wait.reason == row.message:
+            # The figures in the message change with each report.
+            state = row.since, row.percent
+        now = trio.current_time()
+        if state != self._printed or now >= self._printed_at + PRINT_INTERVAL:
+            self._print(wait.reason)
+            self._printed, self._printed_at = state, now
+
+    def _print(self, message: str) -> None:
+        print_message(f"{self.options.service}: {message}")
+
+
+async def _require_consent(confirm: Callable[[str], bool], problem: str, hint: str) -> None:
+    # The lock must be renewed while the user thinks.
+    if not await trio.to_thread.run_sync(confirm, problem, abandon_on_cancel=True):
+        raise ConfigError(f"{problem}: {hint}")

@@ -1,0 +1,211 @@
+"""Decides about the next step of a deployment. Pure.
+
+The command stores nothing. Each step follows from the containers and the state of the Rollout, so a second run
+continues where the first one ended. The control plane judges the calls, and these rules only add what it cannot see:
+containers that exit, and the deadline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.cli.deploy.messages import Sidecar
+from meshd.cli.deploy.project import Replica
+from meshd.protocol.messages.rollouts import (
+    ABORT,
+    ERRORS,
+    FAILED,
+    HELD,
+    PROGRESSING,
+    PROMOTE,
+    RETRY,
+    SERVING,
+    UNJUDGED,
+    InactiveVersion,
+    RolloutRequest,
+    RolloutRow,
+    version_name,
+)
+from meshd.text import first_names
+
+MAX_RESTARTS: Final = 3
+"""As ``MAX_CRASHES`` of the control plane. An application may exit once because its database is not ready."""
+
+
+@attrs.frozen
+class Wait:
+    reason: str
+
+
+@attrs.frozen
+class Success:
+    reason: str
+
+
+@attrs.frozen
+class Failure:
+    reason: str
+    replica: Replica | None = None
+    """The container whose log explains it."""
+
+
+Step = Wait | Success | Failure | RolloutRequest
+
+
+@attrs.frozen
+class Observation:
+    """The containers of a service and its Rollout at one time."""
+
+    new: tuple[Replica, ...]
+    """Those that the file describes."""
+    old: tuple[Replica, ...]
+    row: RolloutRow | None
+    """A label's Rollout exists only while a container with the label has a sidecar."""
+    sidecars: tuple[Sidecar, ...] = ()
+    """Those of the service, on all machines."""
+
+    def _sidecars_of(self, replica: Replica) -> list[Sidecar]:
+        # The name of a node is SERVICE.HOSTNAME.PORT. Earlier containers and other machines use the same names.
+        hostname = replica.name.replace("_", "-")
+        named = (each for each in self.sidecars if each.node.rpartition(".")[0].endswith(f".{hostname}"))
+        return [each for each in named if each.created in (0, int(replica.created))]
+
+    def version_of(self, replicas: Sequence[Replica]) -> str | None:
+        """Return the version of the first container that has registered."""
+        for replica in replicas:
+            for sidecar in self._sidecars_of(replica):
+                return self._version(sidecar)
+        return None
+
+    def _version(self, sidecar: Sidecar) -> str | None:
+        return None if self.row is None else self.row.version_of_build(sidecar.build, sidecar.label)
+
+    @property
+    def ready_versions(self) -> set[str | None]:
+        return {self._version(each) for each in self.sidecars if each.is_ready}
+
+    def ready(self, replicas: Sequence[Replica]) -> list[Replica]:
+        """The control plane remembers a registration for a while, so the engine must agree."""
+        running = (each for each in replicas if each.is_running and each.container.health in {"", "healthy"})
+        return [each for each in running if any(sidecar.is_ready for sidecar in self._sidecars_of(each))]
+
+    def is_stable(self, replicas: Sequence[Replica]) -> bool:
+        version = self.version_of(replicas)
+        return self.row is not None and version is not None and version == self.row.stable
+
+    def is_released(self, replicas: Sequence[Replica]) -> bool:
+        """Whether one of these containers waits for its verdict."""
+        if self.row is None or self.row.phase not in (HELD, PROGRESSING):
+            return False
+        return any(self.version_of([each]) == self.row.canary for each in replicas)
+
+
+@attrs.frozen(kw_only=True)
+class Attempt:
+    """What one run knows besides its last observation."""
+
+    restarts: Mapping[str, int]
+    """The IDs of the new containers, and how often each had restarted before."""
+    since: float
+    """An earlier verdict is about other containers of the same version. In seconds since the epoch."""
+    has_begun: bool = False
+    """Whether it has seen the release in progress."""
+
+
+def decide(observation: Observation, attempt: Attempt) -> Step:
+    """Return the next step after the new containers have started."""
+    if failure := _find_crash(observation, attempt):
+        return failure
+    row, version = observation.row, observation.version_of(observation.new)
+    ready = observation.ready(observation.new)
+    unready = first_names(each.name for each in observation.new if each not in ready)
+    starting = Wait(f"waiting until {unready} listens at its port and is healthy")
+    if row is None or version is None:
+        return starting if unready else Wait("waiting for the Rollout")
+    inactive = next((each for each in row.inactive if each.version == version), None)
+    if inactive is not None and _is_verdict(inactive, row, attempt):
+        return Failure(f"{version_name(version)} was rolled back: {inactive.reason}")
+    if unready:
+        return starting
+    if (row.stable, row.phase, row.cause) == (version, UNJUDGED, ERRORS):
+        return Failure(f"{version_name(version)} fails its calls: {row.message}")
+    if not observation.old and observation.ready_versions == {version}:
+        return _judge_alone(row, version, inactive)
+    if inactive is not None:
+        return RolloutRequest(RETRY, row.name, row.namespace, version)
+    return _follow_release(observation, row, version)
+
+
+def _find_crash(observation: Observation, attempt: Attempt) -> Failure | None:
+    if len(observation.new) < len(attempt.restarts):
+        return Failure("another command has removed a new container")
+    for replica in observation.new:
+        restarts = replica.restarts - attempt.restarts[replica.id]
+        if replica.state in {"exited", "dead"}:
+            return Failure(f"{replica.name} has exited with code {replica.exit_code}", replica)
+        if restarts >= MAX_RESTARTS or (replica.state == "restarting" and replica.restarts >= MAX_RESTARTS):
+            return Failure(f"{replica.name} has exited {replica.restarts} times", replica)
+        if replica.is_running and replica.container.health == "unhealthy":
+            return Failure(f"{replica.name} fails its health check", replica)
+    return None
+
+
+def _is_verdict(inactive: InactiveVersion, row: RolloutRow, attempt: Attempt) -> bool:
+    """Whether a version has lost its requests in this deployment, and not in an earlier one."""
+    if attempt.has_begun or inactive.version in row.unready:
+        return True
+    if inactive.standby:
+        # It was only absent, as during a reboot.
+        return False
+    return (row.phase, row.canary) == (FAILED, inactive.version) and row.since >= attempt.since
+
+
+def _judge_alone(row: RolloutRow, version: str, inactive: InactiveVersion | None) -> Step:
+    name = version_name(version)
+    if inactive is not None and inactive.failed and not inactive.standby:
+        hint = f"`meshd rollout promote {row.name} -n {row.namespace}` accepts it"
+        return Failure(f"{name} is the only version, but its release has failed: {inactive.reason}; {hint}")
+    if row.stable != version:
+        # The next release needs it as the stable version.
+        return Wait(row.message)
+    return Success(f"{name} is ready, and there is no other version to compare it with")
+
+
+def _follow_release(observation: Observation, row: RolloutRow, version: str) -> Step:
+    old_version = observation.version_of(observation.ready(observation.old))
+    if row.stable is None and old_version is not None:
+        # The Rollout was created while several versions ran.
+        return RolloutRequest(PROMOTE, row.name, row.namespace, old_version)
+    if row.stable != version or (row.phase == UNJUDGED and row.cause != SERVING):
+        return Wait(row.message)
+    if row.canary is not None:
+        return Success(f"{version_name(version)} is the stable version")
+    return Success(row.message)
+
+
+def find_leftovers(observation: Observation) -> list[Replica]:
+    """Return the containers of interrupted deployments. Compose would start them together with the new ones."""
+    stable_builds = {each.build for each in observation.ready(observation.old) if observation.is_stable([each])}
+    leftovers = []
+    for replica in observation.old:
+        if not replica.has_started or (stable_builds and replica.build not in stable_builds):
+            leftovers.append(replica)
+    return leftovers
+
+
+def may_remove_new(observation: Observation) -> bool:
+    """Whether the service serves at least as well without the containers that have failed."""
+    if not observation.ready(observation.new):
+        return bool(observation.old)
+    return bool(observation.ready(observation.old)) and not observation.is_stable(observation.new)
+
+
+def abort_request(observation: Observation, losers: Sequence[Replica]) -> RolloutRequest | None:
+    """Return the request that takes the traffic from containers before they stop, if they still have a share."""
+    row = observation.row
+    if row is None or not observation.is_released(losers):
+        return None
+    return RolloutRequest(ABORT, row.name, row.namespace, row.canary)
