@@ -16,7 +16,7 @@ import typer
 from meshd.app.control.backup.archive import Backup, check_ca, lost_root, pack, root_ids, unpack
 from meshd.app.control.backup.create import Installation, create_backup
 from meshd.app.control.backup.location import Location, read_location
-from meshd.app.control.backup.restore import REPLACEABLE_PARTS, Restore, RestoreOptions
+from meshd.app.control.backup.restore import CONFIGURATION, REPLACEABLE_PARTS, Restore, RestoreOptions
 from meshd.app.control.backup.settings import read_settings, store_variables
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.replication import run_command
@@ -230,6 +230,13 @@ def restore(
             "--keep-tokens", help="Keep unused join tokens valid. Use it if no control plane has run since the backup."
         ),
     ] = False,
+    keep_configuration: Annotated[
+        bool,
+        typer.Option(
+            "--keep-configuration",
+            help="Leave the configuration as it is, as for newer files from Git. The default for a read-only mount.",
+        ),
+    ] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Run all checks, but change nothing.")] = False,
 ) -> None:
     """Restore a backup. It verifies the file first, and replaces nothing without --replace.
@@ -240,6 +247,8 @@ def restore(
 
     Example for Kubernetes: meshd restore meshd-backup.tar.gz --store kubernetes://
     """
+    if keep_configuration and CONFIGURATION in (replace or ()):
+        raise typer.BadParameter("give this or --replace configuration, not both", param_hint="--keep-configuration")
     archive = read_backup(file)
     installation = _choose_target(archive, place)
     suffix = time.strftime("before-restore-%Y%m%d-%H%M%S", time.gmtime(wall_clock()))
@@ -252,7 +261,9 @@ def restore(
         print_message(f"saved the current data in {path}")
 
     print_message(f"the backup has {describe(archive)}")
-    options = RestoreOptions(print_message, save_present, suffix, replace or (), not no_proxies, dry_run, keep_tokens)
+    options = RestoreOptions(
+        print_message, save_present, suffix, replace or (), not no_proxies, dry_run, keep_tokens, keep_configuration
+    )
     postponed = run_command(lambda deps: Restore(archive, installation, options, deps).run())
     if postponed:
         raise StartError(

@@ -72,6 +72,11 @@ class DirectoryConfiguration:
 
         return await read_stable(read_once, self.place)
 
+    @property
+    def is_read_only(self) -> bool:
+        """Whether it is on a read-only mount, as in Compose. Its files then come from elsewhere, such as Git."""
+        return self.root.exists() and bool(os.statvfs(self.root).f_flag & os.ST_RDONLY)
+
     async def check_writable(self, _changes: Changes) -> list[str]:
         """Raises ConfigError if the directory is in use or read-only. Unlike a cluster, it postpones no file."""
         check_unused(self.root, self.root)

@@ -35,6 +35,7 @@ from meshd.text import first_names, format_count
 
 STATE, CONFIGURATION, SETTINGS = REPLACEABLE_PARTS = ("state", "configuration", "settings")
 MAX_LISTED_NAMES: Final = 5
+UNPACK_COMMAND: Final = "tar -xzf FILE -C mesh --strip-components=1 store && chmod -R a+rX mesh"
 
 
 @attrs.frozen
@@ -50,6 +51,7 @@ class RestoreOptions:
     proxies: bool = True
     dry_run: bool = False
     keep_tokens: bool = False
+    keep_configuration: bool = False
 
     def report(self, text: str) -> None:
         """A closed or full output is no failed write. After the last write, an undo would remove the CA's policies."""
@@ -165,6 +167,9 @@ class Restore:
         if not changes:
             self.options.report(f"the configuration in {store.place} already has everything in the backup")
             return {}, []
+        if self._keeps_configuration(store, present):
+            self._report_differences(store.place, changes, present)
+            return {}, []
         for name, target in store.link_targets(changes).items() if isinstance(store, DirectoryConfiguration) else ():
             self.options.report(f"{name} is linked, so restoring it writes {target}")
         if names := [name for name in changes if name in present]:
@@ -176,14 +181,37 @@ class Restore:
         postponed = await store.check_writable(changes)
         return {name: changes[name] for name in sorted(changes.keys() - set(postponed))}, postponed
 
+    def _keeps_configuration(self, store: Configuration, present: Files) -> bool:
+        if self.options.keep_configuration:
+            return True
+        if not (isinstance(store, DirectoryConfiguration) and store.is_read_only):
+            return False
+        if present and CONFIGURATION not in self.options.replace:
+            return True
+        problem = "cannot be replaced" if present else "has none of the backup's policies"
+        raise ConfigError(
+            f"nothing was restored: {store.place} is read-only, and {problem}. Put the files there yourself, in Compose "
+            f"with `{UNPACK_COMMAND}`, or continue without them with --keep-configuration"
+        )
+
+    def _report_differences(self, place: str, changes: Changes, present: Files) -> None:
+        self.options.report(f"the configuration in {place} stays as it is, and differs from the backup")
+        for name, text in changes.items():
+            if text is None:
+                self.options.report(f"  {name} is new")
+            elif name in present:
+                self.options.report(f"  {name} has changed")
+            else:
+                self.options.report(f"  {name} is missing: check that you no longer need its policies")
+
     def _approve(self) -> None:
         """Refuse the restore, or save the present data if the operator lets the backup replace a part of it."""
         if refused := {part: reason for part, reason in self._conflicts.items() if part not in self.options.replace}:
             flags = " ".join(f"--replace {part}" for part in refused)
-            raise ConfigError(
-                f"nothing was restored: {'; '.join(refused.values())}. With {flags}, meshd saves the current data in "
-                "a new backup, and then replaces it"
-            )
+            hint = f"With {flags}, meshd saves the current data in a new backup, and then replaces it"
+            if CONFIGURATION in refused:
+                hint += ". If the configuration is newer than the backup, use --keep-configuration for this part"
+            raise ConfigError(f"nothing was restored: {'; '.join(refused.values())}. {hint}")
         if self._conflicts and not self.options.dry_run:
             self.options.keep(self._present)
 

@@ -16,6 +16,7 @@ import trio
 
 from meshd.app.control.backup import archive
 from meshd.app.control.backup.archive import Backup, Permissions, check_ca, pack, unpack
+from meshd.app.control.backup.configuration import DirectoryConfiguration
 from meshd.app.control.backup.create import Installation, create_backup
 from meshd.app.control.backup.directory import read_directory, read_stable
 from meshd.app.control.backup.location import LOCATION_FILE, Location, read_location
@@ -448,3 +449,21 @@ def test_a_failure_or_refusal_keeps_links_and_their_targets(tmp_path, monkeypatc
     with pytest.raises(MeshdError, match=text):
         restore(saved, installation, replace=REPLACEABLE_PARTS)
     assert tree(tmp_path) == before
+
+
+@pytest.mark.parametrize("name", ["policy.yaml", "renamed.yaml"])
+@pytest.mark.parametrize("is_read_only", [False, True])
+def test_a_newer_configuration_can_stay(tmp_path, backup, monkeypatch, name, is_read_only):
+    monkeypatch.setattr(DirectoryConfiguration, "is_read_only", is_read_only)
+    new = install(tmp_path / "new", files={f"etc/meshd/store/{name}": b"newer"})
+    restore(backup, new, keep_configuration=not is_read_only)
+    after = backup_of(new)
+    assert (after.state, after.store) == (backup.state, {name: b"newer"})
+
+
+def test_an_empty_read_only_store_gets_no_ca(tmp_path, backup, monkeypatch):
+    monkeypatch.setattr(DirectoryConfiguration, "is_read_only", True)
+    new = install(tmp_path / "new")
+    with pytest.raises(StartError, match="none of the backup's policies"):
+        restore(backup, new)
+    assert not files_of(new)
