@@ -12,6 +12,7 @@ import re
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Hashable, Iterator, Mapping, Sequence
+from enum import Enum
 from functools import cache, cached_property
 from typing import Any, Final, cast
 
@@ -269,6 +270,8 @@ def to_plain_data(value: Any) -> Any:
         return {str(name): to_plain_data(each) for name, each in value.items()}
     if isinstance(value, tuple):
         return [to_plain_data(each) for each in value]
+    if isinstance(value, Enum):
+        return value.value
     if not attrs.has(type(value)):
         return value
     fields: dict[str, Any] = {}
