@@ -69,6 +69,13 @@ class PublishFlags(NamedTuple):
             " the host uses HTTPS, unless it begins with http://.",
         ),
     ] = None
+    redirect_www: Annotated[
+        bool,
+        typer.Option(
+            "--redirect-www",
+            help="Redirect www.HOST to each HOST of --publish, or the reverse if HOST begins with www.",
+        ),
+    ] = False
     print_yaml: Annotated[
         bool,
         typer.Option("--print-yaml", help="Print the resources of --publish as a file for --config, and exit."),
@@ -78,13 +85,19 @@ class PublishFlags(NamedTuple):
         """The resources of the sites; "" without ``--publish``."""
         if self.print_yaml and not self.publish:
             raise typer.BadParameter("this needs --publish", param_hint="--print-yaml")
+        if self.redirect_www and not self.publish:
+            raise typer.BadParameter("this needs --publish", param_hint="--redirect-www")
+        if not self.publish:
+            return ""
         try:
-            return _translate_sites(self.publish, acme, labels) if self.publish else ""
+            return _translate_sites(self.publish, acme, labels, redirect_www=self.redirect_www)
         except ConfigError as error:
             raise typer.BadParameter(error.message, param_hint="--publish") from error
 
 
-def _translate_sites(texts: Sequence[str], acme: AcmeSettings | None, labels: Mapping[str, str]) -> str:
+def _translate_sites(
+    texts: Sequence[str], acme: AcmeSettings | None, labels: Mapping[str, str], *, redirect_www: bool
+) -> str:
     # A gateway with a control plane does not load the modules for YAML.
     from meshd.config.documents import publish
 
@@ -105,7 +118,7 @@ def _translate_sites(texts: Sequence[str], acme: AcmeSettings | None, labels: Ma
             )
         return site, publish.parse_server(server)
 
-    return publish.resources_text(publish.server_resources(map(parse, texts), labels))
+    return publish.resources_text(publish.server_resources(map(parse, texts), labels, redirect_www=redirect_www))
 
 
 @expand_flag_groups

@@ -100,13 +100,19 @@ class Change:
             "apply": ChangeRequest(texts=(SentText("published", text),) if plan.writes else ()),
             "delete": ChangeRequest(objects=plan.deletions, missing=True),
         }
+        if plan.site is not None:
+            # A redirect ends before its Gateway loses the host, or the change would have a finding.
+            requests = dict(reversed(requests.items()))
         for path, request in requests.items():
             if not (request.texts or request.objects):
                 continue
             sent = attrs.evolve(request, dry_run=self.dry_run, force=self.planner.force, since=version)
             response = send_change(self.control, path, sent)
             version = response.version
-            if self.dry_run and plan.site is not None:
+            if self.dry_run and plan.site is not None and request.objects:
+                for each in request.objects:
+                    print_message(f"this would also delete {each.kind} {each.namespace}/{each.name}")
+            elif self.dry_run and plan.site is not None:
                 # The output is a file for `meshd apply`.
                 print(text, end="")
                 findings = findings_of(response.findings)
@@ -135,6 +141,8 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     problems = list(_gateway_problems(change.control, plan, version, timeout))
     if site.https and not problems:
         problems += _certificate_problems(change.control, site.host, timeout)
+        if plan.alias:
+            problems += _certificate_problems(change.control, plan.alias, timeout)
     problems += _service_problems(send_request(change.control, NodesResponse, "nodes"), destination)
     for problem in problems:
         print_message("\n".join(map(printable, problem.splitlines())))

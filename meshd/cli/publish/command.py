@@ -52,6 +52,14 @@ def publish(
     service: Annotated[str, typer.Argument(metavar="SERVICE[:PORT]", help="A service of the mesh.")],
     site: SiteArgument,
     password_flags: PasswordFlags,
+    redirect_www: Annotated[
+        bool | None,
+        typer.Option(
+            "--redirect-www/--no-redirect-www",
+            help="Redirect www.HOST to HOST, or the reverse if HOST begins with www.",
+            show_default="as before",
+        ),
+    ] = None,
     namespace: Annotated[str, parsers.namespace_option(help="The namespace of the service.")] = "default",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the resources, but do not apply them.")] = False,
     wait: Annotated[
@@ -77,10 +85,10 @@ def publish(
     change = client.Change.read(control, dry_run=dry_run, force=force)
     destination = plan.find_destination(service, namespace, change.planner.rows)
     # Nobody should type a password for a command that fails anyway.
-    planned = change.planner.publish(parsed, destination)
+    planned = change.planner.publish(parsed, destination, redirect_www=redirect_www)
     if password_flags.password:
         password = client.read_site_password(password_flags.password, password_flags.password_path or (), parsed)
-        planned = change.planner.publish(parsed, destination, password)
+        planned = change.planner.publish(parsed, destination, password, redirect_www=redirect_www)
     version = change.send(planned)
     if not client.report(change, planned, destination, version if wait else "", timeout):
         raise typer.Exit(NOT_DONE)

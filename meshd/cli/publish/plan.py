@@ -1,6 +1,7 @@
 """Decides which resources publish a site, or remove it, without a change for any other site. Pure.
 
-Each host has a Gateway and a VirtualService of its own. An annotation lists the sites from which they were generated.
+Each host has a Gateway and a VirtualService of its own, and a second VirtualService for a redirect from ``www``.
+An annotation lists the sites from which they were generated.
 If these sites no longer give the same resources, somebody has edited them, and they are not overwritten.
 """
 
@@ -26,6 +27,7 @@ from meshd.config.documents.publish import (
     route_host,
     route_resources,
     wants_https,
+    www_alias,
 )
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
@@ -43,7 +45,7 @@ Routes = dict[Site, Destination]
 
 @attrs.frozen
 class Plan:
-    """A change of the configuration. ``writes`` come first, so that a route never outlasts its password."""
+    """A change of the configuration. Without a ``site``, ``writes`` come first, so that no route outlasts its password."""
 
     writes: tuple[Resource, ...] = ()
     deletions: tuple[ObjectName, ...] = ()
@@ -52,6 +54,8 @@ class Plan:
     is_plain_by_choice: bool = False
     """Whether the user has written ``http://`` for its host."""
     notes: tuple[str, ...] = ()
+    alias: str = ""
+    """The host that redirects to the site."""
 
 
 def location(site: Site) -> str:
@@ -109,14 +113,22 @@ class Planner:
     root_namespace: str = GATEWAY_NAMESPACE
     """Where passwords belong: a Gateway selects the gateways of all namespaces, but a Password does so only from there."""
 
-    def publish(self, site: Site, destination: Destination, password: SitePassword | None = None) -> Plan:
-        """Add or update one site. Without a scheme or a password, it keeps the present one.
+    def publish(
+        self,
+        site: Site,
+        destination: Destination,
+        password: SitePassword | None = None,
+        *,
+        redirect_www: bool | None = None,
+    ) -> Plan:
+        """Add or update one site. Without a scheme, a password or ``redirect_www``, it keeps the present one.
 
         Raises:
             MeshdError: this would change another site or an edit, or the site cannot work.
         """
         routes = self._routes(site)
-        self._check_others(site)
+        self._check_not_redirected(site)
+        self._check_others(site, route_host(site))
         self._check_wildcards(site, routes)
         old = next((each for each in routes if location(each) == location(site)), None)
         if old is not None:
@@ -132,8 +144,13 @@ class Planner:
         self._check_scheme(resolved)
         passwords = [self._password(password, resolved, explicit=site.https is False)] if password else []
         notes = (*self._password_notes(site, passwords), *self._other_host_notes(site, destination, passwords))
+        alias = self._choose_alias(site, redirect_www)
+        if alias:
+            notes += (f"{alias} redirects to {site.host}",)
         return Plan(
-            (*passwords, *self._resources(routes)),
+            (*passwords, *self._resources(routes, redirect_www=bool(alias))),
+            deletions=() if alias else self._stored_redirect(site),
+            alias=alias,
             site=resolved,
             is_plain_by_choice=False in schemes,
             notes=notes,
@@ -146,13 +163,15 @@ class Planner:
             MeshdError: it is not published, or its resources were edited.
         """
         before = self._routes(site)
+        if not before:
+            self._check_not_redirected(site)
         routes = {each: before[each] for each in before if location(each) != location(site)}
         if len(routes) == len(before):
             known = sorted(location(each) for row in self.rows for each in _annotated_routes(row))
             hint = f"it has published {', '.join(known)}" if known else "`meshd get vs` lists all routes"
             raise MeshdError(f"{location(site)} was not published with `meshd publish`; {hint}")
         paths = [each.path for each in routes if each.host == site.host]
-        deletions, notes = [] if routes else _names(site), []
+        deletions, notes = [] if routes else [*_names(site)[:2], *self._stored_redirect(site)], []
         for row, owner in self._passwords(site.host):
             # A password also covers the longer paths of other services.
             if not any(includes_path(owner.path, each) for each in paths):
@@ -163,9 +182,29 @@ class Planner:
             elif owner.path == site.path:
                 notes.append(f"the password stays for the longer paths; {_delete_hint(row)}")
         # The remaining paths keep their scheme.
+        return Plan(tuple(self._as_stored(site, routes)), tuple(deletions), notes=tuple(notes))
+
+    def _choose_alias(self, site: Site, redirect_www: bool | None) -> str:
+        """The host that redirects to a site; "" for none."""
+        if redirect_www is None:
+            redirect_www = bool(self._stored_redirect(site))
+        if not redirect_www:
+            return ""
+        alias = www_alias(site.host)
+        if not alias:
+            raise MeshdError(f"--redirect-www needs a DNS name such as example.com, and not {site.host}")
+        self._check_others(site, alias)
+        return alias
+
+    def _stored_redirect(self, site: Site) -> tuple[ObjectName, ...]:
+        """The VirtualService that redirects to a site, if it exists."""
+        return tuple(filter(self._row, _names(site)[2:]))
+
+    def _as_stored(self, site: Site, routes: Routes) -> list[Resource]:
+        """The resources for routes, with the present scheme and redirect of the site's host."""
         https = self._stored_https(site)
-        writes = _generate({each: (routes[each], each.host in https) for each in routes})
-        return Plan(tuple(writes), tuple(deletions), notes=tuple(notes))
+        resolved = {each: (routes[each], each.host in https) for each in routes}
+        return _generate(resolved, redirect_www=bool(self._stored_redirect(site)))
 
     def _row(self, name: ObjectName) -> ObjectRow | None:
         return next((row for row in self.rows if ObjectName(row.full_kind, row.name, row.namespace) == name), None)
@@ -178,8 +217,8 @@ class Planner:
     def _routes(self, site: Site) -> Routes:
         """The published sites that share their resources with this one."""
         stored = [self._row(each) for each in _names(site)]
-        routes, https = _annotated_routes(stored[1]) if stored[1] else {}, self._stored_https(site)
-        expected = [each["spec"] for each in _generate({each: (routes[each], each.host in https) for each in routes})]
+        routes = _annotated_routes(stored[1]) if stored[1] else {}
+        expected = [each["spec"] for each in self._as_stored(site, routes)]
         for row in filter(None, stored):
             self._check_unedited(row, _spec(row) in expected)
         return routes
@@ -191,12 +230,19 @@ class Planner:
                 f"`meshd edit {row.kind} {row.name} -n {row.namespace}`, or discard the changes with --force"
             )
 
-    def _check_others(self, site: Site) -> None:
+    def _check_not_redirected(self, site: Site) -> None:
+        target = www_alias(site.host)
+        if target and self._stored_redirect(Site(target)):
+            raise MeshdError(
+                f"{site.host} redirects to {target}: end this with `meshd publish SERVICE {target} --no-redirect-www`"
+            )
+
+    def _check_others(self, site: Site, host: str) -> None:
         own = [self._row(each) for each in _names(site)]
-        others = [row for row in self.rows if row not in own and _names_host(row, route_host(site))]
+        others = [row for row in self.rows if row not in own and _names_host(row, host)]
         if others and not self.force:
             raise MeshdError(
-                f"{route_host(site)} already belongs to {' and '.join(map(_title, others))}: change or delete that, "
+                f"{host} already belongs to {' and '.join(map(_title, others))}: change or delete that, "
                 "or use --force if it is for another gateway"
             )
 
@@ -226,8 +272,10 @@ class Planner:
         if site.https and not self.has_acme:
             raise MeshdError(f"HTTPS for {site.host} needs a certificate: start the control plane with --acme EMAIL")
 
-    def _resources(self, routes: Routes) -> list[Resource]:
-        return _generate({each: (routes[each], self._has_https(each, routes)) for each in routes})
+    def _resources(self, routes: Routes, *, redirect_www: bool) -> list[Resource]:
+        return _generate(
+            {each: (routes[each], self._has_https(each, routes)) for each in routes}, redirect_www=redirect_www
+        )
 
     def _password(self, password: SitePassword, site: Site, *, explicit: bool) -> Resource:
         if is_wildcard(site.host):
@@ -296,17 +344,23 @@ def _is_generated(row: ObjectRow, site: Site) -> bool:
     return expected is not None and expected["spec"] == _spec(row)
 
 
-def _generate(routes: Mapping[Site, tuple[Destination, bool]]) -> list[Resource]:
-    """The Gateway and the VirtualService of one host, from the destination of each site and whether it has HTTPS."""
+def _generate(routes: Mapping[Site, tuple[Destination, bool]], *, redirect_www: bool) -> list[Resource]:
+    """The resources of one host, from the destination of each site and whether it has HTTPS."""
     resolved = {attrs.evolve(site, https=https): destination for site, (destination, https) in routes.items()}
-    resources = route_resources(resolved, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True, shares_gateway=False)
+    www_hosts = {site.host for site in routes if redirect_www}
+    resources = route_resources(
+        resolved, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True, shares_gateway=False, www_hosts=www_hosts
+    )
     text = " ".join(sorted(f"{site_text(site)}={each.host}:{each.port}" for site, (each, _) in routes.items()))
-    return [_annotate(each, text) if each["kind"] == "VirtualService" else each for each in resources]
+    if not resources:
+        return []
+    gateway, virtual_service, *redirects = resources
+    return [gateway, _annotate(virtual_service, text), *redirects]
 
 
 def _names(site: Site) -> list[ObjectName]:
-    """The Gateway and the VirtualService of a site."""
-    resources = _generate({site: (Destination("", 0), False)})
+    """The Gateway and the VirtualService of a site, and then that for a redirect, if its host can have one."""
+    resources = _generate({site: (Destination("", 0), False)}, redirect_www=True)
     return [
         ObjectName(f"{each['kind']}.networking.istio.io", each["metadata"]["name"], GATEWAY_NAMESPACE)
         for each in resources

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -23,6 +23,8 @@ Resource = dict[str, Any]
 API_VERSION: Final = "networking.istio.io/v1"
 ANNOTATION: Final = "meshd.dev/published"
 """On a VirtualService ``SITE=SERVICE:PORT`` for each site, and on a Password its site."""
+REDIRECT_WWW_LABEL: Final = "meshd.dev/redirect-www"
+"""On a container, the same as ``--redirect-www``."""
 INGRESS_SELECTOR: Final[Mapping[str, str]] = {"istio": "ingressgateway"}
 HTTP_PORT: Final = 80
 HTTPS_PORT: Final = 443
@@ -141,6 +143,14 @@ def wants_https(site: Site, *, has_acme: bool) -> bool:
     return has_acme and is_public_name(site.host) if site.https is None else site.https
 
 
+def www_alias(host: str) -> str:
+    """The host with ``www.``, or without it if it begins so; "" if there is no such name."""
+    alias = host.removeprefix("www.") if host.startswith("www.") else f"www.{host}"
+    if is_full_name(host) and is_full_name(alias) and not any(check_fqdn(alias, ())):
+        return alias
+    return ""
+
+
 def route_host(site: Site) -> str:
     """The host of the site's VirtualService."""
     return "*" if _is_short_name(site.host) else site.host
@@ -154,6 +164,7 @@ def route_resources(
     selector: Mapping[str, str] = INGRESS_SELECTOR,
     redirect: bool = False,
     shares_gateway: bool = True,
+    www_hosts: Collection[str] = (),
 ) -> list[Resource]:
     """A Gateway for all exact hosts, and a VirtualService for each one. The HTTPS server needs ``--acme``.
 
@@ -164,6 +175,7 @@ def route_resources(
         selector: The labels of the gateway.
         redirect: Add a server that redirects HTTP to HTTPS. A gateway with its own ``--acme`` does this by itself.
         shares_gateway: False gives each host a Gateway of its own.
+        www_hosts: The hosts to which their ``www_alias`` redirects, unless it has routes itself.
 
     Raises:
         ConfigError: a host is published both with and without HTTPS.
@@ -183,6 +195,14 @@ def route_resources(
         gateways.setdefault(gateway, {})[host] = bool(sites[0].https)
         spec = {"hosts": [host], "gateways": [gateway], "http": [_rule(site, routes[site]) for site in sites]}
         virtual_services.append(_resource("VirtualService", resource_name, namespace, spec))
+        if host in www_hosts and (alias := www_alias(host)) and alias not in by_host:
+            gateways[gateway][alias] = gateways[gateway][host]
+            # The alias has no password, so it must not share a VirtualService with the routes of the host.
+            rule = {"redirect": {"authority": host, "redirectCode": HTTPStatus.PERMANENT_REDIRECT.value}}
+            spec = {"hosts": [alias], "gateways": [gateway], "http": [rule]}
+            virtual_services.append(
+                _resource("VirtualService", f"{name}-to-{_dotless_name_part(host)}", namespace, spec)
+            )
     specs = {
         gateway: {"selector": dict(selector), "servers": _servers(hosts, redirect=redirect)}
         for gateway, hosts in gateways.items()
@@ -191,7 +211,10 @@ def route_resources(
 
 
 def server_resources(
-    published: Iterable[tuple[Site, Destination]], selector: Mapping[str, str] = INGRESS_SELECTOR
+    published: Iterable[tuple[Site, Destination]],
+    selector: Mapping[str, str] = INGRESS_SELECTOR,
+    *,
+    redirect_www: bool = False,
 ) -> list[Resource]:
     """The resources for servers outside a mesh. Several servers of one site share its requests.
 
@@ -206,7 +229,8 @@ def server_resources(
     unique = {entry["metadata"]["name"]: entry for entry in entries.values()}
     # A plain wildcard would get the requests of the automatic redirect. Without plain sites, port 80 stays optional.
     redirect = not all(site.https for site in routes)
-    return [*route_resources(routes, selector=selector, redirect=redirect), *unique.values()]
+    www_hosts = {site.host for site in routes if redirect_www}
+    return [*route_resources(routes, selector=selector, redirect=redirect, www_hosts=www_hosts), *unique.values()]
 
 
 def resources_text(resources: Iterable[Resource]) -> str:

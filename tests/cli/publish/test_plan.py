@@ -42,10 +42,10 @@ class Store:
     def planner(self, *, force: bool = False) -> Planner:
         return Planner([row_of(each) for each in self.resources.values()], self.has_acme, force)
 
-    def publish(self, service: str, site: str, *paths: str, force: bool = False) -> Plan:
+    def publish(self, service: str, site: str, *paths: str, force: bool = False, www: bool | None = None) -> Plan:
         password = SitePassword(USERS, paths) if paths else None
         destination = Destination(f"{service}.default.svc.cluster.local", 80)
-        return self._apply(self.planner(force=force).publish(parse_site(site), destination, password))
+        return self._apply(self.planner(force=force).publish(parse_site(site), destination, password, redirect_www=www))
 
     def unpublish(self, site: str, *, force: bool = False) -> Plan:
         return self._apply(self.planner(force=force).unpublish(parse_site(site)))
@@ -255,7 +255,7 @@ def test_the_service_and_its_port() -> None:
 @pytest.mark.slow
 async def test_a_gateway_serves_the_sites(mesh: Mesh) -> None:
     store = Store()
-    store.publish("shop", "a.com", "/admin")
+    store.publish("shop", "a.com", "/admin", www=True)
     store.publish("api", "a.com/api")
     store.publish("api", "b.com")
     mesh.service("shop")
@@ -268,4 +268,32 @@ async def test_a_gateway_serves_the_sites(mesh: Mesh) -> None:
     (await edge.call("GET https://a.com/admin", headers=LOGIN)).expect(served_by="shop")
     (await edge.call("GET https://b.com/admin")).expect(served_by="api")
     (await edge.call("GET http://a.com/admin")).expect(status=301)
+    (await edge.call("GET http://www.a.com/admin")).expect(status=301)
+    redirect = await edge.call("GET https://www.a.com/admin?b")
+    assert (redirect.status, redirect.headers["location"]) == (308, "https://a.com/admin?b")
     assert not mesh.control.findings
+
+
+@pytest.mark.parametrize(("host", "alias"), [("a.com", "www.a.com"), ("www.a.com", "a.com")])
+def test_a_redirect_stays_until_it_is_ended(host: str, alias: str) -> None:
+    store = Store()
+    store.publish("shop", host)
+    without = dict(store.resources)
+    store.publish("api", f"{host}/api", www=True)
+    store.unpublish(f"{host}/api")
+    assert store.publish("shop", host).alias == alias
+    with pytest.raises(MeshdError, match="--no-redirect-www"):
+        store.publish("api", alias, force=True)
+    store.publish("shop", host, www=False)
+    assert store.resources == without
+    store.publish("shop", host, www=True)
+    store.unpublish(host)
+    assert not store.resources
+
+
+@pytest.mark.parametrize("host", ["a.com", "*.b.com", "localhost", "10.0.0.1", "www.com"])
+def test_a_redirect_needs_a_free_name(host: str) -> None:
+    store = Store()
+    store.publish("blog", "www.a.com")
+    with pytest.raises(MeshdError, match=r"already belongs|needs a DNS name"):
+        store.publish("shop", host, www=True)

@@ -16,6 +16,7 @@ import attrs
 
 from meshd.config.documents.passwords import includes_path
 from meshd.config.documents.publish import (
+    REDIRECT_WWW_LABEL,
     Destination,
     Resource,
     Site,
@@ -23,6 +24,7 @@ from meshd.config.documents.publish import (
     resources_text,
     route_resources,
     wants_https,
+    www_alias,
 )
 from meshd.config.documents.source import Entry, read_entries
 from meshd.config.kinds.problems import Level
@@ -43,6 +45,8 @@ from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Line, report
 
 ORIGIN: Final = "the label meshd.dev/host"
 NAME: Final = "docker"
+_ON: Final = frozenset({"true", "yes", "on", "1"})
+_OFF: Final = frozenset({"false", "no", "off", "0", ""})
 
 
 @attrs.frozen
@@ -55,6 +59,8 @@ class _Label:
     port: int = 0
     """0 while the service does not run."""
     password: str = attrs.field(default="", repr=False)
+    redirect_www: str = ""
+    """The value of this label, in lower case."""
 
     @property
     def location(self) -> str:
@@ -82,6 +88,8 @@ class PublishedSites:
     _conflicts: set[str] = attrs.field(factory=set, init=False)
     _refusals: set[str] = attrs.field(factory=set, init=False)
     _without_https: set[str] = attrs.field(factory=set, init=False)
+    _www_hosts: set[str] = attrs.field(factory=set, init=False)
+    _www_problems: set[str] = attrs.field(factory=set, init=False)
     _entries: tuple[Entry, ...] = attrs.field(default=(), init=False)
 
     def entries(self, workloads: Iterable[Workload]) -> tuple[Entry, ...]:
@@ -95,9 +103,37 @@ class PublishedSites:
         services = {site: owner.service for site in routes if (owner := self._owners.get(site.host + site.path))}
         self._protections = merge_labels(self._protected_sites(labels, services))
         passwords = list(protection_resources(self._protections, services, NAME))
-        if (routes, passwords) != (self._routes, self._passwords):
-            self._routes, self._passwords, self._entries = routes, passwords, self._read(routes, passwords)
+        www_hosts = self._find_www_hosts(labels)
+        if (routes, passwords, www_hosts) != (self._routes, self._passwords, self._www_hosts):
+            self._entries = self._read(routes, passwords, www_hosts)
+            self._routes, self._passwords, self._www_hosts = routes, passwords, www_hosts
         return self._entries
+
+    def _find_www_hosts(self, labels: Iterable[_Label]) -> set[str]:
+        """The hosts that get a redirect. One instance can ask for it, and an owner keeps it during a restart."""
+        hosts, self._www_problems = set(), set()
+        for label in (*labels, *self._owners.values()):
+            owner = self._owners.get(label.location)
+            if label.redirect_www in _OFF or owner is None or owner.service != label.service:
+                continue
+            if problem := self._find_www_problem(label):
+                self._www_problems.add(f"{label.site.host} of {label.service}: {problem}")
+            else:
+                hosts.add(label.site.host)
+        return hosts
+
+    def _find_www_problem(self, label: _Label) -> str:
+        alias = www_alias(label.site.host)
+        if label.redirect_www not in _ON:
+            return f'{label.redirect_www!r} is neither "true" nor "false"'
+        if not alias:
+            return "only a DNS name such as example.com can have one"
+        for owner in self._owners.values():
+            # No node agent has seen the alias in a label, so it must not take requests from another project.
+            is_foreign = owner.namespace != label.namespace and covers(owner.site.host, alias)
+            if is_foreign or owner.site.host == alias:
+                return f"{owner.service} publishes {owner.site.host}"
+        return ""
 
     def _find_password_labels(self, labels: Iterable[_Label]) -> dict[str, set[str]]:
         """A stopped service keeps its passwords, because other services may still serve their paths."""
@@ -140,6 +176,8 @@ class PublishedSites:
         yield from report(
             PROXIES, WARNING, "a project takes a path from another's host", sorted(self._taken_paths()), hint
         )
+        hint = f"correct the label {REDIRECT_WWW_LABEL} or meshd.dev/host"
+        yield from report(PROXIES, WARNING, "some hosts have no redirect from www", sorted(self._www_problems), hint)
         hint = "only users of both get in: write the same users, or separate paths, in the labels meshd.dev/password"
         yield from report(PROXIES, WARNING, "some paths have two passwords", find_conflicts(self._protections), hint)
         hint = (
@@ -228,11 +266,13 @@ class PublishedSites:
         return next((each.message for entry in entries for each in entry.findings if each.level is Level.ERROR), "")
 
     def _read(
-        self, routes: Mapping[Site, Destination | HTTPStatus], passwords: Iterable[Resource] = ()
+        self,
+        routes: Mapping[Site, Destination | HTTPStatus],
+        passwords: Iterable[Resource] = (),
+        www_hosts: Collection[str] = (),
     ) -> tuple[Entry, ...]:
-        text = resources_text(
-            (*route_resources(routes, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True), *passwords)
-        )
+        resources = route_resources(routes, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True, www_hosts=www_hosts)
+        text = resources_text((*resources, *passwords))
         return read_entries(self._loader, text, ORIGIN)
 
     @cached_property
@@ -250,6 +290,9 @@ def _labels_of(workload: Workload, allows: Callable[[str, str, str], bool]) -> I
     if password and read_label(password, parse_sites(registration.sites)) is None:
         # The node agent reports such a label. Its hosts must not be published without the password.
         return
+    redirect_www = dict(registration.labels).get(REDIRECT_WWW_LABEL, "").lower()
     texts = (each for each in registration.sites if allows(workload.namespace, workload.service_account, each))
     for site in () if workload.refused else parse_sites(texts):
-        yield _Label(site, workload.namespace, _service_of(workload), registration.ports[0].number, password)
+        yield _Label(
+            site, workload.namespace, _service_of(workload), registration.ports[0].number, password, redirect_www
+        )

@@ -6,7 +6,9 @@ from itertools import product
 
 import attrs
 import pytest
+import yaml
 
+from meshd.config.documents.text import as_object, to_yaml
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import documents
 from meshd.protocol.messages.proxy import ContainerPort
@@ -113,3 +115,28 @@ def test_a_wildcard_does_not_publish_a_refused_host_of_its_project_in_plaintext(
     shop = container("shop", f"http://{wildcard}", f"https://a.b.example.com{path}")
     assert statuses(shop) == [404]
     assert not statuses(shop, attrs.evolve(container("blog", "*.b.example.com"), namespace="other"))
+
+
+def redirected(value="true"):
+    shop = container("shop", "a.com")
+    return attrs.evolve(shop, registration=attrs.evolve(shop.registration, labels=(("meshd.dev/redirect-www", value),)))
+
+
+def test_the_label_of_one_instance_redirects_www():
+    sites = PublishedSites(allow_all, has_acme=True)
+    assert servers(sites, container("shop", "a.com"), redirected())["https"] == ("a.com", "www.a.com")
+    assert servers(sites, redirected("false"))["https"] == ("a.com",)
+    assert not list(sites.check())
+
+
+@pytest.mark.parametrize(("value", "other"), [("true", "www.a.com"), ("true", "*.a.com"), ("maybe", "b.com")])
+def test_a_redirect_takes_no_host_of_another_project(value, other):
+    sites = PublishedSites(allow_all, has_acme=True)
+    entries = sites.entries([redirected(value), attrs.evolve(container("blog", other), namespace="blog")])
+    assert sum(each.document.kind == "VirtualService" for each in entries) == 2
+    assert [line.text for line in sites.check()] == ["some hosts have no redirect from www"]
+
+
+def test_the_resources_can_be_printed():
+    values = [as_object(each.document) for each in PublishedSites(allow_all, has_acme=True).entries([redirected()])]
+    assert yaml.safe_load(to_yaml(values))[0]["spec"]["servers"][1]["tls"] == {"mode": "SIMPLE"}
