@@ -11,7 +11,14 @@ import trio
 
 from meshd.agent.client import Channel, ControlPlaneRequest, fill_message
 from meshd.errors import ConfigError
-from meshd.protocol.messages.admin import MAX_PACKED_PAGE_SIZE, PageQuery, PageResult
+from meshd.protocol.messages.admin import (
+    GZIP_WBITS,
+    MAX_PACKED_PAGE_SIZE,
+    MAX_PACKED_SCRAPE_SIZE,
+    SCRAPE_QUERY,
+    PageQuery,
+    PageResult,
+)
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.recorder import (
     MAX_RECALL_RECORDS,
@@ -82,16 +89,19 @@ async def upload_page(channel: Channel, header: bytes, fetch_page: FetchPage) ->
         return
     hint = f"read it at the proxy, as with `pilot-agent request GET {query.page}`"
     result = PageResult(query.number, problem=f"the page is too large: {hint}")
+    wbits, max_size = zlib.MAX_WBITS, MAX_PACKED_PAGE_SIZE
+    if query.query == SCRAPE_QUERY:
+        wbits, max_size = GZIP_WBITS, MAX_PACKED_SCRAPE_SIZE
     with trio.move_on_after(TIMEOUT):
         try:
-            compressor, packed = zlib.compressobj(), b""
+            compressor, packed = zlib.compressobj(wbits=wbits), bytearray()
             for piece in await fetch_page(query.page, query.query):
                 packed += compressor.compress(piece)
-                if len(packed) > MAX_PACKED_PAGE_SIZE:
+                if len(packed) > max_size:
                     break
                 await trio.lowlevel.checkpoint()
             packed += compressor.flush()
-            if len(packed) <= MAX_PACKED_PAGE_SIZE:
+            if len(packed) <= max_size:
                 result = PageResult(query.number, base64.b64encode(packed).decode())
         except ConfigError as error:
             result = PageResult(query.number, problem=str(error))

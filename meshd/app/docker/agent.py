@@ -25,6 +25,7 @@ from meshd.app.state import state_home
 from meshd.capture.docker.containers import DEFAULT_STOP_TIMEOUT, Container
 from meshd.capture.docker.engine import REQUEST_TIMEOUT, DockerEngine, refusal_of
 from meshd.capture.docker.kernel import Kernel
+from meshd.capture.docker.logs import ProxyLogs
 from meshd.capture.docker.messages import ProxyPlan
 from meshd.capture.docker.names import NameHistory
 from meshd.capture.docker.proxies import ProxyContext
@@ -35,7 +36,7 @@ from meshd.errors import ConnectionLost, MeshdError, StartError
 from meshd.net.abc import Connection
 from meshd.net.network import SocketNetwork
 from meshd.net.owners import run_job
-from meshd.protocol.messages.docker import REPORT_INTERVAL, ProxyTokenRequest
+from meshd.protocol.messages.docker import MAX_REPORTED_PROBLEMS, REPORT_INTERVAL, ProxyTokenRequest, fit_report
 from meshd.protocol.messages.node import JoinToken
 from meshd.protocol.messages.proxy import read, write
 from meshd.units import SECONDS
@@ -81,6 +82,7 @@ class DockerAgent:
                 if source := container.mounts.get(str(self.docker.socket)):
                     engine.second_path = self.kernel.machine_path(source)
             deps = attrs.evolve(deps, resolver=ComposeResolver(deps.resolver, engine, project))
+            logs = ProxyLogs(engine, self._state / "logs", deps.wall_clock)
             context = ProxyContext(
                 engine,
                 self.kernel,
@@ -90,6 +92,8 @@ class DockerAgent:
                 lambda index: self._connect_control(index, deps),
                 self._authorize,
                 image_name="" if container is None or self.docker.image else container.image_name,
+                adapters=self.docker.adapters_source({} if container is None else container.mounts),
+                keep_log=logs.follow,
             )
             if container is not None and project:
                 socket = str(self.docker.socket)
@@ -108,13 +112,18 @@ class DockerAgent:
             # systemd starts the engine after this. The control plane may need the engine, so it must not be awaited.
             deps.on_ready()
             async with trio.open_nursery() as nursery:
+                await nursery.start(logs.run)
                 nursery.start_soon(self._watch, watcher)
-                nursery.start_soon(run_job, self._send_reports, watcher)
+                nursery.start_soon(run_job, self._send_reports, watcher, logs)
                 await self._run_node_agent(network, attrs.evolve(deps, on_ready=lambda: None))
 
     @property
+    def _state(self) -> Path:
+        return self.settings.state or state_home(os.environ) / "agent"
+
+    @property
     def _history_file(self) -> Path:
-        return (self.settings.state or state_home(os.environ) / "agent") / "docker-names.json"
+        return self._state / "docker-names.json"
 
     def _load_history(self) -> NameHistory:
         try:
@@ -205,11 +214,16 @@ class DockerAgent:
         token = read(JoinToken, await agent.request(b"POST", "/v1/node/proxy-tokens", request), lenient=True).token
         return attrs.evolve(plan, token=token, trust_bundle=agent.roots, hostname=f"{plan.hostname}.{agent.node}")
 
-    async def _send_reports(self, watcher: EngineWatcher) -> None:
+    async def _send_reports(self, watcher: EngineWatcher, logs: ProxyLogs) -> None:
         while True:
             changed, pause = watcher.reported, REPORT_INTERVAL
             try:
-                await (await self._joined_agent()).request(b"PUT", "/v1/node/containers", write(watcher.report))
+                agent = await self._joined_agent()
+                report = watcher.report
+                if logs.problem:
+                    warnings = (logs.problem, *report.warnings)[:MAX_REPORTED_PROBLEMS]
+                    report = fit_report(attrs.evolve(report, warnings=warnings))
+                await agent.request(b"PUT", "/v1/node/containers", write(report))
                 watcher.joined.set()
             except MeshdError:
                 # The node agent logs the problems of its link.

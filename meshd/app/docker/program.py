@@ -33,6 +33,7 @@ from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel, receive_sockets
 from meshd.net.network import SocketNetwork
 from meshd.net.owners import run_job
+from meshd.protocol.messages.problems import HEALTH_PENDING, NEVER_LISTENED
 from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot import filters
 from meshd.protocol.snapshot.listener import FilterChain
@@ -91,6 +92,8 @@ class ContainerProxy:
             while proxy.feed is None:
                 await trio.lowlevel.checkpoint()
             await self._follow(channel, state, network, proxy)
+            # The last requests may explain why the application has ended, and leaving can take until the agent kills us.
+            await proxy.flush_access_log()
             await proxy.leave()
             nursery.cancel_scope.cancel()
 
@@ -115,6 +118,10 @@ class ContainerProxy:
             if not self.plan.is_gateway:
                 proxy.feed.agent.set_container(state.registered_host, state.ports, state.sites, state.password)
                 proxy.feed.agent.set_health(state.healthy, state.trouble)
+                gauge = proxy.registry().gauge(
+                    "meshd_application_healthy", "1 while the container is healthy and listens, else 0."
+                )
+                gauge.labels().set(int(is_working(state)))
             while (received := await _receive_state(channel)) is None:
                 channel.close()
                 try:
@@ -153,6 +160,11 @@ class ContainerProxy:
                 if message != sent:
                     await channel.send(sent := message)
                 await trio.sleep(REPORT_INTERVAL)
+
+
+def is_working(state: ContainerState) -> bool:
+    """Whether an application needs no alert. It may still be starting, or be a worker that never listens."""
+    return state.trouble in {"", NEVER_LISTENED, HEALTH_PENDING}
 
 
 def inbound_ports(snapshot: Snapshot) -> messages.InboundPorts:
@@ -245,6 +257,7 @@ def _sidecar(plan: ProxyPlan, state: ContainerState) -> Proxy:
         state=STATE,
         captured=True,
         limits=LIMITS,
+        adapters=Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
         advertise=Address(state.registered_host, 0),
         inbound=fixed("", messages.INBOUND_PORT),
         outbound=fixed("127.0.0.1", messages.OUTBOUND_PORT),
@@ -253,8 +266,7 @@ def _sidecar(plan: ProxyPlan, state: ContainerState) -> Proxy:
         health=ListenAddress.default("127.0.0.1", 15021),
     )
     role = SidecarRole(settings)
-    # A machine publishes only the tunnel ports of its containers.
-    return Proxy(settings, role, extra_tasks=role.extra_tasks, is_scrapable=state.registered_host == state.address)
+    return Proxy(settings, role, extra_tasks=role.extra_tasks, relays_metrics=True)
 
 
 def _gateway(plan: ProxyPlan) -> Proxy:
@@ -266,10 +278,10 @@ def _gateway(plan: ProxyPlan) -> Proxy:
         workload=_workload(plan),
         state=STATE,
         limits=LIMITS,
+        adapters=Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
         ports=tuple(PortMap(port, Address("", inner)) for port, inner in messages.GATEWAY_PORTS.items()),
     )
-    # It registers no address, and connects through the agent. Prometheus would get the machine's unpublished port.
-    return Proxy(settings, GatewayRole(settings), is_scrapable=False)
+    return Proxy(settings, GatewayRole(settings), relays_metrics=True)
 
 
 def main() -> None:

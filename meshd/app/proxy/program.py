@@ -30,6 +30,7 @@ from meshd.net.abc import Listener, Network
 from meshd.net.address import Address, is_loopback, is_wildcard_host
 from meshd.net.linux import require_linux
 from meshd.net.owners import process_problems, run_job
+from meshd.protocol.messages.admin import RELAY
 from meshd.protocol.messages.problems import UNUSED_SETTING
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Bindings, ReservedNetwork
@@ -128,8 +129,8 @@ class Proxy:
     """The role's pages of the admin interface."""
     health_pages: Callable[[ProcessDependencies, Action], Mapping[str, Action]] = lambda _deps, _metrics: {}
     """The role's pages of the health port. It gets the proxy's own page with metrics."""
-    is_scrapable: bool = True
-    """Whether Prometheus can reach the proxy at the address that it registers."""
+    relays_metrics: bool = False
+    """Whether Prometheus reads the metrics through the control plane, because it cannot reach the proxy's network."""
     istio_agent: ListenAddress = ListenAddress(None)
     """The address for the pages that scripts request from Istio's agent."""
     istio_metrics: ListenAddress = ListenAddress(None)
@@ -158,7 +159,7 @@ class Proxy:
     _server_addresses: dict[str, str] = attrs.field(factory=dict, init=False)
     """The addresses of the small servers, by flag."""
     metrics_address: str = attrs.field(default="", init=False)
-    """The address for Prometheus, once it is bound; "" if there is none."""
+    """The address for Prometheus, once it is bound, or ``RELAY``; "" if there is none."""
     _admin_server: PageServer | None = attrs.field(default=None, init=False)
     _counter: OnDemandCallCounter | None = attrs.field(default=None, init=False)
     _metrics: ProcessMetrics | None = attrs.field(default=None, init=False)
@@ -503,10 +504,14 @@ class Proxy:
             await self.leave()
         await self._finish()
 
-    async def _finish(self) -> None:
+    async def flush_access_log(self) -> None:
+        """Write the last lines. The time is limited."""
         if self._log_writer is not None:
             with trio.move_on_after(1):
                 await self._log_writer.flush()
+
+    async def _finish(self) -> None:
+        await self.flush_access_log()
         await self.on_end()
 
     def reload(self) -> None:
@@ -642,9 +647,11 @@ class Proxy:
 
     def _find_metrics_address(self, *, is_merged: bool) -> str:
         """The page of the health port also has the metrics of the application."""
+        if self.relays_metrics:
+            return RELAY
         addresses = self._server_addresses
         address = (addresses.get("health") if is_merged else "") or addresses.get("stats")
-        if not (address and self.is_scrapable):
+        if not address:
             return ""
         bound = Address.parse(address)
         if self.settings.scraping.localhost_only and not is_loopback(bound.host):

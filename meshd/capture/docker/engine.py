@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlencode
@@ -16,7 +17,7 @@ from urllib.parse import quote, urlencode
 from meshd.capture.docker.containers import Container, Summary
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Connection
-from meshd.net.http.client import HttpClient
+from meshd.net.http.client import HttpClient, StreamingResponse
 from meshd.net.network import SocketNetwork
 from meshd.net.timers import Timers
 from meshd.net.unix import connect_unix
@@ -105,6 +106,16 @@ class DockerEngine:
     async def remove(self, name: str) -> None:
         """Kill and remove a container, if it exists."""
         await self.attempt("DELETE", f"/containers/{quote(name)}?force=1&v=1")
+
+    @asynccontextmanager
+    async def follow_log(self, identifier: str, since: str) -> AsyncIterator[StreamingResponse]:
+        """The output of a container from a Unix time until its end, in frames that begin with a timestamp."""
+        query = urlencode({"follow": 1, "stdout": 1, "stderr": 1, "timestamps": 1, "since": since})
+        url = f"http://docker/containers/{identifier}/logs?{query}"
+        async with self._http.stream("GET", url, timeout=math.inf) as response:
+            if response.status != 200:
+                raise EngineError(response.status, f"the request for a log returned status {response.status}")
+            yield response
 
     async def watch(self, on_open: Callable[[], None], on_event: Callable[[Mapping[str, Any]], None]) -> None:
         """Report events until the engine ends the stream.

@@ -149,6 +149,8 @@ class DockerGateway:
         ports = dict(zip(GATEWAY_PORTS.values(), (settings.http_port, settings.https_port), strict=True))
         ipv6_ports = ports if is_wildcard_host(host) else {}
         owner = f"{self.context.image} {host} {settings.http_port} {settings.https_port}"
+        if self.context.adapters:
+            owner += f" {self.context.adapters}"
         present = await engine.inspect_running(self.name)
         if present is not None and present.labels.get(OWNER) == owner:
             # It usually has these ports already, but an earlier agent may have ended before it sent them.
@@ -203,6 +205,7 @@ class DockerGateway:
                     self.problem = f"the gateway exited with code {code}, and is restarting"
             nursery.cancel_scope.cancel()
 
+        self.context.keep_log(container.id, self.name, f"{NAME}.{GATEWAY_NAMESPACE}")
         self._link = ProxyLink(self.context, sockets=self._ipv6_sockets)
         async with trio.open_nursery() as nursery:
             try:

@@ -65,6 +65,10 @@ class ProxyContext:
     """Adds a join token, the roots, and the name of the machine. It waits until the machine has joined the mesh."""
     image_name: str = ""
     """It replaces the ID in ``image``. The containerd store before Docker 28.2 drops an image whose tag has moved."""
+    adapters: str = ""
+    """The machine's directory with the Python filters of all proxies. No label or mount of a project changes it."""
+    keep_log: Callable[[str, str, str], None] = lambda _identifier, _container, _service: None
+    """``ProxyLogs.follow``."""
 
 
 async def create_proxy(
@@ -79,6 +83,10 @@ async def create_proxy(
     """
     ports = range(messages.FIRST_CONTROL_PORT, messages.FIRST_CONTROL_PORT + context.control_planes)
     plan = attrs.evolve(await context.authorize(plan), control=",".join(f"https://127.0.0.1:{each}" for each in ports))
+    binds = []
+    if context.adapters:
+        plan = attrs.evolve(plan, has_adapters=True)
+        binds.append(f"{context.adapters}:{messages.ADAPTERS_DIRECTORY}:ro")
     inherited = [f"{variable}={value}" for variable in PROXY_VARIABLES if (value := os.environ.get(variable))]
     body = {
         **settings,
@@ -88,6 +96,7 @@ async def create_proxy(
         "Labels": {ROLE: "gateway" if plan.is_gateway else "sidecar", **settings["Labels"]},
         "HostConfig": {
             **settings["HostConfig"],
+            "Binds": binds,
             "SecurityOpt": ["no-new-privileges"],
             "Tmpfs": {"/var/lib/meshd": f"uid={user},gid={user},mode=700"},
         },

@@ -150,7 +150,7 @@ def seconds(text: str | float) -> float:
         raise typer.BadParameter(
             f"{text!r} is not a duration: expected seconds, or a value such as 250ms, 10m, 24h, 7d"
         ) from None
-    if not 0 <= value < 10 * 365 * 86400:
+    if not 0 <= value <= 10 * 365 * 86400:
         raise typer.BadParameter(f"{text!r} is out of range for a duration")
     return value
 

@@ -3,22 +3,27 @@
 groups:
 - name: meshd
   rules:
+  # Only the caller's proxy sees a missing service, and only the service's sidecar sees visitors that pass no gateway.
   - alert: ManyErrors
     annotations: {summary: "More than 5 % of the requests to {{ $labels.destination_service }} fail"}
     for: 5m
     expr: |
-      sum by (destination_service) (rate(istio_requests_total{reporter="source", response_code=~"5.."}[5m]))
-        / sum by (destination_service) (rate(istio_requests_total{reporter="source"}[5m])) > 0.05
+      max by (destination_service) (
+        sum by (destination_service, reporter) (rate(istio_requests_total{response_code=~"5.."}[5m]))
+        / sum by (destination_service, reporter) (rate(istio_requests_total[5m]))) > 0.05
   - alert: SlowRequests
     annotations: {summary: "The p99 latency of {{ $labels.destination_service }} is above 1 s"}
     for: 5m
     expr: |
-      histogram_quantile(0.99, sum by (destination_service, le) (
-        rate(istio_request_duration_milliseconds_bucket{reporter="source"}[5m]))) > 1000
+      max by (destination_service) (histogram_quantile(0.99, sum by (destination_service, reporter, le) (
+        rate(istio_request_duration_milliseconds_bucket[5m])))) > 1000
   - alert: ProxyDown
     annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} does not respond"}
     for: 2m
-    expr: up == 0 and on (job, instance) (up{job="meshd"} or last_over_time(meshd_build_info[1d]))
+    # Without a control plane, the state of the proxies whose metrics it relays is unknown.
+    expr: |
+      up == 0 and on (job, instance) (up{job="meshd"} or last_over_time(meshd_build_info[1d]))
+        unless (up{relayed="true"} and on () absent(citadel_server_root_cert_expiry_timestamp))
   - alert: ServiceDown
     annotations: {summary: "An instance of {{ or $labels.service $labels.pod $labels.instance }} does not respond"}
     for: 2m

@@ -23,7 +23,7 @@ from cryptography import x509
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.control.api.context import ApiContext, ApiLimits
 from meshd.control.api.operator.handlers import OperatorApiHandlers
-from meshd.control.api.operator.pages import ProxyPages
+from meshd.control.api.operator.pages import RESULTS_PATH, ProxyPages
 from meshd.control.api.operator.recorder import RecordedRequestSearch, RecordedRequestWatch
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.proxy.handlers import ProxyApi
@@ -53,6 +53,7 @@ from meshd.net.http.abc import ServerStream, read_all
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.timers import next_tick
 from meshd.net.token_bucket import Buckets
+from meshd.protocol.messages.admin import MAX_SCRAPE_MESSAGE_SIZE
 from meshd.protocol.messages.heartbeat import HEARTBEAT_HEADER, HEARTBEAT_INTERVAL, HEARTBEAT_STATUS
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE, SEND_TIMEOUT
 from meshd.protocol.messages.proxy import (
@@ -117,6 +118,7 @@ class ControlApi:
         )
         self.operator_handlers = OperatorApiHandlers(context, self.polling.version_of, self.graph.show)
         self.request_watch = RecordedRequestWatch(context, self.polling)
+        self.pages = ProxyPages(context, self.polling)
         self._rates = Buckets(context.limits.per_caller)
         polling = self.polling
         self._by_path: dict[tuple[bytes, str], Handler] = {
@@ -132,7 +134,7 @@ class ControlApi:
             **self.operator_handlers.handlers,
             **RecordedRequestSearch(context, polling).routes,
             **self.request_watch.routes,
-            **ProxyPages(context, polling).routes,
+            **self.pages.routes,
             **self.graph.routes,
             **self._routes_of_calls(),
             **context.routes,
@@ -231,6 +233,8 @@ class ControlApi:
             Refusal: the sender is not an operator.
         """
         limits = self._context.limits
+        if path == RESULTS_PATH and self.pages.awaits(caller):
+            return attrs.evolve(limits, max_body=MAX_SCRAPE_MESSAGE_SIZE)
         if path not in RESOURCE_PATHS:
             return limits
         self._context.access.require(caller, Role.VIEWER, "see the configuration")

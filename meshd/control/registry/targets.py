@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 
 import attrs
@@ -19,9 +19,12 @@ from meshd.control.peers.table import Peer
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
+from meshd.protocol.messages.admin import METRICS, RELAY
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, Registration
 
 CONTROL_JOB = "meshd-control"
+RELAYED = ":0"
+"""The address of a proxy whose metrics the control plane relays. Earlier releases can parse it in shared state."""
 
 
 @attrs.frozen
@@ -36,15 +39,31 @@ class Target:
     namespace: str
     version: str = ""
 
+    @property
+    def full_name(self) -> str:
+        """The name of its proxy in the whole mesh."""
+        return f"{self.name}.{self.namespace}"
+
+
+@attrs.frozen
+class Relay:
+    """Where one Prometheus reads the relayed metrics."""
+
+    address: str
+    path_of: Callable[[str], str]
+    """Gets the full name of a proxy."""
+
 
 def locate_metrics(registration: Registration, bound: str, caller: str) -> Registration:
     """Return the registration with an address for Prometheus that is valid on the control plane's machine, or none.
 
     Args:
         registration: The registration of a proxy.
-        bound: The address at which the proxy listens; "" if it has none.
+        bound: The address at which the proxy listens, or ``RELAY``; "" if it has none.
         caller: The address from which the proxy connects; "" if it runs on this machine.
     """
+    if bound == RELAY:
+        return attrs.evolve(registration, metrics=RELAYED)
     # Python refuses to convert a port with thousands of digits.
     with suppress(ConfigError, ValueError):
         address = Address.parse(bound)
@@ -90,20 +109,28 @@ def control_targets(local: Peer, others: Iterable[Peer]) -> Iterator[Target]:
             yield Target(str(address), peer.name, "control", CONTROL_JOB, CONTROL_NAMESPACE)
 
 
-def encode_targets(targets: Iterable[Target], reached: str, *, is_local: bool) -> bytes:
+def encode_targets(targets: Iterable[Target], reached: str, relay: Relay, *, is_local: bool) -> bytes:
     """Return the response for one Prometheus.
 
     Args:
         targets: If several have one address, the first one counts: a new proxy may have the port of a crashed one.
         reached: The address at which Prometheus has reached the control plane.
+        relay: For the targets without an address of their own.
         is_local: Whether Prometheus runs on the control plane's machine.
     """
-    groups: dict[str, dict[str, str]] = {}
+    groups: dict[str, dict[str, object]] = {}
     for target in targets:
+        labels = _labels(target)
+        if target.address == RELAYED:
+            name = target.full_name
+            labels |= {"instance": name, "relayed": "true", "__metrics_path__": relay.path_of(name)}
+            groups.setdefault(name, {"targets": [relay.address], "labels": labels})
+            continue
         address = Address.parse(target.address)
         if is_local or not is_loopback(address.host):
-            groups.setdefault(str(Address(address.host or reached, address.port)), _labels(target))
-    return json.dumps([{"targets": [address], "labels": labels} for address, labels in sorted(groups.items())]).encode()
+            instance = str(Address(address.host or reached, address.port))
+            groups.setdefault(instance, {"targets": [instance], "labels": labels})
+    return json.dumps([groups[instance] for instance in sorted(groups)]).encode()
 
 
 def _labels(target: Target) -> dict[str, str]:
@@ -111,5 +138,5 @@ def _labels(target: Target) -> dict[str, str]:
     if target.kind == "control":
         labels |= {"job": CONTROL_JOB, "__metrics_path__": "/metrics"}
     else:
-        labels |= {"proxy": target.name, "__metrics_path__": "/stats/prometheus"}
+        labels |= {"proxy": target.name, "__metrics_path__": METRICS}
     return {name: value for name, value in labels.items() if value}

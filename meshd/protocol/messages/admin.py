@@ -7,14 +7,25 @@ from typing import Final
 import attrs
 
 from meshd.protocol.messages.validators import require
+from meshd.units import MIB
 
 LOGGING: Final = "/logging"
-PAGES: Final = (LOGGING, "/stats", "/stats/prometheus", "/clusters", "/server_info", "/secrets")
+METRICS: Final = "/stats/prometheus"
+PAGES: Final = (LOGGING, "/stats", METRICS, "/clusters", "/server_info", "/secrets")
 """None of them changes the traffic or shows a secret. The control plane and the proxy both check this list."""
 MAX_QUERY_LENGTH: Final = 200
 """The query is sent in a header."""
 MAX_PACKED_PAGE_SIZE: Final = 45_000
 """Bytes after compression. With Base64, they fit into one message."""
+RELAY: Final = "relay"
+"""In ``METRICS_HEADER`` instead of an address: Prometheus must read the metrics through the control plane."""
+SCRAPE_QUERY: Final = "scrape"
+"""Asks such a proxy for its metrics. They are packed with gzip, which Prometheus reads, and may be larger."""
+MAX_PACKED_SCRAPE_SIZE: Final = 2 * MIB
+MAX_SCRAPE_MESSAGE_SIZE: Final = 3 * MIB
+"""With Base64."""
+GZIP_WBITS: Final = 31
+"""Selects the gzip format in ``zlib``."""
 
 _is_page = require(PAGES.__contains__, lambda _: f"expected one of {', '.join(PAGES)}")
 _is_query = require(

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from meshd.control.peers.table import Peer
-from meshd.control.registry.targets import Target, control_targets, encode_targets, locate_metrics
+from meshd.control.registry.targets import Relay, Target, control_targets, encode_targets, locate_metrics
 from meshd.protocol.messages.proxy import Registration
 
 
@@ -51,15 +51,17 @@ def test_the_addresses_of_control_planes():
 
 def test_each_prometheus_gets_each_address_once_and_as_it_reaches_it():
     addresses = {"new": ":15090", "crashed": ":15090", "private": "127.0.0.1:9000", "remote": "10.0.0.5:15090"}
+    addresses["container"] = locate_metrics(Registration(), "relay", "10.0.0.6").metrics
     targets = [Target(address, name, "sidecar", name, "default") for name, address in addresses.items()]
 
     def listed(reached, is_local):
-        groups = json.loads(encode_targets(targets, reached, is_local=is_local))
+        groups = json.loads(encode_targets(targets, reached, Relay("mesh:15014", str), is_local=is_local))
         return {each["labels"]["service"]: each["targets"][0] for each in groups}
 
     assert listed("127.0.0.1", True) == {
         "new": "127.0.0.1:15090",
+        "container": "mesh:15014",
         "private": "127.0.0.1:9000",
         "remote": "10.0.0.5:15090",
     }
-    assert listed("10.0.0.1", False) == {"new": "10.0.0.1:15090", "remote": "10.0.0.5:15090"}
+    assert listed("10.0.0.1", False) == {"container": "mesh:15014", "new": "10.0.0.1:15090", "remote": "10.0.0.5:15090"}

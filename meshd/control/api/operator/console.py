@@ -28,6 +28,7 @@ from meshd.control.api.operator.handlers import (
     show_configuration,
 )
 from meshd.control.api.operator.roles import ANONYMOUS, Role
+from meshd.control.api.operator.scrapes import RELAY_PREFIX, MetricsRelay
 from meshd.control.api.requests import Caller, Handler, Refusal, Request, Response, uncached_response
 from meshd.control.api.server import (
     ControlApi,
@@ -39,7 +40,7 @@ from meshd.control.api.server import (
     serve_request,
 )
 from meshd.control.ca.signing.rotation import Report
-from meshd.control.registry.targets import control_targets, encode_targets, proxy_targets
+from meshd.control.registry.targets import Relay, control_targets, encode_targets, proxy_targets
 from meshd.control.sources.supervisor import SourceStatus
 from meshd.net.address import is_ip_literal
 from meshd.net.http.abc import ServerStream
@@ -137,6 +138,11 @@ class OperatorApi:
     """The accepted names in the Host header."""
     _private: bool = False
     """Whether only operators can use the port."""
+    _relay: MetricsRelay = attrs.field(init=False)
+
+    @_relay.default
+    def _create_relay(self) -> MetricsRelay:
+        return MetricsRelay(self._context, self._api)
 
     async def handle(self, stream: ServerStream) -> None:
         """Respond to one request on port 15014."""
@@ -148,6 +154,9 @@ class OperatorApi:
         # it sends.
         if method in READ_METHODS and (file := static_response(path, stream.request.headers)):
             return file
+        if method in READ_METHODS and path.startswith(RELAY_PREFIX):
+            # The path contains its own credential.
+            return await self._relay.scrape(stream)
         self._admit(stream)
         if method == b"POST":
             return await self._handle_post(stream, path.removeprefix("/debug/"))
@@ -309,7 +318,9 @@ class OperatorApi:
             *nodes.silent.targets,
         )
         caller = Caller(stream.connection.peer, reached=stream.connection.local.host)
-        return uncached_response(encode_targets(targets, caller.reached, is_local=not caller.from_outside))
+        # Unlike the address of the socket, the Host header is also right behind a published port.
+        relay = Relay(stream.request.authority.decode("ascii", "replace"), self._relay.path_of)
+        return uncached_response(encode_targets(targets, caller.reached, relay, is_local=not caller.from_outside))
 
     def statistics(self) -> dict[str, object]:
         """Return the counters of the control plane's parts."""

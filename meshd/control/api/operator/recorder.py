@@ -98,7 +98,8 @@ class OpenQueries(Generic[R]):
     async def receive(self, request: Request) -> Response:
         """The handler for the results of proxies. Late and repeated results are accepted and ignored."""
         node = self._polling.node_of(request)
-        result = read(self._result_type, request.body)
+        # The server has limited the size of the body.
+        result = read(self._result_type, request.body, limit=len(request.body))
         if (receiver := self.receivers.get(result.number)) is not None:
             receiver(node, result)
         return Response(204, headers=())
