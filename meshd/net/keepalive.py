@@ -50,12 +50,15 @@ def time_until_probe(source: Address, destination: Address) -> float | None:
     return None
 
 
-def shorten_keepalive(sock: socket.socket, seconds: int) -> None:
-    """Send the first probe, and each further one, after this time at the latest."""
+def shorten_keepalive(sock: socket.socket, seconds: int) -> bool:
+    """Send the first probe, and each further one, after this time at the latest. Returns whether that is a change."""
+    has_changed = False
     with suppress(OSError):
         for option in (socket.TCP_KEEPINTVL, TCP_KEEPIDLE):
             if seconds < sock.getsockopt(socket.IPPROTO_TCP, option):
                 sock.setsockopt(socket.IPPROTO_TCP, option, seconds)
+                has_changed = True
+    return has_changed
 
 
 def has_timed_out(sock: socket.socket) -> bool:

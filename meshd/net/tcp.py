@@ -132,6 +132,7 @@ class SocketConnection:
         "_recv",
         "_sock",
         "destination",
+        "has_copied_keepalive",
         "local",
         "on_hangup",
         "peer",
@@ -146,6 +147,7 @@ class SocketConnection:
         """The original destination, if the kernel does not know it."""
         self.tls: TlsInfo | None = None
         self.on_hangup: Callable[[], None] | None = None
+        self.has_copied_keepalive = False
         self._sock = sock
         self._recv: Callable[[int], bytes] = sock.recv
         self.poller = poller
@@ -348,8 +350,8 @@ class SocketConnection:
             name = client._sock.getsockname()
             bound = Address(name[0].removeprefix("::ffff:"), name[1])
             remaining = time_until_probe(client.peer, original_destination(client._sock, bound) or bound)
-            if remaining is not None:
-                shorten_keepalive(self._sock, max(1, round(remaining + age)))
+            if remaining is not None and shorten_keepalive(self._sock, max(1, round(remaining + age))):
+                self.has_copied_keepalive = True
 
     def has_timed_out(self) -> bool:
         """Whether sent data has had no answer for the time of the keep-alive settings."""

@@ -25,6 +25,11 @@ class ProxyCounters:
     def __init__(self, registry: Registry) -> None:
         self.accepted = registry.counter("meshd_downstream_connections_total", "Connections accepted.", ("listener",))
         self.open = registry.gauge("meshd_downstream_connections", "Connections that are open now.", ("listener",))
+        self.reused = registry.counter(
+            "meshd_downstream_connections_reused_total",
+            "Accepted TCP connections that needed no handshake, because of tcpConnectionReuse.",
+            ("listener",),
+        )
         self.refused = registry.counter(
             "meshd_downstream_connections_refused_total",
             "Connections that the proxy closed before their first request, by reason.",

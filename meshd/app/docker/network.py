@@ -207,6 +207,8 @@ class ContainerNetwork:
 
     def adopt(self, state: ContainerState) -> None:
         """Use another state from now on."""
+        if state.peers != self._state.peers:
+            self._renew_tcp_pool()
         self._state, self._peers = state, PeerIndex.of(state.peers)
         self._instances.clear()
         self._addresses_by_service.clear()
@@ -223,6 +225,15 @@ class ContainerNetwork:
         # A labelled container has got the address of an outsider. The agent releases it only after this state.
         for host in self._passed_through.keys() & self._peers.by_address.keys():
             self._passed_through.pop(host).abort()
+
+    def _renew_tcp_pool(self) -> None:
+        """Let ``connect`` decide about the next TCP connections, because it avoids a container that is stopping."""
+        config = self.current_config()
+        if config is None or not config.snapshot.reuses_tcp:
+            return
+        for pool in {each.connector.tcp_pool for each in config.upstreams.values()}:
+            if pool is not None:
+                pool.renew()
 
     def _reconnect(self, services: set[str]) -> None:
         """Let ``connect`` decide about the next requests to these services."""

@@ -122,6 +122,13 @@ class TlsContexts:
             )
         return identity
 
+    def is_current(self, context: ssl.SSLContext) -> bool:
+        """Whether a context of the mesh has the present certificate, roots, revocation lists and bans.
+
+        Raises as ``identity``.
+        """
+        return self.identity() is self._built_for and context in self._mesh_contexts.values()
+
     def fault_of(self, credential: Credential) -> str:
         """Return why all peers would reject this certificate, "" if no reason is visible in it."""
         # Most sidecars have no such certificates.

@@ -1,8 +1,9 @@
-"""The settings of ProxyConfig for which a proxy also has flags. The proxy decides between the two. Pure."""
+"""The settings for a whole proxy. If it also has a flag for one of them, the proxy decides between the two. Pure."""
 
 from __future__ import annotations
 
-from meshd.config.kinds.mesh.proxy_config import ConnectionSettings, ProxyConfig
+from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.kinds.mesh.proxy_config import ConnectionSettings
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.protocol.snapshot.root import ProcessSettings
 
@@ -10,10 +11,14 @@ MIN_WINDOW_SIZE = 65_535
 """RFC 9113 section 6.9.2."""
 
 
-def process_settings(config: ProxyConfig) -> ProcessSettings | None:
+def process_settings(mesh_config: MeshConfig) -> ProcessSettings | None:
     """None if the configuration has no such setting."""
+    config = mesh_config.defaultConfig
     settings = ProcessSettings(
-        _seconds(config.terminationDrainDuration), _seconds(config.drainDuration), _limits(config.connectionSettings)
+        _seconds(config.terminationDrainDuration),
+        _seconds(config.drainDuration),
+        _limits(config.connectionSettings),
+        reuses_tcp=mesh_config.tcpConnectionReuse,
     )
     return None if settings == ProcessSettings() else settings
 

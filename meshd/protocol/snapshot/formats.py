@@ -199,6 +199,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("gatewayTopology for one gateway", 8, "Registration.topology", protects=True),
     Feature("", 8, "Registration.dns", "Listener.kept_addresses", protects=False),
     Feature("the label meshd.dev/password", 9, "Registration.password", protects=True),
+    Feature("tcpConnectionReuse", 10, "ProcessSettings.reuses_tcp", protects=False),
     # An older proxy has these gaps with any configuration, so it would gain nothing by keeping its old one.
     Feature(
         "passwords, scopes and policies for rewritten paths and hosts", 10, "Listener.needs_aliases", protects=False

@@ -202,13 +202,15 @@ class SecretRef:
 
 @attrs.frozen
 class ProcessSettings:
-    """Settings of ProxyConfig that a flag of the proxy replaces. None means that the mesh has no value."""
+    """Settings for the whole proxy. A flag replaces those of ProxyConfig. None means that the mesh has no value."""
 
     termination_drain: float | None = None
     """Seconds for running exchanges when the proxy stops."""
     drain: float | None = None
     """The same when a listener, a filter chain or the process is replaced."""
     limits: HttpOverrides | None = None
+    reuses_tcp: bool = False
+    """MeshConfig's ``tcpConnectionReuse``."""
 
 
 @attrs.frozen
@@ -266,6 +268,11 @@ class Snapshot:
         process = self.process or ProcessSettings()
         configured = process.termination_drain if stopping else process.drain
         return default if configured is None else configured
+
+    @property
+    def reuses_tcp(self) -> bool:
+        """Whether a mutual TLS connection may carry several TCP connections, one after the other."""
+        return self.process is not None and self.process.reuses_tcp
 
     @property
     def served_certificates(self) -> tuple[str, ...]:

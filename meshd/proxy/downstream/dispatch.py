@@ -7,14 +7,14 @@ that accepted it.
 
 Steps: read the first bytes if they matter (``inspector.py``) -> filter chain -> TLS with the current certificates ->
 connection filters. Connections that fail one of these steps are refused here. If a client is silent, its server may
-speak first: see ``greetings.py``.
+speak first: see ``greetings.py``. A further stream of a reusable connection (``reuse.py``) skips only the handshake.
 """
 
 from __future__ import annotations
 
 import math
 from functools import partial
-from typing import Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import attrs
 import trio
@@ -32,10 +32,11 @@ from meshd.net.tcp import SocketConnection
 from meshd.net.tls.connection import refuse_protocols
 from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_ipv6
 from meshd.protocol.snapshot.chains import ConnectionProperties, protects_only_requests, request_filters, select_chain
-from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
     HTTP1_OFFER,
+    REUSE_ALPN,
     VIRTUAL_INBOUND,
     VIRTUAL_OUTBOUND,
 )
@@ -55,7 +56,7 @@ from meshd.proxy.downstream.inspector import (
 )
 from meshd.proxy.downstream.speakers import Speaker
 from meshd.proxy.downstream.tcp import TcpConnection
-from meshd.proxy.tls.provider import has_no_common_alpn
+from meshd.proxy.tls.provider import has_no_common_alpn, has_operator_trust
 from meshd.proxy.upstream.inbound import SOURCE_IPV4, SOURCE_IPV6
 from meshd.request.exchange import (
     ConnectionFilter,
@@ -65,6 +66,9 @@ from meshd.request.exchange import (
     is_async_filter,
     namespace_of,
 )
+
+if TYPE_CHECKING:
+    from meshd.proxy.downstream.reuse import KeptConnection
 
 _CAPTURING_LISTENERS: Final = frozenset({VIRTUAL_INBOUND, VIRTUAL_OUTBOUND})
 
@@ -134,16 +138,18 @@ class NewConnection:
         connection: The connection.
         listener: The name of the listener that accepted it.
         bound: The address that accepted it.
-        direct: The address of the load balancer, when it opened the connection for a client.
     """
 
-    __slots__ = ("bound", "connection", "direct", "listener")
+    __slots__ = ("bound", "connection", "direct", "kept", "listener")
 
-    def __init__(self, connection: Connection, listener: str, bound: Address, direct: Address | None) -> None:
+    def __init__(self, connection: Connection, listener: str, bound: Address) -> None:
         self.connection: Final = connection
         self.listener: Final = listener
         self.bound: Final = bound
-        self.direct: Final = direct
+        self.direct: Address | None = None
+        """The address of the load balancer, when it opened the connection for a client."""
+        self.kept: KeptConnection | None = None
+        """Set by the handshake if the connection can carry further streams."""
 
 
 class FilterChainConnection:
@@ -215,6 +221,8 @@ async def choose_chain(
     if matched.captured and is_connection_loop(connection, matched, context.deps.own_connections):
         context.refuse(connection, name, "loop", LOOP_REASON)
         return None
+    if accepted.kept is not None:
+        return await _accept_stream(context, accepted, config, matched, accepted.kept)
     sniffed = await sniff(context, connection, matched) if matched.inspects else OPAQUE
     if sniffed is None:
         return await _choose_for_silent_client(context, accepted, config, matched)
@@ -249,7 +257,8 @@ async def _enter_chain(
         return None
     chain = matched.listener.chains_by_id[id(found)]
     if found.tls is not None:
-        secured = await _handshake(context, accepted, chain, sniffed, matched.port)
+        reusable = _allows_reuse(accepted, config, matched, sniffed, found)
+        secured = await _handshake(context, accepted, chain, sniffed, matched.port, reusable=reusable)
         if secured is None:
             return None
         connection = secured
@@ -259,13 +268,66 @@ async def _enter_chain(
         if await sends_request(connection):
             chain = matched.listener.chains_by_id[id(filtered)]
     info = _connection_info(matched, chain, connection, sniffed.server_name, accepted.direct)
-    denial = await find_denial(chain, info, config) if chain.filters else None
-    if denial is not None:
-        context.refuse(connection, name, "denied", denial, info)
-        return None
     chosen = FilterChainConnection(connection, info, chain, config)
+    if chain.filters and await _refuse_if_denied(context, name, chosen):
+        return None
     if chain.tcp is not None:
         _check_first_line(chosen, is_undecided=is_undecided, is_protected=_is_protected(matched, connection, sniffed))
+    return chosen
+
+
+async def _refuse_if_denied(context: DownstreamContext, listener: str, chosen: FilterChainConnection) -> bool:
+    denial = await find_denial(chosen.chain, chosen.info, chosen.config)
+    if denial is not None:
+        context.refuse(chosen.connection, listener, "denied", denial, chosen.info)
+    return denial is not None
+
+
+def _allows_reuse(
+    accepted: NewConnection,
+    config: CompiledSnapshot,
+    matched: ListenerConnection,
+    sniffed: SniffResult,
+    chain: FilterChain,
+) -> bool:
+    """Whether another proxy may send several TCP connections to this chain after one handshake."""
+    if REUSE_ALPN not in sniffed.application_protocols or not config.snapshot.reuses_tcp:
+        return False
+    if matched.listener.listener.direction is not Direction.INBOUND or matched.listener.listener.proxy_protocol:
+        return False
+    tls = chain.tls
+    if chain.tcp is None or tls is None or not tls.of_the_mesh or has_operator_trust(tls):
+        return False
+    # On these ports, the first bytes of a stream may still make it HTTP.
+    connection = accepted.connection
+    return _filtered_chain(matched, connection, sniffed) is None and not _is_protected(matched, connection, sniffed)
+
+
+async def _accept_stream(
+    context: DownstreamContext,
+    accepted: NewConnection,
+    config: CompiledSnapshot,
+    matched: ListenerConnection,
+    kept: KeptConnection,
+) -> FilterChainConnection | None:
+    """The filter chain of a further stream.
+
+    If a handshake could now have another result, this returns None without a response, and the client tries one.
+    Policies decide after the response, as they do after a handshake, so the client does not repeat a denied connection.
+    """
+    found = _select_chain(matched, accepted.connection.local.host, kept.sniffed)
+    if found is None or found.tls != kept.tls or not _allows_reuse(accepted, config, matched, kept.sniffed, found):
+        return None
+    if not context.deps.tls.is_still_valid(kept.reusable.secured):
+        return None
+    stream = await kept.reusable.accept_stream()
+    context.counters.accepted.labels(accepted.listener).inc()
+    context.counters.reused.labels(accepted.listener).inc()
+    chain = matched.listener.chains_by_id[id(found)]
+    info = _connection_info(matched, chain, stream, kept.sniffed.server_name, None)
+    chosen = FilterChainConnection(stream, info, chain, config)
+    if await _refuse_if_denied(context, accepted.listener, chosen):
+        return None
     return chosen
 
 
@@ -428,7 +490,13 @@ def _is_protected(matched: ListenerConnection, connection: Connection, sniffed: 
 
 
 async def _handshake(
-    context: DownstreamContext, accepted: NewConnection, chain: CompiledFilterChain, sniffed: SniffResult, port: int
+    context: DownstreamContext,
+    accepted: NewConnection,
+    chain: CompiledFilterChain,
+    sniffed: SniffResult,
+    port: int,
+    *,
+    reusable: bool,
 ) -> Connection | None:
     """The TLS handshake. None when it failed; the client then got a TLS alert."""
     connection, tls = accepted.connection, chain.chain.tls
@@ -438,6 +506,8 @@ async def _handshake(
     timer = context.deps.timers.after(timeout, connection.close, connection)
     fault: TlsFault | None = TlsFault.ALPN
     try:
+        if reusable:
+            return await _accept_reusable(context, accepted, tls, sniffed)
         if not has_no_common_alpn(tls, sniffed.application_protocols):
             return await context.deps.tls.accept(connection, tls, sniffed.server_name)
         reason = f"the client offers none of the protocols {', '.join(tls.alpn)} (ALPN)"
@@ -455,6 +525,19 @@ async def _handshake(
         context.refused_callers.add(connection.peer.host, port)
     context.refuse(connection, accepted.listener, "tls_handshake", refusal.text)
     return None
+
+
+async def _accept_reusable(
+    context: DownstreamContext, accepted: NewConnection, tls: DownstreamTls, sniffed: SniffResult
+) -> Connection:
+    """A handshake that selects ``REUSE_ALPN``. Returns the first stream."""
+    # Loaded here because ``tcpConnectionReuse`` is off by default.
+    from meshd.proxy.downstream.reuse import KeptConnection
+
+    selecting = attrs.evolve(tls, alpn=(REUSE_ALPN,))
+    secured = await context.deps.tls.accept(accepted.connection, selecting, sniffed.server_name)
+    accepted.kept = KeptConnection(secured, sniffed, tls)
+    return accepted.kept.first_stream()
 
 
 def _connection_info(

@@ -49,6 +49,7 @@ from meshd.proxy.tls.provider import has_operator_trust
 
 if TYPE_CHECKING:
     from meshd.proxy.downstream.certificates import CertificateReview
+    from meshd.proxy.downstream.reuse import KeptConnection
 
 _log = logging.getLogger(__name__)
 
@@ -238,10 +239,16 @@ class Acceptor:
         gauge = counters.open.labels(name)
         gauge.inc()
         counters.accepted.labels(name).inc()
+        accepted = NewConnection(connection, name, self.address)
         try:
-            self._context.active_config.overload.spend(NEW_WORK_SIZE)
-            self._context.connections[connection] = self, trio.current_time()
-            await self._dispatch(connection)
+            if self._expects_proxy_protocol():
+                accepted.direct = connection.peer
+            is_served = await self._dispatch(accepted)
+            if is_served and accepted.kept is not None:
+                # An idle connection must not make the proxy refuse the next one of the same client.
+                self._context.admission.sources.leave(source)
+                source = ""
+                await self._serve_streams(accepted, accepted.kept)
         except trio.Cancelled:
             # The deadline of a drain. A reset shows the client that the response is incomplete.
             connection.abort(ConnectionLost("the proxy is stopping"))
@@ -260,24 +267,43 @@ class Acceptor:
             raise cancelled or group from None
         finally:
             gauge.inc(-1)
-            self._release(connection, source)
+            self._release(accepted, source)
 
-    def _release(self, connection: net.Connection, source: str) -> None:
+    async def _serve_streams(self, accepted: NewConnection, kept: KeptConnection) -> None:
+        """Serve the further streams of a reusable connection."""
+        sources = self._context.admission.sources
+        while await kept.wait_open(self.drain_signal, self._context.deps.timers) and self.listening:
+            source = sources.enter(accepted.connection.peer.host)
+            if source is None:
+                # The client then tries a new connection, whose refusal is counted and logged.
+                return
+            try:
+                is_served = await self._dispatch(accepted)
+            finally:
+                sources.leave(source)
+            if not is_served:
+                return
+
+    def _release(self, accepted: NewConnection, source: str) -> None:
+        connection = accepted.connection
         try:
+            if accepted.kept is not None:
+                accepted.kept.reusable.close()
             connection.close()
             self._context.connections.pop(connection, None)
             self._context.admission.leave(self, source)
         except Exception as error:  # noqa: BLE001
             abort_owner(connection, error, self.name)
 
-    async def _dispatch(self, connection: net.Connection) -> None:
-        context = self._context
-        direct = connection.peer if self._expects_proxy_protocol() else None
-        accepted, source = NewConnection(connection, self.name, self.address, direct), ""
-        if direct is not None:
+    async def _dispatch(self, accepted: NewConnection) -> bool:
+        """Serve a connection, or one of its streams. Returns False if it was refused."""
+        context, connection, source = self._context, accepted.connection, ""
+        context.active_config.overload.spend(NEW_WORK_SIZE)
+        context.connections[connection] = self, trio.current_time()
+        if accepted.direct is not None:
             client = await read_proxy_protocol(context, accepted)
             if client is None:
-                return
+                return False
             source = client
         try:
             serve = await self._enter_chain(accepted)
@@ -289,6 +315,7 @@ class Acceptor:
             context.admitted.pop(connection, None)
             if source:
                 context.admission.sources.leave(source)
+        return serve is not None
 
     async def _enter_chain(self, accepted: NewConnection) -> Callable[[], Awaitable[None]] | None:
         """Find the filter chain for a connection. Returns the function that serves it, or None."""

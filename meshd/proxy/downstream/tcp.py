@@ -30,7 +30,7 @@ from meshd.net.tcp import (
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, TCP_OFFER
+from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, REUSE_OFFER, TCP_OFFER
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.passthrough import application_host, host_for_connection, host_for_server_name
 from meshd.proxy.upstream.balancer import RequestSource
@@ -105,7 +105,7 @@ class TcpConnection:
         """Whether the first bytes of the client can still become HTTP."""
         self.is_protected = False
         """Whether the port has a protection that a request would bypass on this connection."""
-        self.alpn: tuple[str, ...] = TCP_OFFER
+        self.alpn: tuple[str, ...] = REUSE_OFFER if config.snapshot.reuses_tcp else TCP_OFFER
         """The offer to the sidecar of the server."""
         self.idle_timeout = 0.0
         """Known when the cluster is chosen. With 0, a half-closed connection has no limit either."""

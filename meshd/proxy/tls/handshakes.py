@@ -67,6 +67,18 @@ class TlsKeys:
             return "" if self.source.current is not None else "the workload has no certificate yet"
         return "" if certificate in self.secrets else f"the secret {certificate} is missing"
 
+    def is_still_valid(self, connection: TlsConnection) -> bool:
+        """See ``TlsProvider.is_still_valid``."""
+        context = connection.ssl_object.context
+        try:
+            if not self.contexts.is_current(context):
+                return False
+            if isinstance(context, VerifyingSslContext) and context.check_peer is not None:
+                context.check_peer(connection.ssl_object)
+        except IdentityError:
+            return False
+        return True
+
     def credential(self, name: str) -> Credential:
         """The certificate and the key of a secret.
 

@@ -99,6 +99,10 @@ class TlsProvider(Protocol):
         """
         ...
 
+    def is_still_valid(self, connection: TlsConnection) -> bool:
+        """Whether a handshake of the mesh would now use the same certificate and trust, and accept the same peer."""
+        ...
+
     def close_revoked(self) -> None:
         """End connections of the mesh whose peer was banned or revoked, or lost its root, after the handshake."""
         ...
@@ -189,6 +193,9 @@ class MeshTls:
             if (identity := self._keys.source.current) is not None:
                 self._bundles.update((identity.bundle_pem, identity.foreign_pem))
         return connection
+
+    def is_still_valid(self, connection: TlsConnection) -> bool:
+        return self._keys.is_still_valid(connection)
 
     def close_revoked(self) -> None:
         if self._connections:

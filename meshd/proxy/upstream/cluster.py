@@ -12,6 +12,7 @@ and running requests.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -22,7 +23,7 @@ from meshd.net.owners import run_job
 from meshd.net.shares import Slots, is_share_used, with_reserve
 from meshd.net.sources import ForeignSource
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
-from meshd.protocol.snapshot.names import BLACK_HOLE, TCP_OFFER
+from meshd.protocol.snapshot.names import BLACK_HOLE, REUSE_ALPN, TCP_OFFER
 from meshd.proxy.upstream.breakers import Usage
 from meshd.proxy.upstream.callers import CallerViews
 from meshd.proxy.upstream.endpoint import Host, PooledConnection, StreamHandle, Waiter
@@ -30,6 +31,9 @@ from meshd.proxy.upstream.hosts import Members, build_tables
 from meshd.proxy.upstream.outage import Outage
 from meshd.proxy.upstream.pool import INBOUND, Connections, Connector
 from meshd.request.exchange import ConnectionInfo
+
+if TYPE_CHECKING:
+    from meshd.proxy.upstream.reuse import TcpPool
 
 
 class _Connected(Exception):
@@ -114,6 +118,8 @@ class Upstream(Members):
         """Remove a host. Free connections close now, the others when they become free."""
         host.retired = True
         self._connections.drop_free(host)
+        if self.connector.tcp_pool is not None:
+            self.connector.tcp_pool.close_host(host)
         super().retire_host(host)
         self._send_elsewhere(host)
 
@@ -334,7 +340,10 @@ class Upstream(Members):
         usage.connections += 1
         host.begin()
         try:
-            connection = await self.connector.open_tcp(self.cluster, host, alpn)
+            if REUSE_ALPN in alpn:
+                connection = await self._tcp_pool().open(self.cluster, host)
+            else:
+                connection = await self.connector.open_tcp(self.cluster, host, alpn)
         except BaseException as error:
             self.closed_tcp(host)
             if isinstance(error, UpstreamError) and not self.is_awaited(host):
@@ -343,6 +352,15 @@ class Upstream(Members):
         host.outcomes.opened()
         self.end_outage()
         return connection
+
+    def _tcp_pool(self) -> TcpPool:
+        connector = self.connector
+        if connector.tcp_pool is None:
+            # Loaded here because ``tcpConnectionReuse`` is off by default.
+            from meshd.proxy.upstream.reuse import TcpPool
+
+            connector.tcp_pool = TcpPool(connector)
+        return connector.tcp_pool
 
     def closed_tcp(self, host: Host) -> None:
         """A TCP connection has ended."""

@@ -386,6 +386,8 @@ class MeshConfig:
     """Fields of Istio 1.4 for its policies (``config.istio.io``)."""
     ambientOnSidecars: bool = False
     """A field of meshd: pods in ambient mode get sidecars, and these carry out the policies of waypoints."""
+    tcpConnectionReuse: bool = False
+    """A field of meshd: two proxies keep a mutual TLS connection open for the next TCP connection of a client."""
 
     UNSUPPORTED: ClassVar[frozenset[str]] = frozenset(
         {

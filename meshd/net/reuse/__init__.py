@@ -1,0 +1,1 @@
+"""Carries several TCP connections of clients, one after the other, on one mutual TLS connection."""

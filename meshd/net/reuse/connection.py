@@ -1,0 +1,252 @@
+"""A mutual TLS connection that carries one stream after another, and each stream as a ``Connection``.
+
+A stream behaves like a TLS connection of its own, with END in the place of close_notify. After ``close`` or ``abort``, it
+never touches the connection again, which may then belong to the next stream.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from meshd.errors import ConnectionLost, MeshdError
+from meshd.net.abc import Connection, TlsInfo
+from meshd.net.address import Address
+from meshd.net.reuse.framing import HEADER_SIZE, Framing
+from meshd.net.tls.connection import CLOSE_NOTIFY_TIMEOUT, SEND_CHUNK, TlsConnection
+
+CONNECTION_ERRORS: Final = (MeshdError, trio.ClosedResourceError)
+MAX_END_RECORD_SIZE: Final = HEADER_SIZE + 29
+"""Bytes of an encrypted END with AES-GCM in TLS 1.2. TLS 1.3 needs fewer."""
+
+
+class ReusableConnection:
+    """One side of the connection. Its creator wraps it in the first ``Stream``, and closes it between two streams."""
+
+    __slots__ = ("framing", "is_idle", "secured")
+
+    def __init__(self, secured: Connection, *, is_client: bool) -> None:
+        assert isinstance(secured, TlsConnection)
+        self.secured: TlsConnection = secured
+        self.framing: Final = Framing(is_client=is_client)
+        self.is_idle = False
+        """Whether the last stream was closed after a clean end of both directions."""
+
+    async def open_stream(self) -> Stream:
+        """As the client, begin the next stream. After an error or a cancellation, the caller must call ``close``."""
+        self.is_idle = False
+        await self.secured.send(self.framing.send_open())
+        greeting = b""
+        while self.framing.is_opening:
+            greeting = await self._receive()
+        stream = Stream(self)
+        stream.unread(greeting)
+        return stream
+
+    async def wait_open(self) -> None:
+        """As the server, wait until the client asks for the next stream."""
+        while not self.framing.is_opening:
+            await self._receive()
+        if self.secured.receive_nowait() is not None:
+            raise ConnectionLost("the other proxy has not waited for its stream")
+
+    async def accept_stream(self) -> Stream:
+        """As the server, begin the stream after ``wait_open``."""
+        self.is_idle = False
+        await self.secured.send(self.framing.send_accepted())
+        return Stream(self)
+
+    async def _receive(self) -> bytes:
+        data = await self.secured.receive()
+        if not data:
+            raise ConnectionLost("the other proxy closed the idle connection")
+        return self.framing.receive(data)
+
+    def close(self) -> None:
+        """Close without a reset, because the peer may still be reading the last stream."""
+        self.secured.close()
+
+
+class Stream:
+    """One TCP connection of a client (``Connection``). Its user closes it."""
+
+    __slots__ = (
+        "_error",
+        "_framing",
+        "_has_partial_frame",
+        "_put_back",
+        "_reusable",
+        "_secured",
+        "_truncated",
+        "local",
+        "on_idle",
+        "peer",
+        "tls",
+        "transport",
+    )
+
+    def __init__(self, reusable: ReusableConnection) -> None:
+        secured = reusable.secured
+        self.local: Address = secured.local
+        self.peer: Address = secured.peer
+        self.tls: TlsInfo | None = secured.tls
+        self.transport: Connection | None = secured.transport
+        """For ``socket_of``. None after the stream has left the connection to the next one."""
+        self.on_idle: Callable[[], None] | None = None
+        """Called by ``close`` if the connection stays open."""
+        self._reusable = reusable
+        self._secured = secured
+        self._framing = reusable.framing
+        self._put_back = b""
+        self._truncated = False
+        self._has_partial_frame = False
+        """True during a send, and for ever after one that has failed or was cancelled."""
+        self._error: Exception | None = None
+
+    @property
+    def on_hangup(self) -> Callable[[], None] | None:
+        """See ``Connection.on_hangup``. As with close_notify, only ``receive`` shows a clean end."""
+        if self.transport is None:
+            return None
+        return self.transport.on_hangup
+
+    @on_hangup.setter
+    def on_hangup(self, callback: Callable[[], None] | None) -> None:
+        if self.transport is not None:
+            self.transport.on_hangup = callback
+
+    @property
+    def truncated(self) -> bool:
+        return self._truncated
+
+    async def receive(self) -> bytes:
+        while True:
+            data = self._take()
+            if data is not None:
+                return data
+            self._feed(await self._secured.receive())
+
+    def receive_nowait(self) -> bytes | None:
+        while True:
+            data = self._take()
+            if data is not None:
+                return data
+            frames = self._secured.receive_nowait()
+            if frames is None:
+                return None
+            self._feed(frames)
+
+    def _take(self) -> bytes | None:
+        """The next bytes; b"" at the end, None when more frames are needed."""
+        if self._error is not None:
+            raise self._error
+        if self._put_back:
+            data, self._put_back = self._put_back, b""
+            return data
+        if self._framing.has_received_end or self._truncated:
+            return b""
+        return None
+
+    def _feed(self, frames: bytes) -> None:
+        if not frames:
+            self._truncated = True
+            return
+        try:
+            self._put_back = self._framing.receive(frames)
+        except MeshdError as error:
+            self.abort(error)
+            raise
+
+    def unread(self, data: bytes) -> None:
+        self._put_back = data + self._put_back
+
+    def holds(self, size: int) -> bool:
+        if self._error is not None or self._has_partial_frame or self._framing.has_sent_end:
+            return False
+        return size <= SEND_CHUNK and self._secured.holds(HEADER_SIZE + size)
+
+    def send_nowait(self, data: bytes) -> int:
+        """See ``Connection.send_nowait``. It sends a whole frame or nothing."""
+        if not data or not self.holds(len(data)):
+            return 0
+        self._secured.transport.send_nowait(self._encrypt_frame(data))
+        return len(data)
+
+    async def send(self, data: bytes) -> None:
+        for start in range(0, len(data), SEND_CHUNK):
+            self._check_sendable()
+            self._has_partial_frame = True
+            piece = data
+            if len(data) > SEND_CHUNK:
+                piece = data[start : start + SEND_CHUNK]
+            await self._secured.transport.send(self._encrypt_frame(piece))
+            self._has_partial_frame = False
+
+    def _encrypt_frame(self, data: bytes) -> bytes:
+        return self._secured.encrypt(self._framing.send_data_header(len(data)) + data)
+
+    async def send_eof(self) -> None:
+        if self._error is None and self._framing.has_sent_end:
+            return
+        self._check_sendable()
+        self._has_partial_frame = True
+        await self._secured.transport.send(self._secured.encrypt(self._framing.send_end()))
+        self._has_partial_frame = False
+
+    def _check_sendable(self) -> None:
+        if self._error is not None:
+            raise self._error
+        if self._framing.has_sent_end:
+            raise trio.ClosedResourceError("the sending direction of this connection has already ended")
+        if self._has_partial_frame:
+            raise ConnectionLost("an earlier send on this connection has not finished")
+
+    def unresponsive(self) -> bool:
+        return self._error is None and self._secured.unresponsive()
+
+    def peer_closed(self) -> bool:
+        return self._error is not None or self._secured.peer_closed()
+
+    def undelivered(self) -> int:
+        """See ``BufferedConnection``. END counts as little as a FIN, or the next stream would wait for a delayed ACK."""
+        if self._error is not None:
+            return 0
+        size = self._secured.undelivered()
+        if self._framing.has_sent_end and size <= MAX_END_RECORD_SIZE:
+            return 0
+        return size
+
+    def abort(self, error: Exception) -> None:
+        if self._error is None:
+            self._error = error
+            self._secured.abort(error)
+
+    def close(self) -> None:
+        """See ``Connection.close``. The connection stays open only if both directions have ended cleanly."""
+        if self._error is not None:
+            return
+        self._error = trio.ClosedResourceError("this connection was closed")
+        if self._has_partial_frame or self._put_back or not self._framing.is_between_streams():
+            self._secured.close()
+            return
+        self.on_hangup = None
+        self.transport = None
+        self._reusable.is_idle = True
+        if self.on_idle is not None:
+            self.on_idle()
+
+    async def aclose(self) -> None:
+        """See ``Connection.aclose``. It does not wait for the peer's END, so it also closes the connection."""
+        if self._error is not None:
+            return
+        try:
+            with trio.move_on_after(CLOSE_NOTIFY_TIMEOUT):
+                await self.send_eof()
+        except CONNECTION_ERRORS:
+            # The peer has disconnected and cannot receive it.
+            pass
+        finally:
+            self._error = trio.ClosedResourceError("this connection was closed")
+            await self._secured.aclose()
