@@ -6,7 +6,7 @@ import attrs
 
 from meshd.app.settings import ProxySettings
 from meshd.protocol.snapshot.listener import HttpOverrides, with_limits
-from meshd.protocol.snapshot.root import ProcessSettings, Snapshot
+from meshd.protocol.snapshot.root import Snapshot
 
 
 def with_flags(snapshot: Snapshot, settings: ProxySettings) -> Snapshot:
@@ -17,7 +17,7 @@ def with_flags(snapshot: Snapshot, settings: ProxySettings) -> Snapshot:
     given = {name: value for name, value in (process.limits or HttpOverrides()).given().items() if name not in flags}
     limits = HttpOverrides(**given) if given else None
     if settings.drain_timeout is not None:
-        process = ProcessSettings(reuses_tcp=process.reuses_tcp)
+        process = attrs.evolve(process, termination_drain=None, drain=None, limits=None)
     # Listeners in packs get these limits when they are loaded.
     snapshot = attrs.evolve(snapshot, process=attrs.evolve(process, limits=limits) if snapshot.packs else process)
     if limits is None:

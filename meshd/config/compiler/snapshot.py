@@ -64,7 +64,7 @@ from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.mixer_rules import MixerRules
-from meshd.protocol.snapshot.root import Snapshot, Telemetry
+from meshd.protocol.snapshot.root import ProcessSettings, Snapshot, Telemetry
 from meshd.protocol.snapshot.tracing import Tracing
 
 if TYPE_CHECKING:
@@ -287,8 +287,18 @@ def _compile_sidecar(view: ProxyView) -> Snapshot:
     policy = policy_of(view.config, view.own_sidecar)
     inbound = attrs.evolve(inbound, listeners=bindable_listeners(inbound.listeners))
     snapshot = _assemble(view, inbound, authorizers, special_clusters(policy, view.client.tls_defaults))
+    snapshot = _with_unready_reason(snapshot, view)
     probe = probe_of(view.scope, view.mesh.workload_groups, view.config.defaultConfig.readinessProbe)
     return snapshot if probe is None else attrs.evolve(snapshot, probe=probe)
+
+
+def _with_unready_reason(snapshot: Snapshot, view: ProxyView) -> Snapshot:
+    for target in view.targets:
+        split = target.service.split
+        if split is not None and (reason := split.unready_reason(dict(view.scope.labels))):
+            process = attrs.evolve(snapshot.process or ProcessSettings(), unready_reason=reason)
+            return attrs.evolve(snapshot, process=process)
+    return snapshot
 
 
 def _compile_gateway(view: ProxyView) -> tuple[Snapshot, frozenset[str]]:

@@ -211,6 +211,8 @@ class ProcessSettings:
     limits: HttpOverrides | None = None
     reuses_tcp: bool = False
     """MeshConfig's ``tcpConnectionReuse``."""
+    unready_reason: str = ""
+    """Why the readiness probe of its pod must fail, although the proxy works. No flag replaces this."""
 
 
 @attrs.frozen
