@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import secrets
 
 import h11
@@ -13,6 +14,7 @@ from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead
 from meshd.net.memory import MemoryConnection, memory_pair
 from tests.robustness.chaos.simulation.checks import has_succeeded
+from tests.robustness.chaos.simulation.generation import generate
 from tests.robustness.chaos.simulation.protocols import Http1Stream
 from tests.robustness.chaos.simulation.runner import repeat_command, simulate
 from tests.robustness.chaos.simulation.scenario import Action
@@ -21,14 +23,18 @@ from tests.support.system.programs import needs_linux
 
 
 def check_seeds(first, count, *, sockets=False):
+    check_each(range(first, first + count), sockets=sockets)
+
+
+def check_each(seeds, *, sockets):
     successes = 0
-    for seed in range(first, first + count):
+    for seed in seeds:
         history = simulate(seed, sockets=sockets)
         if history.violations:
             lines = [f"seed {seed}:", *history.violations, f"repeat it: {repeat_command(seed, sockets=sockets)}"]
             pytest.fail("\n".join(map(str, lines)), pytrace=False)
         successes += sum(side.service == "client" and has_succeeded(side) for side in history.sides)
-    assert successes > count / 4
+    assert successes > len(seeds) / 4
 
 
 def test_fixed_seeds():
@@ -59,6 +65,22 @@ def test_new_seeds(part):
 @pytest.mark.parametrize("part", range(4))
 def test_new_seeds_on_sockets(part):
     check_seeds(secrets.randbelow(10**9), 200, sockets=True)
+
+
+def seeds_with_tcp_reuse(first, count):
+    seeds = (seed for seed in itertools.count(first) if "tcp_reuse" in generate(seed).setup.features)
+    return list(itertools.islice(seeds, count))
+
+
+@pytest.mark.slow
+def test_fixed_seeds_with_tcp_reuse():
+    check_each(seeds_with_tcp_reuse(0, 16), sockets=False)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("sockets", [False, pytest.param(True, marks=needs_linux)])
+def test_new_seeds_with_tcp_reuse(sockets):
+    check_each(seeds_with_tcp_reuse(secrets.randbelow(10**9), 300), sockets=sockets)
 
 
 @pytest.mark.slow

@@ -173,7 +173,7 @@ def _selector(role: str) -> dict:
 
 def _filters(setup: Setup) -> Iterator[str]:
     role, features = setup.filters_at, setup.features
-    settings = {"accessLogFile": "/dev/stdout"}
+    settings = {"accessLogFile": "/dev/stdout", "tcpConnectionReuse": "tcp_reuse" in features}
     if "spool" in features:
         settings["ingressNginx"] = {}
     if "authorizer" in features:

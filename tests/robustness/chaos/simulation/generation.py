@@ -78,7 +78,7 @@ def generate_setup(rng: Random) -> Setup:
         "labels": chain == ("caller", "sidecar") and is_http,
         "listener": "gateway" in chain and "spool" not in features,
     }
-    return Setup(
+    setup = Setup(
         chain,
         protocol,
         replicas=rng.choice((1, 1, 2)) if has_routes else 1,
@@ -87,6 +87,9 @@ def generate_setup(rng: Random) -> Setup:
         retry_on=retry_on,
         denial=rng.choice([name for name, is_possible in denials.items() if is_possible] or [""]),
     )
+    if protocol == "TCP" and len(chain) > 1 and rng.random() < 0.5:
+        return attrs.evolve(setup, features=(*features, "tcp_reuse"))
+    return setup
 
 
 class _Generator:
@@ -170,6 +173,9 @@ class _Generator:
         rng, faults = self.rng, []
         for _ in range(0 if not self.has_faults else rng.choice((0, 0, 1, 1, 2, 3))):
             start = self.pause((0, 1, 2, 3, 4, 6, 9))
+            if "tcp_reuse" in self.setup.features:
+                # A connection is reused only after a whole call.
+                start = Pause(start.ticks * rng.randint(1, 5), start.rounds)
             if faults and rng.random() < 0.5:
                 start = Pause(faults[-1].start.ticks, start.rounds)
             faults.append(Fault(rng.choice(FAULTS), start, self.pause((0, 1, 4, 128)), rng.randrange(1000)))
@@ -179,7 +185,10 @@ class _Generator:
         rng = self.rng
         protocols = {"TCP": ["TCP"], "GRPC": ["HTTP/2"]}.get(self.setup.protocol)
         protocol = rng.choice(protocols or ["HTTP/1.0", *["HTTP/1.1", "HTTP/2"] * 5])
-        calls = tuple(self.call(protocol) for _ in range(rng.randint(1, 2 if protocol == "TCP" else 4)))
+        max_calls = 2 if protocol == "TCP" else 4
+        if "tcp_reuse" in self.setup.features:
+            max_calls = 6
+        calls = tuple(self.call(protocol) for _ in range(rng.randint(1, max_calls)))
         return Client(protocol, calls, ignores_goaway=not self.is_calm and rng.random() < 0.4)
 
     def call(self, protocol: str) -> Call:

@@ -1,0 +1,91 @@
+"""A stream leaves its connection to the next one only after a clean end, and then has no more access to it."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from meshd.errors import ConnectionLost, ProtocolError
+from meshd.net.memory import WINDOW, MemoryNetwork
+from meshd.net.reuse.connection import ReusableConnection, Stream
+from tests.support.fakes.connections import Pairs, both, receive_all
+
+
+@pytest.fixture
+async def sides():
+    client, server = await Pairs("tls", MemoryNetwork())()
+    client.transport.wire.sends_directly = True
+    return ReusableConnection(client, is_client=True), ReusableConnection(server, is_client=False)
+
+
+async def finish(*streams):
+    for stream in streams:
+        await stream.send_eof()
+    for stream in streams:
+        assert await stream.receive() == b""
+        stream.close()
+
+
+async def test_an_old_stream_cannot_touch_the_next_one(sides):
+    old = [Stream(each) for each in sides]
+    await finish(*old)
+
+    async def greet():
+        await sides[1].wait_open()
+        stream = await sides[1].accept_stream()
+        await stream.send(b"greeting")
+        return stream
+
+    client, server = await both(sides[0].open_stream, greet)
+    await client.send(b"new")
+    for stream in old:
+        assert stream.send_nowait(b"old") == 0
+        for operation in (stream.send(b"old"), stream.send_eof(), stream.receive()):
+            with pytest.raises(trio.ClosedResourceError):
+                await operation
+        stream.abort(ConnectionLost("too late"))
+        stream.close()
+        await stream.aclose()
+    assert (await client.receive(), await server.receive()) == (b"greeting", b"new")
+    await finish(client, server)
+    assert all(each.is_idle for each in sides)
+
+
+async def test_a_cancelled_send_is_never_followed_by_an_end(sides, autojump_clock):
+    client, server = map(Stream, sides)
+    await server.send_eof()
+    assert await client.receive() == b""
+    with trio.move_on_after(1):
+        await client.send(bytes(3 * WINDOW))
+    with pytest.raises(ConnectionLost):
+        await client.send_eof()
+    client.close()
+    await receive_all(server)
+    assert server.truncated
+    assert not sides[0].is_idle
+
+
+async def test_a_graceful_close_is_a_clean_end(sides):
+    client, server = map(Stream, sides)
+    await client.send(b"last")
+    await client.aclose()
+    assert (await receive_all(server), server.truncated) == (b"last", False)
+    assert not sides[0].is_idle
+
+
+async def test_an_invalid_frame_resets_the_connection(sides):
+    client, server = map(Stream, sides)
+    await sides[0].secured.send(b"GET / HTTP/1.1\r\n")
+    with pytest.raises(ProtocolError):
+        await server.receive()
+    with pytest.raises(ConnectionLost):
+        await client.receive()
+
+
+async def test_the_server_accepts_no_stream_that_the_client_has_given_up(sides, autojump_clock):
+    await finish(*map(Stream, sides))
+    with trio.move_on_after(1):
+        await sides[0].open_stream()
+    sides[0].close()
+    with pytest.raises(ConnectionLost):
+        await sides[1].wait_open()

@@ -1,0 +1,381 @@
+"""With ``tcpConnectionReuse``, two sidecars save the handshake, and treat each stream as a new connection."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+from functools import cache
+from random import Random
+
+import attrs
+import pytest
+import trio
+
+from meshd.certs.tls.contexts import TlsContexts
+from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.errors import ConnectionLost
+from meshd.net.address import Address
+from meshd.net.memory import MemoryNetwork
+from meshd.net.tcp import socket_of
+from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.downstream import reuse as downstream
+from meshd.proxy.limits import ProxyLimits
+from meshd.proxy.tls.handshakes import TlsKeys
+from meshd.proxy.tls.provider import MeshTls
+from meshd.proxy.upstream.reuse import ACCEPT_TIMEOUT, IDLE_TIMEOUT, MAX_AGE, MAX_IDLE_PER_HOST
+from tests.robustness.chaos.simulation.networks import OnSockets
+from tests.support.builders.documents import documents
+from tests.support.builders.pki import make_crl
+from tests.support.builders.resources import joined, mesh_config, resource
+from tests.support.builders.tls import CA, OTHER_CA, IdentityHolder, issue
+from tests.support.fakes.connections import both, open_sockets, receive_all, receive_exactly, until
+from tests.support.mesh.engine import EPOCH, RunningProxy
+from tests.support.system.programs import needs_linux
+
+HOSTS = {"web": "10.0.0.1", "db": "10.0.0.2"}
+IDENTITIES = {name: issue(f"spiffe://cluster.local/ns/default/sa/{name}") for name in HOSTS}
+PEERS = [("web", "db"), ("db", "web")]
+PORT, INBOUND_PORT, BOUND_PORT = 5432, 15006, 15432
+ON = mesh_config("{tcpConnectionReuse: true, accessLogFile: /dev/stdout, accessLogEncoding: JSON}")
+DENY = resource("AuthorizationPolicy", "deny", {"action": "DENY", "rules": [{}]})
+INSTANCE = resource(
+    "WorkloadEntry",
+    "db",
+    {"address": HOSTS["db"], "labels": {"app": "db", "security.istio.io/tlsMode": "istio"}, "serviceAccount": "db"},
+    annotations={"meshd.dev/inbound-port": str(INBOUND_PORT)},
+)
+
+
+def rule(**policy):
+    return resource("DestinationRule", "db", {"host": "db", "trafficPolicy": policy})
+
+
+@cache
+def snapshot(name, *texts, port_name="tcp"):
+    spec = {"clusterIP": "10.96.0.1", "selector": {"app": "db"}, "ports": [{"name": port_name, "port": PORT}]}
+    mesh = Mesh.of(documents(joined(resource("Service", "db", spec), INSTANCE, *texts)))
+    ports = (PORT,) if name == "db" else ()
+    attributes = ProxyAttributes(service_account=name, labels=[("app", name)], address=HOSTS[name], app_ports=ports)
+    return compile_snapshot(mesh, attributes)
+
+
+class Sidecars:
+    """``web`` calls ``db``. The test plays both applications."""
+
+    def __init__(self, nursery, machine, stack):
+        self.nursery, self.machine, self.stack = nursery, machine, stack
+        self.identities = {name: IdentityHolder(each) for name, each in IDENTITIES.items()}
+        self.clocks = dict.fromkeys(HOSTS, EPOCH)
+        self.proxies = {}
+        self.app = stack.enter_context(closing(machine(HOSTS["db"]).listen(Address("", PORT))))
+
+    async def start(self, name, **limits):
+        ports = {"virtualInbound": INBOUND_PORT, "virtualOutbound": 15001, f"10.96.0.1_{PORT}": BOUND_PORT}
+        contexts = TlsContexts(self.identities[name], wall_clock=lambda: self.clocks[name])
+        self.proxies[name] = await RunningProxy.start(
+            self.nursery,
+            snapshot(name, ON),
+            network=self.machine(HOSTS[name]),
+            tls=MeshTls(lambda: TlsKeys(contexts, self.identities[name], {}, read_file=str)),
+            bindings=Bindings(names=tuple((each, Binding(Address("", port))) for each, port in ports.items())),
+            limits=ProxyLimits(**limits),
+        )
+
+    def apply(self, name, *texts, **more):
+        self.proxies[name].apply(snapshot(name, *texts, **more))
+
+    def change_identity(self, name, **changes):
+        self.identities[name].current = attrs.evolve(self.identities[name].current, **changes)
+
+    async def connect(self):
+        connection = await self.machine(HOSTS["web"]).connect(Address(HOSTS["web"], BOUND_PORT))
+        return self.stack.enter_context(closing(connection))
+
+    async def open(self, data=b""):
+        client = await self.connect()
+        await client.send(data)
+        with trio.fail_after(30):
+            return client, self.stack.enter_context(closing(await self.app.accept()))
+
+    async def finish(self, *ends):
+        """End both directions, and return the data that each side still gets."""
+        for each in ends:
+            await each.send_eof()
+        received = [await receive_all(each) for each in ends]
+        await until(lambda: not self.proxies["web"].engine.open_connections())
+        return received
+
+    async def call(self):
+        client, server = await self.open(b"\0query")
+        await server.send(b"rows")
+        assert await self.finish(client, server) == [b"rows", b"\0query"]
+
+    async def expect_refusal(self):
+        await expect_reset(await self.connect())
+        with trio.move_on_after(1):
+            await self.app.accept()
+            pytest.fail("the application has got a connection")
+
+    @property
+    def reused(self):
+        return self.proxies["db"].sample('meshd_downstream_connections_reused_total{listener="virtualInbound"}')
+
+    async def count_connections(self):
+        await trio.sleep(0.01)
+        return self.proxies["db"].engine.open_connections()
+
+
+async def expect_reset(connection):
+    with trio.fail_after(60), pytest.raises(ConnectionLost):
+        await connection.receive()
+
+
+async def start_sidecars(nursery, machine, stack):
+    sidecars = Sidecars(nursery, machine, stack)
+    for name in HOSTS:
+        await sidecars.start(name)
+    return sidecars
+
+
+@pytest.fixture
+def network():
+    return MemoryNetwork()
+
+
+@pytest.fixture
+async def sidecars(nursery, network, autojump_clock):
+    return await start_sidecars(nursery, network.machine, ExitStack())
+
+
+@pytest.fixture
+async def on_sockets(nursery):
+    with ExitStack() as stack:
+        yield await start_sidecars(nursery, OnSockets(await open_sockets(nursery)).for_proxy, stack)
+
+
+def wire_between(network):
+    (wire,) = [each for each in network.wires if each.client.peer.port == INBOUND_PORT]
+    return wire
+
+
+async def test_each_stream_is_logged_and_counted(sidecars):
+    for _ in range(3):
+        await sidecars.call()
+    assert (sidecars.reused, await sidecars.count_connections()) == (2, 1)
+    assert sidecars.proxies["db"].sample('meshd_downstream_connections_total{listener="virtualInbound"}') == 3
+    for proxy in sidecars.proxies.values():
+        assert [(each["bytes_received"], each["bytes_sent"]) for each in await proxy.logs()] == [(6, 4)] * 3
+        (line,) = [each for each in proxy.metrics().splitlines() if each.startswith("istio_tcp_connections_closed")]
+        assert line.endswith(" 3")
+
+
+@pytest.mark.parametrize("name", HOSTS)
+async def test_both_sides_need_the_setting(sidecars, name):
+    await sidecars.call()
+    sidecars.apply(name)
+    await sidecars.call()
+    await sidecars.call()
+    assert sidecars.reused == 0
+
+
+@needs_linux
+@pytest.mark.slow
+async def test_greetings_and_half_closes_on_sockets(on_sockets):
+    for size, order in [(1, 1), (1, -1), (300_000, 1), (300_000, -1), (1, 1)]:
+        first, second = (await on_sockets.open())[::order]
+        await first.send(b"greeting")
+        await first.send_eof()
+        assert await receive_all(second) == b"greeting"
+        data = Random(order).randbytes(size)
+        async with trio.open_nursery() as sending:
+            sending.start_soon(second.send, data)
+            assert await receive_exactly(first, size) == data
+        assert await on_sockets.finish(first, second) == [b"", b""]
+    assert on_sockets.reused
+
+
+@needs_linux
+@pytest.mark.slow
+async def test_no_client_gets_the_keepalive_time_of_another(on_sockets):
+    await on_sockets.call()
+    pool = next(iter(on_sockets.proxies["web"].engine.upstreams.values())).connector.tcp_pool
+    (kept,) = pool._idle
+    client, server = await on_sockets.open()
+    client.keep_alive(5, 1, 3)
+    (accepted,) = on_sockets.proxies["web"].engine.acceptors[0]._context.admitted
+    socket_of(kept.reusable.secured).copy_keepalive(accepted, 0.0)
+    await on_sockets.finish(client, server)
+    assert kept not in pool._idle
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["client", "server"])
+async def test_a_reset_is_passed_on_and_ends_the_connection(sidecars, order):
+    await sidecars.call()
+    lost, other = (await sidecars.open())[::order]
+    lost.abort(ConnectionLost("reset"))
+    await expect_reset(other)
+    assert (sidecars.reused, await sidecars.count_connections()) == (1, 0)
+
+
+async def test_a_closed_port_resets_the_client(sidecars):
+    await sidecars.call()
+    sidecars.app.close()
+    await expect_reset(await sidecars.connect())
+    assert sidecars.reused == 1
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+async def test_a_stale_connection_is_replaced_without_loss_or_repetition(sidecars, network, is_cut):
+    await sidecars.call()
+    wire, started = wire_between(network), trio.current_time()
+    wire.stall()
+    if is_cut:
+        sidecars.proxies["web"].timers.after(ACCEPT_TIMEOUT / 2, wire.cut)
+    await sidecars.call()
+    assert trio.current_time() - started == pytest.approx(ACCEPT_TIMEOUT / (1 + is_cut))
+    wire.resume()
+    assert (await sidecars.count_connections(), sidecars.reused) == (1, 0)
+
+
+async def test_the_next_stream_does_not_cut_off_a_slow_reader(sidecars):
+    client, server = await sidecars.open()
+    await server.send_eof()
+    await client.send(bytes(100_000))
+    await sidecars.finish(client)
+    await sidecars.call()
+    assert await receive_all(server) == bytes(100_000)
+
+
+async def test_a_new_policy_denies_the_next_stream_once(sidecars):
+    await sidecars.call()
+    sidecars.apply("db", ON, DENY)
+    await sidecars.expect_refusal()
+    refused = 'meshd_downstream_connections_refused_total{listener="virtualInbound",reason="denied"}'
+    assert (sidecars.reused, sidecars.proxies["db"].sample(refused)) == (1, 1)
+
+
+async def test_a_new_policy_ends_a_running_stream(sidecars):
+    await sidecars.call()
+    client, _ = await sidecars.open()
+    sidecars.apply("db", ON, DENY)
+    await expect_reset(client)
+
+
+async def test_new_tls_settings_need_a_handshake(sidecars):
+    await sidecars.call()
+    sidecars.apply("db", mesh_config("{tcpConnectionReuse: true, meshMTLS: {minProtocolVersion: TLSV1_3}}"))
+    await sidecars.call()
+    assert sidecars.reused == 0
+
+
+async def test_no_reuse_where_a_stream_can_become_a_request_with_filters(sidecars):
+    sidecars.apply("db", ON, port_name="undeclared")
+    await sidecars.call()
+    await sidecars.call()
+    limit = resource("RateLimit", "db", {"limits": [{"requests": 1, "per": "hour"}]})
+    sidecars.apply("db", ON, limit, port_name="undeclared")
+    await sidecars.call()
+    assert (sidecars.reused, await sidecars.count_connections()) == (1, 0)
+
+
+@pytest.mark.parametrize(("name", "peer"), PEERS)
+@pytest.mark.parametrize("field", ["banned", "crl_pem", "bundle_pem"])
+async def test_each_side_checks_its_trust_for_each_stream(sidecars, name, peer, field):
+    await sidecars.call()
+    values = {
+        "banned": IDENTITIES[peer].spiffe_id,
+        "crl_pem": make_crl(CA, IDENTITIES[peer], now=EPOCH),
+        "bundle_pem": OTHER_CA.pem,
+    }
+    sidecars.change_identity(name, **{field: values[field]})
+    await sidecars.expect_refusal()
+
+
+@pytest.mark.parametrize("name", HOSTS)
+@pytest.mark.parametrize("expired", HOSTS)
+async def test_each_side_checks_both_expiries_for_each_stream(sidecars, name, expired):
+    spiffe_id = IDENTITIES[expired].spiffe_id
+    sidecars.identities[expired].current = CA.issue(spiffe_id, not_before=EPOCH - 60, not_after=EPOCH + 1)
+    await sidecars.call()
+    sidecars.clocks[name] += 2
+    await sidecars.expect_refusal()
+
+
+@pytest.mark.parametrize(("name", "peer"), PEERS)
+async def test_a_ban_ends_a_running_stream(sidecars, name, peer):
+    await sidecars.call()
+    ends = await sidecars.open()
+    sidecars.change_identity(name, banned=IDENTITIES[peer].spiffe_id)
+    sidecars.proxies[name].engine.deps.tls.close_revoked()
+    for each in ends:
+        await expect_reset(each)
+
+
+async def test_the_circuit_breaker_counts_only_streams(sidecars):
+    sidecars.apply("web", ON, rule(connectionPool={"tcp": {"maxConnections": 1}}))
+    await sidecars.call()
+    await sidecars.open()
+    await sidecars.expect_refusal()
+    assert sidecars.reused == 1
+
+
+@pytest.mark.parametrize("limit", ["connections", "connections_per_source"])
+async def test_an_idle_connection_takes_no_room_and_a_stream_does(sidecars, limit):
+    await sidecars.proxies["db"].engine.drain()
+    await sidecars.start("db", **{limit: 1})
+    await sidecars.call()
+    sidecars.apply("web")
+    await sidecars.open()
+    sidecars.apply("web", ON)
+    await sidecars.expect_refusal()
+
+
+async def test_each_client_gets_its_own_proxy_protocol_header(sidecars):
+    sidecars.apply("web", ON, rule(proxyProtocol={"version": "V1"}))
+    for _ in range(2):
+        client, server = await sidecars.open()
+        _, header = await sidecars.finish(client, server)
+        assert f" {client.local.port} ".encode() in header
+    assert await sidecars.count_connections() == 0
+
+
+@pytest.mark.slow
+async def test_idle_connections_are_few_and_expire(sidecars):
+    ends = [end for _ in range(MAX_IDLE_PER_HOST + 2) for end in await sidecars.open()]
+    await sidecars.finish(*ends)
+    assert await sidecars.count_connections() == MAX_IDLE_PER_HOST
+    sidecars.proxies["web"].engine._upstreams.limit_idle(3, 1e9)
+    assert await sidecars.count_connections() == 3
+    await trio.sleep(IDLE_TIMEOUT)
+    assert await sidecars.count_connections() == 0
+
+
+async def test_the_server_has_its_own_idle_timeout(sidecars, network):
+    await sidecars.call()
+    wire_between(network).stall()
+    await trio.sleep(downstream.IDLE_TIMEOUT)
+    assert await sidecars.count_connections() == 0
+
+
+async def test_an_old_connection_gets_no_further_stream(sidecars):
+    ends = await sidecars.open()
+    await trio.sleep(MAX_AGE)
+    await sidecars.finish(*ends)
+    await sidecars.call()
+    assert sidecars.reused == 0
+
+
+@pytest.mark.parametrize("name", HOSTS)
+@pytest.mark.parametrize("ending", ["drain", "hand_over"])
+async def test_a_proxy_stops_with_its_last_stream(sidecars, name, ending):
+    await sidecars.finish(*await sidecars.open(), *await sidecars.open())
+    ends, started = await sidecars.open(b"query"), trio.current_time()
+
+    async def finish():
+        await trio.sleep(1)
+        return await sidecars.finish(*ends)
+
+    assert await both(getattr(sidecars.proxies[name].engine, ending), finish) == [None, [b"", b"query"]]
+    assert trio.current_time() - started == pytest.approx(1)
+    assert (sidecars.reused, await sidecars.count_connections()) == (1, 0)
