@@ -54,6 +54,7 @@ from meshd.proxy.upstream.pacing import INITIAL_HANDSHAKES, HandshakeLimit
 
 if TYPE_CHECKING:
     from meshd.proxy.upstream.remote import GatewayDialer
+    from meshd.proxy.upstream.reuse import TcpPool
 
 _log = logging.getLogger(__name__)
 
@@ -105,6 +106,8 @@ class Connector:
         """Shared by the tasks that build hash tables: see ``hosts.py``."""
         self.pooled: dict[PooledConnection, Callable[[], None]] = {}
         """All connections of the pools, with the function that closes the idle ones of their host."""
+        self.tcp_pool: TcpPool | None = None
+        """Set by the first TCP connection with ``tcpConnectionReuse``."""
         self._checking = False
         self._rng = deps.rng
         self._gateways: GatewayDialer | None = None
@@ -118,6 +121,8 @@ class Connector:
 
     def limit_idle(self, max_idle: int, max_size: float) -> None:
         """Close idle connections above this number or these bytes, host by host, first of the address that has most."""
+        if self.tcp_pool is not None:
+            self.tcp_pool.limit_idle(max_idle, max_size)
         if len(self.pooled) <= max_idle and len(self.pooled) * TLS_CONNECTION_SIZE <= max_size:
             return
         by_address: dict[Address, list[PooledConnection]] = {}

@@ -38,6 +38,9 @@ def _allows_reuse(cluster: Cluster, host: Host) -> bool:
     if cluster.tunnel is not None or host.base is not None or host.dial is not None:
         # A view belongs to one client, as with the PROXY protocol. With ``dial``, each connection selects an address.
         return False
+    if host.endpoint.via is not None or host.endpoint.members:
+        # An east-west gateway cannot see streams, so its policies and its drain would miss them.
+        return False
     return cluster.uses_mesh_mtls(host.endpoint)
 
 
