@@ -33,6 +33,7 @@ from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.sniffing import inspect
 from meshd.net.tcp import SocketConnection
 from meshd.protocol.messages.docker import service_address
+from meshd.protocol.snapshot.instances import local_server_name
 from meshd.protocol.snapshot.names import MESH_ALPN, outbound_cluster
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dns.records import Names
@@ -418,7 +419,7 @@ async def accept_unchanged(_connection: SocketConnection) -> bool:
 
 def tunnel_destination(server_name: str, protocols: Sequence[str], state: ContainerState) -> int:
     """The port of the application for a ClientHello; 0 if the client is no proxy of a mesh."""
-    named = _SERVER_NAME.match(server_name)
+    named = _SERVER_NAME.match(local_server_name(server_name))
     ports = [each.number for each in state.ports]
     # With these protocols, the sidecar ends TLS itself and requires a certificate. Other TLS may reach the application.
     if named is None or not ports or set(protocols).isdisjoint(MESH_ALPN):

@@ -201,6 +201,9 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("the label meshd.dev/password", 9, "Registration.password", protects=True),
     Feature("tcpConnectionReuse", 10, "ProcessSettings.reuses_tcp", protects=False),
     Feature("unready pods after a failed release", 10, "ProcessSettings.unready_reason", protects=False),
+    # The compiler gives older proxies the gateways of other networks as endpoints.
+    Feature("", 10, "Endpoint.via", protects=True),
+    Feature("", 10, "Endpoint.address_scope", "Endpoint.members", "Registration.routes_instances", protects=False),
     # An older proxy has these gaps with any configuration, so it would gain nothing by keeping its old one.
     Feature(
         "passwords, scopes and policies for rewritten paths and hosts", 10, "Listener.needs_aliases", protects=False

@@ -32,6 +32,7 @@ from meshd.net.tcp import SocketConnection
 from meshd.net.tls.connection import refuse_protocols
 from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_ipv6
 from meshd.protocol.snapshot.chains import ConnectionProperties, protects_only_requests, request_filters, select_chain
+from meshd.protocol.snapshot.instances import local_server_name
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
@@ -43,6 +44,7 @@ from meshd.protocol.snapshot.names import (
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
+from meshd.proxy.confirmation import CONFIRMATION_ALPN, announce_confirmation
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.inspector import (
     ListenerConnection,
@@ -258,7 +260,7 @@ async def _enter_chain(
     chain = matched.listener.chains_by_id[id(found)]
     if found.tls is not None:
         reusable = _allows_reuse(accepted, config, matched, sniffed, found)
-        secured = await _handshake(context, accepted, chain, sniffed, matched.port, reusable=reusable)
+        secured = await _handshake(context, accepted, chain, sniffed, matched, reusable=reusable)
         if secured is None:
             return None
         connection = secured
@@ -494,13 +496,15 @@ async def _handshake(
     accepted: NewConnection,
     chain: CompiledFilterChain,
     sniffed: SniffResult,
-    port: int,
+    matched: ListenerConnection,
     *,
     reusable: bool,
 ) -> Connection | None:
     """The TLS handshake. None when it failed; the client then got a TLS alert."""
     connection, tls = accepted.connection, chain.chain.tls
     assert tls is not None
+    if CONFIRMATION_ALPN in sniffed.application_protocols:
+        tls = announce_confirmation(tls, chain.chain.http, matched.listener.listener.direction)
     timeout = context.deps.limits.handshake_timeout
     # A timer costs much less than a cancel scope.
     timer = context.deps.timers.after(timeout, connection.close, connection)
@@ -520,9 +524,9 @@ async def _handshake(
         timer.cancel()
     from meshd.proxy.downstream.reasons import handshake_reason
 
-    refusal = handshake_reason(reason, fault, chain.chain, port)
+    refusal = handshake_reason(reason, fault, chain.chain, matched.port)
     if refusal.is_strict_mtls:
-        context.refused_callers.add(connection.peer.host, port)
+        context.refused_callers.add(connection.peer.host, matched.port)
     context.refuse(connection, accepted.listener, "tls_handshake", refusal.text)
     return None
 
@@ -550,6 +554,8 @@ def _connection_info(
     listener = matched.listener.listener
     tls = connection.tls
     principal = tls.peer_uri.removeprefix("spiffe://") if tls is not None else ""
+    if tls is not None and chain.chain.tls is not None and chain.chain.tls.of_the_mesh:
+        server_name = local_server_name(server_name)
     return ConnectionInfo(
         direction=listener.direction,
         peer=connection.peer,

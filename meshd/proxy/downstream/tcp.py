@@ -28,6 +28,7 @@ from meshd.net.tcp import (
     wait_last_data,
 )
 from meshd.net.timers import Timer
+from meshd.protocol.snapshot.instances import MESH_NAME_PREFIX
 from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, REUSE_OFFER, TCP_OFFER
@@ -188,6 +189,11 @@ class TcpConnection:
         if isinstance(called, InstanceDestination) and upstream.cluster.name != BLACK_HOLE:
             upstream, instance = called.instance.find_host(config.upstream, upstream)
         exchange.cluster = upstream.cluster.name
+        if exchange.cluster.startswith(MESH_NAME_PREFIX):
+            # Loaded here because only east-west gateways have such clusters.
+            from meshd.proxy.upstream.exposed import find_named_instance
+
+            upstream, instance = await find_named_instance(upstream, exchange.connection.server_name)
         limits = upstream.cluster.limits
         # Keep-alive probes find dead peers, so only a gateway needs a default against clients that never leave.
         has_timeout = limits.has_tcp_idle_timeout or exchange.connection.direction is Direction.GATEWAY
