@@ -112,10 +112,12 @@ class Sidecars:
         assert await self.finish(client, server) == [b"rows", b"\0query"]
 
     async def expect_refusal(self):
-        await expect_reset(await self.connect())
-        with trio.move_on_after(1):
-            await self.app.accept()
-            pytest.fail("the application has got a connection")
+        client = await self.connect()
+        await client.send(b"query")
+        await expect_reset(client)
+        # The server finishes its handshake before the client refuses it.
+        for server in self.app.take_queue():
+            await expect_reset(server)
 
     @property
     def reused(self):
@@ -144,7 +146,7 @@ def network():
 
 
 @pytest.fixture
-async def sidecars(nursery, network, autojump_clock):
+async def sidecars(nursery, network):
     return await start_sidecars(nursery, network.machine, ExitStack())
 
 
@@ -159,7 +161,7 @@ def wire_between(network):
     return wire
 
 
-async def test_each_stream_is_logged_and_counted(sidecars):
+async def test_each_stream_is_logged_and_counted(sidecars, autojump_clock):
     for _ in range(3):
         await sidecars.call()
     assert (sidecars.reused, await sidecars.count_connections()) == (2, 1)
@@ -171,7 +173,7 @@ async def test_each_stream_is_logged_and_counted(sidecars):
 
 
 @pytest.mark.parametrize("name", HOSTS)
-async def test_both_sides_need_the_setting(sidecars, name):
+async def test_both_sides_need_the_setting(sidecars, name, autojump_clock):
     await sidecars.call()
     sidecars.apply(name)
     await sidecars.call()
@@ -210,7 +212,7 @@ async def test_no_client_gets_the_keepalive_time_of_another(on_sockets):
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["client", "server"])
-async def test_a_reset_is_passed_on_and_ends_the_connection(sidecars, order):
+async def test_a_reset_is_passed_on_and_ends_the_connection(sidecars, order, autojump_clock):
     await sidecars.call()
     lost, other = (await sidecars.open())[::order]
     lost.abort(ConnectionLost("reset"))
@@ -218,7 +220,7 @@ async def test_a_reset_is_passed_on_and_ends_the_connection(sidecars, order):
     assert (sidecars.reused, await sidecars.count_connections()) == (1, 0)
 
 
-async def test_a_closed_port_resets_the_client(sidecars):
+async def test_a_closed_port_resets_the_client(sidecars, autojump_clock):
     await sidecars.call()
     sidecars.app.close()
     await expect_reset(await sidecars.connect())
@@ -226,7 +228,7 @@ async def test_a_closed_port_resets_the_client(sidecars):
 
 
 @pytest.mark.parametrize("is_cut", [False, True])
-async def test_a_stale_connection_is_replaced_without_loss_or_repetition(sidecars, network, is_cut):
+async def test_a_stale_connection_is_replaced_without_loss_or_repetition(sidecars, network, is_cut, autojump_clock):
     await sidecars.call()
     wire, started = wire_between(network), trio.current_time()
     wire.stall()
@@ -238,7 +240,7 @@ async def test_a_stale_connection_is_replaced_without_loss_or_repetition(sidecar
     assert (await sidecars.count_connections(), sidecars.reused) == (1, 0)
 
 
-async def test_the_next_stream_does_not_cut_off_a_slow_reader(sidecars):
+async def test_the_next_stream_does_not_cut_off_a_slow_reader(sidecars, autojump_clock):
     client, server = await sidecars.open()
     await server.send_eof()
     await client.send(bytes(100_000))
@@ -247,7 +249,7 @@ async def test_the_next_stream_does_not_cut_off_a_slow_reader(sidecars):
     assert await receive_all(server) == bytes(100_000)
 
 
-async def test_a_new_policy_denies_the_next_stream_once(sidecars):
+async def test_a_new_policy_denies_the_next_stream_once(sidecars, autojump_clock):
     await sidecars.call()
     sidecars.apply("db", ON, DENY)
     await sidecars.expect_refusal()
@@ -255,21 +257,21 @@ async def test_a_new_policy_denies_the_next_stream_once(sidecars):
     assert (sidecars.reused, sidecars.proxies["db"].sample(refused)) == (1, 1)
 
 
-async def test_a_new_policy_ends_a_running_stream(sidecars):
+async def test_a_new_policy_ends_a_running_stream(sidecars, autojump_clock):
     await sidecars.call()
     client, _ = await sidecars.open()
     sidecars.apply("db", ON, DENY)
     await expect_reset(client)
 
 
-async def test_new_tls_settings_need_a_handshake(sidecars):
+async def test_new_tls_settings_need_a_handshake(sidecars, autojump_clock):
     await sidecars.call()
     sidecars.apply("db", mesh_config("{tcpConnectionReuse: true, meshMTLS: {minProtocolVersion: TLSV1_3}}"))
     await sidecars.call()
     assert sidecars.reused == 0
 
 
-async def test_no_reuse_where_a_stream_can_become_a_request_with_filters(sidecars):
+async def test_no_reuse_where_a_stream_can_become_a_request_with_filters(sidecars, autojump_clock):
     sidecars.apply("db", ON, port_name="undeclared")
     await sidecars.call()
     await sidecars.call()
@@ -281,7 +283,7 @@ async def test_no_reuse_where_a_stream_can_become_a_request_with_filters(sidecar
 
 @pytest.mark.parametrize(("name", "peer"), PEERS)
 @pytest.mark.parametrize("field", ["banned", "crl_pem", "bundle_pem"])
-async def test_each_side_checks_its_trust_for_each_stream(sidecars, name, peer, field):
+async def test_each_side_checks_its_trust_for_each_stream(sidecars, name, peer, field, autojump_clock):
     await sidecars.call()
     values = {
         "banned": IDENTITIES[peer].spiffe_id,
@@ -294,7 +296,7 @@ async def test_each_side_checks_its_trust_for_each_stream(sidecars, name, peer, 
 
 @pytest.mark.parametrize("name", HOSTS)
 @pytest.mark.parametrize("expired", HOSTS)
-async def test_each_side_checks_both_expiries_for_each_stream(sidecars, name, expired):
+async def test_each_side_checks_both_expiries_for_each_stream(sidecars, name, expired, autojump_clock):
     spiffe_id = IDENTITIES[expired].spiffe_id
     sidecars.identities[expired].current = CA.issue(spiffe_id, not_before=EPOCH - 60, not_after=EPOCH + 1)
     await sidecars.call()
@@ -303,7 +305,7 @@ async def test_each_side_checks_both_expiries_for_each_stream(sidecars, name, ex
 
 
 @pytest.mark.parametrize(("name", "peer"), PEERS)
-async def test_a_ban_ends_a_running_stream(sidecars, name, peer):
+async def test_a_ban_ends_a_running_stream(sidecars, name, peer, autojump_clock):
     await sidecars.call()
     ends = await sidecars.open()
     sidecars.change_identity(name, banned=IDENTITIES[peer].spiffe_id)
@@ -312,7 +314,7 @@ async def test_a_ban_ends_a_running_stream(sidecars, name, peer):
         await expect_reset(each)
 
 
-async def test_the_circuit_breaker_counts_only_streams(sidecars):
+async def test_the_circuit_breaker_counts_only_streams(sidecars, autojump_clock):
     sidecars.apply("web", ON, rule(connectionPool={"tcp": {"maxConnections": 1}}))
     await sidecars.call()
     await sidecars.open()
@@ -321,7 +323,7 @@ async def test_the_circuit_breaker_counts_only_streams(sidecars):
 
 
 @pytest.mark.parametrize("limit", ["connections", "connections_per_source"])
-async def test_an_idle_connection_takes_no_room_and_a_stream_does(sidecars, limit):
+async def test_an_idle_connection_takes_no_room_and_a_stream_does(sidecars, limit, autojump_clock):
     await sidecars.proxies["db"].engine.drain()
     await sidecars.start("db", **{limit: 1})
     await sidecars.call()
@@ -331,8 +333,10 @@ async def test_an_idle_connection_takes_no_room_and_a_stream_does(sidecars, limi
     await sidecars.expect_refusal()
 
 
-async def test_each_client_gets_its_own_proxy_protocol_header(sidecars):
-    sidecars.apply("web", ON, rule(proxyProtocol={"version": "V1"}))
+async def test_each_client_gets_its_own_proxy_protocol_header(sidecars, autojump_clock):
+    base = snapshot("web", ON)
+    clusters = tuple(attrs.evolve(each, proxy_protocol="V1", proxy_header_in_mtls=True) for each in base.clusters)
+    sidecars.proxies["web"].apply(attrs.evolve(base, clusters=clusters))
     for _ in range(2):
         client, server = await sidecars.open()
         _, header = await sidecars.finish(client, server)
@@ -341,7 +345,7 @@ async def test_each_client_gets_its_own_proxy_protocol_header(sidecars):
 
 
 @pytest.mark.slow
-async def test_idle_connections_are_few_and_expire(sidecars):
+async def test_idle_connections_are_few_and_expire(sidecars, autojump_clock):
     ends = [end for _ in range(MAX_IDLE_PER_HOST + 2) for end in await sidecars.open()]
     await sidecars.finish(*ends)
     assert await sidecars.count_connections() == MAX_IDLE_PER_HOST
@@ -351,14 +355,14 @@ async def test_idle_connections_are_few_and_expire(sidecars):
     assert await sidecars.count_connections() == 0
 
 
-async def test_the_server_has_its_own_idle_timeout(sidecars, network):
+async def test_the_server_has_its_own_idle_timeout(sidecars, network, autojump_clock):
     await sidecars.call()
     wire_between(network).stall()
     await trio.sleep(downstream.IDLE_TIMEOUT)
     assert await sidecars.count_connections() == 0
 
 
-async def test_an_old_connection_gets_no_further_stream(sidecars):
+async def test_an_old_connection_gets_no_further_stream(sidecars, autojump_clock):
     ends = await sidecars.open()
     await trio.sleep(MAX_AGE)
     await sidecars.finish(*ends)
@@ -368,7 +372,7 @@ async def test_an_old_connection_gets_no_further_stream(sidecars):
 
 @pytest.mark.parametrize("name", HOSTS)
 @pytest.mark.parametrize("ending", ["drain", "hand_over"])
-async def test_a_proxy_stops_with_its_last_stream(sidecars, name, ending):
+async def test_a_proxy_stops_with_its_last_stream(sidecars, name, ending, autojump_clock):
     await sidecars.finish(*await sidecars.open(), *await sidecars.open())
     ends, started = await sidecars.open(b"query"), trio.current_time()
 
