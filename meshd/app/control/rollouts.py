@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+
+import attrs
 
 from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import is_etcd
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.registry.status import Node
 from meshd.control.releases.rollout_files import DIRECTORY, ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
+from meshd.protocol.messages.builds import BUILD
 from meshd.protocol.messages.rollouts import RolloutRow
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -39,12 +44,22 @@ def open_rollouts(
         mesh=lambda: components.publisher.mesh,
         publish=publish,
         may_decide=may_decide,
-        instances=lambda: (each.scope for each in context.nodes.local_and_remote if each.workload.serves or each.pod),
+        instances=lambda: _instances(context.nodes.local_and_remote),
     )
     rollouts = Rollouts(deps)
     context.graph.listeners.append(rollouts.add_report)
     context.rollouts.rows, context.rollouts.command = rollouts.rows, rollouts.command
     return rollouts
+
+
+def _instances(nodes: Iterable[Node]) -> Iterator[ProxyAttributes]:
+    for node in nodes:
+        has_build = BUILD in dict(node.scope.labels)
+        if node.workload.registration.ports and not has_build:
+            # The container has a build, but a sidecar up to 0.4.0 does not report it.
+            yield attrs.evolve(node.scope, labels=(*node.scope.labels, (BUILD, "")))
+        elif node.workload.serves or node.pod or has_build:
+            yield node.scope
 
 
 class RolloutMetrics:

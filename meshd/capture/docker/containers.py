@@ -15,6 +15,7 @@ from meshd.config.documents.passwords import parse_password
 from meshd.config.documents.publish import parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
+from meshd.protocol.messages import builds
 from meshd.protocol.messages.docker import (
     ALL_PERMISSIVE,
     MAX_PERMISSIVE_PORTS,
@@ -22,7 +23,7 @@ from meshd.protocol.messages.docker import (
     ContainerService,
     permissive_label,
 )
-from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, MAX_SITES, Registration
+from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, MAX_LABELS, MAX_SITES, Registration
 
 INJECT: Final = "sidecar.istio.io/inject"
 HOST: Final = "meshd.dev/host"
@@ -95,6 +96,7 @@ class Container:
     labels: Mapping[str, str] = attrs.field(factory=dict)
     pid: int = 0
     """0 if it does not run."""
+    created_at: str = ""
     started_at: str = ""
     health: str = ""
     """``starting``, ``healthy``, ``unhealthy`` or ``paused``; "" without a health check."""
@@ -141,6 +143,7 @@ class Container:
             image_name=config.get("Image", ""),
             labels=config.get("Labels", {}),
             pid=_running_pid(state),
+            created_at=plain.get("Created", ""),
             started_at=state["StartedAt"],
             health=_health(state),
             user=config.get("User", ""),
@@ -405,6 +408,20 @@ def workload_of(container: Container) -> ContainerWorkload:
     # This checks the limits. Without one of its labels, a container could escape from a policy.
     Registration(labels=workload.labels, sites=workload.sites, password=workload.password)
     return workload
+
+
+def registered_labels(container: Container, workload: ContainerWorkload, machine: str) -> tuple[tuple[str, str], ...]:
+    """The labels of a workload, and those by which a Rollout notices a new build."""
+    labels = dict(workload.labels) | {
+        builds.BUILD: builds.container_build(container.image, container.labels),
+        builds.BUILD_TAG: builds.to_label_value(builds.image_tag(container.image_name)),
+        builds.BUILD_OWNER: builds.to_label_value(container.labels.get(COMPOSE_SERVICE, workload.service)),
+        builds.BUILD_MACHINE: builds.to_label_value(machine),
+        builds.BUILD_CREATED: str(builds.epoch_seconds(container.created_at)),
+    }
+    if container.is_one_off or len(labels) > MAX_LABELS:
+        return workload.labels
+    return tuple(sorted(labels.items()))
 
 
 def stopped_service(container: Container) -> ContainerService:

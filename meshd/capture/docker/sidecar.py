@@ -345,7 +345,7 @@ class CapturedContainer:
             namespace=workload.namespace,
             service=workload.service,
             service_account=workload.service_account,
-            labels=workload.labels,
+            labels=containers.registered_labels(self.container, workload, self.advertise),
             sites=workload.sites,
         )
         # An engine that stops sends its signal to all containers at once. The sidecar ends after its application.

@@ -8,9 +8,11 @@ from typing import Final
 import attrs
 
 from meshd.config.model.discovery.split import Split
+from meshd.control.releases.builds import Build
 from meshd.control.releases.states import CONFIRMING, Event, can_happen, state_after
 from meshd.control.releases.verdict import Sample
 from meshd.errors import ConfigError
+from meshd.protocol.messages.builds import BuildKey
 from meshd.protocol.messages.rollouts import (
     ABORT,
     ERRORS,
@@ -78,6 +80,29 @@ class Progress:
     """The same for the step to 100 %, from the step before it."""
     substitute: str | None = None
     """An earlier version that is taking the place of the stable instances."""
+    builds: tuple[Build, ...] = ()
+    """The oldest first. Without any, only labels count, as they did up to 0.4.0."""
+    builds_since: float = 0.0
+
+    @property
+    def versions(self) -> set[str]:
+        """All versions about which something was decided."""
+        named = (self.stable, self.canary, self.previous, *(each.version for each in self.inactive))
+        return {each for each in named if each is not None}
+
+    @property
+    def failed_versions(self) -> list[str]:
+        return [each.version for each in self.inactive if each.failed]
+
+    def builds_of(self, version: str | None) -> list[Build]:
+        return [each for each in self.builds if each.version == version]
+
+    def version_of(self, key: BuildKey) -> str | None:
+        """Return the version of an instance; None while its build has no name."""
+        label, build_id = key
+        if not (build_id and self.builds):
+            return label
+        return next((each.version for each in self.builds if each.key == key), None)
 
     @property
     def state(self) -> str:
@@ -93,11 +118,12 @@ class Progress:
     def split(self) -> Split | None:
         if self.stable is None:
             return None
-        last = [each.version for each in self.inactive if each.failed]
+        last = self.failed_versions
         if self.phase == HELD and self.canary is not None:
             last.append(self.canary)
         second = self.canary if self.phase == PROGRESSING else self.substitute
-        return Split(self.stable, second, self.percent, tuple(last), self.summary)
+        builds = tuple((each.key, each.version) for each in self.builds)
+        return Split(self.stable, second, self.percent, tuple(last), self.summary, builds)
 
     @property
     def summary(self) -> str:
@@ -147,6 +173,12 @@ class Progress:
     def withdraw(self, now: float) -> Progress:
         """Return the state without the held version. It is held again when it returns."""
         return attrs.evolve(self._after(Event.WITHDRAW, now), canary=None)
+
+    def with_redeployed(self, version: str, now: float) -> Progress:
+        """Return the state in which an inactive version counts as new."""
+        if version == self.canary:
+            return self._replaced_by(version)._after(Event.REDEPLOY, now)
+        return attrs.evolve(self, inactive=tuple(each for each in self.inactive if each.version != version))
 
     def begin(self, version: str, now: float) -> Progress:
         """Return the first step of a release, still without its share."""

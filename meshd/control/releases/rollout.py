@@ -54,8 +54,8 @@ class Decision:
 def decide(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Decision:
     """Return the next state of a Rollout. ``now``: seconds since the epoch."""
     if progress.stable is None:
-        candidates = {rollout.stable} if rollout.stable else set(facts.ready)
-        return Decision(progress.with_stable(candidates.pop(), now) if len(candidates) == 1 else progress)
+        stable = rollout.stable or _first_stable(progress, facts)
+        return Decision(progress if stable is None else progress.with_stable(stable, now))
     # The steps may have been edited.
     progress = attrs.evolve(progress, step=min(progress.step, len(rollout.percentages) - 1))
     if (changed := _follow_versions(rollout, progress, facts, now)) is not None:
@@ -80,11 +80,25 @@ def with_shares(rollout: Rollout, progress: Progress, facts: Facts) -> Progress:
 # Which versions take part.
 
 
+def _first_stable(progress: Progress, facts: Facts) -> str | None:
+    """Return the only ready version, or the one that the others are replacing."""
+    if len(facts.ready) == 1:
+        return next(iter(facts.ready))
+    builds = [each for each in progress.builds if each.version in facts.ready]
+    if not builds or {each.version for each in builds} != set(facts.ready):
+        return None
+    oldest, *others = builds
+    return oldest.version if all(each.id and each.has_same_owner(oldest) for each in others) else None
+
+
 def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Progress | None:
     """Return the state after a version has come or gone; None if there is no such change."""
     if progress.previous in facts.ready:
         return _follow_return(rollout, progress, facts, now)
     new = sorted(progress.new_versions(facts.ready), key=_version_order)
+    # Tags and hashes have no order, so the latest build counts as the highest.
+    positions = {each.version: index for index, each in enumerate(progress.builds) if each.version != each.label}
+    new.sort(key=lambda each: positions.get(each, -1))
     if progress.stable not in facts.ready and (serving := _successor(progress, facts, has_new=bool(new))) is not None:
         is_confirmed_soon = progress.is_confirming and serving == progress.canary and not new
         if is_confirmed_soon or facts.now - facts.stable_seen < MAX_STABLE_ABSENCE:

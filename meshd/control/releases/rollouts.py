@@ -18,15 +18,18 @@ import trio
 
 from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
 from meshd.config.kinds.fields import grouped
+from meshd.config.kinds.registry import CORE
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.discovery.split import Split
-from meshd.config.model.discovery.workloads import ready_versions, selects
+from meshd.config.model.discovery.workloads import Backends, ready_versions
 from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.audit import AuditWriteError
+from meshd.control.releases.builds import Instance, find_instances
 from meshd.control.releases.facts import Facts
+from meshd.control.releases.naming import follow_builds, running_builds, withheld_versions
 from meshd.control.releases.progress import Progress, apply_request
 from meshd.control.releases.reports import reports_by_service
 from meshd.control.releases.rollout import Decision, decide, with_shares
@@ -35,9 +38,10 @@ from meshd.control.releases.rollout_status import rollout_row, with_unready
 from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import ChunkCache, concatenate
+from meshd.protocol.messages.builds import build_key
 from meshd.protocol.messages.graph import Signals
 from meshd.protocol.messages.health import RESTART_PERIOD
-from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, RolloutRequest, RolloutRow
+from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, PROMOTE, RolloutRequest, RolloutRow
 
 log = logging.getLogger(__name__)
 
@@ -49,6 +53,8 @@ REMOVAL_DELAY: Final = 10.0
 """Seconds for which the state of a deleted Rollout stays. A tool may replace its file in two steps."""
 WRITE_TIMEOUT: Final = 2.0
 """Seconds for which a rollback waits for the shared state."""
+PROBE_DELAY: Final = 20.0
+"""Seconds until the kubelet has noticed that a withheld pod is ready again. It probes at least every 15 seconds."""
 
 
 @attrs.define(eq=False)
@@ -65,13 +71,36 @@ class _Watch:
     published: tuple[Document, Split | None, Document] | None = None
     """The last document and split, and the document with this status. The model recognizes it by its identity."""
     unready_since: Mapping[str, float] = attrs.field(factory=dict)
-    """The versions that have a sidecar, but no ready instance."""
+    """The versions that have instances, but no ready one."""
+    instances: Sequence[Instance] = ()
+    withheld: tuple[str, ...] = ()
+    """See ``Split.withheld``."""
+    probed_at: float = -math.inf
+    """Until then, the new version may be unready only because it was withheld."""
+
+    def follow_instances(self, now: float) -> None:
+        progress = self.progress
+        if progress.canary in self.withheld and progress.phase == PROGRESSING:
+            self.probed_at = now + PROBE_DELAY
+        self.withheld = withheld_versions(progress, self.instances)
+        # The pod of a Job often has the labels of the Deployment, and never becomes an endpoint.
+        labels = {each.label for each in progress.builds}
+        keys = {each.build.key for each in self.instances if each.has_build or each.build.label not in labels}
+        unready = (each for each in map(progress.version_of, keys) if each is not None and each not in self.facts.ready)
+        self.unready_since = {each: self.unready_since.get(each, now) for each in sorted(unready)}
+
+    def is_rollback(self, progress: Progress) -> bool:
+        """Whether a decision takes requests away from the new version."""
+        is_worse = progress.phase == FAILED or progress.overloaded_at > self.progress.overloaded_at
+        return is_worse and progress != self.progress
 
     def follow(self, progress: Progress) -> None:
         self.progress, self.facts = progress, self.facts.after(self.progress, progress)
 
     def with_status(self) -> Document:
         document, split = self.document, self.progress.split
+        if split is not None:
+            split = attrs.evolve(split, withheld=self.withheld)
         if self.published is None or self.published[0] is not document or self.published[1] != split:
             self.published = document, split, attrs.evolve(document, status=split.to_status()) if split else document
         return self.published[2]
@@ -94,13 +123,8 @@ class RolloutDependencies:
     """Returns the proxies of the instances, also of those that are not ready."""
 
 
-def _registered_versions(mesh: Mesh, instances: Iterable[ProxyAttributes]) -> Mapping[ServiceKey, Sequence[str]]:
-    found: list[tuple[ServiceKey, str]] = []
-    for namespace, pairs in {(each.namespace, each.labels) for each in instances}:
-        labels = dict(pairs)
-        services = [each for each in mesh.serving.candidates(namespace, pairs, "") if selects(each.selector, labels)]
-        found += (((each.host, namespace), labels.get("version", "")) for each in services)
-    return grouped(found)
+def _pods_among(documents: Iterable[Document]) -> list[Document]:
+    return [each for each in documents if each.kind == "Pod" and each.key.group == CORE]
 
 
 def _selection(*, is_rollout: bool) -> ChunkCache[Document, Document]:
@@ -126,7 +150,10 @@ class Rollouts:
     _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
     _complete_at: float = attrs.field(factory=lambda: trio.current_time() + RESTART_PERIOD, init=False)
     """Until then, instances may be missing because their proxies have not connected again."""
-    _unready_due: float = attrs.field(default=-math.inf, init=False)
+    _documents: Sequence[Document] = attrs.field(default=(), init=False)
+    _pods: ChunkCache[Document, Document] = attrs.field(factory=lambda: ChunkCache(_pods_among), init=False)
+    _instances_due: float = attrs.field(default=-math.inf, init=False)
+    _seen_backends: Mapping[ServiceKey, Backends | None] = attrs.field(factory=dict, init=False)
 
     def with_status(self, documents: Sequence[Document]) -> Sequence[Document]:
         """Note the Rollouts among the resources, and return the resources with the decisions about them."""
@@ -134,7 +161,9 @@ class Rollouts:
         if not (found or self._watches):
             return documents
         before, self._watches, now = self._watches, {}, trio.current_time()
+        self._documents = documents if found else ()
         if found.keys() - before.keys():
+            self._instances_due = now
             self._stored = self._deps.files.read_all()
         replaced = {}
         for key, candidates in found.items():
@@ -170,7 +199,6 @@ class Rollouts:
                 await self._wake.wait()
             self._wake = trio.Event()
             self.refresh()
-            self._find_unready()
             if self._deps.mesh() is not None and self._deps.may_decide():
                 for key, watch in tuple(self._watches.items()):
                     await self._advance(key, watch)
@@ -180,35 +208,51 @@ class Rollouts:
     def refresh(self) -> None:
         """Follow the stored states and the instances."""
         self._stored = self._deps.files.read_all()
+        self._find_instances()
         now, is_changed = trio.current_time(), False
         for key, watch in self._watches.items():
-            facts = watch.facts.at(now, self._ready(key), watch.progress)
-            watch.facts = attrs.evolve(facts, canary_seen=now) if now < self._complete_at else facts
-            if (stored := self._stored.get(key, Progress(*key))) != watch.stored:
-                watch.stored, watch.problem, is_changed = stored, "", True
+            stored = self._stored.get(key, Progress(*key))
+            is_new = stored != watch.stored
+            ready = self._ready(key, stored if is_new else watch.progress)
+            watch.facts = watch.facts.at(now, ready, watch.progress)
+            if now < max(self._complete_at, watch.probed_at):
+                watch.facts = attrs.evolve(watch.facts, canary_seen=now)
+            if is_new:
+                watch.stored, watch.problem = stored, ""
                 watch.follow(stored)
+            withheld = watch.withheld
+            watch.follow_instances(now)
+            is_changed |= is_new or watch.withheld != withheld
         if is_changed:
             self._deps.publish()
 
-    def _find_unready(self) -> None:
+    def _find_instances(self) -> None:
         mesh, now = self._deps.mesh(), trio.current_time()
-        if mesh is None or not self._watches or now < self._unready_due:
+        if mesh is None or not self._watches:
             return
-        self._unready_due = now + CHECK_INTERVAL
-        registered = _registered_versions(mesh, self._deps.instances())
+        # No decision may use an endpoint whose build was not seen.
+        backends = {key: mesh.backends.get(key) for key in self._watches}
+        if now < self._instances_due and backends == self._seen_backends:
+            return
+        self._instances_due, self._seen_backends = now + CHECK_INTERVAL, backends
+        found = find_instances(mesh, self._watches, self._pods(self._documents), self._deps.instances())
         for key, watch in self._watches.items():
-            unready = set(registered.get(key, ())).difference(watch.facts.ready)
-            watch.unready_since = {each: watch.unready_since.get(each, now) for each in sorted(unready)}
+            watch.instances = found[key]
 
-    def _ready(self, key: ServiceKey) -> Mapping[str, int]:
+    def _ready(self, key: ServiceKey, progress: Progress) -> Mapping[str, int]:
         mesh = self._deps.mesh()
-        return ready_versions(mesh.backends.get(key, ()) if mesh is not None else ())
+        backends = mesh.backends.get(key, ()) if mesh is not None else ()
+        return ready_versions(backends, lambda each: progress.version_of(build_key(each.labels)))
 
     def _decide(self, watch: _Watch) -> Decision:
         return decide(watch.document.resource, watch.progress, watch.facts, self._deps.wall_clock())
 
     async def _advance(self, key: ServiceKey, watch: _Watch) -> None:
         expected, progress = watch.stored, self._decide(watch).progress
+        named = follow_builds(watch.progress, watch.instances, self._deps.wall_clock())
+        if named != watch.progress and not watch.is_rollback(progress):
+            # The next decision needs these names, but a rollback must not depend on a write.
+            progress = named
         if progress == expected:
             return
         problem = f"no response within {WRITE_TIMEOUT:g} s"
@@ -223,8 +267,7 @@ class Rollouts:
         if not watch.problem:
             log.warning("the state of a Rollout cannot be stored", extra={"service": key[0], "error": problem})
         watch.problem = problem
-        is_rollback = progress.phase == FAILED or progress.overloaded_at > watch.progress.overloaded_at
-        if is_rollback and progress != watch.progress and watch.stored == expected:
+        if watch.is_rollback(progress) and watch.stored == expected:
             # A bad version must not keep its traffic because of a full disk.
             watch.follow(progress)
             self._deps.publish()
@@ -238,12 +281,13 @@ class Rollouts:
             if progress == stored:
                 return None
             fields = {"service": progress.host, "namespace": progress.namespace, "phase": progress.phase}
-            if operator or (progress.summary, progress.since) != (stored.summary, stored.since):
+            is_news = operator or (progress.summary, progress.since) != (stored.summary, stored.since)
+            if is_news:
                 self._deps.audit(
                     "rollout", **fields, message=progress.summary, **({"by": operator} if operator else {})
                 )
             self._deps.files.write(progress)
-            return progress
+            return progress if is_news else None
 
         if (progress := await self._deps.agreement.settle(write)) is not None:
             level = logging.WARNING if progress.phase == FAILED else logging.INFO
@@ -257,7 +301,10 @@ class Rollouts:
         for key, progress in tuple(self._stored.items()):
             if key in self._watches or now < self._deleted.get(key, self._complete_at) + REMOVAL_DELAY:
                 continue
-            if key in self._deleted or key not in mesh.backends or progress.stable in self._ready(key):
+            # The removal of the label makes a new build, so the label `version` tells whether the stable one runs.
+            labels = {progress.stable, *(each.label for each in progress.builds_of(progress.stable))}
+            is_running = not labels.isdisjoint(self._ready(key, Progress(*key)))
+            if key in self._deleted or key not in mesh.backends or is_running:
                 with trio.move_on_after(WRITE_TIMEOUT), suppress(AuditWriteError, OSError):
                     await self._deps.agreement.settle(partial(self._deps.files.remove, key))
 
@@ -269,8 +316,9 @@ class Rollouts:
         decision = Decision(watch.progress, self._decide(watch).waiting)
         mesh = self._deps.mesh()
         exists = mesh is None or key in mesh.backends
-        ready = self._ready(key)
+        ready = self._ready(key, watch.progress)
         row = rollout_row(watch.document, decision, ready, problem=watch.problem, exists=exists)
+        row = attrs.evolve(row, builds=running_builds(watch.progress, watch.instances))
         new = watch.progress.new_versions(watch.unready_since) - {watch.progress.previous, *ready}
         return with_unready(row, {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)})
 
@@ -283,10 +331,11 @@ class Rollouts:
         """
         key = _find(self._watches, request)
         watch, now = self._watches[key], self._deps.wall_clock()
+        request = _with_exact_version(request, self._row(key, watch))
 
         def change(stored: Progress) -> Progress:
-            facts = attrs.evolve(watch.facts, ready=self._ready(key))
-            progress = apply_request(stored, request, operator, ready=facts.ready, now=now)
+            facts = attrs.evolve(watch.facts, ready=self._ready(key, stored))
+            progress = apply_request(stored, request, operator, ready={*facts.ready, *watch.withheld}, now=now)
             return with_shares(watch.document.resource, progress, facts)
 
         try:
@@ -294,6 +343,17 @@ class Rollouts:
         except OSError as error:
             raise AuditWriteError(f"the state of the Rollout cannot be stored: {error}") from error
         return self._row(key, watch)
+
+
+def _with_exact_version(request: RolloutRequest, row: RolloutRow) -> RolloutRequest:
+    """A label or tag means its latest build, unless it is the name of a version to which the command can apply."""
+    version = request.version
+    if version is None or version == row.canary:
+        return request
+    is_running = any(each.version == version for each in row.builds)
+    if is_running and (request.action == PROMOTE or version != row.stable):
+        return request
+    return attrs.evolve(request, version=row.newest_version(version))
 
 
 def _find(watches: Mapping[ServiceKey, _Watch], request: RolloutRequest) -> ServiceKey:

@@ -29,6 +29,7 @@ class Event(StrEnum):
     STABLE_KNOWN = "stable known"
     HOLD = "hold"
     WITHDRAW = "withdraw"
+    REDEPLOY = "redeploy"
     START = "start"
     STEP_PASSED = "step passed"
     LAST_STEP_PASSED = "last step passed"
@@ -52,6 +53,7 @@ TRANSITIONS: Final[dict[Event, tuple[tuple[str, ...], str]]] = {
     Event.STABLE_KNOWN: ((UNDECIDED,), STABLE),
     Event.HOLD: (_DECIDED, HELD),
     Event.WITHDRAW: ((HELD,), STABLE),
+    Event.REDEPLOY: ((FAILED,), STABLE),
     Event.START: (_DECIDED, PROGRESSING),
     Event.STEP_PASSED: ((PROGRESSING,), PROGRESSING),
     Event.LAST_STEP_PASSED: ((PROGRESSING,), CONFIRMING),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Final
 
 TEMPLATE_HASH: Final = "pod-template-hash"
@@ -17,6 +18,10 @@ BUILD_OWNER: Final = "meshd.dev/build-owner"
 BUILD_MACHINE: Final = "meshd.dev/build-machine"
 BUILD_CREATED: Final = "meshd.dev/build-created"
 """When the container was created, in seconds since the epoch."""
+RESTARTED_AT: Final = "kubectl.kubernetes.io/restartedAt"
+"""The annotation that ``kubectl rollout restart`` writes into a pod template."""
+POD_CONTENT: Final = "contentDigest"
+"""The control plane adds this field to the status of a pod: a digest of its pulled images, commands and variables."""
 
 ID_LENGTH: Final = 12
 """As in the short IDs of Docker."""
@@ -38,6 +43,20 @@ def container_build(image_id: str, labels: Mapping[str, str]) -> str:
     image = labels.get("com.docker.compose.image") or image_id
     configuration = labels.get("com.docker.compose.config-hash", "")
     return hashlib.sha256(f"{image} {configuration}".encode()).hexdigest()[:ID_LENGTH]
+
+
+def creation_time(labels: Mapping[str, str]) -> int:
+    """Return the value of ``BUILD_CREATED``; 0 without a valid one."""
+    text = labels.get(BUILD_CREATED, "")
+    return int(text) if re.fullmatch(r"[0-9]{1,12}", text) else 0
+
+
+def epoch_seconds(timestamp: str) -> int:
+    """Convert a time from Docker or Kubernetes (RFC 3339); 0 if it is invalid."""
+    try:
+        return max(0, int(datetime.fromisoformat(timestamp).timestamp()))
+    except (ValueError, OverflowError):
+        return 0
 
 
 def image_tag(image: str) -> str:

@@ -7,7 +7,7 @@ pod, or an endpoint of a ServiceEntry. A ``Backend`` is the address of one port 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import attrs
@@ -272,18 +272,14 @@ def backends_of_entry(
     return backends_of_names(service, (service.host,))
 
 
-def version_of(backend: Backend) -> str:
-    """Its version; "" without the label."""
-    return backend.labels.get("version", "")
-
-
-def ready_versions(backends: Backends) -> dict[str, int]:
+def ready_versions(backends: Backends, version_of: Callable[[Backend], str | None]) -> dict[str, int]:
     """The versions of the instances that callers would use without a split, each with the sum of their weights."""
     ready = [(port, each) for port, listed in backends for each in listed if not each.unready]
     preferred = [(port, each) for port, each in ready if not each.last_choice] or ready
     by_port: Counter[tuple[int, str]] = Counter()
     for port, backend in preferred:
-        by_port[port, version_of(backend)] += max(backend.weight, 1)
+        if (version := version_of(backend)) is not None:
+            by_port[port, version] += max(backend.weight, 1)
     weights: dict[str, int] = {}
     for (_, version), weight in by_port.items():
         weights[version] = max(weight, weights.get(version, 0))

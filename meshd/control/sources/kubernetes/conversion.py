@@ -8,6 +8,7 @@ node ``worker``, and the endpoints of their services refer to them by name.
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
@@ -17,13 +18,14 @@ import attrs
 from meshd.config.documents.text import LAST_APPLIED
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD
-from meshd.config.model.discovery.kubernetes import controller_of
+from meshd.config.model.discovery.kubernetes import PROXY, controller_of
 from meshd.config.yaml.document import CLUSTER_PREFIX, Key
 from meshd.control.store.changes import UNKNOWN, ConfigurationHistory
+from meshd.protocol.messages.builds import ID_LENGTH, POD_CONTENT, RESTARTED_AT, TEMPLATE_HASH
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 METADATA: Final = ("name", "namespace", "labels", "creationTimestamp")
-ANNOTATIONS: Final = ("istio.io/", "meshd.dev/")
+ANNOTATIONS: Final = ("istio.io/", "meshd.dev/", RESTARTED_AT)
 """The prefixes of annotations that are used."""
 NODE_CAPTURE_FLAG: Final = "--node-capture"
 """The only argument that is kept: `meshd check` reports pods that wait for a missing ``meshd-node``."""
@@ -70,8 +72,27 @@ def _trim_pod(value: Mapping[str, Any]) -> dict[str, Any]:
         "spec": _select_fields(spec, ("serviceAccountName", "nodeName", "hostNetwork", "hostname"))
         | _user_fields(spec)
         | listed,
-        "status": _select_fields(status, ("phase", "podIP")) | {"conditions": ready},
+        "status": _select_fields(status, ("phase", "podIP"))
+        | {"conditions": ready}
+        | _content_field(metadata, spec, status),
     }
+
+
+def _content_field(metadata: Mapping[str, Any], spec: Mapping[str, Any], status: Mapping[str, Any]) -> dict[str, str]:
+    """A Rollout uses this to tell the restart of a Deployment from a new build with the same tag."""
+    if TEMPLATE_HASH not in (metadata.get("labels") or {}):
+        return {}
+    images = {each.get("name"): each.get("imageID") for each in status.get("containerStatuses") or ()}
+    content = []
+    for container in spec.get("containers") or ():
+        settings = _select_fields(container, ("name", "command", "args", "env", "envFrom"))
+        if settings.get("name") == PROXY:
+            continue
+        if not (image := images.get(settings.get("name"))):
+            return {}
+        # Nodes may pull one image from different mirrors.
+        content.append((str(image).rpartition("@")[2], settings))
+    return {POD_CONTENT: hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()[:ID_LENGTH]}
 
 
 def _trim_node(value: Mapping[str, Any]) -> dict[str, Any]:

@@ -23,7 +23,7 @@ import attrs
 from meshd.config.documents.source import Entry, GeneratedEntries
 from meshd.config.extensions.rollout import LABEL as ROLLOUT_LABEL
 from meshd.config.extensions.rollout import LABEL_PROBLEM, Rollout, rollout_of_label
-from meshd.config.kinds.fields import Map
+from meshd.config.kinds.fields import Map, grouped
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.problems import Level
@@ -50,6 +50,7 @@ from meshd.config.yaml.document import Document, Origin
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
+from meshd.protocol.messages.builds import creation_time
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.problems import HEALTH_PENDING
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload
@@ -208,11 +209,13 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
         *_preferred_members(silent),
         *(member for member in members if member.refused),
     )
+    moved = _moved_site_ports(workloads)
 
     def entry(member: Workload) -> Document:
         # A sidecar without a listening application must not keep the requests from a silent one.
         last_choice = member.silent or bool(silent and member.registration.problem)
-        return _workload_entry(member, ports, called=member in called, last_choice=last_choice)
+        others = moved.get((member.node, member.registration.app_port), ())
+        return _workload_entry(member, ports, others, called=member in called, last_choice=last_choice)
 
     entries = tuple(map(entry, members))
     if not service:
@@ -227,10 +230,29 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
     return (*entries, generated, *_labelled_rollout(namespace, service, serving))
 
 
+def _moved_site_ports(workloads: Sequence[Workload]) -> dict[tuple[str, int], set[int]]:
+    """Return the ports at which other containers serve the hosts of a container, by its node and its own such port.
+
+    The route of a host has one port, and must reach each version, also one that listens at another port.
+    """
+    published = [each for each in workloads if each.registration.sites and each.registration.ports]
+    by_site = grouped(
+        (site, each.registration.ports[0].number) for each in published for site in each.registration.sites
+    )
+    moved = {}
+    for workload in published:
+        own = [port.number for port in workload.registration.ports]
+        numbers = {number for site in workload.registration.sites for number in by_site[site]}
+        moved[workload.node, own[0]] = numbers.difference(own)
+    return moved
+
+
 def _labelled_rollout(namespace: str, service: str, members: Sequence[Workload]) -> Iterable[Document]:
     """Return the Rollout that a label asks for. Its name differs from that of a written one, which has priority."""
-    values = {value for member in members for name, value in member.registration.labels if name == ROLLOUT_LABEL}
-    for value in sorted(values):
+    labels = (dict(member.registration.labels) for member in members)
+    # The newest container has the value that the user has written last.
+    values = {(-creation_time(each), each[ROLLOUT_LABEL]) for each in labels if ROLLOUT_LABEL in each}
+    for _, value in sorted(values):
         try:
             rollout, annotations = rollout_of_label(value, service), {}
         except ConfigError as error:
@@ -382,10 +404,12 @@ def _failed_probe_entry(workload: Workload) -> Document:
     )
 
 
-def _workload_entry(workload: Workload, ports: tuple[_Port, ...], *, called: bool, last_choice: bool) -> Document:
+def _workload_entry(
+    workload: Workload, ports: tuple[_Port, ...], other_numbers: Iterable[int], *, called: bool, last_choice: bool
+) -> Document:
     registration = workload.registration
     labels = Map({WORKLOAD_NAME: workload.name} | dict(workload.labels))
-    numbers = (registration.app_port,) if registration.ports else (HTTP_PORT, _port_number(workload))
+    numbers = (registration.app_port, *other_numbers) if registration.ports else (HTTP_PORT, _port_number(workload))
     member_ports = [
         port for port in ports if port.number in numbers and (port.name != HTTP_PORT_NAME or _speaks_http(workload))
     ]

@@ -1,0 +1,140 @@
+"""The builds of a service and their instances, from pods, registered proxies and endpoints. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+import attrs
+
+from meshd.config.kinds.fields import look_up_list, look_up_text
+from meshd.config.model.discovery.endpoints import ServiceKey
+from meshd.config.model.discovery.kubernetes import PROXY, controller_of
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.document import Document
+from meshd.protocol.messages.builds import (
+    BUILD,
+    BUILD_MACHINE,
+    BUILD_OWNER,
+    BUILD_TAG,
+    POD_CONTENT,
+    RESTARTED_AT,
+    TEMPLATE_HASH,
+    BuildKey,
+    build_key,
+    creation_time,
+    epoch_seconds,
+    image_tag,
+)
+
+
+@attrs.frozen
+class Build:
+    """One image with one configuration, as one Deployment or Compose service runs it."""
+
+    label: str
+    id: str
+    """"" if it is unknown, as with a sidecar up to 0.4.0 in Docker."""
+    tag: str = ""
+    owner: str = ""
+    """The name of the Deployment, or of the service in Compose."""
+    place: str = ""
+    """The cluster or machine of the owner."""
+    restarted_at: str = ""
+    content: str = ""
+    """``RESTARTED_AT`` and ``POD_CONTENT`` of its pods."""
+    version: str = ""
+    """The name from ``naming.py``. The following fields are set there too."""
+    was_stable: bool = False
+    gone_at: float = 0.0
+    """When its version lost the last instance, ready or not; 0 while it has one."""
+
+    @property
+    def key(self) -> BuildKey:
+        return self.label, self.id
+
+    def has_same_owner(self, other: Build) -> bool:
+        """Whether one of the two builds replaces the other. An unknown build may have any owner."""
+        return not (self.id and other.id) or (self.owner, self.place) == (other.owner, other.place)
+
+    def is_same(self, other: Build) -> bool:
+        """Whether both describe one build of one owner."""
+        return self.key == other.key and self.has_same_owner(other)
+
+
+@attrs.frozen
+class Instance:
+    """A pod, container or process of a service, which need not be ready."""
+
+    build: Build
+    created: float = 0.0
+    """Seconds since the epoch; 0 if it is unknown."""
+    has_build: bool = True
+    """False if only its label can tell its version, as with systemd."""
+    is_pod: bool = False
+    is_ready_pod: bool = False
+
+
+def find_instances(
+    mesh: Mesh, keys: Collection[ServiceKey], pods: Iterable[Document], proxies: Iterable[ProxyAttributes]
+) -> dict[ServiceKey, Sequence[Instance]]:
+    """Return the instances of some services, the oldest first."""
+    found: dict[ServiceKey, list[Instance]] = {key: [] for key in keys}
+    namespaces = {namespace for _, namespace in keys}
+
+    def selecting(namespace: str, labels: Mapping[str, str]) -> Iterator[ServiceKey]:
+        if namespace not in namespaces:
+            return
+        for service in mesh.serving.candidates(namespace, labels.items(), ""):
+            if (service.host, namespace) in found and selects(service.selector, labels):
+                yield service.host, namespace
+
+    for pod in pods:
+        for key in selecting(pod.namespace, pod.labels):
+            if TEMPLATE_HASH in pod.labels and not _is_ending(pod):
+                found[key].append(_of_pod(pod))
+    for namespace, pairs in {(each.namespace, each.labels) for each in proxies}:
+        labels = dict(pairs)
+        if TEMPLATE_HASH not in labels:
+            for key in selecting(namespace, labels):
+                found[key].append(_of_labels(labels))
+    for key, instances in found.items():
+        # A service needs no selector, and a silent sidecar is still an endpoint.
+        seen = {each.build.key for each in instances}
+        for _, backends in mesh.backends.get(key, ()):
+            instances.extend(_of_labels(each.labels) for each in backends if build_key(each.labels) not in seen)
+    return {key: sorted(each, key=lambda one: (one.created, one.build.key)) for key, each in found.items()}
+
+
+def _is_ending(pod: Document) -> bool:
+    """The source removes the conditions of a pod that is being deleted."""
+    return pod.status.get("phase") != "Pending" and not pod.status.get("conditions")
+
+
+def _of_pod(pod: Document) -> Instance:
+    containers = look_up_list(pod.resource.get("spec", "containers"))
+    images = (look_up_text(each, "image") for each in containers if look_up_text(each, "name") != PROXY)
+    build = Build(
+        *build_key(pod.labels),
+        tag=image_tag(next(images, "")),
+        owner=controller_of(pod.name, pod.labels),
+        place=pod.cluster,
+        restarted_at=pod.annotations.get(RESTARTED_AT, ""),
+        content=look_up_text(pod.status, POD_CONTENT),
+    )
+    conditions = look_up_list(pod.status, "conditions")
+    is_ready = any(
+        (look_up_text(each, "type"), look_up_text(each, "status")) == ("Ready", "True") for each in conditions
+    )
+    return Instance(build, epoch_seconds(pod.creation_timestamp), is_pod=True, is_ready_pod=is_ready)
+
+
+def _of_labels(labels: Mapping[str, str]) -> Instance:
+    build = Build(
+        *build_key(labels),
+        tag=labels.get(BUILD_TAG, ""),
+        owner=labels.get(BUILD_OWNER, ""),
+        place=labels.get(BUILD_MACHINE, ""),
+    )
+    return Instance(build, creation_time(labels), has_build=bool(build.id) or BUILD in labels)

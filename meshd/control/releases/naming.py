@@ -1,0 +1,177 @@
+"""Decides to which version each build belongs, and names new versions. Pure.
+
+The decision is stored, so a name never changes, and all other modules know only versions. A new build is a new
+version, unless it is older than the stored builds, only restarts its predecessor, or joins the version of another owner.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import attrs
+
+from meshd.control.releases.builds import Build, Instance
+from meshd.control.releases.progress import Progress
+from meshd.protocol.messages.rollouts import RunningBuild
+
+MAX_GONE_BUILDS: Final = 20
+"""The remembered builds without an instance: twice the default ``revisionHistoryLimit`` of Kubernetes."""
+SUFFIX_LENGTH: Final = 7
+"""As in the short hashes of Git."""
+TIME_PRECISION: Final = 1.0
+"""The creation times of instances are whole seconds."""
+
+
+def follow_builds(progress: Progress, instances: Sequence[Instance], now: float) -> Progress:
+    """Return the state that knows the builds of these instances, which are given with the oldest first."""
+    is_first = not progress.builds
+    for instance in instances:
+        if not instance.has_build or _is_known(instance.build, progress):
+            continue
+        is_early = is_first or 0 < instance.created < progress.builds_since - TIME_PRECISION
+        version = _choose_version(instance, progress, instances, is_early=is_early)
+        if version is not None:
+            builds = (*progress.builds, attrs.evolve(instance.build, version=version))
+            progress = attrs.evolve(progress, builds=builds, builds_since=progress.builds_since or now)
+    if not progress.builds:
+        return progress
+    for version in _redeployed_versions(progress, instances):
+        progress = progress.with_redeployed(version, now)
+    return attrs.evolve(progress, builds=_updated_builds(progress, instances, now))
+
+
+def _is_known(build: Build, progress: Progress) -> bool:
+    if not build.owner:
+        return any(each.key == build.key for each in progress.builds)
+    return any(map(build.is_same, progress.builds))
+
+
+def _choose_version(
+    instance: Instance, progress: Progress, instances: Sequence[Instance], *, is_early: bool
+) -> str | None:
+    """Return None while it is open. ``is_early``: whether the instance is older than the first stored build."""
+    build = instance.build
+    for known in progress.builds:
+        if known.key == build.key:
+            return known.version
+    if not build.id or (is_early and build.label in progress.versions):
+        # The stored versions are labels, from before an upgrade.
+        return build.label
+    keys = {each.build.key for each in instances}
+    own = [each for each in progress.builds if each.has_same_owner(build)]
+    predecessors = [each for each in own if each.key in keys] or own
+    if predecessors and _may_restart(build, predecessors[-1]):
+        if not build.content and not instance.is_ready_pod:
+            # Its tag may lead to another image, which the node has not pulled yet.
+            return None
+        if build.content and build.content == predecessors[-1].content:
+            return predecessors[-1].version
+    version = _shared_version(build, progress, is_early=is_early)
+    if version is None:
+        version = _labelled_version(build, progress, instances)
+    return _unused_name(build, progress) if version is None else version
+
+
+def _may_restart(build: Build, predecessor: Build) -> bool:
+    """Pods get a new sidecar with ``kubectl rollout restart``, which changes their template."""
+    is_alike = (build.label, build.tag) == (predecessor.label, predecessor.tag)
+    return is_alike and build.restarted_at != predecessor.restarted_at
+
+
+def _shared_version(build: Build, progress: Progress, *, is_early: bool) -> str | None:
+    """Return the version of other owners that a build joins, as with one Deployment for each zone."""
+    alike = [each for each in progress.builds if each.label == build.label and (build.label or each.tag == build.tag)]
+    if not alike:
+        return None
+    latest = alike[-1]
+    members = progress.builds_of(latest.version)
+    if any(map(build.has_same_owner, members)):
+        return None
+    if build.label:
+        joins = build.tag == latest.tag or latest.version != progress.stable
+    else:
+        own = [each for each in progress.builds if each.has_same_owner(build)]
+        partners = progress.builds_of(own[-1].version) if own else ()
+        joins = build.owner == latest.owner or any(map(latest.has_same_owner, partners))
+    return latest.version if joins or is_early else None
+
+
+def _labelled_version(build: Build, progress: Progress, instances: Sequence[Instance]) -> str | None:
+    """With one Deployment for each label, an edit of the old one must not release it over the new one."""
+    earlier = [each.version for each in progress.builds if (each.label, each.tag) == (build.label, build.tag)]
+    if not earlier or earlier[-1] == progress.canary or earlier[-1] in progress.failed_versions:
+        return None
+    inactive = {each.version for each in progress.inactive}
+    for other in (each.build for each in instances):
+        is_separate = other.label not in ("", build.label) and not other.has_same_owner(build)
+        if is_separate and progress.version_of(other.key) not in inactive:
+            return earlier[-1]
+    return None
+
+
+def _unused_name(build: Build, progress: Progress) -> str:
+    """Return the label if it is new, else the tag if that is new, else one of them with the build's ID."""
+    names = {each.version for each in progress.builds}
+    if build.label and build.label not in names | {each.label for each in progress.builds}:
+        return build.label
+    used = names | {each.tag for each in progress.builds}
+    if progress.builds:
+        # Before the first build, the field `stable` may have named this tag.
+        used |= progress.versions
+    if build.tag and build.tag not in used:
+        return build.tag
+    prefix = build.label or build.tag or "build"
+    name = f"{prefix}-{build.id[:SUFFIX_LENGTH]}"
+    return f"{prefix}-{build.id}" if name in names else name
+
+
+def _redeployed_versions(progress: Progress, instances: Sequence[Instance]) -> list[str]:
+    """Return the versions without a promotion that were removed, and are now meant to replace the stable one again."""
+    stable_builds, versions = progress.builds_of(progress.stable), []
+    for inactive in progress.inactive:
+        builds = progress.builds_of(inactive.version)
+        gone_at = max((each.gone_at for each in builds), default=0.0)
+        # A return to a version that has worked is a rollback, which no verdict may stop.
+        if not gone_at or (any(each.was_stable for each in builds) and not inactive.failed):
+            continue
+        oldest = next((each for each in instances if progress.version_of(each.build.key) == inactive.version), None)
+        if oldest is None or oldest.created < gone_at - TIME_PRECISION:
+            continue
+        if any(map(oldest.build.has_same_owner, stable_builds)):
+            versions.append(inactive.version)
+    return versions
+
+
+def _updated_builds(progress: Progress, instances: Sequence[Instance], now: float) -> tuple[Build, ...]:
+    keys = {each.build.key for each in instances}
+    running = set(map(progress.version_of, keys))
+    contents = {each.build.key: each.build.content for each in instances if each.build.content}
+    builds = []
+    for build in progress.builds:
+        is_stable = build.version == progress.stable
+        gone_at = 0.0 if is_stable or build.version in running else build.gone_at or now
+        content = contents.get(build.key, build.content)
+        builds.append(attrs.evolve(build, content=content, was_stable=build.was_stable or is_stable, gone_at=gone_at))
+    # The stable version may only be restarting.
+    keys.update(each.key for each in progress.builds_of(progress.stable)[-MAX_GONE_BUILDS:])
+    forgotten = [each for each in builds if each.key not in keys][:-MAX_GONE_BUILDS]
+    return tuple(each for each in builds if each not in forgotten)
+
+
+def running_builds(progress: Progress, instances: Sequence[Instance]) -> tuple[RunningBuild, ...]:
+    """Return the builds of these instances in their order, once ``follow_builds`` has seen them."""
+    known = {each.key: each for each in progress.builds if not each.gone_at}
+    keys = dict.fromkeys(each.build.key for each in instances)
+    builds = (known[key] for key in keys if key in known)
+    return tuple(RunningBuild(each.id, each.version, each.label, each.tag) for each in builds)
+
+
+def withheld_versions(progress: Progress, instances: Sequence[Instance]) -> tuple[str, ...]:
+    """Return the failed versions for whose ready pods a Deployment would remove pods that serve the stable one."""
+    ready = {each.build for each in instances if each.is_ready_pod}
+    serving = [each for each in ready if progress.version_of(each.key) == progress.stable]
+    failed = progress.failed_versions
+    pods = {each.build.key for each in instances if each.is_pod}
+    builds = (each for each in progress.builds if each.version in failed and each.key in pods)
+    return tuple(sorted({each.version for each in builds if any(map(each.has_same_owner, serving))}))

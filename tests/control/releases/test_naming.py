@@ -1,0 +1,252 @@
+"""Builds become versions: from the objects of a cluster and the labels of containers to rows and snapshots."""
+
+from __future__ import annotations
+
+import json
+
+import attrs
+import pytest
+import trio
+
+from meshd.certs.spiffe.svid import utc_text
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.releases.builds import Build, Instance
+from meshd.control.releases.naming import MAX_GONE_BUILDS, follow_builds, withheld_versions
+from meshd.control.releases.progress import Progress
+from meshd.control.releases.rollout_files import ProgressFiles
+from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
+from meshd.control.sources.kubernetes.conversion import trim_object
+from meshd.protocol.messages.builds import RESTARTED_AT, image_tag
+from meshd.protocol.messages.rollouts import RolloutRequest
+from tests.support.builders.compiled import SIDECAR, compiled, endpoints
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import app_service, resource
+
+KEY = ("shop.default.svc.cluster.local", "default")
+NEW = Progress(*KEY)
+
+
+def instance(build_id, tag="latest", label="", owner="web", created=200, **more):
+    return Instance(Build(label, build_id, tag, owner, **more), created, is_pod=True, is_ready_pod=True)
+
+
+def stable(*instances, progress=NEW):
+    progress = follow_builds(progress, instances, 100)
+    if progress.stable is None:
+        progress = progress.with_stable(progress.builds[0].version, 100)
+    return follow_builds(progress, instances, 100)
+
+
+def versions(progress, *instances):
+    progress = follow_builds(progress, instances, 300)
+    assert follow_builds(progress, instances, 301) == progress
+    return [progress.version_of(each.build.key) for each in instances]
+
+
+@pytest.mark.parametrize(
+    ("image", "tag"),
+    [
+        ("shop:1.2", "1.2"),
+        ("registry:5000/team/shop", "latest"),
+        ("registry:5000/shop:1.2@sha256:0123456789abcdef", "1.2"),
+        ("shop@sha256:0123456789abcdef", "0123456789ab"),
+        ("sha256:0123456789abcdef", "0123456789ab"),
+        (f"shop:_{'a' * 100}", "a" * 62),
+    ],
+)
+def test_the_tag_of_an_image(image, tag):
+    assert image_tag(image) == tag
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (instance("a", "1.0"), instance("b", "1.1"), ["1.0", "1.1"]),
+        (instance("a"), instance("b"), ["latest", "latest-b"]),
+        (instance("a", label="v1"), instance("b", label="v2"), ["v1", "v2"]),
+        (instance("a", label="v1"), instance("b", label="v1"), ["v1", "v1-b"]),
+        (instance("a", "1.0", "v1"), instance("b", "1.1", "v1"), ["v1", "1.1"]),
+        (instance("a"), instance("b", owner="copy"), ["latest", "latest-b"]),
+        (instance("a"), instance("b", place="second"), ["latest", "latest"]),
+        (instance("a", label="v1"), instance("b", label="v1", owner="east"), ["v1", "v1"]),
+        (instance("a", "1.0", "v1"), instance("b", "1.1", "v1", "copy"), ["v1", "1.1"]),
+        # The old container has a sidecar of 0.4.0.
+        (instance("", "", "v1", ""), instance("b", "1.1", "v1"), ["v1", "1.1"]),
+        (instance("", "", "v1", ""), instance("b", "1.1", "v1", created=50), ["v1", "v1"]),
+        (instance("", "", "", ""), instance("b", created=50), ["", ""]),
+    ],
+)
+def test_the_name_of_a_second_build(old, new, expected):
+    assert versions(stable(old), old, new) == expected
+
+
+def test_deployments_that_were_one_version_are_released_together():
+    east, west = instance("a", "1.0", owner="east"), instance("b", "1.0", owner="west")
+    new = instance("c", "1.1", owner="east"), instance("d", "1.1", owner="west")
+    assert versions(stable(east, west), east, west, *new) == ["1.0", "1.0", "1.1", "1.1"]
+
+
+def test_an_edit_of_the_old_deployment_does_not_release_it_over_the_new_one():
+    old, new = instance("a", label="v1"), instance("b", label="v2", owner="copy")
+    progress = stable(old, new).promote("v2", "anna", 150)
+    edits = instance("c", label="v1"), instance("d", label="v2", owner="copy")
+    assert versions(progress, old, new, *edits) == ["v1", "v2", "v1", "v2-d"]
+
+
+def test_an_upgrade_keeps_a_stored_release():
+    running = NEW.with_stable("", 0).begin("v2", 0)
+    instances = instance("a", "1.0"), instance("b", "1.1"), instance("c", "1.2", "v2")
+    assert versions(running, *instances) == ["", "", "v2"]
+    assert attrs.evolve(follow_builds(running, instances, 1), builds=(), builds_since=0) == running
+
+
+@pytest.mark.parametrize(("again", "is_new"), [({"created": 500}, True), ({"created": 200}, False)])
+def test_a_failed_build_is_new_if_it_is_created_again(again, is_new):
+    old = instance("a", "1.0")
+    failed = follow_builds(stable(old), (old, instance("b", "1.1")), 200).begin("1.1", 200).fail("errors", "", 300)
+    returned = (old, instance("b", "1.1", **again))
+    assert follow_builds(failed, returned, 500) == failed, "it was never absent"
+    progress = follow_builds(follow_builds(failed, (old,), 400), returned, 500)
+    assert bool(progress.new_versions(["1.1"])) == is_new
+
+
+def test_no_verdict_stops_the_return_to_an_earlier_version():
+    old, new = instance("a", "1.0"), instance("b", "1.1")
+    progress = follow_builds(stable(old, new).promote("1.1", "anna", 200), (new,), 300)
+    assert not follow_builds(progress, (new, instance("a", "1.0", created=400)), 400).new_versions(["1.0"])
+
+
+def test_the_pods_of_another_deployment_stay_ready():
+    instances = instance("a", "1.0"), instance("b", "1.1", owner="copy")
+    assert withheld_versions(stable(*instances).begin("1.1", 200).fail("errors", "", 300), instances) == ()
+
+
+def test_the_stored_builds_are_bounded():
+    old = instance("a")
+    progress = stable(old)
+    for number in range(MAX_GONE_BUILDS + 5):
+        progress = follow_builds(progress, (instance(f"b{number}"),), 200)
+    assert (len(progress.builds), progress.version_of(old.build.key)) == (MAX_GONE_BUILDS + 2, "latest")
+
+
+class Cluster:
+    """A control plane with one Deployment, which has one pod of each template."""
+
+    def __init__(self, directory):
+        self.pods, self.mesh = {}, None
+        self.written = (
+            *documents(app_service("shop", "{name: http, port: 80}")),
+            *documents(resource("Rollout", "shop", "{}")),
+        )
+        deps = RolloutDependencies(
+            files=ProgressFiles(directory),
+            agreement=self,
+            audit=lambda *_, **__: None,
+            wall_clock=lambda: 1000 + trio.current_time(),
+            mesh=lambda: self.mesh,
+            publish=self.publish,
+            may_decide=lambda: True,
+            instances=tuple,
+        )
+        self.rollouts = Rollouts(deps)
+
+    async def settle(self, action):
+        return action()
+
+    def add(self, template, tag, *, ready=True, digest="1", restarted="", env=()):
+        metadata = {"name": f"shop-{template}-x2x5q", "creationTimestamp": utc_text(1000 + trio.current_time())}
+        metadata["labels"] = {"app": "shop", "pod-template-hash": template}
+        metadata["annotations"] = {RESTARTED_AT: restarted}
+        sidecar = {"name": "istio-proxy", "image": "meshd:1", "args": [template]}
+        spec = {"containers": [sidecar, {"name": "web", "image": f"shop:{tag}", "env": env}]}
+        status = {"phase": "Running", "podIP": f"10.0.1.{ord(template)}"}
+        status["conditions"] = [{"type": "Ready", "status": str(ready)}]
+        status["containerStatuses"] = [{"name": "web", "imageID": digest}]
+        self.pods[template] = trim_object("Pod", {"metadata": metadata, "spec": spec, "status": status})
+
+    def publish(self):
+        self.documents = tuple(self.rollouts.with_status((*self.written, *self.objects)))
+        self.mesh = Mesh.of(self.documents)
+
+    async def run(self, seconds=2):
+        rows = [
+            {"addresses": [pod["status"]["podIP"]], "targetRef": {"kind": "Pod", "name": pod["metadata"]["name"]}}
+            for pod in self.pods.values()
+            if pod["status"]["conditions"][0]["status"] == "True"
+        ]
+        listed = {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4"}
+        listed["metadata"] = {"name": "shop", "labels": {"kubernetes.io/service-name": "shop"}}
+        listed |= {"endpoints": rows, "ports": [{"name": "http", "port": 80}]}
+        objects = (listed, *({"apiVersion": "v1", "kind": "Pod", **each} for each in self.pods.values()))
+        self.objects = documents("\n---\n".join(map(json.dumps, objects)))
+        self.publish()
+        with trio.move_on_after(seconds):
+            await self.rollouts.run()
+        return self.rollouts.rows()[0]
+
+    def is_withheld(self, template):
+        scope = ProxyAttributes(labels=self.pods[template]["metadata"]["labels"].items())
+        process = compiled(self.documents, scope).process
+        return bool(process and process.unready_reason)
+
+
+@pytest.fixture
+async def cluster(tmp_path, autojump_clock):
+    cluster = Cluster(tmp_path)
+    cluster.add("a", "1.0")
+    assert (await cluster.run()).message == "1.0 is stable"
+    return cluster
+
+
+async def test_a_new_template_is_released_through_older_proxies_too(cluster):
+    cluster.add("b", "1.0", ready=False, digest="")
+    assert (await cluster.run()).unready == ("1.0-b",)
+    cluster.add("b", "1.0")
+    row = await cluster.run()
+    assert (row.canary, row.percent, row.newest_version("1.0")) == ("1.0-b", 10, "1.0-b")
+    snapshot = compiled(cluster.documents, attrs.evolve(SIDECAR, reads=9))
+    (endpoint,) = endpoints(snapshot, f"outbound|80|rollout_canary|{KEY[0]}")
+    assert (endpoint.host, endpoint.peer.version) == ("10.0.1.98", "1.0-b")
+    assert (await cluster.rollouts.command(RolloutRequest("abort", "shop", version="1.0"), "anna")).phase == "failed"
+
+
+@pytest.mark.parametrize(
+    ("change", "phase"), [({}, "stable"), ({"digest": "2"}, "progressing"), ({"env": [{"name": "A"}]}, "progressing")]
+)
+async def test_a_restart_is_a_release_only_with_another_content(cluster, change, phase):
+    cluster.add("b", "1.0", restarted="now", ready=False, digest="")
+    await cluster.run()
+    cluster.add("b", "1.0", restarted="now", **change)
+    assert (await cluster.run()).phase == phase
+
+
+async def test_a_rollout_that_arrives_with_a_new_build_releases_it(tmp_path, autojump_clock):
+    cluster = Cluster(tmp_path)
+    cluster.add("b", "1.0")
+    await trio.sleep(5)
+    cluster.add("a", "1.1")
+    row = await cluster.run()
+    assert (row.stable, row.canary) == ("1.0", "1.1")
+
+
+async def test_failed_pods_are_unready_only_while_stable_ones_serve(cluster):
+    cluster.add("b", "1.1")
+    await cluster.run()
+    assert not cluster.is_withheld("b")
+    await cluster.rollouts.command(RolloutRequest("abort", "shop"), "anna")
+    assert (cluster.is_withheld("a"), cluster.is_withheld("b")) == (False, True)
+    cluster.add("a", "1.0", ready=False)
+    await cluster.run()
+    assert not cluster.is_withheld("b")
+
+
+async def test_a_withheld_version_can_be_retried(cluster):
+    cluster.add("b", "1.1")
+    await cluster.run()
+    await cluster.rollouts.command(RolloutRequest("abort", "shop"), "anna")
+    cluster.add("b", "1.1", ready=False)
+    await trio.sleep(300)
+    await cluster.run()
+    await cluster.rollouts.command(RolloutRequest("retry", "shop"), "anna")
+    assert ((await cluster.run(16)).phase, cluster.is_withheld("b")) == ("progressing", False)
