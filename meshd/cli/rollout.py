@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import attrs
 import typer
 
+from meshd.cli.deploy.command import deploy
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import OutputOption, emit, emit_data, print_message
 from meshd.errors import MeshdError, StartError
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from meshd.protocol.messages.rollouts import RolloutRow
 
 app = typer.Typer(help="Show and control automatic canary releases.")
+app.command("deploy")(deploy)
 
 COLUMNS: Final = ("namespace", "name", "phase", "stable", "canary", "percent", "message")
 POLL_INTERVAL: Final = 1.0

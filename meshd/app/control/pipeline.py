@@ -30,7 +30,7 @@ from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics
 from meshd.app.control.mesh_flags import FlagSettings
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import OpenStore
-from meshd.app.findings import FindingLog, error_lines
+from meshd.app.findings import FindingLog, error_lines, without_applied_trust_domain
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.config.compiler.origins import Origins
@@ -229,6 +229,9 @@ class ConfigPipeline:
         if not moved or any(map(may_be_gateway_pod, (*removed, *added))):
             self._configuration = documents
         findings = self._declared.findings
+        if components.publisher.mesh is not None:
+            configured = components.publisher.mesh.config.trustDomain
+            findings = without_applied_trust_domain(findings, configured, components.authority.trust_domain)
         has_other_suppressions = suppressions_from_annotations(removed) != suppressions_from_annotations(added)
         if findings != self._source_findings or has_other_suppressions:
             self._source_findings, self._unsuppressed = findings, without_suppressed_findings(findings, documents)

@@ -12,7 +12,7 @@ import attrs
 
 from meshd.capture.docker.messages import PROXY_PORTS, SIDECAR_USER, is_findable
 from meshd.config.documents.passwords import parse_password
-from meshd.config.documents.publish import parse_site
+from meshd.config.documents.publish import REDIRECT_WWW_LABEL, parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
 from meshd.protocol.messages import builds
@@ -38,7 +38,7 @@ EXCLUDED_INBOUND: Final = "traffic.sidecar.istio.io/excludeInboundPorts"
 EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
 INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
 PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
-_SERVICE_LABELS: Final = frozenset({HOST, PASSWORD, ROLLOUT, SERVICE, NAMESPACE, SERVICE_ACCOUNT})
+_SERVICE_LABELS: Final = frozenset({HOST, PASSWORD, REDIRECT_WWW_LABEL, ROLLOUT, SERVICE, NAMESPACE, SERVICE_ACCOUNT})
 KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT}
 """The labels that users set. ``meshd check`` warns about similar ones."""
 ROLE: Final = "meshd.dev/role"
@@ -368,6 +368,11 @@ def dependencies_of(labels: Mapping[str, str]) -> dict[str, str]:
 def is_labelled(labels: Mapping[str, str]) -> bool:
     """Whether a container asks for a sidecar."""
     return labels.get(INJECT, "false").strip().lower() not in FALSE
+
+
+def has_rollout_label(labels: Mapping[str, str]) -> bool:
+    """Whether a container asks for a Rollout. An invalid value does."""
+    return labels.get(ROLLOUT, "false").lower() not in {"false", "no", "off"}
 
 
 def workload_of(container: Container) -> ContainerWorkload:

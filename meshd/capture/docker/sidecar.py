@@ -333,6 +333,7 @@ class CapturedContainer:
             self.on_change()
         if not self._sidecar:
             await self._start_sidecar()
+        self.context.keep_log(self._sidecar, self.container.sidecar_name, self.workload.qualified_name)
         self.problem = ""
         self.on_change()
         code = await proxies.wait_exit(engine, self._sidecar)

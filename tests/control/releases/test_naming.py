@@ -199,7 +199,7 @@ async def cluster(tmp_path, autojump_clock):
     return cluster
 
 
-async def test_a_new_template_is_released_through_older_proxies_too(cluster):
+async def test_a_new_template_is_released_through_older_proxies_too(cluster, autojump_clock):
     cluster.add("b", "1.0", ready=False, digest="")
     assert (await cluster.run()).unready == ("1.0-b",)
     cluster.add("b", "1.0")
@@ -214,7 +214,7 @@ async def test_a_new_template_is_released_through_older_proxies_too(cluster):
 @pytest.mark.parametrize(
     ("change", "phase"), [({}, "stable"), ({"digest": "2"}, "progressing"), ({"env": [{"name": "A"}]}, "progressing")]
 )
-async def test_a_restart_is_a_release_only_with_another_content(cluster, change, phase):
+async def test_a_restart_is_a_release_only_with_another_content(cluster, autojump_clock, change, phase):
     cluster.add("b", "1.0", restarted="now", ready=False, digest="")
     await cluster.run()
     cluster.add("b", "1.0", restarted="now", **change)
@@ -230,7 +230,7 @@ async def test_a_rollout_that_arrives_with_a_new_build_releases_it(tmp_path, aut
     assert (row.stable, row.canary) == ("1.0", "1.1")
 
 
-async def test_failed_pods_are_unready_only_while_stable_ones_serve(cluster):
+async def test_failed_pods_are_unready_only_while_stable_ones_serve(cluster, autojump_clock):
     cluster.add("b", "1.1")
     await cluster.run()
     assert not cluster.is_withheld("b")
@@ -241,7 +241,7 @@ async def test_failed_pods_are_unready_only_while_stable_ones_serve(cluster):
     assert not cluster.is_withheld("b")
 
 
-async def test_a_withheld_version_can_be_retried(cluster):
+async def test_a_withheld_version_can_be_retried(cluster, autojump_clock):
     cluster.add("b", "1.1")
     await cluster.run()
     await cluster.rollouts.command(RolloutRequest("abort", "shop"), "anna")

@@ -217,12 +217,17 @@ def _backend(workload: Workload, port: int, served: int) -> Backend:
 
 
 def sort_backends(backends: Iterable[Backend]) -> tuple[Backend, ...]:
-    """The backends sorted, one for each address of a cluster."""
-    unique: dict[tuple[str, int, str], Backend] = {}
+    """The backends sorted, one for each address of a cluster and network."""
+    unique: dict[tuple[str, int, str, str], Backend] = {}
     for backend in sorted(
         backends, key=lambda each: (each.host, each.port, each.cluster, each.unready, each.namespace, each.name)
     ):
-        unique.setdefault((backend.host, backend.port, backend.cluster), backend)
+        first = unique.setdefault((backend.host, backend.port, backend.cluster, ""), backend)
+        if first is not backend:
+            # An entry without a network may describe the same workload as one with it.
+            network = backend.labels.get(NETWORK, "")
+            if network and first.labels.get(NETWORK, network) != network:
+                unique.setdefault((backend.host, backend.port, backend.cluster, network), backend)
     return tuple(unique.values())
 
 

@@ -28,6 +28,7 @@ from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import MESHD
+from meshd.config.model.discovery.localities import NETWORK
 from meshd.config.model.discovery.services import ANY_HTTP
 from meshd.config.model.discovery.workloads import (
     APP_PORT,
@@ -180,13 +181,18 @@ def _service_key(workload: Workload) -> tuple[str, str, str]:
     return workload.namespace, registration.service, "" if registration.service else registration.group
 
 
+def _network_place(workload: Workload) -> tuple[str, str, int]:
+    """Networks may have the same addresses."""
+    return dict(workload.registration.labels).get(NETWORK, ""), *workload.place
+
+
 def _reachable_workloads(workloads: Sequence[Workload]) -> Sequence[Workload]:
     """Leave out the silent workloads whose address and port another sidecar has got since then."""
-    silent = {each.place: each for each in workloads if each.silent}
+    silent = {_network_place(each): each for each in workloads if each.silent}
     if not silent:
         return workloads
     connected = [each for each in workloads if not each.silent]
-    taken = {each.place for each in connected}
+    taken = {_network_place(each) for each in connected}
     return (*connected, *(each for place, each in silent.items() if place not in taken))
 
 
