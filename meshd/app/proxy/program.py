@@ -175,6 +175,8 @@ class Proxy:
     _max_workers: int = attrs.field(default=1, init=False)
     _worker_warning: str = attrs.field(default="", init=False)
     """The last log message about the number of workers."""
+    _withheld: str = attrs.field(default="", init=False)
+    """Why its pod must not be ready, although the proxy works."""
     _unregistered: bool = attrs.field(default=False, init=False)
     _handed_over: bool = attrs.field(default=False, init=False)
     """Whether another process serves in our place."""
@@ -461,6 +463,7 @@ class Proxy:
 
     def _adapt(self, snapshot: Snapshot) -> Snapshot:
         """Add the settings of this process to a snapshot: the role's ports, and JSON for the access log."""
+        self._withheld = snapshot.process.unready_reason if snapshot.process is not None else ""
         snapshot = self.role.adapt(snapshot)
         if snapshot.process is not None:
             from meshd.app.proxy.flag_overrides import with_flags
@@ -629,7 +632,11 @@ class Proxy:
                     overrides={**overrides, **self.pages, "/status": Action(lambda _query: self._status(started))},
                 ),
             ),
-            ("health", self.settings.health, health_server(unready_reason, timers, more=health_pages)),
+            (
+                "health",
+                self.settings.health,
+                health_server(unready_reason, timers, more=health_pages, withheld=lambda: self._withheld),
+            ),
             ("stats", self.settings.stats, metrics_server(engine.deps.registry, timers, overrides=overrides)),
         ]
         self._admin_server = servers[0][2]
