@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import signal
 import subprocess
@@ -31,7 +32,11 @@ def restart_delay(failures: int, first: float = MIN_RESTART_DELAY) -> float:
 
     There is no pause after the first one, because most failures do not repeat.
     """
-    return min(first * 2 ** (failures - 2), MAX_RESTART_DELAY) if failures > 1 else 0.0
+    if failures <= 1:
+        return 0.0
+    # After a thousand failures, the factor would not fit into a float.
+    doublings = min(failures - 2, 64)
+    return min(first * 2.0**doublings, MAX_RESTART_DELAY)
 
 
 @attrs.define
@@ -68,6 +73,18 @@ def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], Non
             prctl(PR_SET_PDEATHSIG, number, 0, 0, 0)
 
     return set_death_signal
+
+
+def kill_group_on_close(reader: int, group: int) -> None:
+    """Let the kernel kill a process group when the writing end of a pipe closes (Linux).
+
+    Unlike ``die_with_parent``, this includes the children of a child. A member must keep ``reader`` open.
+    """
+    set_signal = getattr(fcntl, "F_SETSIG", None)
+    if set_signal is not None:
+        fcntl.fcntl(reader, fcntl.F_SETOWN, -group)
+        fcntl.fcntl(reader, set_signal, signal.SIGKILL)
+        fcntl.fcntl(reader, fcntl.F_SETFL, os.O_ASYNC)
 
 
 async def wait_exit(process: subprocess.Popen[bytes]) -> int:

@@ -1,4 +1,4 @@
-"""Lets a task wait for another thread when a test runs the proxy on virtual time."""
+"""Lets a task wait for another thread or process when a test runs the proxy on virtual time."""
 
 from __future__ import annotations
 
@@ -12,12 +12,17 @@ import trio
 _WAITING: Final = trio.lowlevel.RunVar[list[tuple[float, float]]]("clock settings before each wait for a thread")
 
 
+def is_virtual() -> bool:
+    """Whether the clock is a ``MockClock``."""
+    # A real proxy does not import ``trio.testing``.
+    return hasattr(trio.lowlevel.current_clock(), "autojump_threshold")
+
+
 @contextmanager
 def real_time() -> Iterator[None]:
     """Run a ``MockClock`` at real speed. It would skip to the next timeout, because it does not see other threads."""
     clock: Any = trio.lowlevel.current_clock()
-    # A real proxy does not import ``trio.testing``.
-    if not hasattr(clock, "autojump_threshold"):
+    if not is_virtual():
         yield
         return
     settings = _WAITING.get([])

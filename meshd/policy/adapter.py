@@ -13,21 +13,26 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Callable, Iterator, Mapping, MutableMapping
-from typing import Protocol, overload
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
+from typing import TYPE_CHECKING, Protocol, overload
 from urllib.parse import parse_qsl
 
 import attrs
 
 from meshd.errors import MeshdError
-from meshd.net.http.abc import Body
-from meshd.net.http.headers import Headers
-from meshd.protocol.snapshot.spellings import canonical_host, canonical_path
-from meshd.request.exchange import Exchange
-from meshd.request.exchange import Response as ProxyResponse
+
+# The process of a threaded adapter must stay small, so this module loads nothing of the proxy.
+if TYPE_CHECKING:
+    from meshd.net.http.abc import Body
+    from meshd.net.http.headers import Headers
+    from meshd.request.exchange import Exchange
+    from meshd.request.exchange import Response as ProxyResponse
 
 DEFAULT_MAX_BODY_SIZE = 64 * 1024
 """The default maximum size in bytes of a body that an adapter reads."""
+_FIELD_NAME = re.compile(r"[!-9;-~]+")
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 def _text(value: bytes) -> str:
@@ -38,13 +43,33 @@ def _bytes(value: str) -> bytes:
     return value.encode("utf-8", "surrogateescape")
 
 
+def _encode_field(name: str, value: str) -> tuple[bytes, bytes]:
+    encoded = _bytes(value)
+    if _CONTROL_CHARACTER.search(value) or not _FIELD_NAME.fullmatch(name):
+        raise ValueError(f"the header {name!r} cannot have the value {value!r:.80}")
+    return _bytes(name.lower()), encoded
+
+
 @attrs.frozen
 class Answer:
     """A response to the client instead of that of the service."""
 
     status: int = 403
     text: str = ""
-    headers: Mapping[str, str] = attrs.field(factory=dict)
+    headers: Mapping[str, str | list[str] | tuple[str, ...]] = attrs.field(factory=dict)
+    """Each value of a list becomes a field of its own."""
+
+
+class FetchedFields(dict[str, str]):
+    """The last value of each header field of a server, by its name in lower case."""
+
+    def __init__(self, pairs: Iterable[tuple[str, str]] = ()) -> None:
+        self.pairs = tuple(pairs)
+        super().__init__(self.pairs)
+
+    def all(self, name: str) -> tuple[str, ...]:
+        """All values of a field."""
+        return tuple(value for other, value in self.pairs if other == name.lower())
 
 
 @attrs.frozen
@@ -52,8 +77,24 @@ class Fetched:
     """The response of a server to ``Request.fetch``."""
 
     status: int
-    headers: Mapping[str, str]
+    headers: FetchedFields
     body: bytes
+
+
+class HeaderList(Protocol):
+    """The methods of ``Headers`` that ``Fields`` needs."""
+
+    def get(self, name: bytes) -> bytes | None: ...
+
+    def get_all(self, name: bytes) -> list[bytes]: ...
+
+    def items(self) -> Iterator[tuple[bytes, bytes]]: ...
+
+    def add(self, name: bytes, value: bytes) -> None: ...
+
+    def set(self, name: bytes, value: bytes) -> None: ...
+
+    def remove(self, name: bytes) -> None: ...
 
 
 class Fields(MutableMapping[str, str]):
@@ -61,7 +102,7 @@ class Fields(MutableMapping[str, str]):
 
     __slots__ = ("_headers",)
 
-    def __init__(self, headers: Headers) -> None:
+    def __init__(self, headers: HeaderList) -> None:
         self._headers = headers
 
     def __getitem__(self, name: str) -> str:
@@ -81,10 +122,11 @@ class Fields(MutableMapping[str, str]):
         return default if value is None else _text(value)
 
     def __setitem__(self, name: str, value: str) -> None:
-        encoded = _bytes(value)
-        if any((byte < 0x20 and byte != 0x09) or byte == 0x7F for byte in encoded) or not name or not name.isascii():
-            raise ValueError(f"the header {name!r} cannot have the value {value!r:.80}")
-        self._headers.set(_bytes(name.lower()), encoded)
+        self._headers.set(*_encode_field(name, value))
+
+    def add(self, name: str, value: str) -> None:
+        """Add a field, and keep the others with this name, as ``set-cookie`` needs."""
+        self._headers.add(*_encode_field(name, value))
 
     def __delitem__(self, name: str) -> None:
         if name not in self:
@@ -149,11 +191,15 @@ class Request:
     @property
     def canonical_host(self) -> str:
         """The host for comparisons: in lower case, without the port and a final dot."""
+        from meshd.protocol.snapshot.spellings import canonical_host
+
         return _text(canonical_host(_bytes(self.host)))
 
     @property
     def canonical_path(self) -> str:
         """The path for comparisons: decoded, in lower case, without ``;x``, ``..``, and repeated or final slashes."""
+        from meshd.protocol.snapshot.spellings import canonical_path
+
         return _text(canonical_path(_bytes(self.path)))
 
     @property
@@ -209,7 +255,9 @@ class Request:
         Raises:
             MeshdError: the server does not respond.
         """
-        return await self._services.fetch(method, url, headers or {}, body)
+        fetched = await self._services.fetch(method, url, headers or {}, body)
+        self._exchange.reserve_memory(len(fetched.body))
+        return fetched
 
 
 class _HeldBody:
@@ -255,7 +303,9 @@ class Response:
 
     __slots__ = ("_response", "headers", "request", "status")
 
-    def __init__(self, status: int, headers: Headers, request: Request, response: ProxyResponse | None = None) -> None:
+    def __init__(
+        self, status: int, headers: HeaderList, request: Request, response: ProxyResponse | None = None
+    ) -> None:
         self._response = response
         self.status = status
         self.headers = Fields(headers)
@@ -271,7 +321,10 @@ class Response:
             response.body = _HeldBody(response.body)
         buffered = response.body
         while not buffered.is_read and max(len(buffered.data), response.head.length or 0) <= most:
-            buffered.data += await buffered.read_rest()
+            piece = await buffered.read_rest()
+            buffered.data += piece
+            # The adapter gets a second copy.
+            self.request._exchange.reserve_memory(2 * len(piece))
         return bytes(buffered.data) if buffered.is_read and len(buffered.data) <= most else None
 
     def set_body(self, data: bytes) -> None:
@@ -283,6 +336,7 @@ class Response:
         response = self._response
         if response is None or not isinstance(response.body, _HeldBody) or not response.body.is_read:
             raise ValueError("set_body needs the whole body: call `await response.body()` first")
+        self.request._exchange.reserve_memory(len(data))
         response.body.data = bytearray(data)
         # With a length, HTTP/1.1 cannot send trailers.
         response.head.length = len(data) if response.body.trailers is None else None

@@ -137,6 +137,10 @@ class FilterContext:
     """Runs a slow function without blocking the event loop."""
     random_bytes: Callable[[int], bytes] = os.urandom
     """For values that clients must not predict."""
+    memory_limit: int = 0
+    """The bytes for the process and its children; 0 if there is no limit."""
+    child_memory: set[Callable[[], int]] = attrs.field(factory=set)
+    """A filter adds a function that returns the bytes of its child process, so that they count in that limit."""
 
     def report_problem(self, resource: str, part: str, problem: str) -> None:
         """Report a problem until a snapshot no longer has it."""

@@ -157,6 +157,8 @@ def filter_context(deps: ProxyDependencies, claim: FilterStateClaim) -> FilterCo
         deps.memory.used,
         secret=deps.secret,
         in_thread=deps.in_thread,
+        memory_limit=deps.limits.memory,
+        child_memory=deps.child_memory,
     )
 
 

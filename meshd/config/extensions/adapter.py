@@ -37,8 +37,8 @@ class Adapter:
     this file, and it gets ``settings``. It must decide within ``timeout``. If it fails, the proxy answers the request
     with 500, or forwards it if ``failOpen`` is set.
 
-    Set ``threaded`` if the code blocks or needs asyncio. Plain functions then run in a pool of ``maxThreads`` threads
-    (default 8), and ``async`` functions in an asyncio event loop with its own thread.
+    Set ``threaded`` if the code blocks or needs asyncio. It then runs in a child process: plain functions in a pool of
+    ``maxThreads`` threads (default 8), and ``async`` functions in an asyncio event loop.
 
     ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. The code gets only requests that match
     them, in any spelling of their host and path.

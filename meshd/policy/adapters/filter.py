@@ -23,11 +23,13 @@ from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Service, ServiceError, origin_of
 from meshd.net.log_limit import LogLimit
 from meshd.policy import adapter
-from meshd.policy.adapter import Fetched, Request
-from meshd.policy.adapters.loader import AdapterFile, Code, Source
+from meshd.policy.adapter import Fetched, FetchedFields, Request
+from meshd.policy.adapters.code import Code
+from meshd.policy.adapters.loader import AdapterFile, Source
 from meshd.policy.adapters.memory import MAX_MEMORY_GROWTH, MemoryUsage
 from meshd.policy.adapters.results import Results
 from meshd.policy.adapters.stalls import MIN_STALL, Stalls
+from meshd.policy.adapters.verdicts import judge_request, judge_response
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.policy.context import FilterContext, NotRunInExplanations, ServiceClientContext
 from meshd.protocol.snapshot.filters import Adapter
@@ -82,9 +84,9 @@ class AdapterServices:
         except ServiceError as error:
             if not error.status:
                 raise
-            return Fetched(error.status, {}, error.body)
-        fields = {name.decode("latin-1"): value.decode("latin-1") for name, value in response.headers.items()}
-        return Fetched(response.status, fields, response.body)
+            return Fetched(error.status, FetchedFields(), error.body)
+        fields = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in response.headers.items()]
+        return Fetched(response.status, FetchedFields(fields), response.body)
 
     def _client(self, origin: tuple[str, str, int]) -> ServiceClient:
         deps = self._deps
@@ -122,9 +124,10 @@ class InlineFilter:
             return self.results.fail(self.source.file.problem) or await next(exchange)
         request = Request(exchange, self.services)
         if code.request_waits:
-            reply = self.results.of_request(await self._call_async(code, code.request, request))
+            result = await self._call_async(code, code.request, request)
         else:
-            reply = self.results.of_request(self._call(code, code.request, request))
+            result = self._call(code, code.request, request)
+        reply = self.results.of_request(judge_request(result, self.results.origin, self.results.timeout))
         if reply is not None:
             if code.edits_answers and self.results.is_answer(reply):
                 reply.edit = partial(self._edit, code, request)
@@ -136,8 +139,10 @@ class InlineFilter:
         assert code.response is not None
         argument = adapter.Response(response.head.status, response.head.headers, request, response)
         if code.response_waits:
-            return self.results.of_response(await self._call_async(code, code.response, argument))
-        return self.results.of_response(self._call(code, code.response, argument))
+            result = await self._call_async(code, code.response, argument)
+        else:
+            result = self._call(code, code.response, argument)
+        return self.results.of_response(judge_response(result, self.results.origin, self.results.timeout))
 
     def _call(self, code: Code, function: Callable[[Any], object], argument: object) -> object:
         self.memory.begin(code)
@@ -219,14 +224,10 @@ def make_adapter(specification: Adapter, context: FilterContext) -> HeadFilter |
     counters = (*(outcomes.labels(name, each) for each in ("allowed", "answered", "failed")), seconds.labels(name))
     results = Results(name, file.origin, specification.timeout, specification.fail_open, log_failure, *counters)
     if specification.threads:
-        # Only these adapters need asyncio.
-        from meshd.policy.adapters.threaded import ThreadedFilter, ThreadedSource, ThreadedSources
+        # Only these adapters need child processes.
+        from meshd.policy.adapters.threaded import ThreadedFilter, find_supervisor
 
-        make_source = partial(ThreadedSource, file, specification.threads, context.surroundings.tasks)
-        threaded_source = context.kept.find((*key, "source"), make_source, ThreadedSource.close, drains=False)
-        context.kept.find("threaded adapters", ThreadedSources).add(threaded_source)
-        _report_problems(threaded_source.file, specification, context)
-        return ThreadedFilter(threaded_source, results, services)
+        return ThreadedFilter(find_supervisor(file, specification, context), results, services)
     watchdog = context.kept.find("adapter watchdog", Watchdog)
     stalls = context.kept.find(
         (*key, "stalls"), lambda: Stalls(specification.resource, specification.file), Stalls.clear, drains=False

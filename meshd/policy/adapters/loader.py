@@ -2,78 +2,52 @@
 
 from __future__ import annotations
 
-import inspect
 import logging
 import math
 import sys
 from collections.abc import Callable, Mapping
-from functools import partial
 from itertools import count
 from pathlib import Path
 from time import perf_counter
-from traceback import clear_frames, walk_tb
+from traceback import clear_frames
 from types import ModuleType
-from typing import Any
 
-import attrs
 import outcome
 import trio
 
-from meshd.errors import ConfigError, describe_os_error, first_error
-from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog
+from meshd.errors import ConfigError, describe_os_error
+from meshd.policy.adapters.code import LOAD_TIMEOUT, Code, describe_load_error, execute, find_code, new_module
+from meshd.policy.adapters.watchdog import Watchdog
 from meshd.readings import NO_DELAY, FileGate, last_line
-from meshd.text import NotText, read_text
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL = 1 * SECONDS
-LOAD_TIMEOUT = 10 * SECONDS
-"""The time limit for loading a file. It is long, because libraries may need time."""
 MAX_FILE_SIZE = 1024 * 1024
 """The maximum size of a file in bytes."""
 RETRY_FACTOR = 20
 """A failed inline load blocks the proxy, so the next attempt waits this many times as long as it took."""
 MIN_LOAD_STALL = 1 * SECONDS
 """A failed inline load that takes longer is reported as a stall. Imports rarely need this long."""
-_NEEDS_ASYNCIO = "asyncio needs async def, and threaded: true in the Adapter"
-_EVENT_LOOP_HINTS = {
-    "no running event loop": _NEEDS_ASYNCIO,
-    "unrecognized yield message": _NEEDS_ASYNCIO,
-    "must be called from async context": "a threaded filter must use asyncio instead of Trio",
-}
-"""By the text of an error, because asyncio and Trio have no exception types for this."""
+NO_DIRECTORY = (
+    "this proxy has no directory for adapters; start it with --adapters DIR, "
+    "or with Compose, set MESHD_ADAPTERS for the mesh and restart the labelled container"
+)
 _numbers = count(1)
 
 
-@attrs.frozen(eq=False)
-class Code:
-    """The functions of an adapter."""
-
-    request: Callable[..., Any]
-    response: Callable[..., Any] | None
-    request_waits: bool
-    response_waits: bool
-    setup: Callable[[], Any] | None
-    teardown: Callable[[], Any] | None
-
-    @property
-    def edits_answers(self) -> bool:
-        """Whether ``response`` also gets the answers of ``request``."""
-        return self.response is not None and not (self.request_waits or self.response_waits)
-
-
 class AdapterFile:
-    """The file of one adapter: when to load it, how, and why that failed."""
+    """The file of one adapter: when to load it, and why that failed."""
 
     def __init__(self, folder: str, file: str, name: str, settings: Mapping[str, str | int]) -> None:
         self.origin = str(Path(folder) / file) if folder else ""
         """The file name in tracebacks."""
         self.name = name
-        self.problem = "" if folder else "this proxy has no directory for adapters; start it with --adapters DIR"
+        self.problem = "" if folder else NO_DIRECTORY
         self.has_code = False
         self._on_problem: Callable[[str], None] | None = None
-        self._settings = settings
+        self.settings = settings
         self._stamp: tuple[int, ...] | None = None
         self._source = self._active_source = b""
         self._gate = FileGate()
@@ -131,49 +105,19 @@ class AdapterFile:
             self.set_problem(problem)
         self._has_failed = True
 
-    def execute(self, module: ModuleType) -> None:
-        """Run the file. ``describe_load_error`` explains whatever this and ``find_code`` raise."""
-        path = Path(self.origin)
-        if str(path.parent) not in sys.path:
-            sys.path.append(str(path.parent))
+    def read_source(self) -> bytes:
+        """The content for the next load.
+
+        Raises:
+            ConfigError: it is unreadable or too large.
+        """
         try:
             source = self._source = self._read()
         except OSError as error:
             raise ConfigError(describe_os_error(error), origin=self.origin) from error
         if len(source) > MAX_FILE_SIZE:
             raise ConfigError(f"has more than {MAX_FILE_SIZE} bytes", origin=self.origin)
-        exec(compile(read_text(source), self.origin, "exec"), module.__dict__)  # noqa: S102 - that is what an adapter is
-
-    def find_code(self, module: ModuleType) -> Code:
-        """The functions of a module. This creates the instance of a class."""
-        adapter, settings = getattr(module, self.name, None), dict(self._settings)
-        if adapter is None:
-            raise ConfigError(f"has no function or class {self.name!r}", origin=self.origin)
-        if not callable(adapter):
-            raise ConfigError(f"{self.name} is neither a function nor a class", origin=self.origin)
-        instance = _with_settings(adapter, settings)() if inspect.isclass(adapter) else None
-        setup, teardown = (
-            getattr(instance, each, getattr(module, each, None)) for each in ("setup_filter", "teardown_filter")
-        )
-        hooks = (setup and _with_settings(setup, settings), teardown)
-        if instance is None:
-            function = (lambda request: adapter(request, settings)) if _accepts_arguments(adapter, 2) else adapter
-            return Code(function, None, is_async(adapter), False, *hooks)  # noqa: FBT003 - it has no response method
-        request, response = getattr(instance, "request", None), getattr(instance, "response", None)
-        if not callable(request):
-            raise ConfigError(f"the class {self.name} has no method request(self, request)", origin=self.origin)
-        return Code(request, response if callable(response) else None, is_async(request), is_async(response), *hooks)
-
-    def describe_load_error(self, error: BaseException) -> str:
-        if isinstance(error, ConfigError):
-            return str(error)
-        if isinstance(error, NotText):
-            return f"{self.origin}: {error}"
-        if isinstance(error, AdapterTimeout):
-            return f"{self.origin}: did not load within {LOAD_TIMEOUT:g} s"
-        if isinstance(error, SyntaxError):
-            return f"{error.filename or self.origin}:{error.lineno}: {error.msg}"
-        return f"{self.origin}: raised {describe_adapter_error(error, self.origin)}"
+        return source
 
 
 class Source:
@@ -215,12 +159,12 @@ class Source:
         sys.modules.pop(self._module, None)
 
     def _reload(self) -> None:
-        module, started = new_module(self.file.origin), perf_counter()
+        module, started = new_module(f"meshd_adapter_{next(_numbers)}", self.file.origin), perf_counter()
         result = outcome.capture(self._load, module)
         if isinstance(result, outcome.Error):
             seconds = perf_counter() - started
             self._next_retry = started + seconds * RETRY_FACTOR
-            self.file.note_failure(self.file.describe_load_error(result.error))
+            self.file.note_failure(describe_load_error(result.error, self.file.origin))
             free_failed_load(module, result.error)
             if seconds > MIN_LOAD_STALL:
                 self._on_stall()
@@ -232,22 +176,14 @@ class Source:
     def _load(self, module: ModuleType) -> Code:
         self._watchdog.begin(LOAD_TIMEOUT, perf_counter())
         try:
-            self.file.execute(module)
-            code = self.file.find_code(module)
+            execute(module, self.file.read_source())
+            code = find_code(module, self.file.name, self.file.settings)
         finally:
             self._watchdog.end()
         if code.setup or code.teardown:
             problem = "setup_filter and teardown_filter need threaded: true in the Adapter"
             raise ConfigError(problem, origin=self.file.origin)
         return code
-
-
-def new_module(origin: str) -> ModuleType:
-    """An empty module. Classes find theirs in ``sys.modules``, from which the caller must remove it."""
-    module = ModuleType(f"meshd_adapter_{next(_numbers)}")
-    module.__file__ = origin
-    sys.modules[module.__name__] = module
-    return module
 
 
 def free_failed_load(module: ModuleType, error: BaseException) -> None:
@@ -258,37 +194,3 @@ def free_failed_load(module: ModuleType, error: BaseException) -> None:
     sys.modules.pop(module.__name__, None)
     clear_frames(error.__traceback__)
     vars(module).clear()
-
-
-def is_async(function: object) -> bool:
-    """Whether this is an ``async`` function, or an object with such a ``__call__``."""
-    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
-
-
-def _with_settings(function: Callable[..., Any], settings: Mapping[str, str | int]) -> Callable[[], Any]:
-    return partial(function, settings) if _accepts_arguments(function, 1) else function
-
-
-def _accepts_arguments(function: Callable[..., Any], arguments: int) -> bool:
-    try:
-        inspect.signature(function).bind(*range(arguments))
-    except (TypeError, ValueError):
-        return False
-    return True
-
-
-def describe_adapter_error(error: BaseException, origin: str) -> str:
-    """An exception of an adapter, with the line in its file."""
-    error = first_error(error)
-    lines = [line for frame, line in walk_tb(error.__traceback__) if frame.f_code.co_filename == origin]
-    where = f" (line {lines[-1]})" if lines else ""
-    text = text_of(error)
-    hint = next((f"; {hint}" for part, hint in _EVENT_LOOP_HINTS.items() if part in text), "")
-    return f"{type(error).__name__}: {text:.250}{where}{hint}"
-
-
-def text_of(value: object, convert: Callable[[object], str] = str) -> str:
-    """One line about an object of an adapter, even if its own conversion fails."""
-    result = outcome.capture(convert, value)
-    text = type(value).__name__ if isinstance(result, outcome.Error) else result.unwrap()
-    return " ".join(text.encode("utf-8", "replace").decode().split())

@@ -1,0 +1,260 @@
+"""The process of a threaded adapter: loads one version of its file, runs its calls, and at last its teardown.
+
+It never interrupts the user's code, because libraries do not survive that. The proxy replaces the whole process instead.
+It imports neither Trio nor the compiled modules, which would double its size.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import io
+import logging
+import os
+import signal
+import socket
+import sys
+import time
+import traceback
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import cached_property, partial
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import outcome
+
+from meshd.errors import ConfigError
+from meshd.policy.adapters import messages
+from meshd.policy.adapters.code import (
+    LIBRARIES,
+    Code,
+    describe_adapter_error,
+    describe_load_error,
+    execute,
+    find_code,
+    is_async,
+    new_module,
+    text_of,
+)
+from meshd.policy.adapters.messages import HeaderEdit, LoadResult, Message, Program
+from meshd.policy.adapters.remote import ProxyConnection, RemoteRequest, RemoteResponse
+from meshd.policy.adapters.threads import EventLoop, Pool, start_thread
+from meshd.policy.adapters.verdicts import judge_request, judge_response
+from meshd.text import NotText
+from meshd.units import KIB, SECONDS
+
+log = logging.getLogger("meshd.policy.adapters.child")
+
+EXIT_TIMEOUT = 0.5 * SECONDS
+"""The time for ``atexit`` functions and the threads of libraries, after the teardown."""
+MAX_IMPORTS = 100
+"""The proxy checks each of these files once a second."""
+MAX_LOG_SIZE = 64 * KIB
+PROXY_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+"""systemd sends signals to all processes of a service, but the proxy needs its filters while it drains."""
+_STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
+
+
+class Child:
+    """Starts the user's functions in the pool or the event loop. The thread that runs ``serve`` calls none of them."""
+
+    def __init__(self, connection: ProxyConnection, pool: Pool) -> None:
+        self._connection = connection
+        self._pool = pool
+        self._code: Code | None = None
+        self._is_ready = False
+
+    def serve(self) -> None:
+        """Handle the proxy's messages, and then end the process with all its children."""
+        try:
+            self._connection.send(messages.STARTED, messages.VERSION)
+            for kind, *items in self._connection.receive():
+                if kind == messages.CALL:
+                    self._start_call(*items)
+                else:
+                    self._program = Program(*items)
+                    start_thread(self._report_load)
+            self._tear_down()
+            self._pool.close()
+            time.sleep(EXIT_TIMEOUT)
+        except Exception:
+            log.exception("the process of an adapter failed")
+        finally:
+            os.killpg(os.getpid(), signal.SIGKILL)
+
+    @cached_property
+    def _loop(self) -> EventLoop:
+        return EventLoop(self._program.max_threads)
+
+    def _runner(self, *, waits: bool) -> Pool | EventLoop:
+        return self._loop if waits else self._pool
+
+    def _run(self, function: Callable[[], Any], timeout: float | None = None) -> Any:
+        result: Future[outcome.Outcome[Any]] = Future()
+        self._runner(waits=is_async(function)).submit(function, result.set_result)
+        return result.result(timeout).unwrap()
+
+    def _report_load(self) -> None:
+        origin = self._program.origin
+        try:
+            code = self._load()
+        except BaseException as error:  # noqa: BLE001 - whatever a user's code raises
+            is_invalid = isinstance(error, ConfigError | NotText | SyntaxError | ImportError | NameError)
+            result = LoadResult(describe_load_error(error, origin), is_invalid, _find_imports(Path(origin), error))
+        else:
+            self._is_ready = True
+            result = LoadResult(
+                imports=_find_imports(Path(origin)),
+                request_waits=code.request_waits,
+                has_response=code.response is not None,
+                response_waits=code.response_waits,
+                edits_answers=code.edits_answers,
+            )
+        self._connection.send(messages.LOADED, *result)
+
+    def _load(self) -> Code:
+        program = self._program
+        path = Path(program.origin)
+        # The user's versions of libraries have priority over those that meshd needs.
+        sys.path.insert(0, str(path.with_name(LIBRARIES)))
+        module = new_module(_module_name(path), program.origin)
+        self._run(partial(execute, module, program.source))
+        find = partial(find_code, module, program.name, program.settings)
+
+        async def find_in_loop() -> Code:
+            return find()
+
+        # The constructors of some asyncio clients need a running loop, and some blocking libraries refuse one.
+        adapter = vars(module).get(program.name)
+        has_async = any(is_async(getattr(adapter, each, None)) for each in ("request", "response"))
+        code: Code = self._run(find_in_loop if has_async else find)
+        # A setup that fails may have opened some of its pools, so it also gets a teardown.
+        self._code = code
+        if code.setup is not None:
+            self._run(code.setup)
+        # The first call has no time to import asyncio.
+        self._runner(waits=code.request_waits)
+        return code
+
+    def _start_call(
+        self, number: int, timeout: float, fail_open: object, request_head: Message, response_head: Message | None
+    ) -> None:
+        code, connection = self._code, self._connection
+        assert code is not None
+        edits: list[HeaderEdit] = []
+        on_edit: Callable[[HeaderEdit], None] = edits.append
+        if fail_open:
+            on_edit = partial(connection.send, messages.EDIT, number)
+        call_service = partial(connection.call_service, number)
+        if response_head is None:
+            function = partial(code.request, RemoteRequest(request_head, call_service, on_edit))
+            judge, waits = judge_request, code.request_waits
+        else:
+            assert code.response is not None
+            # The request has been sent, so changes to it have no effect.
+            request = RemoteRequest(request_head, call_service, on_edit=lambda _: None)
+            function = partial(code.response, RemoteResponse(response_head, request, on_edit))
+            judge, waits = judge_response, code.response_waits
+
+        def send_result(result: outcome.Outcome[Any]) -> None:
+            value = result.value if isinstance(result, outcome.Value) else result
+            try:
+                connection.send(messages.RESULT, number, judge(value, self._program.origin, timeout), edits)
+            except Exception as error:  # noqa: BLE001 - an answer can contain objects of the user
+                connection.send(messages.RESULT, number, f"its result is invalid: {text_of(error):.250}", [])
+
+        self._runner(waits=waits).submit(function, send_result)
+
+    def _tear_down(self) -> None:
+        if self._code is None or self._code.teardown is None:
+            return
+        result = outcome.capture(self._run, self._code.teardown, messages.TEARDOWN_TIMEOUT)
+        if isinstance(result, outcome.Error) and self._is_ready:
+            problem = describe_adapter_error(result.error, self._program.origin)
+            log.error("the teardown of an adapter failed", extra={"file": self._program.origin, "error": problem})
+
+
+def _module_name(path: Path) -> str:
+    """The file's own name, by which ``multiprocessing`` imports it again, unless a library has this name."""
+    if path.stem.isidentifier() and path.stem not in sys.modules:
+        spec = find_spec(path.stem)
+        is_free = spec is None or spec.origin == str(path)
+        if is_free and not path.with_suffix("").is_dir():
+            return path.stem
+    return "meshd_adapter"
+
+
+def _find_imports(origin: Path, error: BaseException | None = None) -> tuple[str, ...]:
+    """The user's other files that this process has loaded. After an error, also the places that may correct it."""
+    libraries = origin.with_name(LIBRARIES)
+    names = []
+    for module in sys.modules.copy().values():
+        # A usual attribute lookup would make a lazy module load itself.
+        with suppress(AttributeError):
+            names.append(object.__getattribute__(module, "__file__"))
+    if error is not None:
+        names += [frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__)]
+    if isinstance(error, SyntaxError):
+        names.append(error.filename)
+    files = {name for name in map(str, names) if name.startswith(f"{origin.parent}/")}
+    files = {name for name in files if name != str(origin) and not name.startswith(f"{libraries}/")}
+    if isinstance(error, ImportError):
+        files |= {str(origin.parent), str(libraries)}
+    return tuple(sorted(files, key=lambda name: (name.count("/"), name))[:MAX_IMPORTS])
+
+
+class _LogSender(logging.Handler):
+    """Lets the proxy write the log, in its format."""
+
+    def __init__(self, connection: ProxyConnection) -> None:
+        super().__init__()
+        self._connection = connection
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            fields = {}
+            for name, value in vars(record).items():
+                if name not in _STANDARD_FIELDS:
+                    fields[name] = value if type(value) in {int, float, bool} else str(value)[:MAX_LOG_SIZE]
+            self._connection.send(messages.LOG, record.name, record.levelno, self.format(record)[:MAX_LOG_SIZE], fields)
+        except Exception:  # noqa: BLE001 - as in all handlers, a wrong message must not fail its caller
+            self.handleError(record)
+
+
+def _leave_proxy(sock: socket.socket, handler: logging.Handler) -> None:
+    """A process that a library has forked must not write to the proxy, and must obey the library's signals."""
+    sock.close()
+    logging.getLogger().removeHandler(handler)
+    for number in PROXY_SIGNALS:
+        signal.signal(number, signal.SIG_DFL)
+
+
+def main() -> None:
+    """The argument is the descriptor of the socket."""
+    sock = socket.socket(fileno=int(sys.argv.pop()))
+    sock.set_inheritable(False)
+    connection = ProxyConnection(sock)
+    for number in PROXY_SIGNALS:
+        # Other programs would inherit SIG_IGN.
+        signal.signal(number, lambda *_: None)
+    handler = _LogSender(connection)
+    logging.getLogger().addHandler(handler)
+    os.register_at_fork(after_in_child=partial(_leave_proxy, sock, handler))
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True, errors="backslashreplace")
+    if sys.stderr is not None:
+        faulthandler.enable(all_threads=False)
+    # Cached bytecode hides a second edit of the same size within one second.
+    sys.dont_write_bytecode = True
+    # If memory runs out between two checks, the kernel should kill this process instead of the proxy.
+    with suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_bytes(b"1000")
+    pool = Pool()
+    start_thread(Child(connection, pool).serve)
+    pool.work()
+
+
+if __name__ == "__main__":
+    main()
