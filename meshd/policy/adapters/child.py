@@ -78,7 +78,7 @@ class Child:
                     start_thread(self._report_load)
             self._tear_down()
             self._pool.close()
-            time.sleep(EXIT_TIMEOUT)
+            time.sleep(EXIT_TIMEOUT)  # noqa: TID251 - this process has no Trio
         except Exception:
             log.exception("the process of an adapter failed")
         finally:

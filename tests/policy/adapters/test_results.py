@@ -9,7 +9,7 @@ import pytest
 import trio
 
 IMPORTS = """
-import asyncio, time, trio
+import asyncio, time
 from meshd.policy import Answer
 
 class Unprintable(Exception):
@@ -42,18 +42,21 @@ REQUEST_FAILURES = ("return False", "return 403", "return Unprintable()")
 SWALLOWED = "try: {}\nexcept BaseException: pass"
 
 
-def table(*fast_forms):
-    rows = [
-        pytest.param(*row, marks=() if row[0] in fast_forms else pytest.mark.slow)
-        for row in product(FORMS, ("threaded: false", "threaded: true"), ("failOpen: false", "failOpen: true"))
-    ]
+def table(*fast_forms, threaded):
+    """Each row of a threaded adapter starts processes, so only some forms run with the slow tests."""
+    rows = []
+    for form, mode in product(FORMS, ("failOpen: false", "failOpen: true")):
+        rows.append(pytest.param(form, "threaded: false", mode, marks=() if form in fast_forms else pytest.mark.slow))
+        mark = pytest.mark.slow if form in threaded else pytest.mark.long
+        rows.append(pytest.param(form, "threaded: true", mode, marks=mark))
     return pytest.mark.parametrize(("form", "place", "mode"), rows)
 
 
 def code_of(form, statements):
     """The path ``/N`` runs statement N."""
     body = "".join(f"if request.path == '/{n}':\n{indent(each, '    ')}\n" for n, each in enumerate(statements))
-    return IMPORTS + FORMS[form] + indent(body, " " * 8)
+    imports = IMPORTS + ("import trio\n" if "trio" in body else "")
+    return imports + FORMS[form] + indent(body, " " * 8)
 
 
 async def observe(proxy, path):
@@ -69,7 +72,7 @@ def failure_of(form, mode):
     return (200, 1, 1) if "true" in mode else (500, "response" in form, 1)
 
 
-@table("response", "async function")
+@table("response", "async function", threaded=("response", "async function"))
 async def test_exceptions_and_wrong_values(nursery, autojump_clock, start, form, place, mode):
     statements = FAILURES + (("return Answer(403)",) if "response" in form else REQUEST_FAILURES)
     proxy = await start(nursery, code_of(form, statements), f"{place}, {mode}, timeout: 60s")
@@ -78,7 +81,7 @@ async def test_exceptions_and_wrong_values(nursery, autojump_clock, start, form,
     assert await observe(proxy, "/") == (200, 1, 0)
 
 
-@table("async function")
+@table("async function", threaded=("async function",))
 @pytest.mark.usefixtures("_alarm")
 @pytest.mark.sample(9)
 async def test_timeouts(nursery, autojump_clock, start, form, place, mode):
@@ -93,7 +96,7 @@ async def test_timeouts(nursery, autojump_clock, start, form, place, mode):
         assert (status, failures > 0) == (failure_of(form, mode)[0], True), statement
 
 
-@table("async response")
+@table("async response", threaded=())
 @pytest.mark.sample(9)
 async def test_a_file_that_is_missing_late_or_changes_its_form(
     nursery, autojump_clock, start, tmp_path, form, place, mode
@@ -118,7 +121,7 @@ async def test_a_file_that_is_missing_late_or_changes_its_form(
     assert await observe(proxy, f"/{number}") == failure_of(form, mode)
 
 
-@pytest.mark.parametrize("place", ["threaded: false", "threaded: true"])
+@pytest.mark.parametrize("place", ["threaded: false", pytest.param("threaded: true", marks=pytest.mark.slow)])
 async def test_a_response_method_that_fails_on_an_answer(nursery, autojump_clock, start, place):
     code = code_of("response", ["raise KeyError"]).replace("pass", "return Answer(402)")
     proxy = await start(nursery, code, f"{place}, timeout: 60s")
@@ -126,7 +129,8 @@ async def test_a_response_method_that_fails_on_an_answer(nursery, autojump_clock
 
 
 @pytest.mark.parametrize(
-    ("library", "threaded", "hint"), [("asyncio", "false", "threaded: true"), ("trio", "true", "use asyncio")]
+    ("library", "threaded", "hint"),
+    [("asyncio", "false", "threaded: true"), pytest.param("trio", "true", "use asyncio", marks=pytest.mark.slow)],
 )
 async def test_the_wrong_event_loop_has_a_hint(nursery, autojump_clock, start, caplog, *, library, threaded, hint):
     code = code_of("async function", [f"await {library}.sleep(1)"])

@@ -1,159 +1,266 @@
-"""The threads of an adapter: their limit, their end, and what they can reach."""
+"""The processes of a threaded adapter: their calls, their replacement, and their end."""
 
 from __future__ import annotations
 
-import gc
-import importlib
-import logging
-import sys
-import threading
-import weakref
+import os
+import signal
+from pathlib import Path
 
 import attrs
-import outcome
 import pytest
 import trio
 
+from meshd.net.owners import process_problems
 from meshd.net.virtual_time import real_time
-from meshd.policy.adapters.threads import ThreadWatchdog
+from meshd.protocol.messages.problems import REPLACED_ADAPTER
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
 from meshd.protocol.snapshot.listener import Listener
+from meshd.units import MIB
 from tests.support.builders.compiled import compiled
 from tests.support.builders.resources import resource
 from tests.support.mesh.proxies import UNDECLARED, start_proxy
-from tests.support.system.programs import PATIENCE
+from tests.support.system.programs import PATIENCE, needs_linux
 
 THREADED = "threaded: true, timeout: 60s"
-HOOKS = """
-import shared
+HELPERS = """
+import logging, os, pathlib, sys, threading, time
+from meshd.policy import Answer
 
+note = logging.getLogger("events").warning
+here = pathlib.Path(__file__).parent
+
+def wait():
+    note("waiting")
+    while not (here / "release").exists():
+        time.sleep(0.01)
+"""
+HOOKS = (
+    HELPERS
+    + """
 class adapter:
-    async def setup_filter(self):
-        assert "down" not in shared.events
-        shared.events.append("setup N")
+    def setup_filter(self, settings):
+        assert not (here / "down").exists(), "the database is down"
+        self.version = settings.get("version", "N")
+        if self.version == "slow":
+            wait()
+        note(f"setup {self.version}")
 
     def request(self, request):
+        request.headers["x-pid"] = str(os.getpid())
         if request.path == "/wait":
-            shared.events.append("waiting")
-            shared.release.wait()
+            wait()
+            note("returned")
+        if request.path == "/crash":
+            os._exit(3)
+        if request.path == "/grow":
+            self.data = b"x" * 20_000_000
 
     def response(self, response):
-        shared.events.append("response N")
+        note(f"response {self.version}")
 
     def teardown_filter(self):
-        shared.events.append("teardown N")
+        note(f"teardown {getattr(self, 'version', 'failed')}")
 """
+)
+
+
+@pytest.fixture
+def events(caplog):
+    """Returns the texts that adapters have passed to ``note``."""
+    return lambda: [each.getMessage() for each in caplog.records if each.name == "events"]
 
 
 async def wait_until(condition):
     with real_time(), trio.fail_after(PATIENCE):
-        while not condition():  # noqa: ASYNC110 - other threads change it
-            await trio.sleep(0.005)
+        while not condition():  # noqa: ASYNC110 - other processes change it
+            await trio.sleep(0.01)
 
 
-def threads_of(folder):
-    return [each for each in threading.enumerate() if str(folder) in each.name]
+def children(proxy):
+    return proxy.running.engine.deps.child_memory
 
 
-async def test_hanging_calls_take_only_their_own_threads(nursery, autojump_clock, start, shared):
-    code = (
-        "import shared\ndef adapter(request): shared.events.append(1); shared.release.wait()\ndef other(request): pass"
-    )
-    proxy = await start(nursery, code, THREADED)
-    spec = "{file: rule.py, to: [{operation: {hosts: [%s]}}], %s}"
-    proxy.load(
-        resource("Adapter", "a", spec % ("a.test", "threaded: true, maxThreads: 2, timeout: 30ms"))
-        + resource("Adapter", "b", spec % ("b.test", f"name: other, {THREADED}"))
-    )
-    while len(shared.events) < 2:
-        assert await proxy.status() == 500
-    assert [await proxy.status(host=f"{each}.test") for each in "aabc"] == [500, 500, 200, 200]
-    shared.release.set()
+async def serving_pid(proxy):
+    """On a busy machine, any call can exceed a short timeout."""
     with trio.fail_after(PATIENCE):
-        while await proxy.status() != 200:
+        while await proxy.status() != 200 or not proxy.received("x-pid"):
             pass
+    return int(proxy.received("x-pid"))
 
 
-async def test_the_pool_is_bounded(nursery, autojump_clock, start, shared):
-    code = (
-        "import shared, threading\ndef adapter(_): shared.events.append(threading.get_ident()); shared.release.wait()"
-    )
-    proxy = await start(nursery, code, f"{THREADED}, maxThreads: 3")
+async def test_a_crash_fails_closed_and_the_last_good_version_returns(nursery, autojump_clock, start, tmp_path, caplog):
+    proxy = await start(nursery, HOOKS, THREADED)
+    first = await serving_pid(proxy)
+    (tmp_path / "rule.py").unlink()
+    assert await proxy.status("/crash") == 500
+    assert "its process ended with exit code 3" in [vars(each).get("error") for each in caplog.records]
+    assert await proxy.status() == 200
+    assert await serving_pid(proxy) != first
+
+
+@pytest.mark.slow
+async def test_late_calls_keep_their_threads_until_they_return(nursery, autojump_clock, start, tmp_path, events):
+    proxy = await start(nursery, HOOKS, "threaded: true, timeout: 100ms, maxThreads: 2")
+    await serving_pid(proxy)
+    assert [await proxy.status(path) for path in ("/wait", "/wait", "/wait", "/")] == [500] * 4
+    (tmp_path / "release").touch()
+    await wait_until(lambda: events().count("returned") >= 2)
+    await serving_pid(proxy)
+    assert events().count("waiting") == 2
+
+
+@pytest.mark.slow
+async def test_a_late_coroutine_continues_without_effect(nursery, autojump_clock, start, tmp_path, events):
+    code = """
+import asyncio
+
+async def adapter(request):
+    request.headers["x-early"] = "1"
+    await asyncio.to_thread(wait)
+    request.headers["x-late"] = "1"
+    note(repr(await asyncio.gather(request.body(), return_exceptions=True)))
+"""
+    proxy = await start(nursery, HELPERS + code, THREADED + ", failOpen: true")
     async with trio.open_nursery() as calls:
-        for _ in range(9):
-            calls.start_soon(proxy.client.request, proxy.address(80), "GET", "/")
-        await wait_until(lambda: len(shared.events) >= 3)
-        shared.release.set()
-    assert (len(proxy.app.requests), len(set(shared.events))) == (9, 3)
+        calls.start_soon(proxy.client.request, proxy.address(80), "GET", "/")
+        await wait_until(events)
+        autojump_clock.jump(60)
+    assert (proxy.received("x-early"), proxy.received("x-late")) == ("1", None)
+    (tmp_path / "release").touch()
+    await wait_until(lambda: "MeshdError('the proxy no longer waits" in events()[-1])
 
 
-@pytest.mark.parametrize("prefix", ["", "async "])
-async def test_an_endless_loop_is_interrupted(nursery, autojump_clock, start, tmp_path, prefix):
-    proxy = await start(nursery, prefix + "def adapter(_):\n  while True: pass", "threaded: true, timeout: 20ms")
+@pytest.mark.slow
+@needs_linux
+async def test_stuck_and_growing_processes_are_replaced(nursery, autojump_clock, start, monkeypatch):
+    monkeypatch.setattr("meshd.policy.adapters.health.MAX_MEMORY_GROWTH", 10 * MIB)
+    proxy = await start(nursery, HOOKS, "threaded: true, timeout: 200ms")
+    stopped = await serving_pid(proxy)
+    assert [size() > MIB for size in children(proxy)] == [True]
+    os.kill(stopped, signal.SIGSTOP)
     assert await proxy.status() == 500
-    assert threads_of(tmp_path)
-    proxy.load("")
-    await wait_until(lambda: not threads_of(tmp_path))
+    await trio.sleep(12)
+    grown = await serving_pid(proxy)
+    await proxy.status("/grow")
+    await wait_until(lambda: not any(Path(f"/proc/{each}").exists() for each in (stopped, grown)))
+    await serving_pid(proxy)
+    assert "grew by more than 10 MiB" in dict(process_problems().rows())[REPLACED_ADAPTER]
 
 
-async def test_replaced_code_is_closed_after_its_last_request(nursery, autojump_clock, start, shared, tmp_path):
+@pytest.mark.slow
+async def test_replaced_code_is_closed_after_its_last_request(nursery, autojump_clock, start, events, tmp_path):
     proxy = await start(nursery, HOOKS.replace("N", "1"), THREADED)
     nursery.start_soon(proxy.status, "/wait")
-    await wait_until(lambda: "waiting" in shared.events)
+    await wait_until(lambda: "waiting" in events())
     (tmp_path / "rule.py").write_text(HOOKS.replace("N", "22"))
     autojump_clock.jump(1)
-    await wait_until(lambda: "setup 22" in shared.events)
-    shared.release.set()
-    await wait_until(lambda: "teardown 1" in shared.events)
+    await wait_until(lambda: "setup 22" in events())
+    (tmp_path / "release").touch()
+    await wait_until(lambda: "teardown 1" in events())
     proxy.load("")
-    await wait_until(lambda: not threads_of(tmp_path))
-    assert shared.events == ["setup 1", "waiting", "setup 22", "response 1", "teardown 1", "teardown 22"]
+    await wait_until(lambda: not children(proxy))
+    assert events() == ["setup 1", "waiting", "setup 22", "returned", "response 1", "teardown 1", "teardown 22"]
 
 
+@pytest.mark.slow
+async def test_the_old_settings_serve_until_the_new_ones_are_ready(nursery, start, events, tmp_path):
+    proxy = await start(nursery, HOOKS, THREADED)
+    first = await serving_pid(proxy)
+    proxy.load(resource("Adapter", "mine", f"{{file: rule.py, {THREADED}, settings: {{version: slow}}}}"))
+    await wait_until(lambda: "waiting" in events())
+    assert await serving_pid(proxy) == first
+    (tmp_path / "release").touch()
+    await wait_until(lambda: "teardown N" in events())
+    assert await serving_pid(proxy) != first
+    proxy.load(resource("Adapter", "mine", f"{{file: other.py, {THREADED}}}"))
+    assert await proxy.status() == 500
+
+
+@pytest.mark.slow
+async def test_a_changed_import_is_loaded_unless_it_is_invalid(nursery, mock_clock, start, tmp_path, caplog):
+    async def save(text, expected):
+        caplog.clear()
+        (tmp_path / "db.py").write_text(text)
+        mock_clock.jump(1)
+        await wait_until(lambda: any(expected in f"{vars(each)}" for each in caplog.records))
+
+    caplog.set_level("INFO")
+    (tmp_path / "db.py").write_text("STATUS = 401")
+    proxy = await start(nursery, HELPERS + "import db\ndef adapter(_): return Answer(db.STATUS)", THREADED)
+    assert await proxy.status() == 401
+    await save("STATUS = (40", "db.py:1")
+    assert await proxy.status() == 401
+    await save("STATUS = 402", "adapter loaded")
+    assert await proxy.status() == 402
+
+
+@pytest.mark.slow
 async def test_a_request_of_an_earlier_configuration_still_gets_its_filter(
-    nursery, autojump_clock, start, shared, tmp_path
+    nursery, autojump_clock, start, events, tmp_path
 ):
     proxy = await start(nursery, HOOKS, THREADED)
-    proxy.load("".join(resource("Adapter", name, f"{{file: rule.py, {THREADED}}}") for name in "ab"))
+    proxy.load("".join(resource("Adapter", name, f"{{file: rule.py, {THREADED}}}") for name in ("mine", "next")))
     async with trio.open_nursery() as calls:
         calls.start_soon(proxy.status, "/wait")
-        await wait_until(lambda: "waiting" in shared.events)
+        await wait_until(lambda: "waiting" in events())
         proxy.load("")
-        shared.release.set()
-    await wait_until(lambda: not threads_of(tmp_path))
-    assert (len(proxy.app.requests), shared.events.count("response N")) == (1, 2)
-    assert shared.events.count("setup N") == shared.events.count("teardown N")
+        await wait_until(lambda: "teardown N" in events())
+        (tmp_path / "release").touch()
+    await wait_until(lambda: not children(proxy))
+    assert (len(proxy.app.requests), events().count("response N")) == (1, 2)
+    assert events().count("setup N") == events().count("teardown N")
 
 
-async def test_a_failed_setup_is_repeated(nursery, autojump_clock, start, shared):
-    shared.events.append("down")
+@pytest.mark.slow
+async def test_a_failed_setup_is_repeated(nursery, autojump_clock, start, events, tmp_path):
+    (tmp_path / "down").touch()
     proxy = await start(nursery, HOOKS, THREADED)
     assert await proxy.status() == 500
-    await wait_until(lambda: "teardown N" in shared.events)
-    shared.events.remove("down")
-    await trio.sleep(12)
-    assert await proxy.status() == 200
+    (tmp_path / "down").unlink()
+    await wait_until(lambda: {"teardown failed", "setup N"} <= set(events()))
+    await serving_pid(proxy)
 
 
-async def test_a_call_uses_the_proxy_only_until_it_ends(nursery, autojump_clock, start, shared):
+@pytest.mark.slow
+@needs_linux
+async def test_a_call_can_use_the_proxy_but_has_nothing_of_it(nursery, autojump_clock, start, events, monkeypatch):
     code = """
-import asyncio, shared
+import asyncio, http, sqlite3
 
+database = sqlite3.connect(":memory:")
+note(sum(each.is_socket() for each in pathlib.Path("/proc/self/fd").iterdir() if int(each.name) > 2))
+note({"MESHD_GATEWAY_TOKEN", "trio", "meshd.net.http.headers"} & {*os.environ, *sys.modules})
+
+def adapter(request):
+    database.execute("select 1")
+    fetched = asyncio.run(request.fetch(http.HTTPMethod.GET, "http://10.0.0.9/"))
+    note((asyncio.run(request.body()), fetched.status, request.address, request.canonical_path, request.time.tzname()))
+    del request.headers["x-user"]
+"""
+    monkeypatch.setenv("MESHD_GATEWAY_TOKEN", "secret")
+    proxy = await start(nursery, HELPERS + code, f"{THREADED}, maxThreads: 1")
+    assert await proxy.status("/A/", {"x-user": "ann"}, method="POST", body=b"abc") == 200
+    assert proxy.received("x-user") is None
+    assert events() == ["1", "set()", "(b'abc', 200, '203.0.113.9', '/a', 'UTC')"]
+
+
+@pytest.mark.parametrize("threaded", ["false", "true"])
+async def test_repeated_headers_stay_apart(nursery, autojump_clock, start, threaded):
+    code = """
 class adapter:
     def request(self, request):
-        fetched = asyncio.run(request.fetch("GET", "http://10.0.0.9/"))
-        request.headers["x-seen"] = f"{asyncio.run(request.body())} {fetched.status} {request.address}"
-        del request.headers["x-user"]
-        self.ended = request
+        return Answer(401, "", {"Set-Cookie": ["a=1; Path=/", "b=2, 3; Path=/"]})
 
-    async def response(self, response):
-        shared.events += await asyncio.gather(self.ended.body(), return_exceptions=True)
+    def response(self, response):
+        cookies = response.headers.all("set-cookie")
+        del response.headers["set-cookie"]
+        for cookie in cookies:
+            response.headers.add("Set-Cookie", cookie + "app")
 """
-    proxy = await start(nursery, code, THREADED)
-    assert await proxy.status("/", {"x-user": "ann"}, method="POST", body=b"abc") == 200
-    assert (proxy.received("x-seen"), proxy.received("x-user")) == ("b'abc' 200 203.0.113.9", None)
-    assert "no longer waits" in str(shared.events[0])
+    proxy = await start(nursery, HELPERS + code, f"threaded: {threaded}, timeout: 60s")
+    answer = await proxy.client.request(proxy.address(80), "GET", "/")
+    assert answer.head.headers.get_all(b"set-cookie") == [b"a=1; Path=/app", b"b=2, 3; Path=/app"]
 
 
 async def test_an_older_proxy_denies_the_requests(nursery, autojump_clock):
@@ -164,77 +271,3 @@ async def test_an_older_proxy_denies_the_requests(nursery, autojump_clock):
     listeners = tuple(codec.read(codec.write(each), "") for each in snapshot.listeners)
     proxy.running.apply(attrs.evolve(snapshot, listeners=listeners))
     assert await proxy.status() == 403
-
-
-@pytest.mark.parametrize("threaded", ["false", "true"])
-@pytest.mark.parametrize(
-    "code",
-    [
-        "pool = shared.open()\ndef misspelled(request): pass",
-        "class adapter:\n  def __init__(self): self.pool = shared.open(); raise OSError",
-    ],
-    ids=["global", "instance"],
-)
-async def test_a_failed_load_frees_its_pools(nursery, start, shared, threaded, code):
-    def open_pool():
-        pool = threading.Event()
-        weakref.finalize(pool, shared.events.append, "closed")
-        return pool
-
-    shared.open = open_pool
-    gc.disable()
-    try:
-        proxy = await start(nursery, f"import shared\n{code}", f"threaded: {threaded}")
-        assert await proxy.status() == 500
-        await wait_until(lambda: shared.events)
-    finally:
-        gc.enable()
-
-
-async def test_to_thread_has_bounded_threads_that_cannot_prevent_the_exit(nursery, start, shared, tmp_path):
-    code = """
-import asyncio, shared, threading
-
-async def adapter(request):
-    calls = [threading.current_thread] * 9 + [lambda: 1 / 0]
-    shared.events += await asyncio.gather(*map(asyncio.to_thread, calls), return_exceptions=True)
-"""
-    proxy = await start(nursery, code, f"{THREADED}, maxThreads: 2")
-    assert await proxy.status() == 200
-    *threads, error = shared.events
-    assert isinstance(error, ZeroDivisionError)
-    assert len(set(threads)) <= 2
-    assert set(threads) <= set(threads_of(tmp_path))
-    proxy.load("")
-    await wait_until(lambda: not threads_of(tmp_path))
-
-
-async def test_at_the_exit_all_teardowns_run_at_once(nursery, start, shared, monkeypatch):
-    monkeypatch.setattr("meshd.policy.adapters.threaded.EXIT_TIMEOUT", PATIENCE)
-    monkeypatch.setattr("meshd.proxy.engine.FLUSH_TIMEOUT", 0)
-    shared.barrier = threading.Barrier(3, timeout=PATIENCE)
-    code = "import shared\ndef adapter(_): pass\ndef teardown_filter(): shared.events.append(shared.barrier.wait())"
-    proxy = await start(nursery, code, THREADED)
-    proxy.load("".join(resource("Adapter", name, f"{{file: rule.py, {THREADED}}}") for name in ("mine", "b", "c")))
-    assert await proxy.status() == 200
-    await proxy.running.engine.drain(0)
-    assert len(shared.events) == 3
-
-
-@pytest.mark.parametrize("place", ["import", "logging", "elsewhere"])
-def test_no_interruption_where_the_proxy_shares_a_lock(tmp_path, monkeypatch, shared, place):
-    watchdog, logger = ThreadWatchdog(), logging.Logger("adapter")  # noqa: LOG001 - it must not stay registered
-
-    def be_late(*_):
-        watchdog.begin(0, 0)
-        watchdog.interrupt_if_late()
-        watchdog.end()
-
-    shared.be_late = be_late
-    (tmp_path / "slow_library.py").write_text("import shared\nshared.be_late()")
-    monkeypatch.syspath_prepend(tmp_path)
-    logger.addFilter(be_late)
-    function = {"import": importlib.import_module, "logging": logger.error, "elsewhere": be_late}[place]
-    result = outcome.capture(function, "slow_library")
-    sys.modules.pop("slow_library", None)
-    assert isinstance(result, outcome.Error) == (place == "elsewhere")
