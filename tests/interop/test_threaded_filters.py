@@ -69,7 +69,7 @@ def adapter(name, spec, file=None):
 
 
 @pytest.fixture
-def database(tmp_path, monkeypatch):
+def database(tmp_path):
     psycopg = pytest.importorskip("psycopg", reason="the dependency group interop is not installed")
     programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
     if programs is None:
@@ -81,8 +81,9 @@ def database(tmp_path, monkeypatch):
         output_of([programs / "initdb", "--no-sync", "--auth=trust", "--username=postgres", data], user=user, cwd=data)
         command = [programs / "postgres", "-F", "-D", data, "-h", "127.0.0.1", "-p", str(port), "-k", ""]
         with ServerProcess(command, log, lambda: "ready to accept" in log.read_text(), user=user) as server:
-            monkeypatch.setenv("DATABASE_URL", f"postgresql://postgres@127.0.0.1:{port}")
-            with psycopg.connect(os.environ["DATABASE_URL"], autocommit=True) as connection:
+            url = f"postgresql://postgres@127.0.0.1:{port}"
+            (tmp_path / "database-url").write_text(url)
+            with psycopg.connect(url, autocommit=True) as connection:
                 connection.execute("create table api_keys as select 'good' as key")
                 yield connection
             server.process.send_signal(signal.SIGQUIT)

@@ -167,6 +167,8 @@ class Peer:
     """Whether its program has listened, and has then closed all ports of the service, as after a crash."""
     has_sidecar: bool = True
     """Whether its sidecar has begun to serve."""
+    has_rollout: bool = False
+    """Whether its label asks for a Rollout."""
 
     def may_serve(self, port: int) -> bool:
         """Whether a port belongs to its service, or will as soon as the agent sees that a program listens at it."""

@@ -81,10 +81,14 @@ def children(proxy):
     return proxy.running.engine.deps.child_memory
 
 
+async def send(proxy, path="/"):
+    return await proxy.client.request(proxy.address(80), "GET", path)
+
+
 async def serving_pid(proxy):
     """On a busy machine, any call can exceed a short timeout."""
     with trio.fail_after(PATIENCE):
-        while await proxy.status() != 200 or not proxy.received("x-pid"):
+        while (await send(proxy)).status != 200:
             pass
     return int(proxy.received("x-pid"))
 
@@ -100,10 +104,13 @@ async def test_a_crash_fails_closed_and_the_last_good_version_returns(nursery, a
 
 
 @pytest.mark.slow
-async def test_late_calls_keep_their_threads_until_they_return(nursery, autojump_clock, start, tmp_path, events):
+async def test_late_calls_keep_their_threads_until_they_return(nursery, start, tmp_path, events, monkeypatch):
+    monkeypatch.setattr("meshd.policy.adapters.health.MAX_STANDSTILL", PATIENCE)
     proxy = await start(nursery, HOOKS, "threaded: true, timeout: 100ms, maxThreads: 2")
     await serving_pid(proxy)
-    assert [await proxy.status(path) for path in ("/wait", "/wait", "/wait", "/")] == [500] * 4
+    while events().count("waiting") < 2:
+        assert await proxy.status("/wait") == 500
+    assert [await proxy.status(path) for path in ("/wait", "/")] == [500, 500]
     (tmp_path / "release").touch()
     await wait_until(lambda: events().count("returned") >= 2)
     await serving_pid(proxy)
@@ -123,7 +130,7 @@ async def adapter(request):
 """
     proxy = await start(nursery, HELPERS + code, THREADED + ", failOpen: true")
     async with trio.open_nursery() as calls:
-        calls.start_soon(proxy.client.request, proxy.address(80), "GET", "/")
+        calls.start_soon(send, proxy)
         await wait_until(events)
         autojump_clock.jump(60)
     assert (proxy.received("x-early"), proxy.received("x-late")) == ("1", None)
@@ -142,7 +149,7 @@ async def test_stuck_and_growing_processes_are_replaced(nursery, autojump_clock,
     assert await proxy.status() == 500
     await trio.sleep(12)
     grown = await serving_pid(proxy)
-    await proxy.status("/grow")
+    await send(proxy, "/grow")
     await wait_until(lambda: not any(Path(f"/proc/{each}").exists() for each in (stopped, grown)))
     await serving_pid(proxy)
     assert "grew by more than 10 MiB" in dict(process_problems().rows())[REPLACED_ADAPTER]
@@ -259,8 +266,8 @@ class adapter:
             response.headers.add("Set-Cookie", cookie + "app")
 """
     proxy = await start(nursery, HELPERS + code, f"threaded: {threaded}, timeout: 60s")
-    answer = await proxy.client.request(proxy.address(80), "GET", "/")
-    assert answer.head.headers.get_all(b"set-cookie") == [b"a=1; Path=/app", b"b=2, 3; Path=/app"]
+    answer = await send(proxy)
+    assert answer.headers.get_all(b"set-cookie") == [b"a=1; Path=/app", b"b=2, 3; Path=/app"]
 
 
 async def test_an_older_proxy_denies_the_requests(nursery, autojump_clock):
