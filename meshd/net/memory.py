@@ -360,6 +360,8 @@ class MemoryListener:
         while not self._closed and not self._backlog:
             await self._acceptors.park()
         if self._closed:
+            # A killed process is cancelled and loses its listeners at once, perhaps just after a client has woken it.
+            await trio.lowlevel.checkpoint_if_cancelled()
             raise trio.ClosedResourceError("this listener was closed")
         self._connectors.unpark()
         return self._backlog.popleft().server

@@ -96,6 +96,16 @@ async def test_closing_a_listener_ends_a_pending_accept_and_resets_the_backlog(n
         await listener.accept()
 
 
+async def test_a_task_that_is_cancelled_after_it_was_woken_does_not_see_the_closed_listener(network):
+    listener = network.listen(Address("", 80))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(listener.accept)
+        await wait_all_tasks_blocked()
+        listener.close()
+        nursery.cancel_scope.cancel()
+    assert nursery.cancel_scope.cancelled_caught
+
+
 async def test_a_full_backlog_lets_clients_wait(autojump_clock, network):
     listener = network.listen(Address("", 80), backlog=2)
     for _ in range(2):
