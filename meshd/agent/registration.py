@@ -81,6 +81,7 @@ class ProxyRegistrar:
         # format.
         self._format = FORMAT if config.registration.group else FIRST_FORMAT
         self._supported_format = FIRST_FORMAT
+        self._is_format_confirmed = False
         self._incomplete_until = -math.inf
         self._refused_reason = ""
         self._renew_now = trio.Event()
@@ -123,7 +124,7 @@ class ProxyRegistrar:
                     self._on_link_change()
                 if not self._registration().group or (isinstance(error, ControlError) and error.final):
                     # An older release may have replaced the control plane.
-                    self._format = FIRST_FORMAT
+                    self._format, self._is_format_confirmed = FIRST_FORMAT, False
                 await self._replace_identity(error)
                 await trio.sleep(self.contact.pause(error, failures))
                 continue
@@ -161,6 +162,9 @@ class ProxyRegistrar:
         if wanted.group and self._format == FIRST_FORMAT:
             # The control plane has rejected the unknown group. Until it is upgraded, this proxy gets no requests.
             registration = attrs.evolve(wanted, group="", healthy=False)
+        elif wanted.problem and self._format == FIRST_FORMAT and not self._is_format_confirmed:
+            # This format omits the problem. The application would be ready for a moment, which starts its release.
+            registration = attrs.evolve(wanted, healthy=False)
         request = ControlPlaneRequest(b"PUT", "/v1/registration", write(registration, self._format), self._headers())
         before, self.registered = self.registered, True
         try:
@@ -180,7 +184,7 @@ class ProxyRegistrar:
         if write(wanted, supported) != request.body:
             # The control plane has another release than expected. Register again in its format.
             self._renew_now.set()
-        self._format = supported
+        self._format, self._is_format_confirmed = supported, True
         if registration.group == wanted.group:
             self._accepted.set()
         result = read(RegistrationReply, reply.body, lenient=True)

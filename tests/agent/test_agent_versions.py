@@ -119,6 +119,23 @@ async def test_a_control_plane_is_told_what_it_knows(
     assert sidecar.agent.status.problem == ""
 
 
+@pytest.mark.parametrize(
+    ("supported", "registered"), [(FORMAT, (True, "it does not listen")), (FIRST_FORMAT, (True, ""))]
+)
+async def test_an_application_with_a_problem_is_not_ready_while_the_format_is_unknown(
+    control, launch, monkeypatch, supported, registered
+):
+    monkeypatch.setattr("meshd.agent.registration.format_of", lambda _: supported)
+    launch(control, registration=Registration(service="reviews", app_port=9080, problem="it does not listen"))
+    seen = []
+    with trio.move_on_after(1):
+        while True:
+            await control.nodes.changed.wait()
+            registration = next(iter(control.nodes)).workload.registration
+            seen.append((registration.healthy, registration.problem))
+    assert list(dict.fromkeys(seen)) == [(False, ""), registered]
+
+
 @pytest.mark.slow
 async def test_a_group_is_named_from_the_start_and_only_to_those_who_know_groups(
     control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch
