@@ -123,6 +123,8 @@ def _loop_target(route: HTTPRoute) -> str:
 
 def _always_matches(match: HTTPMatchRequest, path: str) -> bool:
     uri = match.uri
-    if uri is None or match != HTTPMatchRequest(name=match.name, uri=uri):
+    if match != HTTPMatchRequest(name=match.name, uri=uri):
         return False
+    if uri is None:
+        return True
     return path.startswith(uri.prefix) if uri.prefix else path == uri.exact

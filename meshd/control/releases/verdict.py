@@ -238,11 +238,14 @@ def _wilson_bound(sample: Sample, deviations: float) -> float:
 def compare_latency(old: Sample, new: Sample, limits: Limits = Limits()) -> Comparison:
     """Compare the durations at each of ``QUANTILES``."""
     requests = min(sum(old.durations), sum(new.durations))
-    return max(_latency_comparisons(old, new, requests, limits)) if requests else Comparison(Verdict.TOO_FEW)
+    if not requests:
+        return Comparison(Verdict.TOO_FEW)
+    return max(_latency_comparisons(old, new, requests, limits))
 
 
 def _latency_comparisons(old: Sample, new: Sample, requests: float, limits: Limits) -> Iterator[Comparison]:
-    for share in QUANTILES:
+    # Of equal verdicts, the first gives the reason. A few slow calls can fail the check of a quantile that is unchanged.
+    for share in sorted(QUANTILES, key=lambda each: new.quantile(each) <= old.quantile(each)):
         usual = old.quantile(share)
         old_share = old.slower_share(usual)
         new_share = new.slower_share(max(usual * limits.latency_factor, usual + MIN_LATENCY_INCREASE))

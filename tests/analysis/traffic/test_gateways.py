@@ -48,14 +48,21 @@ def test_the_hosts_of_a_gateway_and_those_that_it_can_displace(server, expected)
 
 
 @pytest.mark.parametrize(
-    ("port", "is_old", "expected"), [(88, False, set()), (80, False, SHOP), (80, True, SHOP), (88, True, None)]
+    ("fields", "is_old", "expected"),
+    [
+        ("port: 88, hostname: shop.test", False, set()),
+        ("port: 80, hostname: shop.test", False, SHOP),
+        ("port: 80, hostname: shop.test", True, SHOP),
+        ("port: 88, hostname: shop.test", True, None),
+        ("port: 80", False, SHOP | BLOG),
+    ],
 )
-def test_a_listener_of_gateway_api(port, is_old, expected):
+def test_a_listener_of_gateway_api(fields, is_old, expected):
     changed = documents(f"""
         apiVersion: gateway.networking.k8s.io/v1
         kind: Gateway
         metadata: {{name: api}}
-        spec: {{gatewayClassName: istio, listeners: [{{name: a, port: {port}, protocol: HTTP, hostname: shop.test}}]}}
+        spec: {{gatewayClassName: istio, listeners: [{{name: a, protocol: HTTP, {fields}}}]}}
     """)
     assert affected_hosts(changed, changed if is_old else (), Mesh.of(documents(SITES)), {}) == expected
 
@@ -66,7 +73,9 @@ def test_a_listener_of_gateway_api(port, is_old, expected):
         ("", "", True),
         ("{uri: {exact: /pay}}", "", True),
         ("{uri: {prefix: /p}}", "", True),
+        ("{uri: {prefix: /old}}, {uri: {exact: /pay}}", "", True),
         ("{uri: {prefix: /old}}", "", False),
+        ("{name: all}", "", True),
         ("{uri: {exact: /p}}", "", False),
         ("{uri: {exact: /pay}, method: {exact: POST}}", "", False),
         ("", "authority: pay.test", False),
@@ -78,3 +87,32 @@ def test_a_redirect_that_its_own_rule_matches(match, more, is_loop):
     spec = f"{{hosts: [shop.test], http: [{{match: [{match}], redirect: {{uri: /pay, {more}}}}}]}}"
     loops = redirect_loops(documents(resource("VirtualService", "shop", spec)))
     assert list(loops) == [("shop.test", "/pay")] * is_loop
+
+
+def test_other_resources_have_no_loops():
+    assert list(redirect_loops(documents(SITES))) == []
+
+
+DATABASE = resource(
+    "VirtualService", "db", "{hosts: ['*'], gateways: [old], tcp: [{route: [{destination: {host: db}}]}]}"
+)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "expected"),
+    [
+        (gateway("old", 88, "HTTP", "a.test, new.test"), (88, "HTTP", "a.test"), set()),
+        (gateway("old", 88, "TCP", "new.test"), (88, "TCP", "a.test"), NEW),
+        (gateway("old", 88, "TCP", "'*'") + DATABASE, (88, "TCP", "a.test"), NEW | {"db.default.svc.cluster.local"}),
+        (gateway("old", 88, "TLS", "'*.local'", "AUTO_PASSTHROUGH"), (88, "HTTP", "a.test"), None),
+        ("", (443, "TLS", "a.test"), set()),
+    ],
+)
+def test_a_changed_gateway_beside_another_on_its_port(old, new, expected):
+    changed = documents(gateway("new", *new))
+    assert affected_hosts(changed, changed, Mesh.of(documents(SITES + old)), {}) == expected
+
+
+def test_a_very_large_change_counts_for_all_hosts(monkeypatch):
+    monkeypatch.setattr("meshd.analysis.traffic.gateways.MAX_COMPARISONS", 4)
+    assert affected_hosts(documents(gateway("new", 88, "HTTP", "a.test")), (), Mesh.of(documents(SITES)), {}) is None

@@ -37,6 +37,7 @@ def test_each_write_names_the_version_that_it_is_based_on(console: Console) -> N
             if self.path == "/debug/objects":
                 self.reply(200, b'{"version": "read %d"}' % self.version)
             else:
+                assert request.get("missing", False) == (self.path == "/debug/delete")
                 writes.append((self.path, request.get("since")))
                 self.reply(200, b'{"version": "written"}')
 
@@ -44,3 +45,6 @@ def test_each_write_names_the_version_that_it_is_based_on(console: Console) -> N
     change = Change.read(console.url, dry_run=False, force=True)
     change.send(Plan(({"kind": "Gateway", "metadata": {"name": "a"}},), (ObjectName("Password", "a"),)))
     assert writes == [("/debug/apply", "read 1"), ("/debug/delete", "written")]
+    writes.clear()
+    change.send(Plan((), (ObjectName("Password", "a"),)))
+    assert writes == [("/debug/delete", "read 1")]

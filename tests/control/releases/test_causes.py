@@ -27,7 +27,7 @@ def call_graph(after, before=None):
     reports = CallReports()
     for now, fields in ((CHANGED_AT, before or {}), (CHANGED_AT + 5, after)):
         for caller, service in EDGES:
-            row = TrafficRow(CLIENT, **{"protocol": "http", **fields.get(service, {})}, service=service, requests=50)
+            row = TrafficRow(CLIENT, **{"protocol": "http", "requests": 50, **fields.get(service, {})}, service=service)
             reports.add(caller, GraphNode(f"a/{caller}", caller, "a", "sidecar", caller), Signals(5, (row,)), now)
         # A client without a proxy.
         outsider = TrafficRow(SERVER, "http", service="db", requests=5)
@@ -69,3 +69,31 @@ def test_strict_causes_no_failure_over_mutual_tls(secure, excused):
     graph = call_graph({"db": {"errors": 50, "secure": secure}})
     scope = graph.with_dependents(Scope(hosts=("db",), only_denies=True, changes_mtls=True))
     assert graph.excused_services(scope, {"db", "shop"}, CHANGED_AT, CHANGED_AT + 5, 5) == excused
+
+
+@pytest.mark.parametrize(("changes_mtls", "failing"), [(False, "db"), (True, "shop")])
+def test_plain_calls_count_only_where_a_change_requires_mutual_tls(changes_mtls, failing):
+    graph = call_graph({failing: {"errors": 50}})
+    scope = graph.with_dependents(Scope(hosts=("db",), only_denies=True, changes_mtls=changes_mtls))
+    assert graph.excused_services(scope, {"db", "shop"}, CHANGED_AT, CHANGED_AT + 5, 5) == {"db", "shop"}
+
+
+def test_a_workload_without_a_service_is_known_by_its_id():
+    graph = call_graph({"db": {"refused": 50}})
+    accounts = {"a/shop": graph.accounts["a/shop"], "a/front": {"a/shop": ()}}
+    graph = CallGraph(accounts, {"a/shop": GraphNode("a/shop", "shop", "a", "sidecar")})
+    scope = graph.with_dependents(Scope(hosts=("db",), only_denies=True))
+    assert scope.dependents == ("a/shop",)
+    assert graph.excused_services(scope, scope.dependents, CHANGED_AT, CHANGED_AT + 5, 5) == set()
+
+
+def test_refused_calls_without_a_route_are_not_those_of_the_change():
+    graph = call_graph({"": {"refused": 50}})
+    scope = Scope(hosts=("ads",), only_denies=True)
+    assert graph.excused_services(scope, {"blog"}, CHANGED_AT, CHANGED_AT + 5, 5) == {"blog"}
+
+
+def test_two_failures_elsewhere_explain_nothing():
+    graph = call_graph({"ads": {"requests": 2, "errors": 2}})
+    scope = graph.with_dependents(Scope(hosts=("db",)))
+    assert graph.excused_services(scope, scope.dependents, CHANGED_AT, CHANGED_AT + 5, 5) == set()

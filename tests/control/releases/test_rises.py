@@ -42,6 +42,7 @@ def row(service: str, status: int, count: int) -> TrafficRow:
         errors=count * (status >= 500),
         refused=count * (status == 403),
         rejected=count * (status == 404),
+        redirected=count * (status == 301),
     )
 
 

@@ -157,3 +157,33 @@ MOVED = {("shop", "/cart", 301): 2}
 def test_requests_must_confirm_a_redirect_loop(after, target, count):
     view, baselines = watch(SHOP | after)
     assert len(list(view.looping(baselines, CHANGED_AT, [("shop", target)]))) == count
+
+
+def test_a_route_that_still_succeeds_is_not_broken_by_refusals():
+    view, baselines = watch(CART | DENIED)
+    assert list(attrs.evolve(view, only_refusals=True).broken(baselines, CHANGED_AT, counts_errors=False)) == []
+
+
+def test_a_route_without_calls_and_a_short_pause_are_no_gaps():
+    view, baselines = watch(BLOG | SHOP)
+    assert list(view.silent(baselines, CHANGED_AT)) == []
+    view, baselines = watch({}, latest={}, seconds=5)
+    assert list(view.silent(baselines, CHANGED_AT)) == []
+
+
+@pytest.mark.parametrize(("others", "expected"), [({("", "/crash", 500): 50}, True), ({}, False)])
+def test_a_rare_route_may_pause_during_additional_failures(others, expected):
+    busy = {("", "/", 200): 50}
+    view, baselines = watch(busy | others, busy | {("", "/rare", 200): 1})
+    assert view.usual_calls_succeed(baselines, CHANGED_AT) == expected
+
+
+def test_one_regular_route_that_succeeds_makes_a_burst_additional():
+    burst = {("shop", "/orders/*", 200): 9}
+    view, baselines = watch(SHOP | {("shop", "/orders/*", 403): 2}, latest=USUAL | burst)
+    assert list(view.broken(baselines, CHANGED_AT, counts_errors=True)) == []
+
+
+def test_the_routes_beyond_a_limit_have_no_baseline():
+    _, baselines = watch({}, {("shop", "*", 200): 9})
+    assert baselines == []

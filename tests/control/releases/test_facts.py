@@ -1,0 +1,65 @@
+"""What a control plane concludes from the instances and reports of a service."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.config.extensions.rollout import Rollout
+from meshd.control.releases.facts import Facts
+from meshd.control.releases.progress import Progress
+from meshd.control.releases.verdict import Sample
+
+STABLE = Progress("shop", "default").with_stable("v1", 0)
+RELEASE = STABLE.begin("v2", 0)
+BOTH = Facts().at(0, {"v1": 1, "v2": 1}, RELEASE)
+REPORT = {("v1", "GET /"): Sample(7), ("v2", "GET /"): Sample(5), ("v3", "GET /"): Sample(3)}
+
+
+@pytest.mark.parametrize(
+    ("ready", "stable_seen", "canary_seen", "crashes"), [({"v1": 1}, 9, 0, 1), ({"v2": 1}, 0, 9, 0), ({}, 9, 9, 0)]
+)
+def test_a_version_is_absent_only_beside_another(ready, stable_seen, canary_seen, crashes):
+    facts = BOTH.at(9, ready, RELEASE)
+    assert (facts.stable_seen, facts.canary_seen, facts.crashes) == (stable_seen, canary_seen, crashes)
+    assert facts.step_start == 9
+
+
+def test_the_capacity_from_before_a_rolling_update_is_remembered():
+    facts = Facts().at(0, {"v1": 4}, STABLE)
+    assert facts.settled == {"v1": 4}
+    facts = facts.at(10, {"v1": 3}, STABLE).at(20, {"v1": 3}, STABLE)
+    assert facts.peak == 4
+
+
+def test_only_the_two_versions_of_a_release_are_compared():
+    report = REPORT | {("v2", "GET /lost"): Sample(1, rejected=1)}
+    facts = BOTH.with_report(report, Rollout(), RELEASE, 60)
+    assert attrs.astuple(facts.evidence.step_calls, recurse=False) == (Sample(7), Sample(6, rejected=1))
+    assert not facts.recent
+
+
+def test_recent_calls_stay_only_with_a_version_that_serves_unjudged():
+    facts = BOTH.at(9, {"v2": 1}, RELEASE).with_report(REPORT, Rollout(), RELEASE, 0)
+    assert facts.after(RELEASE, RELEASE.with_unjudged("v2", 9)).recent == Sample(5)
+    assert not facts.after(RELEASE, RELEASE.with_unjudged("v0", 9)).recent
+    assert not facts.after(RELEASE, RELEASE.promote("v2", "anna", 9)).recent
+
+
+def test_a_report_about_other_versions_changes_nothing():
+    facts = attrs.evolve(BOTH, recent=Sample(500))
+    assert facts.with_report({("v3", ""): Sample(3)}, Rollout(), STABLE, 0) == facts
+
+
+@pytest.mark.parametrize(("percent", "matched"), [(0, 5), (50, 0)])
+def test_calls_are_not_matched_across_a_change_of_the_share(percent, matched):
+    facts = BOTH.with_report({("v1", ""): Sample(5)}, Rollout(), RELEASE, 0)
+    facts = facts.after(RELEASE, attrs.evolve(RELEASE, percent=percent))
+    facts = facts.with_report({("v2", ""): Sample(5)}, Rollout(), RELEASE, 0)
+    assert facts.evidence.all_calls.total.requests == matched
+
+
+@pytest.mark.parametrize(("steps", "now", "warm"), [((10, 50), 20, 0), ((10,), 5, 0), ((10,), 20, 5)])
+def test_the_warm_up_is_the_first_step_or_the_duration_of_the_only_one(steps, now, warm):
+    facts = BOTH.at(now, BOTH.ready, RELEASE).with_report(REPORT, Rollout(steps=steps, stepDuration=10), RELEASE, 0)
+    assert facts.evidence.warm_calls.total.requests == warm

@@ -1,0 +1,180 @@
+"""What the stored state of a Rollout remembers from one release to the next."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.control.releases.evidence import Evidence, Samples
+from meshd.control.releases.facts import Facts
+from meshd.control.releases.progress import NO_INSTANCE, Progress, apply_request
+from meshd.control.releases.rollout import decide
+from meshd.control.releases.shares import canary_percent
+from meshd.control.releases.verdict import Sample
+from meshd.errors import ConfigError
+from meshd.protocol.messages.outcomes import REDIRECTED
+from meshd.protocol.messages.rollouts import ERRORS, RolloutRequest
+from meshd.protocol.snapshot.names import STABLE_SUBSET
+from tests.control.releases.simulation import Service
+from tests.control.releases.test_evidence import evidence_of
+from tests.control.releases.test_facts import BOTH, RELEASE, STABLE
+from tests.control.releases.test_rollout import CONFIRMING, DEAD, PROMOTED, QUICK, always, release, serve
+
+HELD = STABLE.hold("v2", 0)
+THREE = {"v1": 1, "v2": 1, "v3": 1}
+
+
+def decided(progress, **facts):
+    return decide(QUICK, progress, attrs.evolve(BOTH, **facts), 0).progress
+
+
+def test_the_summary_has_the_shares_that_are_in_force():
+    assert attrs.evolve(RELEASE, percent=10).summary == "v2 gets 10% of the requests, and v1 the others"
+    assert attrs.evolve(RELEASE, percent=100).summary == "v2 gets 100% of the requests"
+    assert attrs.evolve(STABLE, substitute="v0", percent=25).summary.endswith("its instances, and gets 25%")
+
+
+def test_a_held_repair_is_still_a_repair_when_it_starts():
+    failing = attrs.evolve(RELEASE.with_unjudged("v2", 0), cause=ERRORS)
+    repair = failing.hold("v3", 0).begin("v3", 0)
+    assert repair.is_repair
+    assert not repair.promote("v3", "anna", 0).is_repair
+
+
+def test_a_version_is_remembered_with_its_last_reason():
+    progress = STABLE.without_traffic("v0", "a").without_traffic("v0", "b").without_traffic(None, "c")
+    assert [(each.version, each.reason) for each in progress.inactive] == [("v0", "b")]
+
+
+def test_a_version_that_was_only_replaced_may_serve_again():
+    assert RELEASE.begin("v3", 0).standby_version(THREE) == "v2"
+    assert decided(STABLE, ready=THREE).standby_version(THREE) == "v2"
+
+
+@pytest.mark.parametrize(
+    ("progress", "needs_repair"),
+    [
+        (RELEASE.fail(ERRORS, "", 0), True),
+        (RELEASE.fail(NO_INSTANCE, "", 0), False),
+        (RELEASE.promote("v1", "anna", 0), False),
+        (STABLE.begin("v0", 0).fail(ERRORS, "", 0), False),
+    ],
+)
+def test_a_version_that_serves_unjudged_needs_a_repair_only_if_its_own_calls_have_failed(progress, needs_repair):
+    assert progress.with_unjudged("v2", 0).needs_repair == needs_repair
+
+
+@pytest.mark.parametrize(
+    ("progress", "action", "version", "ready", "message"),
+    [
+        (STABLE, "promote", None, ["v2", "v3"], "name the version"),
+        (STABLE, "promote", None, [], "ready now: none"),
+        (Progress("shop", "default"), "retry", "v2", ["v2"], "not known yet"),
+    ],
+)
+def test_a_command_does_not_guess(progress, action, version, ready, message):
+    with pytest.raises(ConfigError, match=message):
+        apply_request(progress, RolloutRequest(action, "shop", version=version), "anna", ready=ready, now=0)
+
+
+@pytest.mark.parametrize("ready", [{"v1": 1}, {"v2": 1}])
+@pytest.mark.parametrize(("percent", "expected"), [(0, 10), (30, 30)])
+def test_the_share_stays_while_a_version_is_absent(ready, percent, expected):
+    assert canary_percent(QUICK, attrs.evolve(RELEASE, percent=percent), Facts(ready)) == expected
+
+
+@pytest.mark.parametrize(("lower", "higher"), [("v9", "v10"), ("v2", "v03"), ("alpha", "beta")])
+def test_the_highest_new_version_is_released(lower, higher):
+    assert decided(STABLE, ready={"v1": 1, lower: 1, higher: 1}).canary == higher
+
+
+@pytest.mark.parametrize("progress", [HELD, RELEASE])
+def test_a_third_version_keeps_the_capacity_of_the_release(progress):
+    assert decided(attrs.evolve(progress, capacity=4), ready=THREE, peak=1).capacity == 4
+
+
+def test_a_repair_that_has_gone_does_not_become_stable():
+    evidence = evidence_of((Sample(50, 50), Sample(50)))
+    assert decided(RELEASE, ready={"v1": 1, "v3": 1}, evidence=evidence).stable == "v1"
+
+
+@pytest.mark.parametrize(
+    ("progress", "recent", "is_usual"),
+    [
+        (STABLE, Sample(50), True),
+        (STABLE, Sample(50, redirected=50), True),
+        (STABLE, Sample(50, 25), False),
+        (RELEASE, Sample(50), False),
+    ],
+)
+def test_the_usual_calls_are_those_of_a_working_stable_version(progress, recent, is_usual):
+    assert (decided(progress, ready=THREE, recent=recent).usual == recent) == is_usual
+
+
+@pytest.mark.parametrize(
+    ("usual", "ready", "state"),
+    [(Sample(50), BOTH.ready, "progressing"), (Sample(), BOTH.ready, "stable"), (Sample(50), {"v2": 1}, "stable")],
+)
+def test_a_stable_version_without_successes_is_compared_again_if_it_runs_and_has_worked(usual, ready, state):
+    progress = attrs.evolve(STABLE.without_traffic("v2", ""), usual=usual)
+    assert decided(progress, ready=ready, unsuccessful=100).state == state
+
+
+@pytest.mark.parametrize(("overloaded_at", "state"), [(0, "confirming"), (1, "progressing")])
+def test_a_repair_that_was_overloaded_does_not_get_all_requests_again_at_once(overloaded_at, state):
+    progress = attrs.evolve(RELEASE, overloaded_at=overloaded_at)
+    assert decided(progress, evidence=evidence_of((Sample(50, 50), Sample(50)))).state == state
+
+
+def test_a_service_that_only_redirects_needs_no_earlier_calls():
+    service = Service(QUICK)
+    service.scale(v2=1)
+    assert serve(service, 30, v1=always(REDIRECTED), v2=always(REDIRECTED)) == PROMOTED
+
+
+def test_a_stable_version_that_only_redirects_is_not_dead():
+    evidence = evidence_of((Sample(100, redirected=100), Sample(100)))
+    assert decided(RELEASE, evidence=evidence).state == "progressing"
+
+
+def test_redirects_do_not_confirm_a_service_that_has_served_pages():
+    redirects = Sample(100, redirected=100)
+    progress = attrs.evolve(RELEASE.confirm("", redirects, 0), usual=Sample(100))
+    assert decided(progress, now=60, recent=redirects).state == "confirming"
+
+
+def test_the_messages_of_a_quiet_service_and_of_a_repair():
+    service = release()
+    serve(service, 20, requests=0)
+    assert service.waiting.endswith("callers have not reported requests to both versions yet")
+    assert serve(service, 5, v1=DEAD) == CONFIRMING
+    assert service.progress.reason.endswith("so its error rate is lower")
+
+
+def test_only_a_held_or_failed_version_is_the_last_choice():
+    def chosen(progress):
+        return list(progress.split.select(["v0", "v2"], str, STABLE_SUBSET))
+
+    assert chosen(HELD) == ["v0"]
+    assert "v2" in chosen(RELEASE)
+
+
+def test_a_rollback_for_a_broken_route_needs_no_proof_that_the_stable_version_is_better():
+    broken = {"POST /cart": Samples(Sample(1000), Sample(5, 5))}
+    evidence = Evidence().add(broken, is_warm=False)
+    by_chance = evidence_of((Sample(3, rejected=3), Sample(3))).all_calls
+    assert decided(RELEASE, evidence=attrs.evolve(evidence, all_calls=by_chance)).state == "failed"
+
+
+def test_more_good_calls_excuse_failures_in_the_last_step_only_for_a_repair():
+    progress = RELEASE.confirm("", Sample(1000, rejected=800), 0)
+    assert decided(progress, evidence=evidence_of((Sample(), Sample(1000, 300)))).state == "progressing"
+
+
+def test_a_retry_ignores_late_reports_only_after_a_failure():
+    request = RolloutRequest("retry", "shop", version="v2")
+    states = (STABLE, RELEASE.fail(ERRORS, "", 0))
+    assert [apply_request(each, request, "anna", ready=THREE, now=0).counts_from > 0 for each in states] == [
+        False,
+        True,
+    ]
