@@ -7,6 +7,7 @@ from typing import Final
 
 from meshd.envoy.clusters import HTTP_OPTIONS
 from meshd.envoy.context import CONFIGURATION_CLUSTER, ENDPOINTS_CLUSTER, EnvoyLimits, EnvoySockets
+from meshd.envoy.networks import INTERNAL_LISTENERS
 from meshd.envoy.values import Json, extension, typed
 from meshd.protocol.snapshot.cluster import Peer
 
@@ -32,6 +33,7 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
     result: Json = {
         "node": {"id": node, "cluster": f"{peer.app or peer.workload or 'proxy'}.{peer.namespace or 'default'}"},
         "admin": {"address": {"pipe": {"path": sockets.admin, "mode": OWNER_ONLY}}},
+        "bootstrap_extensions": [INTERNAL_LISTENERS],
         "dynamic_resources": {
             "lds_config": sockets.source("lds", ""),
             "cds_config": sockets.source("cds", ""),

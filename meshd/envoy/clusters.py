@@ -24,6 +24,7 @@ from meshd.protocol.snapshot.cluster import (
     Balancing,
     Cluster,
     Discovery,
+    Endpoint,
     EndpointGroup,
     HashTable,
     OutlierDetection,
@@ -331,10 +332,10 @@ def _transport_sockets(
             name for each in endpoints if each.identity for name in names_of(each.identity, tls.trust_domains)
         )
     )
-    socket = _with_proxy_protocol(cluster, mesh_client_socket(tls, expected_ids, alpn, sockets, peers))
+    socket = _for_endpoints(cluster, endpoints, mesh_client_socket(tls, expected_ids, alpn, sockets, peers))
     matches = []
     if expected_ids and not tls.subject_alt_names and not all(each.identity for each in endpoints):
-        unnamed = _with_proxy_protocol(cluster, mesh_client_socket(tls, (), alpn, sockets, peers))
+        unnamed = _for_endpoints(cluster, endpoints, mesh_client_socket(tls, (), alpn, sockets, peers))
         matches.append({"name": "tlsMode-istio-unnamed", "match": UNKNOWN_IDENTITY_MATCH, "transport_socket": unnamed})
     # For the client's original address, no endpoint is known. The compiler sets mTLS only if all support it.
     if tls.mode is TlsMode.ISTIO_MUTUAL or cluster.discovery is Discovery.ORIGINAL_DESTINATION:
@@ -342,6 +343,13 @@ def _transport_sockets(
     matches.append({"name": "tlsMode-istio", "match": MTLS_MATCH, "transport_socket": socket})
     matches.append({"name": "tlsMode-disabled", "match": {}, "transport_socket": _with_proxy_protocol(cluster, PLAIN)})
     return {"transport_socket_matches": matches}
+
+
+def _for_endpoints(cluster: Cluster, endpoints: list[Endpoint], mesh_socket: Json) -> Json:
+    """The socket of the mesh's mutual TLS. Each instance in another network has its own server name."""
+    if any(each.via is not None for each in endpoints):
+        mesh_socket["typed_config"]["auto_host_sni"] = True
+    return _with_proxy_protocol(cluster, mesh_socket)
 
 
 def _with_proxy_protocol(cluster: Cluster, socket: Json) -> Json:

@@ -14,9 +14,12 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from meshd.envoy.networks import internal_address
 from meshd.envoy.values import Json, extension, non_empty
+from meshd.net.address import Address
 from meshd.net.protobuf import field, integer_field, struct
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Zones
+from meshd.protocol.snapshot.instances import instance_server_name
 from meshd.protocol.snapshot.zones import zone_shares
 
 LB_METADATA_KEY: Final = "envoy.lb"
@@ -42,10 +45,15 @@ def subsets(cluster: Cluster) -> Json:
 
 def endpoint_metadata(cluster: Cluster, endpoint: Endpoint) -> Json:
     """The metadata of an endpoint."""
-    if not cluster.headless:
-        return {}
-    name = {WORKLOAD: endpoint.hostname} if endpoint.hostname else {}
-    return {LB_METADATA_KEY: {ADDRESS: endpoint.host, **name}}
+    values = {}
+    if cluster.headless and endpoint.is_addressable:
+        values[ADDRESS] = endpoint.host
+    if cluster.headless and endpoint.hostname:
+        values[WORKLOAD] = endpoint.hostname
+    if endpoint.via is not None or endpoint.address_scope:
+        # Callers in all networks must choose the same instance for a hash.
+        values["hash_key"] = endpoint.name
+    return {LB_METADATA_KEY: values} if values else {}
 
 
 def workload_metadata_match(cluster: Cluster, address: str) -> Json:
@@ -143,15 +151,37 @@ def _locality(
 
 
 def _endpoint(cluster: Cluster, endpoint: Endpoint) -> Json:
-    address = {"socket_address": {"address": endpoint.host, "port_value": endpoint.port}}
     metadata = endpoint_metadata(cluster, endpoint)
     if cluster.uses_mesh_mtls(endpoint):
         known = endpoint.identity or (cluster.tls is not None and cluster.tls.subject_alt_names)
         metadata[SOCKET_MATCH_KEY] = MTLS_MATCH if known else UNKNOWN_IDENTITY_MATCH
     weight = endpoint.weight if endpoint.weight > 1 else 0
     return non_empty(
-        endpoint={"address": address}, load_balancing_weight=weight, metadata=non_empty(filter_metadata=metadata)
+        endpoint=_destination(cluster, endpoint),
+        load_balancing_weight=weight,
+        metadata=non_empty(filter_metadata=metadata),
     )
+
+
+def _destination(cluster: Cluster, endpoint: Endpoint) -> Json:
+    if endpoint.via is not None:
+        local_name = "" if cluster.tls is None else cluster.tls.sni
+        server_name = instance_server_name(endpoint.host, endpoint.port, local_name)
+        return {"address": internal_address(endpoint, endpoint.via), "hostname": server_name}
+    destination: Json = {"address": {"socket_address": {"address": endpoint.host, "port_value": endpoint.port}}}
+    if endpoint.members:
+        # Envoy drains the connections of an endpoint when this name changes. It has no other effect.
+        destination["health_check_config"] = {"hostname": endpoint.members}
+    return destination
+
+
+def address_text(address: Json) -> str:
+    """The ``Address`` of an endpoint as text; "" for a pipe."""
+    if internal := address.get("envoy_internal_address"):
+        return str(internal.get("endpoint_id", ""))
+    if socket := address.get("socket_address"):
+        return str(Address(socket["address"], socket["port_value"]))
+    return ""
 
 
 Writer = Callable[[int, Any], bytes]
@@ -184,7 +214,14 @@ def _encode_members(members: Mapping[str, tuple[int, Writer]], value: Mapping[st
 
 
 _SOCKET: Final = _message_writer({"address": (2, _encode_text), "port_value": (3, integer_field)})
-_ENDPOINT: Final = _message_writer({"address": (1, _message_writer({"socket_address": (1, _SOCKET)}))})
+_INTERNAL: Final = _message_writer({"server_listener_name": (1, _encode_text), "endpoint_id": (2, _encode_text)})
+_ENDPOINT: Final = _message_writer(
+    {
+        "address": (1, _message_writer({"socket_address": (1, _SOCKET), "envoy_internal_address": (3, _INTERNAL)})),
+        "health_check_config": (2, _message_writer({"hostname": (2, _encode_text)})),
+        "hostname": (3, _encode_text),
+    }
+)
 _HOST: Final = _message_writer(
     {
         "endpoint": (1, _ENDPOINT),

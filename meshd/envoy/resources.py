@@ -16,12 +16,13 @@ from meshd.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forwar
 from meshd.envoy.grpc import extra_clusters
 from meshd.envoy.http import identity_header_options
 from meshd.envoy.listeners import address, addressed_listeners, listener
+from meshd.envoy.networks import gateway_cluster, network_listener
 from meshd.envoy.routes.tables import Routing, routing
 from meshd.envoy.stats import add_endpoint_identities
 from meshd.envoy.values import Json, typed
 from meshd.envoy.withdrawals import with_refusals
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
-from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer, RemoteNetwork
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
@@ -32,6 +33,7 @@ Key = tuple[str, str]
 
 CLUSTERS: Final[Key] = ("clusters", "")
 LISTENERS: Final[Key] = ("listeners", "")
+MAX_UNUSED_NETWORKS: Final = 16
 KINDS: Final = {
     "clusters": "envoy.config.cluster.v3.Cluster",
     "listeners": "envoy.config.listener.v3.Listener",
@@ -89,6 +91,7 @@ class Translator:
         self._previous: dict[Key, tuple[tuple[object, ...], Any]] = {}
         self._current: dict[Key, tuple[tuple[object, ...], Any]] = {}
         self._names: dict[EndpointIdentity, str] = {}
+        self._networks: list[RemoteNetwork] = []
 
     def translate(
         self, snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
@@ -108,7 +111,8 @@ class Translator:
         clusters: dict[str, bytes] = {}
         others: dict[Key, Resource] = {}
         dns_caches: dict[str, Json] = {}
-        for each, group in all_clusters(snapshot):
+        self._update_networks(snapshot)
+        for each, group in (*all_clusters(snapshot), *map(gateway_cluster, self._networks)):
             clusters[each.name], dns_cache = self._cluster(each, group, context)
             if dns_cache is not None:
                 dns_caches[each.name] = dns_cache
@@ -119,6 +123,7 @@ class Translator:
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
             additional = {"additional_addresses": [{"address": address(*addresses[VIRTUAL_OUTBOUND_IPV6], ipv6=True)}]}
             listeners = [each | additional if each["name"] == VIRTUAL_OUTBOUND else each for each in listeners]
+        listeners += map(network_listener, self._networks)
         others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in listeners))
         chains = _chains_by_table(snapshot) if context.peers.withdrawals else {}
         for name, routes in _routings(snapshot, addresses, context).items():
@@ -126,6 +131,13 @@ class Translator:
             others["routes", name] = discovery_response("routes", [encode_resource("routes", configuration)])
         self._previous = self._current
         return Resources(snapshot.version, clusters, others)
+
+    def _update_networks(self, snapshot: Snapshot) -> None:
+        """The latest unused networks stay, because the removal of their listeners would end open connections."""
+        endpoints = (each for group in snapshot.endpoints for each in group.endpoints)
+        used = dict.fromkeys(each.via for each in endpoints if each.via is not None)
+        unused = [each for each in self._networks if each not in used]
+        self._networks = [*used, *unused[:MAX_UNUSED_NETWORKS]]
 
     def _cluster(
         self, spec: Cluster, group: EndpointGroup | None, context: TranslationContext

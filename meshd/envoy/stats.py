@@ -12,7 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
+from meshd.envoy.endpoints import address_text
 from meshd.envoy.values import Json, extension
+from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup
 from meshd.protocol.snapshot.matches import Direction
 
@@ -76,12 +78,14 @@ def _stat(name: str, side: str) -> Json:
 
 def add_endpoint_identities(assignment: Json, group: EndpointGroup, name_of: Callable[[Endpoint], str]) -> Json:
     """A load assignment whose endpoints have their identity as metadata."""
-    names = {(each.host, each.port): name_of(each) for each in group.endpoints}
+    names = {}
+    for endpoint in group.endpoints:
+        text = str(Address(endpoint.host, endpoint.port)) if endpoint.via is None else endpoint.name
+        names[text] = name_of(endpoint)
     for locality in assignment["endpoints"]:
         for each in locality["lb_endpoints"]:
-            address = each["endpoint"]["address"]["socket_address"]
             metadata = each.setdefault("metadata", {}).setdefault("filter_metadata", {})
-            metadata[METADATA] = {"who": names[address["address"], address["port_value"]]}
+            metadata[METADATA] = {"who": names[address_text(each["endpoint"]["address"])]}
     return assignment
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 import attrs
@@ -13,7 +13,8 @@ from meshd.analysis.explain.decision import ConnectionSecurity, Decision, Locali
 from meshd.analysis.explain.request import Call
 from meshd.analysis.explain.routing import end_decision
 from meshd.config.kinds.fields import grouped
-from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.discovery.localities import NETWORK
+from meshd.config.model.discovery.workloads import Backend, selects
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConfigError
 from meshd.net.address import Address
@@ -69,7 +70,7 @@ def locality_preferences(cluster: Cluster, endpoints: Sequence[Endpoint]) -> tup
                 if is_local
                 else "gets the requests that exceed the capacity of the callers' own zones"
             )
-        addresses = tuple(str(Address(each.host, each.port)) for each in members)
+        addresses = tuple(each.name for each in members)
         detail = ", ".join(reason.strip() for reason in reasons) or "preferred"
         preferences.append(LocalityPreference(addresses, locality, used=not priority, because=detail))
     return tuple(preferences)
@@ -89,7 +90,7 @@ def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, 
     by_locality: dict[str, list[str]] = {}
     for backend in dict(config.mesh.backends[service.host, service.namespace]).get(cluster.port, ()):
         address = str(Address(backend.host, backend.port))
-        if address not in decision.endpoints and not backend.unready and selects(labels, backend.labels):
+        if not is_among(backend, decision.endpoints) and not backend.unready and selects(labels, backend.labels):
             by_locality.setdefault(backend.locality, []).append(address)
     excluded = tuple(
         LocalityPreference(tuple(addresses), locality, used=False, because="no share: distribute has other localities")
@@ -99,6 +100,12 @@ def with_excluded_localities(config: MeshConfiguration, scope: ProxyAttributes, 
         reason = f"distribute sends all requests to localities where {service.host} has no endpoint"
         return attrs.evolve(decision, reason=reason, preferences=excluded)
     return attrs.evolve(decision, preferences=(*decision.preferences, *excluded))
+
+
+def is_among(backend: Backend, endpoint_names: Collection[str]) -> bool:
+    """Whether one of these endpoints is the backend."""
+    scopes = ("", backend.labels.get(NETWORK, ""))
+    return any(Endpoint(backend.host, backend.port, address_scope=each).name in endpoint_names for each in scopes)
 
 
 def _failover_text(priority: int, difference: str, *, ejects: bool) -> str:
@@ -136,9 +143,11 @@ def select_endpoints(
         reason = missing_destination_reason(snapshot.clusters, name, decision.missing)
         return _fail_decision(decision, record, reason, status, "NC")
     endpoints = next((group.endpoints for group in snapshot.endpoints if group.cluster == name), ())
-    addresses = tuple(str(Address(each.host, each.port)) for each in endpoints)
+    addresses = tuple(each.name for each in endpoints)
     preferred = locality_preferences(cluster, [each for each in endpoints if not each.unready])
-    decision = attrs.evolve(decision, endpoints=addresses, limits=cluster.limits, preferences=preferred)
+    decision = attrs.evolve(
+        decision, endpoints=addresses, limits=cluster.limits, preferences=preferred, gateways=_gateways_of(endpoints)
+    )
     if info.direction is not Direction.INBOUND:
         decision = attrs.evolve(
             decision, mtls=upstream_connection_security(cluster, endpoints, by_requests=bool(decision.route_config))
@@ -153,6 +162,11 @@ def select_endpoints(
         detail += f"; {_outlier_detection_text(cluster.outlier_detection, 0 if cluster.discovery is Discovery.DNS else len(addresses))}"
     record(Step("cluster", -1, matched=True, because=detail, name=name))
     return decision
+
+
+def _gateways_of(endpoints: Sequence[Endpoint]) -> tuple[tuple[str, str], ...]:
+    networks = dict.fromkeys(each.via for each in endpoints if each.via is not None)
+    return tuple((str(Address(*gateway)), network.name) for network in networks for gateway in network.gateways)
 
 
 def _fail_decision(decision: Decision, record: Recorder, reason: str, status: int, flag: str = "UH") -> Decision:
@@ -184,17 +198,17 @@ def send_to_named_host(
     authority = (decision.rewritten.host or call.authority) if decision.route_config else ""
     name = workload_name(cluster, authority.encode())
     selected = [each for each in endpoints if name and each.hostname == name]
-    selected = selected or [each for each in endpoints if call.address and each.host == call.address]
+    selected = selected or [each for each in endpoints if each.is_addressable and each.host == call.address]
     if not selected and name:
         reason = unknown_endpoint_reason(cluster, name)
         return _fail_decision(decision, record, reason, UNAVAILABLE)
     if len(selected) != 1:
-        ready = tuple(str(Address(each.host, each.port)) for each in endpoints if not each.unready)
+        ready = tuple(each.name for each in endpoints if not each.unready)
         decision = attrs.evolve(decision, endpoints=ready)
         status = UNAVAILABLE if decision.route_config else 0
         return decision if ready else _fail_decision(decision, record, no_endpoints_reason(cluster), status)
     record(Step("cluster", -1, matched=True, because="the workload that the client selected", name=cluster.name))
-    return attrs.evolve(decision, endpoints=(str(Address(selected[0].host, selected[0].port)),))
+    return attrs.evolve(decision, endpoints=(selected[0].name,))
 
 
 def send_to_application(snapshot: Snapshot, request: RequestHead, decision: Decision, record: Recorder) -> Decision:

@@ -31,6 +31,7 @@ from meshd.analysis.explain.decision import (
 )
 from meshd.analysis.explain.endpoints import (
     explain_blocked_host,
+    is_among,
     select_endpoints,
     send_to_application,
     send_to_named_host,
@@ -134,7 +135,7 @@ def with_endpoint_networks(config: MeshConfiguration, decision: Decision) -> Dec
         str(Address(*address)): network for network, addresses in config.mesh.networks.gateways for address in addresses
     }
     gateways = tuple((each, networks[each]) for each in decision.endpoints if each in networks)
-    return attrs.evolve(decision, gateways=gateways) if gateways else decision
+    return attrs.evolve(decision, gateways=(*decision.gateways, *gateways)) if gateways else decision
 
 
 MAX_HOPS: Final = 8
@@ -305,7 +306,7 @@ def _servers(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Se
     ejected = {each.endpoint for each in last.decision.ejected if each.by}
     # If all are ejected, the proxy may use any of them again.
     usable = set(last.decision.endpoints) - ejected or set(last.decision.endpoints)
-    backends = [each for each in listed if str(Address(each.host, each.port)) in usable]
+    backends = [each for each in listed if is_among(each, usable)]
     if any(each.labels or each.mtls for each in backends):
         return [_backend_server(each) for each in backends]
     if port is None:

@@ -133,6 +133,7 @@ class GatewayRole:
             release=__version__,
             envoy=bool(self.settings.envoy),
             topology=self.settings.topology,
+            routes_instances=not self.settings.envoy,
         )
         identity = control.NodeIdentity(workload.namespace, self._account(), self.node(deps), state, registration)
         return control.create_control_feed(access, identity, self.settings, deps, proxy)

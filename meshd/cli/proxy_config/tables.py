@@ -79,13 +79,17 @@ def endpoint_rows(snapshot: Snapshot) -> Iterator[Row]:
     """The endpoints of the clusters."""
     for group in snapshot.endpoints:
         for each in group.endpoints:
-            yield {
+            row: dict[str, object] = {
                 "address": str(Address(each.host, each.port)),
                 "cluster": group.cluster,
                 "weight": each.weight,
                 "locality": each.locality,
                 "identity": each.identity,
             }
+            if each.via is not None:
+                row["network"] = each.via.name
+                row["gateways"] = ", ".join(str(Address(*gateway)) for gateway in each.via.gateways)
+            yield row
 
 
 def route_rows(snapshot: Snapshot) -> Iterator[Row]:
@@ -129,6 +133,9 @@ def for_table(columns: Sequence[str], rows: Sequence[Row]) -> tuple[tuple[str, .
     for row in renamed:
         if "tls" in row:
             row["tls"] = _TLS_CELLS.get(row["tls"], row["tls"])
+    if any("network" in row for row in renamed):
+        columns = (*columns, "network", "gateways")
+        renamed = [{"network": "", "gateways": "", **row} for row in renamed]
     return tuple(_HEADINGS.get(column, column) for column in columns), renamed
 
 

@@ -91,7 +91,8 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
     with_names = {
         one.name: one for each in translated if not each.bound for one in each.chains if one.match.server_names
     }
-    for spec, listener in zip(translated, _content(resources.others[LISTENERS]), strict=True):
+    unpatched = _content(resources.others[LISTENERS])
+    for spec, listener in zip(translated, unpatched[: len(translated)], strict=True):
         place = listener_place(spec, translated)
         port = listener["address"]["socket_address"]["port_value"] if listener.get("bind_to_port", True) else 0
         specs = _close_bypasses(listener, spec, matched_chains(spec, port, clusters), attempt, omit)
@@ -107,6 +108,8 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
         Direction.GATEWAY in each.directions and Direction.OUTBOUND not in each.directions for each in attempt.patches
     )
     outbound = Direction.GATEWAY if gateway else Direction.OUTBOUND
+    # Istio has no internal listeners for other networks, so no patch means them.
+    result += unpatched[len(translated) :]
     result += attempt.added("LISTENER", outbound)
     for chain in (chain for listener in result for chain in _chains(listener)):
         restrict_chain_upgrades(chain, omit)

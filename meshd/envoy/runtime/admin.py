@@ -10,8 +10,9 @@ from urllib.parse import urlencode
 
 import trio
 
+from meshd.envoy.endpoints import address_text
+from meshd.envoy.networks import NETWORK_PREFIX
 from meshd.errors import MeshdError
-from meshd.net.address import Address
 from meshd.net.http.client import ClientResponse, HttpClient
 from meshd.net.network import SocketNetwork
 from meshd.net.timers import Timers
@@ -42,7 +43,8 @@ Connections that are still open then are idle, and clients only keep them for la
 """
 
 TRAFFIC_STATISTICS: Final = r"^(listener|http)[.].*[.]downstream_(cx_active|rq_active|rq_total)$"
-_ADMIN_STATISTICS: Final = re.compile(r"^(listener|http)[.]admin[.]")
+_INTERNAL_STATISTICS: Final = re.compile(rf"^(listener|http)[.](admin[.]|{NETWORK_PREFIX})")
+"""The connections that no client has opened."""
 
 
 class EnvoyAdmin:
@@ -125,9 +127,9 @@ class EjectionReporter:
 def _ejected_endpoints(page: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for cluster in page.get("cluster_statuses", ()):
         for host in cluster.get("host_statuses", ()):
-            address = host.get("address", {}).get("socket_address", {})
+            address = address_text(host.get("address", {}))
             if address and host.get("health_status", {}).get("failed_outlier_check"):
-                yield cluster["name"], str(Address(address["address"], address["port_value"]))
+                yield cluster["name"], address
 
 
 def _ejection(cluster: str, detection: OutlierDetection, stats: Mapping[str, int]) -> Ejection:
@@ -144,7 +146,7 @@ def count_activity(stats: Mapping[str, int]) -> tuple[int, int]:
     counts = dict.fromkeys(("listener.cx_active", "http.cx_active", "http.rq_active", "http.rq_total"), 0)
     for name, value in stats.items():
         key = f"{name.partition('.')[0]}.{name.rpartition('downstream_')[2]}"
-        if key in counts and not _ADMIN_STATISTICS.match(name):
+        if key in counts and not _INTERNAL_STATISTICS.match(name):
             counts[key] += value
     tcp_connections = max(0, counts["listener.cx_active"] - counts["http.cx_active"])
     return counts["http.rq_active"] + tcp_connections, counts["http.rq_total"]
@@ -156,7 +158,9 @@ async def wait_idle(admin: EnvoyAdmin) -> None:
     while stats := await admin.stats(TRAFFIC_STATISTICS):
         active, total = count_activity(stats)
         if not any(
-            value for name, value in stats.items() if name.endswith("cx_active") and not _ADMIN_STATISTICS.match(name)
+            value
+            for name, value in stats.items()
+            if name.endswith("cx_active") and not _INTERNAL_STATISTICS.match(name)
         ):
             return
         if active or total != before:

@@ -18,6 +18,7 @@ import trio
 
 from meshd.certs.x509.keygen import child_environment
 from meshd.children import RestartBackoff, describe_exit, die_with_parent, wait_exit
+from meshd.envoy.networks import NETWORK_PREFIX
 from meshd.envoy.resources import CLUSTERS, LISTENERS, Key, Resource, Resources, discovery_response
 from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.envoy.runtime.xds import XdsServer
@@ -277,7 +278,9 @@ class EnvoyManager:
         self.rejected = {}
         all_resources, sent_clusters = wanted.all_resources, sent.clusters
         sent.clusters = clusters = {**sent_clusters, **wanted.resources.clusters}
-        first = {key: each for key, each in all_resources.items() if key[0] in {"endpoints", "secrets"}}
+        delayed = _delayed_endpoints(wanted, sent_clusters)
+        immediate = {key: each for key, each in all_resources.items() if key not in delayed}
+        first = {key: each for key, each in immediate.items() if key[0] in {"endpoints", "secrets"}}
         changed = [name for name, each in clusters.items() if sent_clusters.get(name) != each]
         xds.show(first | {CLUSTERS: discovery_response("clusters", clusters.values())})
         accepted = await self._wait_accepted(xds, [CLUSTERS])
@@ -287,13 +290,15 @@ class EnvoyManager:
         if changed:
             xds.endpoints.repeat(name for name in changed if name in sent_clusters)
             await self._wait_warm()
-        xds.show({key: each for key, each in all_resources.items() if key != CLUSTERS})
+        xds.show({key: each for key, each in immediate.items() if key != CLUSTERS})
         if not await self._wait_accepted(xds, [LISTENERS]):
             # Envoy does not request the routes of rejected listeners.
             return False
         if sent.listeners != all_resources[LISTENERS].version:
             sent.listeners = all_resources[LISTENERS].version
             await self._wait_warm()
+        if delayed:
+            xds.show({key: all_resources[key] for key in delayed})
         accepted &= await self._wait_accepted(xds, [key for key in all_resources if key[0] == "routes"])
         if accepted:
             # Otherwise the remaining resources could still lead to removed ones.
@@ -335,3 +340,14 @@ class EnvoyManager:
     def reasons(self, kind: str) -> list[str]:
         """Envoy's log lines about rejected resources of a kind, the newest last."""
         return [each for each in self.process.errors if f"discovery:{kind} rejected" in each]
+
+
+def _delayed_endpoints(wanted: EnvoyConfiguration, sent_clusters: Mapping[str, bytes]) -> set[Key]:
+    """The endpoints of clusters in use that lead to a new internal listener. Envoy must get that listener first."""
+    new_clusters = wanted.resources.clusters.keys() - sent_clusters.keys()
+    listener_names = [name.encode() for name in new_clusters if name.startswith(NETWORK_PREFIX)]
+    delayed = set()
+    for (kind, cluster), resource in wanted.resources.others.items():
+        if kind == "endpoints" and cluster in sent_clusters and any(name in resource.body for name in listener_names):
+            delayed.add((kind, cluster))
+    return delayed

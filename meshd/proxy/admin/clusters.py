@@ -77,6 +77,8 @@ def _host_state(host: Host, connections: int, ejection: Mapping[str, str]) -> Ho
         "mtls": endpoint.mtls,
         "locality": endpoint.locality,
     }
+    if endpoint.via is not None:
+        values["network"] = endpoint.via.name
     flags = "/failed_outlier_check" * (not host.healthy) + "/failed_eds_health" * endpoint.unready
     return HostState(host.name, flags, values)
 
