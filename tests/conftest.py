@@ -44,6 +44,7 @@ pytest_plugins = [
     "tests.support.builders.corpus",
     "tests.support.bugs",
     "tests.support.budget",
+    "tests.support.mesh.networks",
     "tests.support.reports",
 ]
 

@@ -1,0 +1,141 @@
+"""Calls through east-west gateways while instances and gateways change."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+import trio
+
+from meshd.config.model.discovery.announcements import INSTANCE_ROUTING
+from meshd.proxy.upstream.remote import NEXT_GATEWAY_DELAY, RENEWAL_DELAY
+from tests.support.builders.resources import resource, virtual_service
+from tests.support.mesh.networks import NETWORK, add_east_west_gateway
+
+pytestmark = pytest.mark.slow
+
+UNANNOUNCED = {INSTANCE_ROUTING: "false"}
+ALL = {"shop-v1", "shop-v2", "shop-v3"}
+NO_RETRIES = virtual_service("  - {retries: {attempts: 0}, route: [{destination: {host: shop}}]}", "shop")
+
+
+def policy(text):
+    return resource("DestinationRule", "shop", f"{{host: shop, trafficPolicy: {{{text}}}}}")
+
+
+def add_shop(mesh, versions=("v1", "v2", "v3")):
+    mesh.apply(NO_RETRIES)
+    mesh.service("web", labels={NETWORK: "east"})
+    return mesh.service("shop", versions={each: f"shop-{each}".encode() for each in versions}, labels={NETWORK: "west"})
+
+
+async def served(mesh, count=6):
+    answers = [await mesh.call("web", "POST http://shop/") for _ in range(count)]
+    return Counter(each.expect(status=200).body.decode() for each in answers)
+
+
+def delay_changes(mesh, gateway):
+    """Returns the stalled connections to the control plane."""
+    wires = [each for each in mesh.wires(gateway.ip) if each.client.peer.port == 15012]
+    assert wires
+    for wire in wires:
+        wire.stall()
+    return wires
+
+
+async def test_a_dead_application_or_sidecar_fails_no_request(mesh):
+    shop = add_shop(mesh)
+    gateway = add_east_west_gateway(mesh, "west")
+    # The gateway must not apply this limit to the sum of its connections.
+    mesh.apply(policy("loadBalancer: {simple: ROUND_ROBIN}, connectionPool: {tcp: {maxConnections: 1}}"))
+    mesh.service("other", labels={NETWORK: "east"})
+    (await mesh.call("other", "GET http://shop/")).expect(status=200)
+    assert await served(mesh) == dict.fromkeys(ALL, 2)
+    assert {each.client.local.host for each in mesh.wires() if each.client.peer.port == 15006} == {gateway.ip}
+    await shop["v1"].proxy.kill()
+    assert set(await served(mesh)) == ALL - {"shop-v1"}
+    await shop["v2"].app.stop()
+    await mesh.sleep(3)
+    assert set(await served(mesh)) == {"shop-v3"}
+
+
+async def test_the_failure_of_one_gateway_ejects_no_instance(mesh):
+    add_shop(mesh)
+    first, second = add_east_west_gateway(mesh, "west"), add_east_west_gateway(mesh, "west")
+    ejection = "outlierDetection: {consecutive5xxErrors: 1, maxEjectionPercent: 100}"
+    mesh.apply(
+        policy(
+            f"loadBalancer: {{simple: ROUND_ROBIN}}, {ejection}, connectionPool: {{http: {{maxRequestsPerConnection: 1}}}}"
+        )
+    )
+    await mesh.settled()
+    with mesh.unplugged(first.ip):
+        began = mesh.now()
+        assert set(await served(mesh)) == ALL
+        assert NEXT_GATEWAY_DELAY <= mesh.now() - began + 0.01 < 2 * NEXT_GATEWAY_DELAY
+    await second.proxy.kill()
+    assert set(await served(mesh)) == ALL
+    await first.proxy.kill()
+    answer = await mesh.call("web", "GET http://shop/")
+    assert "in the network west" in answer.expect(status=503).reason
+
+
+async def test_a_gateway_may_learn_of_an_instance_after_the_caller(mesh):
+    shop = add_shop(mesh, ["v1"])
+    gateway = add_east_west_gateway(mesh, "west")
+    mesh.apply(
+        resource("Service", "shop", "{selector: {app: shop}, ports: [{name: http, port: 80, targetPort: 9080}]}")
+    )
+    await mesh.settled()
+    await shop.sidecar.stop()
+    await mesh.settled()
+    wires = delay_changes(mesh, gateway)
+    shop.sidecar.start()
+    await shop.sidecar.ready()
+    await mesh.sleep(2)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(served, mesh, 1)
+        await mesh.sleep(0.5)
+        assert not shop.requests
+        for wire in wires:
+            wire.resume()
+
+
+async def test_connections_through_an_unannounced_gateway_are_renewed(mesh):
+    shop = add_shop(mesh, ["v1", "v2"])
+    gateway = add_east_west_gateway(mesh, "west", UNANNOUNCED)
+    mesh.apply(policy("loadBalancer: {consistentHash: {useSourceIp: true}}"))
+    [used] = await served(mesh)
+    # The first renewal comes too early: the gateway chooses the same instance again.
+    wires = delay_changes(mesh, gateway)
+    await shop[used.removeprefix("shop-")].app.stop()
+    for _ in range(3):
+        (await mesh.call("web", "GET http://shop/")).expect(status=503)
+        await mesh.sleep(1)
+    for wire in wires:
+        wire.resume()
+    await mesh.sleep(RENEWAL_DELAY)
+    assert used not in await served(mesh)
+
+
+async def test_callers_name_instances_only_while_all_gateways_announce_it(mesh):
+    add_shop(mesh)
+    add_east_west_gateway(mesh, "west")
+    older = add_east_west_gateway(mesh, "west", UNANNOUNCED)
+    mesh.apply(policy("loadBalancer: {simple: ROUND_ROBIN}"))
+    assert len(await served(mesh)) < len(ALL)
+    await older.proxy.stop()
+    await mesh.settled()
+    assert set(await served(mesh)) == ALL
+
+
+async def test_hashes_and_server_names_are_those_of_a_local_caller(mesh):
+    add_shop(mesh)
+    mesh.service("local", labels={NETWORK: "west"})
+    add_east_west_gateway(mesh, "west")
+    rule = "{when: [{key: connection.sni, values: [outbound_.80_._.shop.default.svc.cluster.local]}]}"
+    mesh.apply(resource("AuthorizationPolicy", "sni", f"{{rules: [{rule}]}}"))
+    mesh.apply(policy("loadBalancer: {consistentHash: {httpQueryParameterName: user}}"))
+    for user in range(8):
+        local = await mesh.call("local", f"GET http://shop/?user={user}")
+        (await mesh.call("web", f"GET http://shop/?user={user}")).expect(status=200, body=local.body)

@@ -1,0 +1,87 @@
+"""Meshes with several networks, and the plugin that runs the journeys for traffic management across them again."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+
+import pytest
+
+NETWORK = "topology.istio.io/network"
+EAST_WEST = """
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: {name: between-networks, namespace: istio-system}
+spec:
+  selector: {istio: eastwestgateway}
+  servers: [{port: {number: 15443, name: tls, protocol: TLS}, hosts: ["*"], tls: {mode: AUTO_PASSTHROUGH}}]
+"""
+SERVICE = """
+apiVersion: v1
+kind: Service
+metadata: {name: %s, namespace: istio-system, labels: {topology.istio.io/network: %s}}
+spec: {externalIPs: [%s], ports: [{name: tls, port: 15443}]}
+"""
+JOURNEYS = {
+    "tests.control.releases.test_rollouts",
+    "tests.journeys.test_bookinfo",
+    "tests.journeys.test_edges",
+    "tests.journeys.test_header_policy",
+    "tests.journeys.test_headless",
+    "tests.journeys.test_health",
+    "tests.journeys.test_localities",
+    "tests.journeys.test_outliers",
+    "tests.journeys.test_rate_limit",
+    "tests.journeys.test_request",
+    "tests.journeys.test_silent_sidecars",
+    "tests.journeys.test_telemetry",
+    "tests.robustness.test_deployments",
+}
+SAMPLE = {
+    "test_a_client_of_bytes_has_a_port_for_the_one_it_means",
+    "test_a_workload_that_fails_is_left_alone_and_taken_back",
+    "test_grpc_of_a_service_that_has_said_nothing",
+    "test_headers_choose_the_version",
+}
+"""CI runs these, and the others are long."""
+DIFFERENCES = {}
+"""The journeys that cannot pass with gateways, each with the reason."""
+
+
+def add_east_west_gateway(mesh, network, labels=()):
+    gateway = mesh.gateway("eastwest", labels={"istio": "eastwestgateway", NETWORK: network, **dict(labels)})
+    name = f"eastwest-{len(mesh.gateways)}"
+    assert not mesh.put(EAST_WEST, "east-west.yaml")
+    assert not mesh.put(SERVICE % (name, network, gateway.ip), f"{name}.yaml")
+    return gateway
+
+
+def pytest_generate_tests(metafunc):
+    name = metafunc.function.__name__
+    if metafunc.module.__name__ not in JOURNEYS or "mesh" not in metafunc.fixturenames or name in DIFFERENCES:
+        return
+    marks = [
+        pytest.mark.slow if name in SAMPLE else pytest.mark.long,
+        pytest.mark.undisturbed(reason="each network has only one gateway, whose restart would fail calls"),
+    ]
+    cases = [pytest.param(False, id=pytest.HIDDEN_PARAM), pytest.param(True, id="across_networks", marks=marks)]
+    metafunc.parametrize("across_networks", cases, indirect=True)
+
+
+@pytest.fixture(autouse=True)
+def across_networks(request):
+    """Gives each service its own network and gateway."""
+    if not getattr(request, "param", False):
+        return
+    from meshd.testing import Mesh
+
+    add_service, numbers = Mesh.service, itertools.count(1)
+
+    @functools.wraps(add_service)
+    def add_remote_service(mesh, *arguments, labels=None, **options):
+        network = f"network-{next(numbers)}"
+        service = add_service(mesh, *arguments, labels={**(labels or {}), NETWORK: network}, **options)
+        add_east_west_gateway(mesh, network)
+        return service
+
+    request.getfixturevalue("monkeypatch").setattr(Mesh, "service", add_remote_service)
