@@ -139,3 +139,13 @@ async def test_hashes_and_server_names_are_those_of_a_local_caller(mesh):
     for user in range(8):
         local = await mesh.call("local", f"GET http://shop/?user={user}")
         (await mesh.call("web", f"GET http://shop/?user={user}")).expect(status=200, body=local.body)
+
+
+async def test_an_ingress_gateway_announces_nothing(mesh):
+    add_shop(mesh)
+    east_west = add_east_west_gateway(mesh, "west")
+    await mesh.gateway(labels={"istio": "ingressgateway", NETWORK: "west"})
+    await east_west.proxy.stop()
+    await mesh.settled()
+    _, page = await mesh.workload("web").proxy.admin("/clusters")
+    assert f"{east_west.ip}:15443" in page.decode()

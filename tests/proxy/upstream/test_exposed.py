@@ -1,0 +1,48 @@
+"""An east-west gateway finds only the current instances of the named service."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from meshd.errors import UpstreamError
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
+from meshd.protocol.snapshot.instances import instance_server_name
+from meshd.protocol.snapshot.root import Snapshot
+from meshd.proxy.upstream.exposed import INSTANCE_WAIT, find_named_instance
+from tests.support.mesh.engine import RunningProxy
+
+SHOP, BANK, ANYWHERE = (f"outbound_.80_._.{name}.default.svc.cluster.local" for name in ("shop", "bank", "anywhere"))
+SNAPSHOT = Snapshot(
+    clusters=(Cluster(ANYWHERE, Discovery.ORIGINAL_DESTINATION), Cluster(BANK), Cluster(SHOP)),
+    endpoints=(EndpointGroup(BANK, (Endpoint("10.0.0.2", 80),)), EndpointGroup(SHOP, (Endpoint("10.0.0.1", 80),))),
+)
+
+
+async def find(proxy, service, address, port=80):
+    _, host = await find_named_instance(proxy.engine.upstreams[service], instance_server_name(address, port, service))
+    return host.name
+
+
+def test_the_server_name_never_changes():
+    assert instance_server_name("10.0.0.1", 80, SHOP) == f"7e289cca9e0d0b43.{SHOP}"
+
+
+async def test_other_addresses_are_refused(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, SNAPSHOT)
+    assert await find(proxy, SHOP, "10.0.0.1") == "10.0.0.1:80"
+    assert await find(proxy, BANK, "10.0.0.2") == "10.0.0.2:80"
+    for named in ((SHOP, "10.0.0.2"), (SHOP, "10.0.0.1", 22), (ANYWHERE, "10.0.0.1")):
+        with pytest.raises(UpstreamError, match="no current instance"):
+            await find(proxy, *named)
+
+
+async def test_a_removed_instance_is_awaited_once(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, SNAPSHOT)
+    assert await find(proxy, SHOP, "10.0.0.1")
+    proxy.engine.upstreams[SHOP].adopt(Cluster(SHOP), ())
+    began = trio.current_time()
+    for _ in range(3):
+        with pytest.raises(UpstreamError, match="no current instance"):
+            await find(proxy, SHOP, "10.0.0.1")
+    assert trio.current_time() - began == pytest.approx(INSTANCE_WAIT)
