@@ -147,6 +147,12 @@ def test_a_cluster_has_a_name_and_a_gateway_into_its_network() -> None:
     assert found["Gateway", "meshd-eastwest"]["spec"]["selector"].items() <= labels.items()
 
 
+def test_the_gateway_into_a_network_announces_only_what_its_image_supports() -> None:
+    for values, announcement in (({}, "true"), ({"image": "registry.example:5000/meshd:0.3.0"}, None)):
+        pod = rendered(network="west", **values)["Deployment", "meshd-eastwest"]["spec"]["template"]
+        assert pod["metadata"]["labels"].get("meshd.dev/instance-routing") == announcement
+
+
 def test_the_gateway_into_a_network_survives_a_rollback_and_any_name() -> None:
     found = rendered(cluster="west", network="1")
     assert found["Service", "meshd-eastwest"]["metadata"]["labels"] == {"topology.istio.io/network": "1"}
