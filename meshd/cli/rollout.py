@@ -28,6 +28,8 @@ PRINT_INTERVAL: Final = 15.0
 """Seconds between two lines about the same step."""
 START_TIMEOUT: Final = 30.0
 """Seconds for which ``--wait`` without ``--version`` expects a release to begin."""
+APPEAR_TIMEOUT: Final = 600.0
+"""Seconds in which a version must appear, without ``--timeout``. Source: ``progressDeadlineSeconds`` of Kubernetes."""
 RESTART_TIMEOUT: Final = 60.0
 """Seconds for which ``--wait`` continues without the control plane or the Rollout. Containers may be starting."""
 
@@ -49,7 +51,10 @@ def status(
         str | None, _version_option("With --wait: the version or image tag, even if it has not started yet.")
     ] = None,
     timeout: Annotated[
-        float, parsers.duration_option("--timeout", help="How long to wait; 0 means no limit.", show_default="0")
+        float,
+        parsers.duration_option(
+            "--timeout", help="How long to wait. With 0, only the start has a limit, of 10m.", show_default="0"
+        ),
     ] = 0.0,
     namespace: shared.NamespaceOption = "default",
     control: shared.ControlOrConsoleOption = "",
@@ -191,6 +196,7 @@ def wait_for_verdict(
     printed: object = None
     unready: tuple[str, ...] = ()
     requested = version
+    appear_timeout = APPEAR_TIMEOUT if math.isinf(timeout) else timeout
     while True:
         now = clock()
         try:
@@ -206,7 +212,8 @@ def wait_for_verdict(
                 printed != (state := (row.since, row.percent, row.cause, row.warning))
                 or now - printed_at >= PRINT_INTERVAL
             ):
-                print_message(f"{row.name}: {_progress_text(row, version)}")
+                limit = f", for up to {appear_timeout:g} s" if _is_absent(row, version) else ""
+                print_message(f"{row.name}: {_progress_text(row, version)}{limit}")
                 _print_warning(row)
                 printed, printed_at = state, now
             # A sidecar that crashes with its application is not always registered.
@@ -215,8 +222,9 @@ def wait_for_verdict(
                 version = _version_to_follow(row, unready, is_due=now - started >= min(START_TIMEOUT, timeout))
             if (problem := _problem(row, version)) is not None:
                 return row, problem
-            if now - started >= timeout:
-                return row, f"the release did not finish within {timeout:g} s: {_progress_text(row, version)}"
+            seconds = appear_timeout if _is_absent(row, version) else timeout
+            if now - started >= seconds:
+                return row, f"the release did not finish within {seconds:g} s: {_progress_text(row, version)}"
         sleep(POLL_INTERVAL)
 
 
@@ -233,11 +241,15 @@ def _version_to_follow(row: RolloutRow, unready: tuple[str, ...], *, is_due: boo
     return row.stable if row.canary is None else row.canary
 
 
+def _is_absent(row: RolloutRow, version: str | None) -> bool:
+    return version not in (None, row.stable, row.canary, *(each.version for each in row.inactive))
+
+
 def _progress_text(row: RolloutRow, version: str | None) -> str:
     """Return the state, and whether the version has not started. Its name may be misspelt."""
     from meshd.protocol.messages.rollouts import version_name
 
-    if version in (None, row.stable, row.canary, *(each.version for each in row.inactive)):
+    if not _is_absent(row, version):
         return row.message
     return f"{row.message}; waiting for the release of {version_name(version)} to begin"
 

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.cli.rollout import wait_for_verdict
 from meshd.errors import MeshdError, StartError
-from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow
+from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow, RunningBuild
 
 OLD = RolloutRow("shop", "default", "shop.default.svc.cluster.local", "promoted", "v1 was promoted", "v1")
 RUNNING = attrs.evolve(OLD, phase="progressing", canary="v2", percent=10, since=1.0)
@@ -71,3 +71,12 @@ def test_a_version_that_has_not_started_is_named():
 def test_a_lost_control_plane_is_an_error(states):
     with pytest.raises(StartError):
         wait(states)
+
+
+def test_a_version_that_never_appears_ends_the_wait():
+    assert "did not finish within 600 s" in wait([OLD], "v22")
+
+
+def test_a_label_means_its_newest_build():
+    builds = (RunningBuild("a", "v1", "v1"), RunningBuild("b", "v2", "v1"))
+    assert wait([attrs.evolve(RUNNING, builds=builds), FAILED], "v1") == "v2 gets no requests: it failed"

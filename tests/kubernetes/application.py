@@ -52,6 +52,8 @@ class Ipv6Server(ThreadingHTTPServer):
 
 def serve():
     """Listen at port 8080 of the pod's IPv4 address and of all IPv6 addresses, and at port 9000 of loopback."""
+    if os.environ.get("VERSION") == "crashing":
+        sys.exit("this version crashes at its start")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     for server in (ThreadingHTTPServer(("127.0.0.1", 9000), Handler), Ipv6Server(("::", 8080), Handler)):
         threading.Thread(target=server.serve_forever, daemon=True).start()

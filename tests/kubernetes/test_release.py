@@ -15,6 +15,7 @@ import pytest
 import yaml
 
 from meshd import __version__
+from tests.kubernetes import till
 from tests.kubernetes.workloads import (
     APPLICATION,
     CONTROL,
@@ -268,6 +269,34 @@ def test_a_good_version_is_promoted_and_a_bad_one_is_rolled_back(node):
     node.run("kubectl -n shop delete deployment broken")
     node.until("kubectl -n shop get pods -l version=v3 -o name", r"\A\Z")
     node.run("kubectl -n shop delete rollouts.meshd.dev reviews")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_five_helm_releases_change_only_the_tag(node):
+    def release(tag):
+        with till.load(node):
+            assert till.upgrade(node, tag)
+            till.wait_only(node, tag)
+        node.run(f"kubectl wait {till.ROLLOUT} --for=condition=Promoted")
+        node.until(f"kubectl get {till.ROLLOUT}", rf"Promoted +{tag} ")
+
+    till.write_chart(node)
+    assert till.upgrade(node, "1.0.0")
+    release("1.1.0")
+    # Helm waits for so long that ready pods would replace the stable ones.
+    for tag, timeout, max_failed in (("broken", till.MIN_READY + 45, 40), ("crashing", 45, 0)):
+        with till.load(node, max_failed):
+            assert not till.upgrade(node, tag, timeout)
+            till.wait_only(node, "1.1.0")
+    node.until(f"kubectl describe {till.ROLLOUT}", r"Warning +Failed .* broken was rolled back to 1.1.0")
+    release("1.2.0")
+    release("1.3.0")
+    node.run("kubectl -n shop rollout restart deployment/till")
+    node.until("kubectl -n shop get deployment till -o jsonpath='{.status.readyReplicas}'", "4")
+    node.until(f"{CONTROL} meshd rollout status till -n shop -o json | jq -c '[.builds[].version]'", '"1.3.0","1.3.0"')
+    node.run("helm uninstall till -n shop")
+    node.until("kubectl -n shop get pods -l app=till -o name", r"\A\Z")
 
 
 def test_a_stateful_set_has_its_names_and_follows_later_labels(node):

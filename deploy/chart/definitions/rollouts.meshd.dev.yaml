@@ -21,15 +21,16 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Releases each new `version` of a service in steps, and promotes it or rolls it back. `service` is
-              a service of the same namespace. By default, it is the name of the Rollout. `stable` is the version that keeps
-              the traffic when the Rollout is created. It is needed only if several versions run at that time. Afterwards,
-              the control plane remembers the stable version. `steps` are the percentages of requests that the new version
-              gets, each for at least `stepDuration`. The first step warms it up, so its latency counts only afterwards. A
-              new version is rolled back if its error rate is more than `maxErrorIncrease` percentage points above that of
-              the stable version, or if its latency is more than `maxLatencyFactor` times as high. A difference counts only
-              if it is too large for chance, so a small one needs many requests. A promotion states what it has excluded.
-              With `manualStart`, a new version gets no requests until `meshd rollout start`, so that testers can try it first.
+            description: Releases each new version of a service in steps, and promotes it or rolls it back. A version is a
+              new image or configuration, or a new value of the label `version`. `service` is a service of the same namespace.
+              By default, it is the name of the Rollout. `stable` is the version that keeps the traffic when the Rollout is
+              created. It is needed only if several versions run at that time. Afterwards, the control plane remembers the
+              stable version. `steps` are the percentages of requests that the new version gets, each for at least `stepDuration`.
+              The first step warms it up, so its latency counts only afterwards. A new version is rolled back if its error
+              rate is more than `maxErrorIncrease` percentage points above that of the stable version, or if its latency is
+              more than `maxLatencyFactor` times as high. A difference counts only if it is too large for chance, so a small
+              one needs many requests. A promotion states what it has excluded. With `manualStart`, a new version gets no
+              requests until `meshd rollout start`, so that testers can try it first.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
@@ -49,4 +50,9 @@ spec:
     subresources:
       status: {}
     additionalPrinterColumns:
+    - {name: Phase, type: string, jsonPath: .status.phase}
+    - {name: Stable, type: string, jsonPath: .status.stable}
+    - {name: Canary, type: string, jsonPath: .status.canary}
+    - {name: Percent, type: string, jsonPath: .status.percent}
+    - {name: Cause, type: string, jsonPath: .status.cause}
     - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}

@@ -76,6 +76,19 @@ rules:
 - apiGroups: [networking.k8s.io]
   resources: [ingresses/status]
   verbs: [update]
+# The status and Events of Rollouts, and the check of their Deployments
+- apiGroups: [meshd.dev]
+  resources: [rollouts]
+  verbs: [get]
+- apiGroups: [meshd.dev]
+  resources: [rollouts/status]
+  verbs: [update]
+- apiGroups: [""]
+  resources: [events]
+  verbs: [create]
+- apiGroups: [apps]
+  resources: [deployments]
+  verbs: [get]
 {{- if .Values.control.deployGateways }}
 # The proxies that each Gateway of the Gateway API gets
 - apiGroups: [gateway.networking.k8s.io]

@@ -43,10 +43,12 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
+from meshd.control.kubernetes.rollouts import RolloutReporter
 from meshd.control.registry.proxies import ProxySource
 from meshd.control.registry.status import deviation_findings, duplicate_name_findings, named_problems, problem_findings
 from meshd.control.releases.rollouts import Rollouts
 from meshd.control.sources.files import wait_until
+from meshd.control.sources.kubernetes.client import ApiServer
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
@@ -101,6 +103,7 @@ class ConfigPipeline:
     """The version of the store's last set."""
     _published_version: str = attrs.field(default="", init=False)
     _stale_reason: str = attrs.field(default="", init=False)
+    _deployment_findings: Callable[[], tuple[Finding, ...]] = attrs.field(default=tuple, init=False)
     # ``attach`` sets the other fields.
     supervisor: Supervisor = attrs.field(init=False)
     store_copy: Copy = attrs.field(init=False)
@@ -144,6 +147,16 @@ class ConfigPipeline:
             self._watch_keys,
             self._rollouts.run,
         )
+
+    async def report_rollouts(self, server: ApiServer, wall_clock: Callable[[], float]) -> None:
+        """Show the state of Rollouts in the cluster that is the store, until cancelled."""
+        await self.published.wait()
+        rollouts = self._rollouts
+        reporter = RolloutReporter(
+            server, rollouts.summaries, rollouts.may_decide, without_suppressed_findings, wall_clock
+        )
+        self._deployment_findings = reporter.findings
+        await reporter.run()
 
     async def _merge_sources(self) -> None:
         await self._components.required_state.wait_loaded()
@@ -318,6 +331,7 @@ class ConfigPipeline:
         """The findings about resources, proxies, other trust domains, machines and failed sources."""
         components = self._components
         others = (*self.delayed.findings, *components.domains.findings, *components.node_agents.workloads.findings)
+        others += self._deployment_findings()
         rejected = self._compiler_findings()
         return (*self._analysis.findings, *rejected, *self._proxy_findings(), *others, *self.supervisor.findings)
 

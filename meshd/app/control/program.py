@@ -32,7 +32,14 @@ from meshd.app.control.components import Callbacks, Components, open_components
 from meshd.app.control.gc import GarbageCollection
 from meshd.app.control.health import CheckMetrics, Task, open_etcd_members, open_peers
 from meshd.app.control.kubernetes.gateways import serve_gateway_api
-from meshd.app.control.kubernetes.store import create_account_reviewer, is_kubernetes, open_remote_clusters, own_cluster
+from meshd.app.control.kubernetes.store import (
+    SCHEME,
+    create_account_reviewer,
+    is_kubernetes,
+    open_remote_clusters,
+    own_cluster,
+    server_for_url,
+)
 from meshd.app.control.kubernetes.webhooks import serve_webhooks
 from meshd.app.control.local import ControlPlaneDescriptor, serve_owner
 from meshd.app.control.lost_ca import check_no_mesh
@@ -302,6 +309,7 @@ class ControlPlane:
             yield partial(self._serve_webhooks, listeners.webhooks)
         if is_kubernetes(settings.store):
             yield partial(run_job, self._serve_gateway_api)
+            yield partial(run_job, self._report_rollouts)
 
     def _unready_reason(self) -> str:
         if reason := self.pipeline.unready_reason() or self._gate.unready_reason():
@@ -327,6 +335,10 @@ class ControlPlane:
         await serve_webhooks(
             self.settings, self._deps, self.components, listener, pipeline.remotes, documents=lambda: pipeline.documents
         )
+
+    async def _report_rollouts(self) -> None:
+        server = server_for_url(str(self.settings.store).removeprefix(SCHEME), self._deps)
+        await self.pipeline.report_rollouts(server, self._deps.wall_clock)
 
     async def _serve_gateway_api(self) -> None:
         await self.pipeline.published.wait()

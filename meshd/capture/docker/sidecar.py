@@ -485,5 +485,6 @@ class CapturedContainer:
             is_stopping=self.is_stopping,
             is_replaced=self._is_replaced,
             has_closed_ports=self._has_listened and self._listening.isdisjoint(ports),
+            has_rollout=containers.has_rollout_label(self.container.labels),
             has_sidecar=self.is_ready,
         )

@@ -33,7 +33,9 @@ MAX_CONFIRMATION: Final = 30.0
 
 @attrs.frozen
 class Rollout:
-    """Releases each new ``version`` of a service in steps, and promotes it or rolls it back.
+    """Releases each new version of a service in steps, and promotes it or rolls it back.
+
+    A version is a new image or configuration, or a new value of the label ``version``.
 
     ``service`` is a service of the same namespace. By default, it is the name of the Rollout.
 

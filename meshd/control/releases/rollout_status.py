@@ -19,6 +19,16 @@ MAX_START_TIME: Final = 600.0
 """Seconds in which a new version must become ready. Source: ``progressDeadlineSeconds`` of Kubernetes."""
 
 
+@attrs.frozen
+class RolloutSummary:
+    """A written Rollout with its state."""
+
+    document: Document
+    row: RolloutRow
+    deployments: tuple[str, ...]
+    """The owners of its service's pods in the control plane's cluster."""
+
+
 def rollout_row(
     document: Document, decision: Decision, ready: Collection[str], *, problem: str, exists: bool
 ) -> RolloutRow:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -34,7 +34,7 @@ from meshd.control.releases.progress import Progress, apply_request
 from meshd.control.releases.reports import reports_by_service
 from meshd.control.releases.rollout import Decision, decide, with_shares
 from meshd.control.releases.rollout_files import ProgressFiles
-from meshd.control.releases.rollout_status import rollout_row, with_unready
+from meshd.control.releases.rollout_status import RolloutSummary, rollout_row, with_unready
 from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import ChunkCache, concatenate
@@ -199,7 +199,7 @@ class Rollouts:
                 await self._wake.wait()
             self._wake = trio.Event()
             self.refresh()
-            if self._deps.mesh() is not None and self._deps.may_decide():
+            if self.may_decide():
                 for key, watch in tuple(self._watches.items()):
                     await self._advance(key, watch)
                 await self._remove_unused()
@@ -311,6 +311,17 @@ class Rollouts:
     def rows(self) -> tuple[RolloutRow, ...]:
         """Return the state of each Rollout."""
         return tuple(self._row(key, watch) for key, watch in sorted(self._watches.items()))
+
+    def summaries(self) -> Iterator[RolloutSummary]:
+        """Yield the Rollouts that do not come from a label."""
+        for key, watch in self._watches.items():
+            if not watch.document.derived:
+                owners = {each.build.owner for each in watch.instances if each.is_pod and not each.build.place}
+                yield RolloutSummary(watch.document, self._row(key, watch), tuple(sorted(owners)))
+
+    def may_decide(self) -> bool:
+        """Whether this control plane is the one that decides."""
+        return self._deps.mesh() is not None and self._deps.may_decide()
 
     def _row(self, key: ServiceKey, watch: _Watch) -> RolloutRow:
         decision = Decision(watch.progress, self._decide(watch).waiting)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
@@ -10,6 +10,10 @@ from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_k
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.model.codes import Code
+from meshd.config.model.deployments import REMOVES_OLD_PODS, deployment_problems
+from meshd.config.model.discovery.kubernetes import known_workload
+from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding, problem_finding
 from meshd.config.model.hosts import resolve
 from meshd.config.yaml.document import Document, Path
@@ -41,7 +45,14 @@ def _by_host(document: Document) -> Iterable[Hashable]:
     return (service_key(document)[0],)
 
 
-@analyzer("meshd.Rollouts", "Rollouts can shift and measure their services", CANNOT_SHIFT, CANNOT_MEASURE, BYPASSED)
+@analyzer(
+    "meshd.Rollouts",
+    "Rollouts can shift and measure their services",
+    CANNOT_SHIFT,
+    CANNOT_MEASURE,
+    BYPASSED,
+    REMOVES_OLD_PODS,
+)
 @for_each(Rollout, VirtualService)
 def check_rollouts(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds services and routes to which a Rollout does not apply."""
@@ -79,6 +90,16 @@ def _check_service(context: AnalyzerContext, document: Document) -> Iterator[Pro
             f"{host} has no HTTP or gRPC port, so a release sees no error responses, and needs many new connections"
         )
         yield CANNOT_MEASURE.problem(path, reason)
+    yield from deployment_problems(document.resource, dict(_deployments(context, local)))
+
+
+def _deployments(context: AnalyzerContext, services: Sequence[Service]) -> Iterator[tuple[str, object]]:
+    """Only files have Deployments. A control plane reads them in ``control/kubernetes/rollouts.py``."""
+    for document in context.kind("Deployment", "apps"):
+        workload = known_workload(document)
+        local = (each for each in services if each.selector and each.namespace == document.namespace)
+        if workload is not None and any(selects(each.selector, workload.labels) for each in local):
+            yield document.name, document.resource.get("spec")
 
 
 def _check_routes(context: AnalyzerContext, document: Document) -> Iterator[Problem]:

@@ -105,6 +105,7 @@ def proxy_settings(settings: ControlSettings, components: Components) -> Sidecar
         return None
     mesh = components.publisher.mesh
     config = mesh.config if mesh is not None else MeshConfig()
+    services = mesh.services if mesh is not None else ()
     return Sidecar(
         settings.proxy_image,
         f"https://{settings.webhook_service.host}:15012",
@@ -122,6 +123,7 @@ def proxy_settings(settings: ControlSettings, components: Components) -> Sidecar
         resources=parse_resources(settings.proxy_resources) if settings.proxy_resources else DEFAULT_RESOURCES,
         pull_secrets=settings.proxy_pull_secrets,
         envoy_image=settings.envoy_image or ENVOY_IMAGE,
+        released=tuple((each.namespace, each.selector) for each in services if each.split and each.selector),
     )
 
 

@@ -64,6 +64,7 @@ COLUMNS: Final = {
     (NETWORKING, "WorkloadEntry"): {"Address": ".spec.address"},
     (SECURITY, "AuthorizationPolicy"): {"Action": ".spec.action"},
     (SECURITY, "PeerAuthentication"): {"Mode": ".spec.mtls.mode"},
+    (MESHD, "Rollout"): {name: f".status.{name.lower()}" for name in ("Phase", "Stable", "Canary", "Percent", "Cause")},
     (GATEWAY_API, "GatewayClass"): {"Controller": ".spec.controllerName"},
     (GATEWAY_API, "Gateway"): {"Class": ".spec.gatewayClassName", "Address": ".status.addresses[*].value"},
     (GATEWAY_API, "HTTPRoute"): {"Hostnames": ".spec.hostnames"},

@@ -139,6 +139,8 @@ class Sidecar:
     namespace_labels: Mapping[str, str] = attrs.field(factory=dict)
     variables_of: Callable[[str, Mapping[str, str]], Mapping[str, str]] | None = None
     """Returns the variables that ProxyConfigs give to a pod of a namespace with these labels."""
+    released: tuple[tuple[str, tuple[tuple[str, str], ...]], ...] = ()
+    """The namespace and the selector of each service with a Rollout."""
 
     def replaces_ztunnel(self, pod: Mapping[str, Any]) -> bool:
         """Whether a pod gets its sidecar because it runs in ambient mode."""
@@ -173,6 +175,9 @@ def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "", namespa
         variable = f"MESHD_{'GATEWAY' if is_gateway(annotations) else 'SIDECAR'}_WORKERS"
         sidecar = attrs.evolve(sidecar, metadata={variable: "auto", **sidecar.metadata})
     proxy = _proxy_container(pod, sidecar, workload)
+    if not is_gateway(annotations) and _is_released(sidecar, namespace, object_at(metadata, "labels")):
+        # The pods of a failed version must become unready before their Deployment counts them as available.
+        proxy["readinessProbe"] = _ready_probe(period=2, failures=4) | readiness_timing(annotations)
     if is_gateway(annotations):
         containers = _gateway_containers(spec, proxy)
     else:
@@ -198,6 +203,11 @@ def _concurrency(sidecar: Sidecar, namespace: str, labels: Mapping[str, str]) ->
         if config_namespace in ("", namespace) and selector.items() <= labels.items()
     )
     return next(matching, 1)
+
+
+def _is_released(sidecar: Sidecar, namespace: str, labels: Mapping[str, str]) -> bool:
+    selectors = (dict(selector) for owner, selector in sidecar.released if owner == namespace)
+    return any(each.items() <= labels.items() for each in selectors)
 
 
 def injection_warnings(

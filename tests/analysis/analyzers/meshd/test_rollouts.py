@@ -41,3 +41,24 @@ def test_findings(texts, expected):
 
 def test_a_proxy_without_a_control_plane():
     assert [each.code for each in without_control_plane((*documents(ROLLOUT), *documents(SERVICE)))] == ["MD0211"]
+
+
+SURGE = "strategy: {rollingUpdate: {maxSurge: 100%, maxUnavailable: 0}}"
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_reported"),
+    [
+        (f"minReadySeconds: 450, {SURGE}", False),
+        (f"minReadySeconds: 390, {SURGE}", True),
+        ("minReadySeconds: 450", True),
+        ("minReadySeconds: 450, replicas: 1", False),
+        ("minReadySeconds: 450, replicas: 1, strategy: {type: Recreate}", True),
+        ("minReadySeconds: 450, replicas: 4, strategy: {rollingUpdate: {maxSurge: 4}}", True),
+        ("minReadySeconds: x, replicas: [], strategy: 1", True),
+        ("selector: {matchLabels: {version: v2}}", False),
+    ],
+)
+def test_a_deployment_must_keep_its_old_pods(settings, is_reported):
+    deployment = resource("Deployment", "shop", f"{{{settings}, template: {{metadata: {{labels: {{app: shop}}}}}}}}")
+    assert codes(check_rollouts, ROLLOUT, SERVICE, deployment) == ["MD0218"] * is_reported

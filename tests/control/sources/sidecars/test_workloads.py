@@ -236,3 +236,19 @@ def test_an_ended_container_is_missed_only_if_it_has_served(tmp_path, problems, 
         assert not memory.findings
     memory.complete(())
     assert bool(memory.gone) == is_missed
+
+
+@pytest.mark.parametrize(("site", "ports"), [("a.test", [80, 3000]), ("b.test", [80])])
+def test_the_route_of_a_host_reaches_a_version_with_another_port(site, ports) -> None:
+    old = workload(ports=(ContainerPort(80),), sites=("a.test",))
+    new = workload("n2", address="10.0.0.6", ports=(ContainerPort(3000),), sites=(site,))
+    found = endpoints(documents([old, new]), "outbound|80||reviews.default.svc.cluster.local")
+    assert [each.port for each in found] == ports
+
+
+def test_the_newest_container_sets_the_duration_of_a_step() -> None:
+    members = [
+        workload(f"n{number}", labels=(("meshd.dev/build-created", f"{number}"), ("meshd.dev/rollout", f"{number}s")))
+        for number in (5, 7)
+    ]
+    assert [each.resource.stepDuration for each in documents(members) if each.kind == "Rollout"] == [7]

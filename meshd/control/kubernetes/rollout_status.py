@@ -1,0 +1,78 @@
+"""The status and the Events of a Rollout in Kubernetes. Pure.
+
+There is no condition ``Ready`` or ``Stalled``. Helm and Flux wait for these on any object, so the last verdict would
+also fail the rollback of a chart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from meshd.protocol.messages.rollouts import ERRORS, FAILED, HELD, PROGRESSING, PROMOTED, UNJUDGED, RolloutRow
+
+MAX_EVENT_LENGTH: Final = 1024
+"""Of the message (Kubernetes)."""
+_STARTING: Final = "Starting"
+_STATE_FIELDS: Final = ("phase", "stable", "canary", "percent", "cause")
+
+
+def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, Any], now: str) -> dict[str, Any]:
+    """Return the new status of the object ``existing``."""
+    # The last verdict must not be taken for that of pods which are still starting.
+    is_starting = bool(row.unready) and row.phase not in (HELD, PROGRESSING)
+    is_late = any(each.version in row.unready for each in row.inactive)
+    has_failed = row.phase == FAILED or (row.phase, row.cause) == (UNJUDGED, ERRORS)
+    values = {
+        "Progressing": not is_late if is_starting else row.phase in (HELD, PROGRESSING),
+        "Promoted": row.phase == PROMOTED and not is_starting,
+        "Failed": is_late if is_starting else has_failed,
+    }
+    phase = _STARTING if is_starting else row.phase.capitalize()
+    earlier = (existing.get("status") or {}).get("conditions") or ()
+    times = {(each.get("type"), each.get("status")): each.get("lastTransitionTime") for each in earlier}
+    conditions = [
+        {
+            "type": name,
+            "status": str(value),
+            "reason": phase,
+            "message": row.message,
+            "lastTransitionTime": times.get((name, str(value))) or now,
+            "observedGeneration": existing["metadata"].get("generation", 0),
+        }
+        for name, value in values.items()
+    ]
+    return {
+        "phase": phase,
+        "stable": row.stable or "",
+        "canary": row.unready[-1] if is_starting else row.canary or "",
+        "percent": 0 if is_starting else row.percent,
+        "cause": "" if is_starting else row.cause,
+        "message": row.message,
+        "warnings": list(warnings),
+        "conditions": conditions,
+    }
+
+
+def events_of(existing: Mapping[str, Any], status: Mapping[str, Any], now: str) -> Iterator[dict[str, Any]]:
+    """Yield an Event for each thing that a new status tells about the object ``existing``."""
+    before, metadata = existing.get("status") or {}, existing["metadata"]
+    news = []
+    if any(status[name] != before.get(name) for name in _STATE_FIELDS):
+        has_failed = any((each["type"], each["status"]) == ("Failed", "True") for each in status["conditions"])
+        news.append(("Warning" if has_failed else "Normal", status["phase"], status["message"]))
+    known = before.get("warnings") or ()
+    news.extend(("Warning", "Problem", each) for each in status["warnings"] if each not in known)
+    subject = {name: metadata.get(name) for name in ("name", "namespace", "uid")}
+    for number, (level, reason, message) in enumerate(news):
+        yield {
+            "metadata": {"name": f"rollout-{metadata['uid']}.{metadata['resourceVersion']}.{number}"},
+            "involvedObject": {"apiVersion": "meshd.dev/v1", "kind": "Rollout", **subject},
+            "type": level,
+            "reason": reason,
+            "message": message[:MAX_EVENT_LENGTH],
+            "source": {"component": "meshd"},
+            "firstTimestamp": now,
+            "lastTimestamp": now,
+            "count": 1,
+        }
