@@ -202,7 +202,7 @@ def _check_key_pair(mode: ServerTLSmode, pair: object, path: Path) -> Iterator[P
 
 ANY_CERTIFICATE = "acme"
 """Takes the place of the files of a certificate that will be ordered."""
-_ACME_HINT = "start the control plane or the standalone gateway with --acme EMAIL to get one automatically"
+_ACME_HINT = "start the control plane or the standalone gateway with --acme EMAIL to get one automatically (in Kubernetes, use cert-manager)"
 
 
 def names_no_certificate(tls: ServerTLSSettings | None) -> bool:
