@@ -45,6 +45,7 @@ from meshd.net.timers import Timer, Timers, next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode
 from meshd.protocol.snapshot.instances import instance_server_name
 from meshd.protocol.snapshot.names import H2_OFFER, HTTP1_OFFER, TCP_OFFER
+from meshd.proxy.confirmation import CONFIRMATION_ALPN
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.overload import CONNECTION_SIZE, TLS_CONNECTION_SIZE
 from meshd.proxy.upstream.breakers import Usage
@@ -159,8 +160,11 @@ class Connector:
             UpstreamError: no connection was possible; flag UF.
         """
         http2 = cluster.http2 or host.http2
+        alpn: tuple[str, ...] = H2_OFFER if http2 else HTTP1_OFFER
+        if self.limits.endpoint_wait and cluster.uses_mesh_mtls(host.endpoint):
+            alpn = (*alpn, CONFIRMATION_ALPN)
         with trio.move_on_after(cluster.limits.connect_timeout):
-            connection = await self._dial(cluster, host, H2_OFFER if http2 else HTTP1_OFFER)
+            connection = await self._dial(cluster, host, alpn)
             try:
                 return await self._start_http(cluster, connection, http2=http2)
             except BaseException:

@@ -59,6 +59,7 @@ NEWER = {
     ("MeshConfig", "ambientOnSidecars"),
     ("MeshConfig", "ingressNginx"),
     ("MeshConfig", "policyCheckFailOpen"),
+    ("MeshConfig", "tcpConnectionReuse"),
     ("ServerTLSSettings", "ecdhCurves"),
 }
 """In Istio's code and not yet in the list, in Istio 1.4 and not any more, or only in meshd."""
