@@ -175,6 +175,8 @@ class ScriptFilter:
             if (sandbox := script.sandbox(run.side)) is None:
                 return None
             wait = await _advance(script, sandbox, run)
+            if response is not None and run.edited_body and run.data:
+                exchange.reserve_memory(len(run.data))
             holds_response = response is not None and (run.state is BodyState.HELD or run.edited_body)
             if run.reply is None and (wait is not None or holds_response):
                 body = ScriptedBody(run, wait, partial(_advance, script, sandbox, run), sandbox.forget)
