@@ -105,15 +105,13 @@ def open_dns(
     accepts_ipv6 = settings.captured or (outbound is not None and outbound.host in {"", "::"})
     prefers_ipv6 = settings.advertise is not None and ":" in settings.advertise.host
     network = deps.network if isinstance(deps.network, NamingNetwork) else None
-    # The sidecar of a labelled container does not share the routes of its application.
-    is_routed = has_route if network is None else lambda _host: True
 
     def current_names() -> Names | None:
         current = None if engine.config is None else leases.recording(engine.config.names())
         if network is not None and current is not None:
             current = network.with_local_names(current)
         if accepts_ipv6 and current is not None:
-            current = Ipv6Names(current, is_routed, prefers_ipv6=prefers_ipv6, is_shared=is_shared)
+            current = Ipv6Names(current, has_route, prefers_ipv6=prefers_ipv6, is_shared=is_shared)
         return current
 
     server = DnsServer(
