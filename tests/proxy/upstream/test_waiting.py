@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost
+from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.cluster import Hashing, OutlierDetection
 from meshd.protocol.snapshot.route import RetryPolicy
@@ -219,6 +220,32 @@ async def test_a_large_upload_counts_once_at_a_sidecar(nursery, autojump_clock, 
         assert [
             line.split()[-1] for line in proxy.metrics().splitlines() if line.startswith("istio_requests_total")
         ] == ["1"]
+
+
+@pytest.mark.parametrize("http2", [False, True])
+async def test_a_large_upload_waits_for_the_answer_of_a_busy_sidecar(nursery, autojump_clock, http2):
+    pair = SidecarPair(ProxyLimits(endpoint_wait=WAIT, replay_bytes=1000))
+    await pair.start(nursery, http2=http2)
+    await pair.call()
+    pair.app.stop()
+    for wire in pair.network.wires:
+        if wire.client.peer.port == 15006:
+            wire.latency = 0.7
+        elif str(wire.client.peer) == APP:
+            wire.server.close()
+
+    async def come_back():
+        await trio.sleep(2)
+        pair.app = await pair.server_side.upstream(APP)
+
+    nursery.start_soon(come_back)
+    caller, body = pair.client_side, bytes(200_000)
+    stream = H1ClientConnection(await caller.network.connect(caller.address("virtualOutbound"))).open()
+    await stream.send_head(RequestHead(b"POST", b"/", b"a", length=None), body[:2000], end=False)
+    await trio.sleep(0.1)
+    await stream.send(body[2000:], end=True)
+    assert (await read_answer(stream)).status == 200
+    assert [each.body for each in pair.app.requests] == [body]
 
 
 async def test_the_other_calls_continue_after_a_cancelled_probe(nursery, autojump_clock):
