@@ -6,18 +6,10 @@ import pytest
 
 from meshd.control.releases.evidence import MAX_ROUTES, Evidence, RouteEvidence, Samples
 from meshd.control.releases.verdict import Limits, Sample, Verdict
-from tests.control.releases.test_verdict import timed
+from tests.control.releases.examples import evidence_of, timed
 
 GOOD, TOO_FEW, SUSPECT, WORSE = Verdict
 NONE = Sample()
-
-
-def evidence_of(*reports, route="GET /", is_warm=True):
-    """Each report has the calls of the stable and of the new version."""
-    evidence = Evidence()
-    for each in reports:
-        evidence = evidence.add({route: Samples(*each)}, is_warm=is_warm)
-    return evidence
 
 
 def test_an_outage_of_both_versions_does_not_count():

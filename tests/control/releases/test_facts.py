@@ -7,12 +7,9 @@ import pytest
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.facts import Facts
-from meshd.control.releases.progress import Progress
 from meshd.control.releases.verdict import Sample
+from tests.control.releases.examples import BOTH, RELEASE, STABLE
 
-STABLE = Progress("shop", "default").with_stable("v1", 0)
-RELEASE = STABLE.begin("v2", 0)
-BOTH = Facts().at(0, {"v1": 1, "v2": 1}, RELEASE)
 REPORT = {("v1", "GET /"): Sample(7), ("v2", "GET /"): Sample(5), ("v3", "GET /"): Sample(3)}
 
 

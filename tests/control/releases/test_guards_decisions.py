@@ -20,7 +20,7 @@ from meshd.control.store.plan import digest_of
 from meshd.errors import MeshdError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.protocol.messages.graph import Signals
-from tests.control.releases.test_rises import GATEWAY, row
+from tests.control.releases.examples import GATEWAY, row
 
 OLD, NEW = ({"a.yaml": digest_of(text), "b.yaml": digest_of(text)} for text in (b"old", b"new"))
 ALL_CALLS = Scope(everything=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
 from meshd.control.releases.progress import NO_INSTANCE, Progress, apply_request
@@ -12,14 +13,11 @@ from meshd.control.releases.rollout import decide
 from meshd.control.releases.shares import canary_percent
 from meshd.control.releases.verdict import Sample
 from meshd.errors import ConfigError
-from meshd.protocol.messages.outcomes import REDIRECTED
 from meshd.protocol.messages.rollouts import ERRORS, RolloutRequest
 from meshd.protocol.snapshot.names import STABLE_SUBSET
-from tests.control.releases.simulation import Service
-from tests.control.releases.test_evidence import evidence_of
-from tests.control.releases.test_facts import BOTH, RELEASE, STABLE
-from tests.control.releases.test_rollout import CONFIRMING, DEAD, PROMOTED, QUICK, always, release, serve
+from tests.control.releases.examples import BOTH, RELEASE, STABLE, evidence_of
 
+QUICK = Rollout(steps=(10, 50), stepDuration=10)
 HELD = STABLE.hold("v2", 0)
 THREE = {"v1": 1, "v2": 1, "v3": 1}
 
@@ -126,12 +124,6 @@ def test_a_repair_that_was_overloaded_does_not_get_all_requests_again_at_once(ov
     assert decided(progress, evidence=evidence_of((Sample(50, 50), Sample(50)))).state == state
 
 
-def test_a_service_that_only_redirects_needs_no_earlier_calls():
-    service = Service(QUICK)
-    service.scale(v2=1)
-    assert serve(service, 30, v1=always(REDIRECTED), v2=always(REDIRECTED)) == PROMOTED
-
-
 def test_a_stable_version_that_only_redirects_is_not_dead():
     evidence = evidence_of((Sample(100, redirected=100), Sample(100)))
     assert decided(RELEASE, evidence=evidence).state == "progressing"
@@ -141,14 +133,6 @@ def test_redirects_do_not_confirm_a_service_that_has_served_pages():
     redirects = Sample(100, redirected=100)
     progress = attrs.evolve(RELEASE.confirm("", redirects, 0), usual=Sample(100))
     assert decided(progress, now=60, recent=redirects).state == "confirming"
-
-
-def test_the_messages_of_a_quiet_service_and_of_a_repair():
-    service = release()
-    serve(service, 20, requests=0)
-    assert service.waiting.endswith("callers have not reported requests to both versions yet")
-    assert serve(service, 5, v1=DEAD) == CONFIRMING
-    assert service.progress.reason.endswith("so its error rate is lower")
 
 
 def test_only_a_held_or_failed_version_is_the_last_choice():

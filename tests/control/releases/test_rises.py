@@ -10,12 +10,10 @@ import pytest
 
 from meshd.control.graph.builder import CallReports
 from meshd.control.releases.rises import CallerView, Rise, Scope, accounts_by_caller
-from meshd.protocol.messages.graph import CLIENT, LOST, Signals, TrafficRow
-from meshd.protocol.messages.operator import GraphNode
+from meshd.protocol.messages.graph import Signals
+from tests.control.releases.examples import GATEWAY, NO_ROUTE, row
 
-GATEWAY = GraphNode("mesh/door", "door", "mesh", "gateway")
 CHANGED_AT = 1_000_002.0
-NO_ROUTE = "no route: shop.example.com"
 
 Traffic = Callable[[float], Iterable[tuple[str, int, float]]]
 """The services, statuses and calls per second, at a number of seconds after the change."""
@@ -28,22 +26,6 @@ def poisson(rng: Random, mean: float) -> int:
     while mean > 0 and (mean := mean - rng.expovariate(1.0)) > 0:
         count += 1
     return count
-
-
-def row(service: str, status: int, count: int) -> TrafficRow:
-    is_routed = service != NO_ROUTE
-    return TrafficRow(
-        CLIENT if is_routed else LOST,
-        "http",
-        workload=service if is_routed else "",
-        namespace="default",
-        service=service,
-        requests=count,
-        errors=count * (status >= 500),
-        refused=count * (status == 403),
-        rejected=count * (status == 404),
-        redirected=count * (status == 301),
-    )
 
 
 def first_rise(traffic: Traffic, seed: int = 0, scope: Scope = Scope(everything=True)) -> tuple[float, Rise] | None:

@@ -22,7 +22,7 @@ from meshd.control.releases.rises import (
 from meshd.control.releases.verdict import Comparison, Verdict
 from meshd.protocol.messages.graph import CLIENT, LOST, SERVER, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphNode
-from tests.control.releases.test_rises import GATEWAY, row
+from tests.control.releases.examples import GATEWAY, row
 
 START = 1_000_020
 GOOD, FAILED, MOVED = (row("shop", status, 50) for status in (200, 500, 301))

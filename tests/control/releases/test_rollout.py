@@ -565,3 +565,17 @@ def test_the_reason_of_a_tcp_service_names_no_status():
     service = release()
     serve(service, 5, v1=(Calls(1, GOOD, "TCP 5432"),), v2=(Calls(1, REJECTED, "TCP 5432"),))
     assert service.progress.reason == "100% of the connections got no data, against 0%"
+
+
+def test_a_service_that_only_redirects_needs_no_earlier_calls():
+    service = Service(QUICK)
+    service.scale(v2=1)
+    assert serve(service, 30, v1=always(REDIRECTED), v2=always(REDIRECTED)) == PROMOTED
+
+
+def test_the_messages_of_a_quiet_service_and_of_a_repair():
+    service = release()
+    serve(service, 20, requests=0)
+    assert service.waiting.endswith("callers have not reported requests to both versions yet")
+    assert serve(service, 5, v1=DEAD) == CONFIRMING
+    assert service.progress.reason.endswith("so its error rate is lower")

@@ -5,15 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.control.releases.verdict import Sample, Verdict, compare_latency, compare_outcomes
-from meshd.protocol.messages.graph import BOUNDS
+from tests.control.releases.examples import timed
 
 GOOD, TOO_FEW, SUSPECT, WORSE = Verdict
-
-
-def timed(counts):
-    """Good calls, from their number by milliseconds."""
-    assert set(counts) <= set(BOUNDS)
-    return Sample(sum(counts.values()), durations=tuple(counts.get(each, 0) for each in BOUNDS))
 
 
 @pytest.mark.parametrize(
