@@ -21,14 +21,14 @@ spec:
         x-kubernetes-preserve-unknown-fields: true
         properties:
           spec:
-            description: Calls a Python function or class, on the machine of the proxy, for each request of a workload. `file`
+            description: 'Calls a Python function or class, on the machine of the proxy, for each request of a workload. `file`
               is a file in the directory that the proxy got with `--adapters`. `name` is the function or class in this file,
               and it gets `settings`. It must decide within `timeout`. If it fails, the proxy answers the request with 500,
-              or forwards it if `failOpen` is set. Set `threaded` if the code blocks or needs asyncio. Plain functions then
-              run in a pool of `maxThreads` threads (default 8), and `async` functions in an asyncio event loop with its own
-              thread. `from`, `to` and `when` are those of an AuthorizationPolicy's rule. The code gets only requests that
-              match them, in any spelling of their host and path. It applies to the workloads of its namespace that `selector`
-              selects. In the root namespace it applies to workloads of all namespaces.
+              or forwards it if `failOpen` is set. Set `threaded` if the code blocks or needs asyncio. It then runs in a child
+              process: plain functions in a pool of `maxThreads` threads (default 8), and `async` functions in an asyncio
+              event loop. `from`, `to` and `when` are those of an AuthorizationPolicy''s rule. The code gets only requests
+              that match them, in any spelling of their host and path. It applies to the workloads of its namespace that `selector`
+              selects. In the root namespace it applies to workloads of all namespaces.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
