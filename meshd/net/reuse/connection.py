@@ -15,7 +15,7 @@ from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Connection, TlsInfo
 from meshd.net.address import Address
 from meshd.net.reuse.framing import HEADER_SIZE, Framing
-from meshd.net.tls.connection import CLOSE_NOTIFY_TIMEOUT, SEND_CHUNK, TlsConnection
+from meshd.net.tls.connection import CLOSE_NOTIFY_TIMEOUT, MAX_RECORD_SIZE, RECEIVE_CHUNK, SEND_CHUNK, TlsConnection
 
 CONNECTION_ERRORS: Final = (MeshdError, trio.ClosedResourceError)
 MAX_END_RECORD_SIZE: Final = HEADER_SIZE + 29
@@ -29,6 +29,7 @@ class ReusableConnection:
 
     def __init__(self, secured: Connection, *, is_client: bool) -> None:
         assert isinstance(secured, TlsConnection)
+        secured.joins_records = False
         self.secured: TlsConnection = secured
         self.framing: Final = Framing(is_client=is_client)
         self.is_idle = False
@@ -154,10 +155,26 @@ class Stream:
             self._truncated = True
             return
         try:
-            self._put_back = self._framing.receive(frames)
+            self._put_back = self._read_payloads(frames)
         except MeshdError as error:
             self.abort(error)
             raise
+
+    def _read_payloads(self, first: bytes) -> bytes:
+        """The payload of a record, and of further ones that have arrived, because one large piece needs fewer sends."""
+        payload = self._framing.receive(first)
+        record = self._secured.read_record_or_none()
+        if not record:
+            return payload
+        pieces, size = [payload], len(payload)
+        while record:
+            payload = self._framing.receive(record)
+            pieces.append(payload)
+            size += len(payload)
+            if size > RECEIVE_CHUNK - MAX_RECORD_SIZE:
+                break
+            record = self._secured.read_record_or_none()
+        return b"".join(pieces)
 
     def unread(self, data: bytes) -> None:
         self._put_back = data + self._put_back
@@ -185,7 +202,12 @@ class Stream:
             self._has_partial_frame = False
 
     def _encrypt_frame(self, data: bytes) -> bytes:
-        return self._secured.encrypt(self._framing.send_data_header(len(data)) + data)
+        header = self._framing.send_data_header(len(data))
+        if HEADER_SIZE + len(data) <= MAX_RECORD_SIZE:
+            return self._secured.encrypt(header + data)
+        # With a record of its own, the header costs neither side a copy of the payload.
+        self._secured.write(header)
+        return self._secured.encrypt(data)
 
     async def send_eof(self) -> None:
         if self._error is None and self._framing.has_sent_end:

@@ -76,6 +76,7 @@ class TlsConnection:
         "_server_side",
         "_truncated",
         "_undecrypted",
+        "joins_records",
         "local",
         "on_closed",
         "peer",
@@ -92,6 +93,8 @@ class TlsConnection:
         self.tls: TlsInfo | None = None
         self.on_closed: Callable[[TlsConnection], None] | None = None
         """Called once, when this connection is closed."""
+        self.joins_records = True
+        """False for a reader that joins them itself, with ``read_record_or_none``."""
         self.transport = transport
         self._server_side = server_side
         self._incoming = ssl.MemoryBIO()
@@ -162,7 +165,9 @@ class TlsConnection:
         if not self._undecrypted:
             return None
         data = self._read_record()
-        return self._read_more(data) if data and self._undecrypted >= MAX_RECORD_SIZE else data
+        if data and self._undecrypted >= MAX_RECORD_SIZE and self.joins_records:
+            return self._read_more(data)
+        return data
 
     def _read_record(self) -> bytes | None:
         try:
@@ -184,12 +189,12 @@ class TlsConnection:
     def _read_more(self, first: bytes) -> bytes:
         """Add further records that have already arrived, because one large piece needs fewer sends."""
         pieces, size = [first], len(first)
-        while size <= RECEIVE_CHUNK - MAX_RECORD_SIZE and (data := self._read_record_or_none()):
+        while size <= RECEIVE_CHUNK - MAX_RECORD_SIZE and (data := self.read_record_or_none()):
             pieces.append(data)
             size += len(data)
         return b"".join(pieces)
 
-    def _read_record_or_none(self) -> bytes | None:
+    def read_record_or_none(self) -> bytes | None:
         """The next record that has already arrived.
 
         An error is stored for the next call, so that earlier data is not lost.
@@ -228,16 +233,17 @@ class TlsConnection:
             return
         unsent = memoryview(data)
         while unsent:
-            self._write(unsent[:SEND_CHUNK])
+            self.write(unsent[:SEND_CHUNK])
             unsent = unsent[SEND_CHUNK:]
             await self.transport.send(self._outgoing.read())
 
     def encrypt(self, data: bytes | memoryview) -> bytes:
         """The records for this data. The caller must send them on ``transport`` before other data."""
-        self._write(data)
+        self.write(data)
         return self._outgoing.read()
 
-    def _write(self, data: bytes | memoryview) -> None:
+    def write(self, data: bytes | memoryview) -> None:
+        """Encrypt data. Its records leave with those of the next ``encrypt``."""
         if self._error is not None:
             raise self._error
         if self._eof_sent:
@@ -259,7 +265,7 @@ class TlsConnection:
     def _close_notify(self) -> None:
         """Write close_notify into the outgoing BIO. Keep data that has already arrived."""
         pieces: list[bytes] = []
-        while data := self._read_record_or_none():
+        while data := self.read_record_or_none():
             pieces.append(data)
         self._put_back += b"".join(pieces)
         self._eof_sent = True

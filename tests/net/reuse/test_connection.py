@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from meshd.errors import ConnectionLost, ProtocolError
-from meshd.net.memory import WINDOW, MemoryNetwork
+from meshd.net.memory import CHUNK, WINDOW, MemoryNetwork
 from meshd.net.reuse.connection import ReusableConnection, Stream
 from tests.support.fakes.connections import Pairs, both, receive_all
 
@@ -63,6 +63,14 @@ async def test_a_cancelled_send_is_never_followed_by_an_end(sides, autojump_cloc
     await receive_all(server)
     assert server.truncated
     assert not sides[0].is_idle
+
+
+async def test_headers_do_not_split_large_pieces(sides):
+    client, server = map(Stream, sides)
+    wire = client.transport.wire
+    wire.window = wire.chunk = 10 * CHUNK
+    await client.send(bytes(3 * CHUNK))
+    assert [len(await server.receive()) for _ in range(3)] == [CHUNK] * 3
 
 
 async def test_a_graceful_close_is_a_clean_end(sides):
