@@ -26,6 +26,7 @@ BURST_SIZE: Final = 300
 POLL_DURATION: Final = 2.0
 DATABASE_CONNECTIONS: Final = 20
 QUERIES_PER_SECOND: Final = 1000
+RESULTS_PER_SECOND: Final = 40
 SESSIONS_PER_SECOND: Final = 40
 QUERIES_PER_SESSION: Final = 5
 BODY_DELAY: Final = 0.001
@@ -227,6 +228,17 @@ async def queries(port: int, seconds: float, rng: Random) -> int:
     return count * len(connections)
 
 
+async def results(port: int, seconds: float, rng: Random) -> int:
+    """Responses of 1 MiB, at random times on an open connection."""
+    connection = await asyncio.open_connection("127.0.0.1", port)
+    await _call(connection, _QUERY)
+    began, count = _begin(), int(seconds * RESULTS_PER_SECOND)
+    for due in sorted(rng.uniform(0, seconds) for _ in range(count)):
+        await asyncio.sleep(began + due - asyncio.get_running_loop().time())
+        await _call(connection, b"GET /api/file/1048576 HTTP/1.1\r\nHost: backend\r\n\r\n")
+    return count
+
+
 async def sessions(port: int, seconds: float, rng: Random) -> int:
     """New connections at random times, each for a few queries."""
     times = [rng.uniform(0, seconds) for _ in range(int(SESSIONS_PER_SECOND * seconds))]
@@ -258,7 +270,7 @@ async def _at_once(port: int, seconds: float, requests: list[bytes]) -> str:
 
 
 LOADS: Final = {
-    each.__name__: each for each in (api, rare, events, websockets, unpooled, queries, sessions, burst, polls)
+    each.__name__: each for each in (api, rare, events, websockets, unpooled, queries, results, sessions, burst, polls)
 }
 
 

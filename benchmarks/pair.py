@@ -27,6 +27,8 @@ HTTP1_OVER_ENVOY = Goal(0.85, 1.2)
 GRPC_OVER_ENVOY = Goal(target=1.2)
 BASELINE = "baseline"
 """The name of the pair of ``--baseline``."""
+REUSE = "reuse"
+"""The name of the pair with ``tcpConnectionReuse``."""
 _GRPC_CALLS = (sys.executable, "-m", "benchmarks.grpc_calls")
 
 
@@ -79,9 +81,11 @@ def pairs(lab: Lab, port: int, protocol: str = "http", *, round_trip: float = 0)
         protocol: ``http``, ``grpc`` or ``tcp``, for the sidecars.
         round_trip: Seconds between the two sidecars.
     """
-    ways = {"meshd": _meshd_pair, "envoy": _envoy_pair}
+    ways = {"meshd": meshd_pair, "envoy": _envoy_pair}
+    if protocol == "tcp":
+        ways[REUSE] = partial(meshd_pair, reuse=True)
     if lab.terms.baseline is not None:
-        ways[BASELINE] = partial(_meshd_pair, baseline=lab.terms.baseline)
+        ways[BASELINE] = partial(meshd_pair, baseline=lab.terms.baseline)
     doors = {}
     for name, start in ways.items():
         if not lab.terms.wants(name):
@@ -107,15 +111,23 @@ def _template(name: str, protocol: str) -> str:
     return f"{name}-tcp.yaml" if protocol == "tcp" else f"{name}.yaml"
 
 
-def _meshd_pair(lab: Lab, protocol: str, ports: Mapping[str, int], baseline: Path | None = None) -> tuple[int, ...]:
+def meshd_pair(
+    lab: Lab, protocol: str, ports: Mapping[str, int], baseline: Path | None = None, *, reuse: bool = False
+) -> tuple[int, ...]:
+    """Start a control plane and two sidecars. Returns the process IDs of the sidecars."""
     name, home, prefix = "meshd", lab.folder, []
-    if baseline is not None:
+    if reuse or baseline is not None:
+        name = REUSE if reuse else BASELINE
         # Sidecars find their control plane in these directories.
-        name, home = BASELINE, lab.folder / BASELINE
-        prefix = ["env", f"PYTHONPATH={baseline}", f"HOME={home}", f"MESHD_RUNTIME_DIR={home / 'run'}"]
+        home = lab.folder / name
+        prefix = ["env", f"HOME={home}", f"MESHD_RUNTIME_DIR={home / 'run'}"]
+    if baseline is not None:
+        prefix.append(f"PYTHONPATH={baseline}")
     store = home / "store"
     store.mkdir(parents=True)
     fill(_template("mesh", protocol), store, {"PROTOCOL": protocol, **ports})
+    if reuse:
+        fill("tcp-reuse.yaml", store, {})
     control = free_port()
     command = [*prefix, sys.executable, "-m", "meshd", "control", "--store", str(store), "--console", "off"]
     lab.start(f"{name}-control", [*command, "--listen", f"127.0.0.1:{control}"], control, cpu=LOAD_CPU)
