@@ -259,7 +259,9 @@ def delete(
     dry_run: DryRunOption = False,
     wait: WaitOption = False,
     timeout: TimeoutOption = 60.0,
-    force: ForceOption = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Delete even if this causes errors in other resources.")
+    ] = False,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
     """Delete resources from the mesh's configuration.

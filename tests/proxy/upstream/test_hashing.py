@@ -120,7 +120,7 @@ async def test_a_second_try_avoids_the_first_host(nursery, autojump_clock) -> No
     backends = [await proxy.upstream(host, behaviour=answer(503)) for host in HOSTS]
     for at in range(20):
         await proxy.get(headers=[(b"x-user", b"%d" % at)])
-        assert {len(backend.requests) for backend in backends} == {0, 1}
+        assert [len(backend.requests) for backend in backends if backend.requests] == [1, 1]
         for backend in backends:
             backend.requests.clear()
 
