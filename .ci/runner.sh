@@ -1,20 +1,33 @@
-# shellcheck shell=bash
-# Runs the stages of .ci/stages.sh, continues after a failure, and prints a table of results and times.
+# shellcheck shell=bash disable=SC2034
+# Runs stages, continues after a failure, and prints a table of results and times.
+
+# The exit code after `run_stages`. A caller cannot test a return value, because that would turn off `set -e` in the stages.
+STATUS=0
 
 is_one_of() { [[ " ${*:2} " == *" $1 "* ]]; }
 
 has_passed() { grep -qs '^passed' "$SCRATCH/$1.result"; }
 
+# Prints nothing if the checkout has other changes.
+clean_commit() { [ -n "$(git status --porcelain 2>/dev/null)" ] || git rev-parse --quiet --verify HEAD 2>/dev/null || true; }
+
+passed_at() { cat "$REPORTS/$1.commit" 2>/dev/null || echo -; }
+
+# A checkout that has changed during the run proves nothing about a commit.
+record_commit() {
+    if [ -n "$COMMIT" ] && [ "$COMMIT" = "$(clean_commit)" ]; then echo "$COMMIT" >"$REPORTS/$1.commit"; fi
+}
+
 run_stage() {
     local STAGE=$1 started status=0 result=passed
-    rm -f "$REPORTS/$STAGE".{log,xml} "$REPORTS/$STAGE"-*.xml
+    rm -f "$REPORTS/$STAGE".{log,xml,commit} "$REPORTS/$STAGE"-*.xml
     if is_one_of "$STAGE" "$NEED_RELEASE" && is_one_of release "${SELECTED[@]}" && ! has_passed release; then return 0; fi
     started=$SECONDS
     echo "== $STAGE starts after $SECONDS s, and writes ${REPORTS#"$PWD"/}/$STAGE.log"
     # In a condition, Bash would ignore `set -e` for the whole function.
     "stage_$STAGE" >"$REPORTS/$STAGE.log" 2>&1 &
     wait $! || status=$?
-    [ "$status" = 0 ] || result=FAILED
+    if [ "$status" = 0 ]; then record_commit "$STAGE"; else result=FAILED; fi
     echo "$result $((SECONDS - started))" >"$SCRATCH/$STAGE.result"
     # The output of a failed stage comes last, where readers look for it.
     [ "$status" != 0 ] || print_log "$STAGE"
@@ -55,9 +68,7 @@ print_results() {
 select_stages() {
     local all stage wanted=("$@")
     read -ra all <<<"install ${PHASES[*]//|/} $LAST_STAGE"
-    if [ $# = 0 ]; then
-        for stage in "${all[@]}"; do is_one_of "$stage" "$ONLY_BY_NAME" || wanted+=("$stage"); done
-    fi
+    [ $# != 0 ] || wanted=("${all[@]}")
     for stage in "$@"; do
         is_one_of "$stage" "${all[@]}" || { echo "$0: there is no stage $stage; use some of: ${all[*]}" >&2 && exit 2; }
         [ "$stage" = "$LAST_STAGE" ] || wanted+=(install)
@@ -96,6 +107,7 @@ run_stages() {
     local phase
     select_stages "$@"
     require_commit
+    COMMIT=$(clean_commit)
     SCRATCH=$(mktemp -d)
     trap clean_up EXIT
     mkdir -p "$REPORTS"
@@ -104,5 +116,5 @@ run_stages() {
         for phase in "${PHASES[@]}"; do run_phase "$phase"; done
         run_lane "$LAST_STAGE"
     fi
-    print_results "${SELECTED[@]}"
+    print_results "${SELECTED[@]}" || STATUS=1
 }

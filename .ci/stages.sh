@@ -9,11 +9,9 @@ PHASES=(
     "node | docker applications | slow"
     # Each of these runs the demo, whose certificates would expire beside the slow tests.
     "files | libraries | demo"
-    "nodes"
 )
-ONLY_BY_NAME=nodes
 LAST_STAGE=skips
-NEED_RELEASE="node docker applications nodes files compiled libraries"
+NEED_RELEASE="node docker applications files compiled libraries"
 
 # The Debian package of meshd uses the Python of the system. Distributions also build it with optimizations, which saves a
 # fifth of the time.
@@ -91,15 +89,20 @@ stage_slow() {
 
 stage_files() { .ci/install-artefacts "$RELEASE" --quick; }
 
-# The tests of the compiled modules themselves. The nightly job runs all that send requests.
+# The tests of the compiled modules themselves. .ci/before-release runs all that send requests.
 stage_compiled() {
     SELECTION=$(echo tests/{net,proxy,request,telemetry,protocol/snapshot,policy/authz,security,robustness/chaos,internals}) \
         tests test-compiled WHEEL="$(ls "$RELEASE"/*linux_*.whl)" JOBS=0
 }
 
+shell_scripts() {
+    git ls-files '*.sh'
+    git grep -I --line-number -E '^#!/(usr/)?bin/(env )?(ba)?sh' -- ':!*.sh' | awk -F: '$2 == 1 {print $1}'
+}
+
 stage_static() {
     actionlint
-    shellcheck --external-sources .ci/run
+    shell_scripts | xargs shellcheck --external-sources
     make types-darwin
 }
 
@@ -114,12 +117,6 @@ stage_node() { tests test-node RELEASE="$RELEASE"; }
 stage_docker() { tests test-docker RELEASE="$RELEASE"; }
 
 stage_applications() { SELECTION='-m "not long"' tests test-applications RELEASE="$RELEASE"; }
-
-# The stage `skips` does not expect this report.
-stage_nodes() {
-    tests test-nodes RELEASE="$RELEASE"
-    "$PYTHON" -m tools.skips "$REPORTS/nodes.xml"
-}
 
 stage_skips() {
     "$PYTHON" -m tools.skips --further "$REPORTS/fast-nobody.xml" "$REPORTS"/{fast,slow,compiled,node,docker,applications}.xml

@@ -96,23 +96,13 @@ jobs:
           merge-multiple: true
       - run: .ci/run skips
 
-  nodes:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
-    container: *debian
-    steps:
-      - *prerequisites
-      - *checkout
-      - *micromamba
-      - run: HOME=/root .ci/run nodes
-
   night:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     strategy:
       fail-fast: false
       matrix:
-        target: [test-long, test-libraries, test-schedules, test-no-internals, wheel-compiled test-compiled, coverage]
+        # The stage `tutorials` needs Istio's samples, which are not in this repository.
+        stage: [upgrades, nodes, machines, artefacts, long, mutants, coverage, schedules, internals, versions, modules]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container: *debian
@@ -120,21 +110,11 @@ jobs:
       - *prerequisites
       - *checkout
       - *micromamba
-      - run: |
-          .ci/install
-          make .venv/.interop GROUPS="bench wheel"
-      # The long tests with Docker and Kubernetes install the files of a release.
-      - if: matrix.target == 'test-long'
-        run: |
-          make release ARGS="--quick --output dist/release"
-          .ci/install-artefacts dist/release
-          echo "MESHD_RELEASE=$PWD/dist/release" >>"$GITHUB_ENV"
-      - run: . .ci/common.sh && make ${{ matrix.target }}
-        shell: bash
+      - run: HOME=/root .ci/before-release ${{ matrix.stage }}
 
   release:
     if: github.ref_type == 'tag'
-    needs: [fast, stage, skips, nodes]
+    needs: [fast, stage, skips, night]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container: *debian

@@ -1,4 +1,4 @@
-"""``.ci/run`` with stages that only print, and its agreement with the GitHub workflow and the manual."""
+"""The scripts of CI with stages that only print, and their agreement with the GitHub workflow and the manual."""
 
 import re
 import shutil
@@ -12,10 +12,10 @@ from tests.support.system.programs import needs_linux, run_command
 pytestmark = needs_linux
 
 STAGES = """
-PHASES=("release | fast" "node | slow" nodes)
-LAST_STAGE=skips NEED_RELEASE="node nodes" ONLY_BY_NAME=nodes REPORTS=$PWD/reports
+PHASES=("release | fast" "node | slow")
+LAST_STAGE=skips NEED_RELEASE=node REPORTS=$PWD/reports
 has_release() { [ -e built ]; }
-for name in install release fast node slow nodes skips; do
+for name in install release fast node slow skips; do
     eval "stage_$name() { echo $name has started; [ $name != \\"\\$FAILING\\" ]; echo $name has ended; }"
 done
 """
@@ -48,7 +48,6 @@ def test_a_failure_omits_only_the_stages_that_need_its_result(tmp_path, failing,
         ("slow fast", "other", "install fast slow"),
         ("node", "other", "install release node"),
         ("node", "built", "install node"),
-        ("nodes", "other", "install release nodes"),
         ("skips", "other", "skips"),
     ],
 )
@@ -89,14 +88,46 @@ def test_each_stage_has_a_lane_a_job_and_a_row_in_the_manual():
     phases = re.search(r"PHASES=\((.*?)\n\)", script, re.DOTALL)[1]
     assert set(re.findall(r"\w+", re.sub(r"#.*", "", phases))) == stages - {"install", "skips"}
     jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yaml").read_text())["jobs"]
-    assert set(jobs["stage"]["strategy"]["matrix"]["stage"]) == stages - {
-        "install",
-        "release",
-        "image",
-        "nodes",
-        "skips",
-    }
-    for stage in ("nodes", "skips"):
-        assert jobs[stage]["steps"][-1]["run"].endswith(f".ci/run {stage}")
-        assert stage in jobs["release"]["needs"]
+    assert set(jobs["stage"]["strategy"]["matrix"]["stage"]) == stages - {"install", "release", "image", "skips"}
+    assert jobs["skips"]["steps"][-1]["run"] == ".ci/run skips"
+    assert "skips" in jobs["release"]["needs"]
     assert set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/develop/ci.md").read_text(), re.MULTILINE)) == stages
+
+
+def test_each_check_before_a_release_has_a_job_and_a_row_in_the_manual():
+    script = (ROOT / ".ci/long-stages.sh").read_text()
+    stages = re.findall(r"^stage_(\w+)\(", script, re.MULTILINE)
+    assert f"CHECKS=({' '.join(stages)})" in script
+    jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yaml").read_text())["jobs"]
+    assert {*jobs["night"]["strategy"]["matrix"]["stage"], "tutorials"} == set(stages)
+    assert "night" in jobs["release"]["needs"]
+    assert re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/develop/release.md").read_text(), re.MULTILINE) == stages
+
+
+def test_the_checks_before_a_release_resume_and_name_their_commits(tmp_path):
+    def commit():
+        git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com"]
+        run_command([*git, "add", "."])
+        run_command([*git, "commit", "--allow-empty", "--message=test"])
+        return run_command([*git, "rev-parse", "HEAD"]).stdout[:12]
+
+    def check(*arguments, failing=""):
+        """The exit code, the stages that ran, and the commit of each stage."""
+        done = run_command(["env", f"FAILING={failing}", "bash", tmp_path / ".ci/before-release", *arguments])
+        started = re.findall(r"(fast|slow) has started", done.stdout)
+        return done.returncode, started, done.stdout.partition("passed at")[2].split()[1::2]
+
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    (tmp_path / ".ci/stages.sh").write_text(STAGES + "stage_node() { touch edited; }")
+    (tmp_path / ".ci/long-stages.sh").write_text("CHECKS=(fast slow) PHASES=(fast node slow) LAST_STAGE=")
+    (tmp_path / ".gitignore").write_text("reports")
+    run_command(["git", "init", tmp_path])
+    first = commit()
+    assert check(failing="slow") == (1, ["fast", "slow"], [first, "-"])
+    assert check() == (0, ["slow"], [first, first])
+    assert check() == check("--status") == (0, [], [first, first])
+    second = commit()
+    assert check("slow") == (0, ["slow"], [first, second])
+    assert check("--status") == (1, [], [first, second])
+    assert check("node", "slow")[2] == [first, "-"], "the checkout has changed during the run"
+    assert check() == (2, [], [])

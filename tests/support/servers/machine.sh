@@ -20,8 +20,8 @@ build() {  # DIRECTORY
     : >"$root/etc/resolv.conf"
     mkdir "$root/share"
     echo 'share /share 9p trans=virtio,msize=524288 0 0' >"$root/etc/fstab"
-    printf '%s\n' [Unit] RequiresMountsFor=/share [Service] User=root WorkingDirectory=/root Environment=BASE=/ \
-        'ExecStart=/bin/bash /share/machine.sh serve' [Install] WantedBy=multi-user.target >"$root/etc/systemd/system/jobs.service"
+    printf '%s\n' '[Unit]' RequiresMountsFor=/share '[Service]' User=root WorkingDirectory=/root Environment=BASE=/ \
+        'ExecStart=/bin/bash /share/machine.sh serve' '[Install]' WantedBy=multi-user.target >"$root/etc/systemd/system/jobs.service"
     chroot "$root" systemctl --quiet enable jobs.service
     chroot "$root" systemctl --quiet disable etcd.service
     cp "$root"/boot/vmlinuz-* "$1/kernel"; cp "$root"/boot/initrd.img-* "$1/initrd"

@@ -26,8 +26,8 @@ make_cgroups() {
         parent=/sys/fs/cgroup/$h$(awk -F: -v k="$key" '$2 == k {print $3}' /proc/self/cgroup)
         own=${parent%/}/$NS
         mkdir "$own" && echo "$own" >>"$D/cgroups"
-        if [ $h = cpuset ]; then cat "$parent/cpuset.cpus" >"$own/cpuset.cpus"; cat "$parent/cpuset.mems" >"$own/cpuset.mems"; fi
-        if [ $h = cpu ]; then echo 4096 >"$own/cpu.shares"; fi  # By default, all its processes together would count as one.
+        if [ "$h" = cpuset ]; then cat "$parent/cpuset.cpus" >"$own/cpuset.cpus"; cat "$parent/cpuset.mems" >"$own/cpuset.mems"; fi
+        if [ "$h" = cpu ]; then echo 4096 >"$own/cpu.shares"; fi  # By default, all its processes together would count as one.
     done
 }
 
@@ -35,9 +35,9 @@ delegate() { sed -E 's/[^ ]+/+&/g' "$1/cgroup.controllers" >"$1/cgroup.subtree_c
 
 up() {
     mkdir -p "$D"/{etc,log,varlib,varlog,opt,libexec,cni,pv} "$BASE/home"
-    ip netns add $NS
+    ip netns add "$NS"
     if [ "$NODE" = 2 ]; then
-        ip -n "$CLUSTER-node1" link add to-node2 type veth peer name node0 address 02:00:0a:c8:00:02 netns $NS
+        ip -n "$CLUSTER-node1" link add to-node2 type veth peer name node0 address 02:00:0a:c8:00:02 netns "$NS"
         ip -n "$CLUSTER-node1" link set to-node2 master node0 up
     fi
     local scope=()
@@ -71,7 +71,7 @@ enter() {
         mkdir "$SCOPE/init"; echo $$ >"$SCOPE/init/cgroup.procs"
         delegate "$SCOPE"
     fi
-    exec nsenter --net=/run/netns/$NS unshare --mount --propagation private --pid --fork --kill-child \
+    exec nsenter --net="/run/netns/$NS" unshare --mount --propagation private --pid --fork --kill-child \
         --mount-proc --uts --ipc "${cgroup[@]}" bash "$SELF" init
 }
 
@@ -94,11 +94,11 @@ mount_cgroups() {
     if [ $CGROUP_VERSION = 2 ]; then mount -t cgroup2 cgroup2 /sys/fs/cgroup; return; fi
     mount -t tmpfs -o mode=755 tmpfs /sys/fs/cgroup
     for h in $HIERARCHIES; do
-        mkdir /sys/fs/cgroup/$h
+        mkdir "/sys/fs/cgroup/$h"
         case $h in
-            unified) mount -t cgroup2 cgroup2 /sys/fs/cgroup/$h ;;
-            systemd) mount -t cgroup -o none,name=systemd cgroup /sys/fs/cgroup/$h ;;
-            *) mount -t cgroup -o $h cgroup /sys/fs/cgroup/$h ;;
+            unified) mount -t cgroup2 cgroup2 "/sys/fs/cgroup/$h" ;;
+            systemd) mount -t cgroup -o none,name=systemd cgroup "/sys/fs/cgroup/$h" ;;
+            *) mount -t cgroup -o "$h" cgroup "/sys/fs/cgroup/$h" ;;
         esac
     done
 }

@@ -1,0 +1,64 @@
+# shellcheck shell=bash disable=SC2034
+# The stages of .ci/before-release. `install` and `release` are those of .ci/stages.sh.
+
+CHECKS=(upgrades nodes machines tutorials artefacts long mutants coverage schedules internals versions modules)
+# Each stage keeps the machine busy or has real deadlines, so they run one after the other.
+PHASES=(release "${CHECKS[@]}")
+LAST_STAGE=""
+NEED_RELEASE="upgrades nodes machines tutorials artefacts modules"
+
+UPGRADES=(
+    tests/interop/test_releases.py
+    tests/journeys/test_debian_systemd.py
+    tests/docker/test_upgrades.py
+    tests/kubernetes/test_upgrade.py
+)
+
+# pytest also succeeds if a missing program has made it skip all tests.
+audit_skips() { "$PYTHON" -m tools.skips "$REPORTS/$STAGE.xml"; }
+
+test_release() {
+    MESHD_RELEASE=$RELEASE .venv/bin/pytest --verbose --junit-xml="$REPORTS/$STAGE.xml" "$@"
+    audit_skips
+}
+
+stage_upgrades() { test_release "${UPGRADES[@]}"; }
+
+stage_nodes() {
+    tests test-nodes RELEASE="$RELEASE"
+    audit_skips
+}
+
+stage_machines() {
+    test_release tests/{docker,applications,kubernetes} "${UPGRADES[@]/#/--ignore=}" --ignore=tests/kubernetes/test_failures.py
+}
+
+stage_tutorials() {
+    [ -d "${MESHD_CORPUS:-}" ] || { echo "MESHD_CORPUS must name Istio's test data: see docs/develop/tests.md" && return 1; }
+    tests test-tutorials RELEASE="$RELEASE"
+    audit_skips
+}
+
+stage_artefacts() { .ci/install-artefacts "$RELEASE"; }
+
+stage_long() {
+    SELECTION="${UPGRADES[*]/#/--ignore=} --ignore=tests/tutorials" tests test-long MESHD_RELEASE=
+    audit_skips
+}
+
+# Mutated code may delete the wrong files.
+stage_mutants() {
+    clone_for_nobody
+    attempt make_as_nobody .venv/.mutants
+    make_as_nobody mutants
+}
+
+stage_coverage() { make coverage; }
+
+stage_schedules() { make test-schedules; }
+
+stage_internals() { make test-no-internals; }
+
+stage_versions() { make test-libraries; }
+
+stage_modules() { make test-compiled WHEEL="$(ls "$RELEASE"/*linux_*.whl)"; }
