@@ -6,7 +6,9 @@ import os
 import re
 import shutil
 import signal
+import socket
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -16,11 +18,14 @@ from tests.support.servers.redis import RealRedis, needs_redis
 from tests.support.system.http import fetch
 from tests.support.system.ports import free_port
 from tests.support.system.programs import (
+    ONLY_ADMIN,
     ServerProcess,
     answering,
     finished,
+    needs_linux,
     output_of,
     replace_file,
+    running_forked,
     running_gateway,
     until,
 )
@@ -188,3 +193,62 @@ def test_meshd_test_runs_all_forms(tmp_path):
     (tmp_path / "test.yaml").write_text(suite)
     status, output = finished(tmp_path, "test", ".", forked=True)
     assert (status, "asyncio" in output) == (0, True), output
+
+
+POOL = """
+import logging, multiprocessing, os, re
+from meshd.policy import Answer
+
+def own_pid():
+    return os.getpid()
+
+def setup_filter():
+    global pool
+    pool = multiprocessing.get_context("fork").Pool(1)
+    logging.warning("the pool is open", extra={"size": 1})
+
+def adapter(request):
+    if request.query:
+        print("computing")
+        # This call does not release the GIL.
+        re.match("(a+)+b", "a" * 99)
+    return Answer(200, f"{os.getpid()} {pool.apply(own_pid)}")
+
+def teardown_filter():
+    pool.terminate()
+"""
+
+
+def is_running(pid):
+    with suppress(OSError):
+        return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
+    return False
+
+
+@needs_linux
+def test_no_process_outlives_a_hot_restart_or_a_kill(tmp_path):
+    def read_pids():
+        return list(map(int, fetch(f"http://{address}/pool").text.split()))
+
+    (tmp_path / "with_pool.py").write_text(POOL)
+    config = answering(8080) + adapter("pool", "threaded: true, timeout: 60s")
+    (tmp_path / "ingress.yaml").write_text(config)
+    port = free_port()
+    address = f"127.0.0.1:{port}"
+    command = ("gateway", "--config", "ingress.yaml", "--port", f"8080={address}", "--adapters", ".", *ONLY_ADMIN)
+    with running_forked(tmp_path, *command) as first:
+        first.wait_for("WARNING the pool is open size=1")
+        old_pids = read_pids()
+        # systemd sends this signal to all processes, also while the proxy drains.
+        os.kill(old_pids[0], signal.SIGTERM)
+        assert read_pids() == old_pids
+        with running_forked(tmp_path, *command, "--takeover") as second:
+            assert first.wait() == 0
+            until(lambda: not any(map(is_running, old_pids)))
+            pids = read_pids()
+            with socket.create_connection(("127.0.0.1", port)) as client:
+                client.sendall(b"GET /pool?compute HTTP/1.1\r\nhost: a\r\n\r\n")
+                second.wait_for("computing")
+                assert fetch(f"http://{address}/").status == 200
+                second.process.kill()
+            until(lambda: not any(map(is_running, pids)))

@@ -7,7 +7,6 @@ It imports neither Trio nor the compiled modules, which would double its size.
 from __future__ import annotations
 
 import faulthandler
-import io
 import logging
 import os
 import signal
@@ -39,11 +38,12 @@ from meshd.policy.adapters.code import (
     text_of,
 )
 from meshd.policy.adapters.messages import HeaderEdit, LoadResult, Message, Program
+from meshd.policy.adapters.output import forward_output
 from meshd.policy.adapters.remote import ProxyConnection, RemoteRequest, RemoteResponse
 from meshd.policy.adapters.threads import EventLoop, Pool, start_thread
 from meshd.policy.adapters.verdicts import judge_request, judge_response
 from meshd.text import NotText
-from meshd.units import KIB, SECONDS
+from meshd.units import SECONDS
 
 log = logging.getLogger("meshd.policy.adapters.child")
 
@@ -51,10 +51,8 @@ EXIT_TIMEOUT = 0.5 * SECONDS
 """The time for ``atexit`` functions and the threads of libraries, after the teardown."""
 MAX_IMPORTS = 100
 """The proxy checks each of these files once a second."""
-MAX_LOG_SIZE = 64 * KIB
 PROXY_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 """systemd sends signals to all processes of a service, but the proxy needs its filters while it drains."""
-_STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 
 
 class Child:
@@ -98,12 +96,13 @@ class Child:
 
     def _report_load(self) -> None:
         origin = self._program.origin
-        try:
-            code = self._load()
-        except BaseException as error:  # noqa: BLE001 - whatever a user's code raises
+        loaded = outcome.capture(self._load)
+        if isinstance(loaded, outcome.Error):
+            error = loaded.error
             is_invalid = isinstance(error, ConfigError | NotText | SyntaxError | ImportError | NameError)
             result = LoadResult(describe_load_error(error, origin), is_invalid, _find_imports(Path(origin), error))
         else:
+            code = loaded.unwrap()
             self._is_ready = True
             result = LoadResult(
                 imports=_find_imports(Path(origin)),
@@ -205,28 +204,9 @@ def _find_imports(origin: Path, error: BaseException | None = None) -> tuple[str
     return tuple(sorted(files, key=lambda name: (name.count("/"), name))[:MAX_IMPORTS])
 
 
-class _LogSender(logging.Handler):
-    """Lets the proxy write the log, in its format."""
-
-    def __init__(self, connection: ProxyConnection) -> None:
-        super().__init__()
-        self._connection = connection
-
-    def emit(self, record: logging.LogRecord) -> None:
-        try:
-            fields = {}
-            for name, value in vars(record).items():
-                if name not in _STANDARD_FIELDS:
-                    fields[name] = value if type(value) in {int, float, bool} else str(value)[:MAX_LOG_SIZE]
-            self._connection.send(messages.LOG, record.name, record.levelno, self.format(record)[:MAX_LOG_SIZE], fields)
-        except Exception:  # noqa: BLE001 - as in all handlers, a wrong message must not fail its caller
-            self.handleError(record)
-
-
-def _leave_proxy(sock: socket.socket, handler: logging.Handler) -> None:
+def _leave_proxy(sock: socket.socket) -> None:
     """A process that a library has forked must not write to the proxy, and must obey the library's signals."""
     sock.close()
-    logging.getLogger().removeHandler(handler)
     for number in PROXY_SIGNALS:
         signal.signal(number, signal.SIG_DFL)
 
@@ -239,13 +219,9 @@ def main() -> None:
     for number in PROXY_SIGNALS:
         # Other programs would inherit SIG_IGN.
         signal.signal(number, lambda *_: None)
-    handler = _LogSender(connection)
-    logging.getLogger().addHandler(handler)
-    os.register_at_fork(after_in_child=partial(_leave_proxy, sock, handler))
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True, errors="backslashreplace")
-    if sys.stderr is not None:
-        faulthandler.enable(all_threads=False)
+    os.register_at_fork(after_in_child=partial(_leave_proxy, sock))
+    forward_output(connection)
+    faulthandler.enable(all_threads=False)
     # Cached bytecode hides a second edit of the same size within one second.
     sys.dont_write_bytecode = True
     # If memory runs out between two checks, the kernel should kill this process instead of the proxy.

@@ -56,6 +56,8 @@ SERVICE: Final = 8
 """Its own number, that of the call, the name of a function of the proxy, and the arguments."""
 LOG: Final = 9
 """The name of the logger, the level, the text, and the extra fields."""
+OUTPUT: Final = 10
+"""``stdout`` or ``stderr``, and the text."""
 
 _LENGTH: Final = struct.Struct("!I")
 _MARSHAL_VERSION: Final = 2

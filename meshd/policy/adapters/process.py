@@ -204,6 +204,8 @@ class AdapterProcess:
             case messages.LOG, name, level, text, fields:
                 # The child has already applied the level of its logger.
                 logging.root.handle(logging.root.makeRecord(name, level, "", 0, text, (), None, extra=fields))
+            case messages.OUTPUT, name, text if (stream := getattr(sys, name)) is not None:
+                stream.write(text)
             case messages.STARTED, messages.VERSION:
                 self._load_scope.deadline = trio.current_time() + LOAD_TIMEOUT
                 self._send((messages.LOAD, *self.program))
@@ -231,7 +233,8 @@ class AdapterProcess:
                 try:
                     await self._supervise(process, sock)
                 finally:
-                    await self._end(process, sock)
+                    with real_time(), trio.move_on_after(KILL_TIMEOUT, shield=True):
+                        await self._end(process, sock)
         finally:
             self._context.child_memory.discard(self._last_size)
             self._report("has ended")
@@ -283,15 +286,13 @@ class AdapterProcess:
 
     async def _end(self, process: subprocess.Popen[bytes], sock: socket.socket) -> None:
         self._start_teardown(sock)
-        with real_time():
-            if process.poll() is None:
-                with trio.move_on_after(EXIT_TIMEOUT, shield=True):
-                    await wait_exit(process)
-            self._kill("has ended")
-            with trio.move_on_after(KILL_TIMEOUT, shield=True):
-                if process.poll() is None:
-                    await wait_exit(process)
-                await _reap_group(process.pid)
+        if process.poll() is None:
+            with trio.move_on_after(EXIT_TIMEOUT):
+                await wait_exit(process)
+        self._kill("has ended")
+        if process.poll() is None:
+            await wait_exit(process)
+        await _reap_group(process.pid)
         # The last log lines often have the reason.
         self._receive_nowait(sock)
 

@@ -231,7 +231,7 @@ async def test_a_failed_setup_is_repeated(nursery, autojump_clock, start, events
 
 @pytest.mark.slow
 @needs_linux
-async def test_a_call_can_use_the_proxy_but_has_nothing_of_it(nursery, autojump_clock, start, events, monkeypatch):
+async def test_a_call_can_use_the_proxy_but_has_nothing_of_it(nursery, start, events, monkeypatch, capsys):
     code = """
 import asyncio, http, sqlite3
 
@@ -240,7 +240,7 @@ note(sum(each.is_socket() for each in pathlib.Path("/proc/self/fd").iterdir() if
 note({"MESHD_GATEWAY_TOKEN", "trio", "meshd.net.http.headers"} & {*os.environ, *sys.modules})
 
 def adapter(request):
-    database.execute("select 1")
+    print(*database.execute("select 1"))
     fetched = asyncio.run(request.fetch(http.HTTPMethod.GET, "http://10.0.0.9/"))
     note((asyncio.run(request.body()), fetched.status, request.address, request.canonical_path, request.time.tzname()))
     del request.headers["x-user"]
@@ -249,6 +249,7 @@ def adapter(request):
     proxy = await start(nursery, HELPERS + code, f"{THREADED}, maxThreads: 1")
     assert await proxy.status("/A/", {"x-user": "ann"}, method="POST", body=b"abc") == 200
     assert proxy.received("x-user") is None
+    assert capsys.readouterr().out == "(1,)\n"
     assert events() == ["1", "set()", "(b'abc', 200, '203.0.113.9', '/a', 'UTC')"]
 
 
