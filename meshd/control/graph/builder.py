@@ -398,10 +398,17 @@ class CallReports:
         for each in signals.outcomes:
             # The calls with other outcomes have ended, so ``seen`` has them. No server reports a hanging one.
             if each.outcome == outcomes.HANGING:
-                row = TrafficRow(LOST, "http", version=each.version, service=each.service)
+                row = TrafficRow(LOST, "http", version=self._label_of(each.service, each.version), service=each.service)
                 self._add_calls(reporter.id, row, {HANGING: each.count}, begin, now)
         for listener in self.listeners:
             listener(signals, now)
+
+    def _label_of(self, service: str, version: str) -> str:
+        """A Rollout may name a version after its build. The graph knows only labels, so the service must do."""
+        if not version:
+            return ""
+        labels = {node.version for node in self.nodes.values() if node.service == service}
+        return version if version in labels or not labels else ""
 
     def count_reporting(self, keys: Iterable[object], moment: float) -> int:
         """Return how many of these proxies have reported since then."""

@@ -26,6 +26,7 @@ from meshd.protocol.messages.builds import (
     creation_time,
     epoch_seconds,
     image_tag,
+    to_label_value,
 )
 
 
@@ -120,7 +121,7 @@ def _of_pod(pod: Document) -> Instance:
         tag=image_tag(next(images, "")),
         owner=controller_of(pod.name, pod.labels),
         place=pod.cluster,
-        restarted_at=pod.annotations.get(RESTARTED_AT, ""),
+        restarted_at=to_label_value(pod.annotations.get(RESTARTED_AT, "")),
         content=look_up_text(pod.status, POD_CONTENT),
     )
     conditions = look_up_list(pod.status, "conditions")

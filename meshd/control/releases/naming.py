@@ -17,6 +17,8 @@ from meshd.protocol.messages.rollouts import RunningBuild
 
 MAX_GONE_BUILDS: Final = 20
 """The remembered builds without an instance: twice the default ``revisionHistoryLimit`` of Kubernetes."""
+MAX_BUILDS: Final = 256
+"""Workloads choose their labels, and the state must remain small. Further builds wait for a name."""
 SUFFIX_LENGTH: Final = 7
 """As in the short hashes of Git."""
 TIME_PRECISION: Final = 1.0
@@ -29,6 +31,8 @@ def follow_builds(progress: Progress, instances: Sequence[Instance], now: float)
     for instance in instances:
         if not instance.has_build or _is_known(instance.build, progress):
             continue
+        if len(progress.builds) >= MAX_BUILDS:
+            break
         is_early = is_first or 0 < instance.created < progress.builds_since - TIME_PRECISION
         version = _choose_version(instance, progress, instances, is_early=is_early)
         if version is not None:
@@ -42,7 +46,8 @@ def follow_builds(progress: Progress, instances: Sequence[Instance], now: float)
 
 
 def _is_known(build: Build, progress: Progress) -> bool:
-    if not build.owner:
+    # Many machines with one build must leave room for the next build.
+    if not build.owner or len(progress.builds) >= MAX_BUILDS // 2:
         return any(each.key == build.key for each in progress.builds)
     return any(map(build.is_same, progress.builds))
 

@@ -33,7 +33,7 @@ from meshd.control.graph.builder import (
     slice_counters,
     unpack_counters,
 )
-from meshd.protocol.messages.graph import CLIENT, DURATION_BUCKETS, HELD, LOST, SERVER, Signals, TrafficRow
+from meshd.protocol.messages.graph import CLIENT, DURATION_BUCKETS, HELD, LOST, SERVER, OutcomeRow, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphEdge, GraphNode
 
 NOW = 1_700_000_010.0
@@ -292,3 +292,10 @@ def test_no_window_has_gaps_or_reaches_beyond_what_is_known(now: float, seconds:
 
 def test_proxies_of_large_meshes_tell_less_often() -> None:
     assert [report_interval(nodes) for nodes in (0, 500, 1000, 2001, 50_000)] == [5, 5, 10, 21, 60]
+
+
+def test_hanging_calls_to_the_build_of_a_rollout_count_for_its_workload() -> None:
+    memory = CallReports()
+    memory.add(REVIEWS.id, REVIEWS, Signals(60.0, ()), NOW)
+    memory.add(PAGE.id, PAGE, Signals(60.0, (), (OutcomeRow(REVIEWS.service, "1.1.0", "", "hanging", 3),)), NOW)
+    assert [each.target for each in build_graph_edges(memory.accounts, memory.nodes)] == [REVIEWS]

@@ -8,16 +8,18 @@ import attrs
 import pytest
 import trio
 
+from meshd.capture.docker.containers import Container, registered_labels, workload_of
 from meshd.certs.spiffe.svid import utc_text
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.releases.builds import Build, Instance
-from meshd.control.releases.naming import MAX_GONE_BUILDS, follow_builds, withheld_versions
+from meshd.control.releases.naming import MAX_BUILDS, MAX_GONE_BUILDS, follow_builds, withheld_versions
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
 from meshd.control.sources.kubernetes.conversion import trim_object
-from meshd.protocol.messages.builds import RESTARTED_AT, image_tag
+from meshd.protocol.messages.builds import RESTARTED_AT, build_key, creation_time, image_tag
+from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.messages.rollouts import RolloutRequest
 from tests.support.builders.compiled import SIDECAR, compiled, endpoints
 from tests.support.builders.documents import documents
@@ -128,6 +130,26 @@ def test_the_stored_builds_are_bounded():
     for number in range(MAX_GONE_BUILDS + 5):
         progress = follow_builds(progress, (instance(f"b{number}"),), 200)
     assert (len(progress.builds), progress.version_of(old.build.key)) == (MAX_GONE_BUILDS + 2, "latest")
+
+
+def test_running_builds_are_bounded_too():
+    machines = [instance("a", place=f"{number}") for number in range(MAX_BUILDS)]
+    builds = [instance(f"b{number}", "1.1") for number in range(MAX_BUILDS // 2 + 1)]
+    progress = follow_builds(NEW, (*machines, *builds), 100)
+    assert (len(progress.builds), progress.version_of(("", "b0"))) == (MAX_BUILDS, "1.1")
+
+
+def test_a_container_has_a_new_build_only_with_a_new_image_or_configuration():
+    def build(image="sha256:1", configuration="1", number="1"):
+        labels = {"com.docker.compose.config-hash": configuration, "com.docker.compose.container-number": number}
+        created = f"2026-01-0{number}T10:00:00.123456789Z"
+        container = Container(id=number, name="web", image=image, image_name="shop", labels=labels, created_at=created)
+        registered = Registration(labels=registered_labels(container, workload_of(container), "fd00::")).labels
+        assert creation_time(dict(registered))
+        return build_key(dict(registered))
+
+    assert build() == build(number="2")
+    assert len({build(), build(image="sha256:2"), build(configuration="2")}) == 3
 
 
 class Cluster:
