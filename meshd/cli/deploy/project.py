@@ -53,10 +53,8 @@ class Replica:
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> Replica:
         """Read one result of ``docker inspect``."""
-        mounts = []
-        for mount in plain.get("Mounts") or ():
-            if mount["Type"] in {"volume", "bind"}:
-                mounts.append(Mount(mount.get("Name") or mount["Source"], mount["Destination"], mount["RW"]))
+        stored = (each for each in plain.get("Mounts") or () if each["Type"] in {"volume", "bind"})
+        mounts = (Mount(each.get("Name") or each["Source"], each["Destination"], each["RW"]) for each in stored)
         return cls(
             container=Container.of(plain),
             state=plain["State"]["Status"],

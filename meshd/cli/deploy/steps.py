@@ -37,16 +37,22 @@ MAX_RESTARTS: Final = 3
 
 @attrs.frozen
 class Wait:
+    """There is no verdict yet."""
+
     reason: str
 
 
 @attrs.frozen
 class Success:
+    """The new containers serve, and all others can go."""
+
     reason: str
 
 
 @attrs.frozen
 class Failure:
+    """The new containers must not replace the old ones."""
+
     reason: str
     replica: Replica | None = None
     """The container whose log explains it."""
@@ -189,11 +195,10 @@ def _follow_release(observation: Observation, row: RolloutRow, version: str) -> 
 def find_leftovers(observation: Observation) -> list[Replica]:
     """Return the containers of interrupted deployments. Compose would start them together with the new ones."""
     stable_builds = {each.build for each in observation.ready(observation.old) if observation.is_stable([each])}
-    leftovers = []
-    for replica in observation.old:
-        if not replica.has_started or (stable_builds and replica.build not in stable_builds):
-            leftovers.append(replica)
-    return leftovers
+    if not stable_builds:
+        # Any container that has run may be the one to return to.
+        return [each for each in observation.old if not each.has_started]
+    return [each for each in observation.old if not each.has_started or each.build not in stable_builds]
 
 
 def may_remove_new(observation: Observation) -> bool:
