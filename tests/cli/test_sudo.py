@@ -60,6 +60,10 @@ def test_a_join_that_starts_a_unit_stays_root(environ: dict[str, str], tmp_path:
     assert find_service_user(["join", "URL", "TOKEN", flag], environ, booted=tmp_path) is None
 
 
+def test_a_deployment_runs_docker_as_root(environ: dict[str, str], tmp_path: Path) -> None:
+    assert find_service_user(["rollout", "deploy", "web"], environ, booted=tmp_path) is None
+
+
 def test_root_has_an_own_mesh(environ: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / ".local/state/meshd/joined").mkdir(parents=True)
     assert find_service_user(["check"], environ, booted=tmp_path) is None

@@ -81,7 +81,9 @@ def prepare(engine):
     for name, text in files.items():
         engine.run(f"umask 022; cat >{name}", text)
     shutil.copy(Path(__file__).with_name("replaced.py"), engine.directory / "shop")
-    engine.run("docker compose --project-directory meshd up --detach --wait; docker create --name base busybox:local sh")
+    engine.run(
+        "docker compose --project-directory meshd up --detach --wait; docker create --name base busybox:local sh"
+    )
     for tag, variable in IMAGES.items():
         engine.run(f"docker commit --change 'ENV {variable}' base web:{tag}")
     engine.run(commands_of(PAGE, "meshd-export").replace("sudo ", "").replace("/usr/local", "local"))

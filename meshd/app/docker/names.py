@@ -52,6 +52,10 @@ def container_addresses(
     service, endpoints = peers[0].service, set[Address]()
     # `docker compose run` starts a container that does not have the name of its service.
     named = [each for each in peers if each.addresses and (each.finds_ports or each.service_ports)]
+    caller = [each for each in named if caller_address in each.addresses]
+    if not caller and any(each.has_rollout for each in named):
+        # Each release has new addresses, and clients such as nginx resolve a name only once.
+        return ()
     for cluster in config.clusters_like(service):
         if cluster.service == service and not cluster.subset and (upstream := config.upstream(cluster.name)):
             if _has_tcp_route(config, cluster) or (len(named) > 1 and (cluster.hashing or cluster.outlier_detection)):
@@ -61,7 +65,6 @@ def container_addresses(
         return ()
     running = [each for each in named if not each.is_stopping] or named
     ready = [each for each in running if any(registered_address(each, port) in endpoints for port in each.ports)]
-    caller = [each for each in named if caller_address in each.addresses]
     # Monitoring must still find these containers. Other clients get a refusal, and try the next address.
     closed = [each for each in running if each.has_closed_ports]
     return tuple(dict.fromkeys(each.addresses[0] for each in (*(ready or running), *closed, *caller)))

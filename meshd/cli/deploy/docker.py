@@ -33,10 +33,6 @@ class Helper:
 
     process: trio.Process
 
-    @property
-    def has_ended(self) -> bool:
-        return self.process.returncode is not None
-
     async def exchange(self, line: bytes) -> bytes:
         """Send a line, and return the line of its response.
 

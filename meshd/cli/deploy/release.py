@@ -275,7 +275,7 @@ class Release:
         if not observation.new:
             return f"{self.options.service}: {failure.reason}"
         if steps.may_remove_new(observation):
-            await self._remove(observation, observation.new)
+            await self._remove(observation, (*observation.new, *steps.find_leftovers(observation)))
             result = "The old version stays"
         else:
             result = "Its containers stay, because no other version can take their place"

@@ -493,6 +493,14 @@ async def test_a_policy_that_chooses_among_instances_needs_the_virtual_address(c
     assert caller.resolve("web") == (FIRST,)
 
 
+async def test_a_service_with_releases_has_a_stable_address_for_other_services(caller, autojump_clock):
+    peer = web_peer(FIRST, has_rollout=True)
+    caller.see(peer)
+    assert caller.resolve("web") == (VIRTUAL,)
+    caller.network.adopt(attrs.evolve(KNOWN, peers=(peer,), address=FIRST))
+    assert caller.resolve("web") == (FIRST,)
+
+
 async def test_a_service_of_the_operator_keeps_its_name_without_containers(caller, autojump_clock):
     spec = "{clusterIP: 10.96.0.1, selector: {app: web}, ports: [{port: 80}]}"
     caller.register(text=f"{{apiVersion: v1, kind: Service, metadata: {{name: web}}, spec: {spec}}}")

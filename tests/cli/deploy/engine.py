@@ -1,0 +1,196 @@
+"""A ``docker`` command with one project, and a control plane whose verdict depends on the tag."""
+
+import json
+import re
+from datetime import UTC, datetime
+from subprocess import CompletedProcess
+
+import attrs
+import trio
+
+from meshd.capture.docker.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, INJECT, ROLE, ROLLOUT
+from meshd.cli.deploy.docker import Docker, DockerError
+from meshd.cli.deploy.messages import MeshState, Sidecar
+from meshd.cli.deploy.project import CONFIG_HASH, Replica, Service
+from meshd.control.releases.progress import Progress, apply_request
+from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import read, write
+from meshd.protocol.messages.rollouts import ERRORS, PROGRESSING, RolloutRequest, RolloutRow, RunningBuild
+
+HOST = "web.shop.svc.cluster.local"
+LABELS = {INJECT: "true", ROLLOUT: "true"}
+VERDICT_TIME = 4
+
+
+def inspected(name, tag, *, state="running", created=1, labels=LABELS, **fields):
+    own = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: name.split("-")[1], CONFIG_HASH: f"hash-{tag}"}
+    return {
+        "Id": f"{name}@{created}",
+        "Name": f"/{name}",
+        "Image": tag,
+        "Created": datetime.fromtimestamp(created, UTC).isoformat(),
+        "State": {"Status": state, "Running": False, "StartedAt": "", "ExitCode": 3},
+        "RestartCount": 0,
+        "Config": {"Labels": own | labels},
+        "HostConfig": {},
+    } | fields
+
+
+def replica(name="shop-web-1", tag="v1", **fields):
+    return Replica.of(inspected(name, tag, **fields))
+
+
+def service(**settings):
+    services = {"web": {"image": "v2", "labels": LABELS} | settings}
+    return Service("web", {"name": "shop", "services": services, "volumes": {"data": {"name": "shop_data"}}})
+
+
+def sidecar_of(replica, *, is_ready=True):
+    node, build = f"web.{replica.name}.15006", replica.container.image
+    return Sidecar(node=node, service="web", build=build, created=int(replica.created), is_ready=is_ready)
+
+
+@attrs.define
+class FakeHelper:
+    respond: object
+    close: object = lambda: None
+
+    async def exchange(self, line):
+        await trio.lowlevel.checkpoint()
+        return self.respond(line)
+
+    async def aclose(self):
+        self.close()
+
+
+class Engine:
+    """The tag `bad` fails its calls, `crash` exits, `quiet` gets no verdict, and `missing` cannot be pulled."""
+
+    def __init__(self, count=1, **fields):
+        self.containers = [inspected(f"shop-web-{n + 1}", "v1", **fields) for n in range(count)]
+        self.control = inspected("meshd-mesh-1", "meshd", labels={ROLE: "control", COMPOSE_PROJECT: "meshd"})
+        self.service = service()
+        self.progress = Progress(HOST, "shop").with_stable("v1", 0)
+        self.commands, self.releases = [], []
+        self.is_locked, self.has_rollout, self.is_reachable = False, True, True
+        self.dry_run = ""
+        self.after_command = lambda: None
+
+    @property
+    def now(self):
+        return 1000 + trio.current_time()
+
+    @property
+    def replicas(self):
+        return [each for each in map(Replica.of, self.containers) if each.service == "web"]
+
+    @property
+    def tags(self):
+        return [each.container.image for each in self.replicas]
+
+    def run(self, words):
+        self.commands.append(words)
+        by_id = {each["Id"]: each for each in (*self.containers, self.control)}
+        match words:
+            case ["ps", *_, last] if last.startswith("label="):
+                return " ".join(each["Id"] for each in ([self.control] if ROLE in last else self.containers))
+            case ["ps", *_]:
+                return "running" * self.is_locked
+            case ["container", "inspect", *identifiers]:
+                return json.dumps([by_id[each] for each in identifiers])
+            case ["image", *_, tag]:
+                return tag
+            case ["compose", *rest]:
+                return self.compose(rest)
+            case ["stop", identifier]:
+                self.stop(by_id[identifier])
+            case ["rm", identifier]:
+                self.containers.remove(by_id[identifier])
+            case ["logs", *_]:
+                return "the last line\x1b"
+        return "0"
+
+    def stop(self, container):
+        was_running, container["State"]["Status"] = container["State"]["Status"] == "running", "exited"
+        serving = {self.progress.stable, self.progress.canary if self.progress.phase == PROGRESSING else None}
+        if was_running and container["Image"] in serving:
+            assert any(each.is_running and each.container.image == container["Image"] for each in self.replicas)
+
+    def compose(self, words):
+        tag = self.service.image
+        if "config" in words:
+            return json.dumps(self.service.config) if "--format=json" in words else f"web hash-{tag}"
+        if "--dry-run" in words or words[-1] != "web":
+            return self.dry_run
+        if tag == "missing":
+            raise DockerError
+        assert "--no-recreate" in words
+        count = int(re.search(r"--scale=web=(\d+)", " ".join(words))[1])
+        assert count >= len(self.replicas)
+        while len(self.replicas) < count:
+            number = 1 + max((int(each.name.split("-")[2]) for each in self.replicas), default=0)
+            self.containers.append(inspected(f"shop-web-{number}", tag, state="created", created=self.now))
+        for each in self.containers if "--detach" in words else ():
+            each["State"]["Status"] = "exited" if each["Image"] == "crash" else "running"
+        return ""
+
+    def relay(self, line):
+        if not self.is_reachable:
+            raise DockerError("the container is restarting")
+        sidecars = tuple(sidecar_of(each) for each in self.replicas if each.is_running)
+        ready = {each.build for each in sidecars}
+        before = self.progress
+        self.judge(ready)
+        try:
+            if line:
+                self.progress = apply_request(
+                    self.progress, read(RolloutRequest, line), "me", ready=ready, now=self.now
+                )
+        except ConfigError as error:
+            return write(MeshState(problem=str(error), is_rejected=True))
+        progress = self.progress
+        if progress.started != before.started:
+            self.releases.append(progress.canary)
+        fields = {name: getattr(progress, name) for name in ("stable", "canary", "cause", "since", "inactive")}
+        builds = tuple(RunningBuild(each, each) for each in ready)
+        row = RolloutRow("web", "shop", HOST, progress.phase, progress.summary, builds=builds, **fields)
+        return write(MeshState(rollouts=(row,) * self.has_rollout, sidecars=sidecars))
+
+    def judge(self, ready):
+        progress = self.progress
+        if new := progress.new_versions(ready):
+            self.progress = progress.begin(new.pop(), self.now)
+        elif progress.phase == PROGRESSING and self.now >= progress.since + VERDICT_TIME:
+            if progress.canary == "bad":
+                self.progress = progress.fail(ERRORS, "its requests failed", self.now)
+            elif progress.canary != "quiet":
+                self.progress = progress.promote(progress.canary, "the verdict", self.now)
+
+    def lock(self):
+        def respond(line):
+            if was_locked or not self.is_locked:
+                raise DockerError("the name is already in use")
+            return line
+
+        def close():
+            self.is_locked &= was_locked
+
+        was_locked, self.is_locked = self.is_locked, True
+        return FakeHelper(respond, close)
+
+
+@attrs.frozen
+class FakeDocker(Docker):
+    engine: Engine = attrs.field(kw_only=True)
+
+    async def _run(self, arguments, seconds, **streams):
+        await trio.sleep(0.01)
+        try:
+            output = self.engine.run(list(arguments))
+        except DockerError:
+            return CompletedProcess(arguments, 1, b"", b"")
+        self.engine.after_command()
+        return CompletedProcess(arguments, 0, output.encode(), b"")
+
+    async def start_helper(self, *arguments):
+        return self.engine.lock() if arguments[0] == "run" else FakeHelper(self.engine.relay)

@@ -1,0 +1,168 @@
+"""Whole deployments on virtual time. The engine fails a test that stops the last container of a serving version."""
+
+import itertools
+
+import pytest
+import trio
+
+from meshd.app.process.runtime import expected_error
+from meshd.capture.docker.containers import COMPOSE_DEPENDENCIES, INJECT
+from meshd.cli.deploy.release import Options, deploy
+from meshd.errors import MeshdError
+from tests.cli.deploy.engine import LABELS, Engine, FakeDocker, inspected, service
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
+async def release(engine, tag=None, *, consents=False, **options):
+    """Return the exit code and the last message."""
+    if tag:
+        engine.service = service(image=tag)
+    options = Options(**{"service": "web", "timeout": 20, "drain_timeout": 30, "probe_rate": 10} | options)
+    try:
+        return 0, await deploy(options, FakeDocker(engine=engine), lambda _: consents, engine.now)
+    except* MeshdError as group:
+        error = expected_error(group)
+    return getattr(error, "exit_code", 1), str(error)
+
+
+@pytest.mark.parametrize("count", [0, 1, 2])
+async def test_a_good_version_replaces_all_containers(count):
+    engine = Engine(count)
+    assert (await release(engine, "v2"))[0] == 0
+    assert engine.tags == ["v2"] * max(count, 1)
+    assert not engine.is_locked
+
+
+@pytest.mark.parametrize(
+    ("tag", "reason"),
+    [("bad", "its requests failed"), ("crash", "exited with code 3"), ("quiet", "--probe"), ("missing", "has failed")],
+)
+async def test_the_old_version_stays_after_a_failure(tag, reason, capsys):
+    engine = Engine()
+    code, message = await release(engine, tag)
+    assert (code, engine.tags) == (1, ["v1"])
+    assert reason in message
+    assert f"still names the new version ({tag})" in message
+    assert ("  the last line?\n" in capsys.readouterr().err) == (tag != "missing")
+
+
+async def test_failed_and_earlier_tags_get_a_new_release():
+    engine, tags = Engine(), ["bad", "bad", "v2", "v1"]
+    assert [(await release(engine, each))[0] for each in tags] == [1, 1, 0, 0]
+    assert (engine.releases, engine.tags) == (tags, ["v1"])
+
+
+@pytest.mark.parametrize("flags", [(), ("--build",)])
+async def test_an_unchanged_service_keeps_its_containers(flags):
+    engine = Engine()
+    before = engine.replicas
+    assert "nothing has changed" in (await release(engine, "v1", image_flags=flags))[1]
+    assert engine.replicas == before
+
+
+@pytest.mark.parametrize(("tag", "code", "winner"), [("v2", 0, "v2"), ("bad", 1, "v1")])
+async def test_the_same_command_finishes_the_job_after_each_change(tag, code, winner):
+    for limit in itertools.count(1):
+        engine = Engine(2)
+        with trio.CancelScope() as scope:
+
+            def interrupt(engine=engine, scope=scope, limit=limit):
+                if sum(not {"up", "stop", "rm"}.isdisjoint(each) for each in engine.commands) == limit:
+                    scope.cancel()
+
+            engine.after_command = interrupt
+            await release(engine, tag)
+        if not scope.cancel_called:
+            break
+        assert ((await release(engine))[0], engine.tags) == (code, [winner] * 2)
+    assert limit > 6
+
+
+@pytest.mark.parametrize(("tag", "code", "winner"), [("v1", 0, "v1"), ("v2", 0, "v2"), ("crash", 1, "v1")])
+@pytest.mark.parametrize("state", ["running", "exited"])
+async def test_another_tag_ends_an_interrupted_release(tag, code, winner, state):
+    engine = Engine()
+    with trio.move_on_after(3):
+        await release(engine, "quiet")
+    for each in engine.containers:
+        each["State"]["Status"] = state
+    assert ((await release(engine, tag))[0], engine.tags) == (code, [winner])
+
+
+@pytest.mark.parametrize(("tag", "code", "winner"), [("v2", 0, "v2"), ("bad", 1, "v1")])
+async def test_two_runs_release_a_version_once(tag, code, winner):
+    async def run():
+        assert (await release(engine, tag))[0] == code
+
+    engine = Engine()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(run)
+        nursery.start_soon(run)
+    assert (engine.releases, engine.tags) == ([tag], [winner])
+
+
+@pytest.mark.parametrize("lost", ["is_locked", "is_reachable"])
+async def test_nothing_is_removed_without_the_lock_or_the_control_plane(lost, nursery):
+    async def lose():
+        await trio.sleep(3)
+        setattr(engine, lost, False)
+
+    engine = Engine()
+    nursery.start_soon(lose)
+    assert ((await release(engine, "quiet"))[0], engine.tags) == (69, ["v1", "quiet"])
+
+
+@pytest.mark.parametrize(
+    ("changes", "text"),
+    [
+        ({"service": service(container_name="web")}, "container_name"),
+        ({"service": service(labels={})}, "not in the mesh"),
+        ({"service": service(scale=0)}, "no container"),
+        ({"service": service(labels={INJECT: "true"}), "has_rollout": False}, "meshd.dev/rollout"),
+        ({"dry_run": " DRY-RUN MODE -  Network shop_default  Removing"}, "the network shop_default"),
+    ],
+)
+async def test_a_refusal_changes_nothing(changes, text):
+    engine = Engine()
+    vars(engine).update(changes)
+    code, message = await release(engine)
+    assert (code, engine.tags) == (65, ["v1"])
+    assert text in message
+
+
+@pytest.mark.parametrize(("name", "flag"), [("shop_data", "share_volumes"), ("a" * 64, "renew_anon_volumes")])
+@pytest.mark.parametrize("is_asked", [True, False])
+async def test_volumes_need_consent_and_stay(name, flag, is_asked):
+    engine = Engine(Mounts=[{"Type": "volume", "Name": name, "Destination": "/old", "RW": True}])
+    engine.service = service(volumes=[{"type": "volume", "source": "data", "target": "/data"}])
+    code, message = await release(engine)
+    assert (code, engine.tags) == (65, ["v1"])
+    assert flag.replace("_", "-") in message
+    assert (await release(engine, **{"consents" if is_asked else flag: True}))[0] == 0
+    assert [each for each in engine.commands if each[0] in {"rm", "volume"}] == [["rm", "shop-web-1@1"]]
+
+
+async def test_dependencies_keep_their_containers_and_only_stopped_ones_are_updated():
+    engine = Engine()
+    engine.service.config["services"].update(api={}, migrate={})
+    engine.containers += [inspected("shop-api-1", "a"), inspected("shop-api-2", "a")]
+    engine.containers += [inspected("shop-migrate-1", "m", state="exited")]
+    await release(engine, compose_flags=("--file=x",))
+    commands = [each for each in engine.commands if "up" in each]
+    assert [each for each in commands if "--scale=api=2" not in each] == [
+        ["compose", "--file=x", "up", "--no-start", "--no-deps", "migrate"]
+    ]
+
+
+async def test_the_order_of_a_removal(capsys):
+    engine = Engine()
+    engine.service = service(pre_stop=[{"command": ["echo", "$$HOME"]}])
+    for name, labels, restart in (("a", LABELS, "true"), ("b", LABELS, "false"), ("c", {}, "false")):
+        dependency = {COMPOSE_DEPENDENCIES: f"web:service_started:{restart}"}
+        engine.containers.append(inspected(f"shop-{name}-1", "nginx", labels=labels | dependency))
+    await release(engine)
+    changes = [f"{each[0]} {each[-1]}" for each in engine.commands if each[0] in {"exec", "stop", "rm", "restart"}]
+    assert changes == ["exec 30", "exec $HOME", "stop shop-web-1@1", "rm shop-web-1@1", "restart shop-a-1@1"]
+    (warning,) = (each for each in capsys.readouterr().err.splitlines() if "warning" in each)
+    assert "shop-c-1" in warning
