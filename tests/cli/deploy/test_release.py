@@ -11,8 +11,6 @@ from meshd.cli.deploy.release import Options, deploy
 from meshd.errors import MeshdError
 from tests.cli.deploy.engine import LABELS, Engine, FakeDocker, inspected, service
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 
 async def release(engine, tag=None, *, consents=False, **options):
     """Return the exit code and the last message."""
@@ -27,7 +25,7 @@ async def release(engine, tag=None, *, consents=False, **options):
 
 
 @pytest.mark.parametrize("count", [0, 1, 2])
-async def test_a_good_version_replaces_all_containers(count):
+async def test_a_good_version_replaces_all_containers(autojump_clock, count):
     engine = Engine(count)
     assert (await release(engine, "v2"))[0] == 0
     assert engine.tags == ["v2"] * max(count, 1)
@@ -38,7 +36,7 @@ async def test_a_good_version_replaces_all_containers(count):
     ("tag", "reason"),
     [("bad", "its requests failed"), ("crash", "exited with code 3"), ("quiet", "--probe"), ("missing", "has failed")],
 )
-async def test_the_old_version_stays_after_a_failure(tag, reason, capsys):
+async def test_the_old_version_stays_after_a_failure(autojump_clock, tag, reason, capsys):
     engine = Engine()
     code, message = await release(engine, tag)
     assert (code, engine.tags) == (1, ["v1"])
@@ -47,14 +45,14 @@ async def test_the_old_version_stays_after_a_failure(tag, reason, capsys):
     assert ("  the last line?\n" in capsys.readouterr().err) == (tag != "missing")
 
 
-async def test_failed_and_earlier_tags_get_a_new_release():
+async def test_failed_and_earlier_tags_get_a_new_release(autojump_clock):
     engine, tags = Engine(), ["bad", "bad", "v2", "v1"]
     assert [(await release(engine, each))[0] for each in tags] == [1, 1, 0, 0]
     assert (engine.releases, engine.tags) == (tags, ["v1"])
 
 
 @pytest.mark.parametrize("flags", [(), ("--build",)])
-async def test_an_unchanged_service_keeps_its_containers(flags):
+async def test_an_unchanged_service_keeps_its_containers(autojump_clock, flags):
     engine = Engine()
     before = engine.replicas
     assert "nothing has changed" in (await release(engine, "v1", image_flags=flags))[1]
@@ -62,7 +60,7 @@ async def test_an_unchanged_service_keeps_its_containers(flags):
 
 
 @pytest.mark.parametrize(("tag", "code", "winner"), [("v2", 0, "v2"), ("bad", 1, "v1")])
-async def test_the_same_command_finishes_the_job_after_each_change(tag, code, winner):
+async def test_the_same_command_finishes_the_job_after_each_change(autojump_clock, tag, code, winner):
     for limit in itertools.count(1):
         engine = Engine(2)
         with trio.CancelScope() as scope:
@@ -81,7 +79,7 @@ async def test_the_same_command_finishes_the_job_after_each_change(tag, code, wi
 
 @pytest.mark.parametrize(("tag", "code", "winner"), [("v1", 0, "v1"), ("v2", 0, "v2"), ("crash", 1, "v1")])
 @pytest.mark.parametrize("state", ["running", "exited"])
-async def test_another_tag_ends_an_interrupted_release(tag, code, winner, state):
+async def test_another_tag_ends_an_interrupted_release(autojump_clock, tag, code, winner, state):
     engine = Engine()
     with trio.move_on_after(3):
         await release(engine, "quiet")
@@ -91,7 +89,7 @@ async def test_another_tag_ends_an_interrupted_release(tag, code, winner, state)
 
 
 @pytest.mark.parametrize(("tag", "code", "winner"), [("v2", 0, "v2"), ("bad", 1, "v1")])
-async def test_two_runs_release_a_version_once(tag, code, winner):
+async def test_two_runs_release_a_version_once(autojump_clock, tag, code, winner):
     async def run():
         assert (await release(engine, tag))[0] == code
 
@@ -103,7 +101,7 @@ async def test_two_runs_release_a_version_once(tag, code, winner):
 
 
 @pytest.mark.parametrize("lost", ["is_locked", "is_reachable"])
-async def test_nothing_is_removed_without_the_lock_or_the_control_plane(lost, nursery):
+async def test_nothing_is_removed_without_the_lock_or_the_control_plane(autojump_clock, lost, nursery):
     async def lose():
         await trio.sleep(3)
         setattr(engine, lost, False)
@@ -123,7 +121,7 @@ async def test_nothing_is_removed_without_the_lock_or_the_control_plane(lost, nu
         ({"dry_run": " DRY-RUN MODE -  Network shop_default  Removing"}, "the network shop_default"),
     ],
 )
-async def test_a_refusal_changes_nothing(changes, text):
+async def test_a_refusal_changes_nothing(autojump_clock, changes, text):
     engine = Engine()
     vars(engine).update(changes)
     code, message = await release(engine)
@@ -133,7 +131,7 @@ async def test_a_refusal_changes_nothing(changes, text):
 
 @pytest.mark.parametrize(("name", "flag"), [("shop_data", "share_volumes"), ("a" * 64, "renew_anon_volumes")])
 @pytest.mark.parametrize("is_asked", [True, False])
-async def test_volumes_need_consent_and_stay(name, flag, is_asked):
+async def test_volumes_need_consent_and_stay(autojump_clock, name, flag, is_asked):
     engine = Engine(Mounts=[{"Type": "volume", "Name": name, "Destination": "/old", "RW": True}])
     engine.service = service(volumes=[{"type": "volume", "source": "data", "target": "/data"}])
     code, message = await release(engine)
@@ -143,7 +141,7 @@ async def test_volumes_need_consent_and_stay(name, flag, is_asked):
     assert [each for each in engine.commands if each[0] in {"rm", "volume"}] == [["rm", "shop-web-1@1"]]
 
 
-async def test_dependencies_keep_their_containers_and_only_stopped_ones_are_updated():
+async def test_dependencies_keep_their_containers_and_only_stopped_ones_are_updated(autojump_clock):
     engine = Engine()
     engine.service.config["services"].update(api={}, migrate={})
     engine.containers += [inspected("shop-api-1", "a"), inspected("shop-api-2", "a")]
@@ -155,7 +153,7 @@ async def test_dependencies_keep_their_containers_and_only_stopped_ones_are_upda
     ]
 
 
-async def test_the_order_of_a_removal(capsys):
+async def test_the_order_of_a_removal(autojump_clock, capsys):
     engine = Engine()
     engine.service = service(pre_stop=[{"command": ["echo", "$$HOME"]}])
     for name, labels, restart in (("a", LABELS, "true"), ("b", LABELS, "false"), ("c", {}, "false")):
