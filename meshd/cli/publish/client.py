@@ -10,11 +10,11 @@ import typer
 
 from meshd.certs.acme.records import WAITING
 from meshd.cli.cert.acme import error_explanation, list_control_certificates, wait_for_orders
-from meshd.cli.clients.control import runs_as_service_user
 from meshd.cli.config.client import RequestRejected, findings_of, send_request, wait_for_version
 from meshd.cli.config.output import NOT_DONE, finish_change, print_rejection, send_change, show_findings
 from meshd.cli.output import print_message
 from meshd.cli.password import ask_for_entry
+from meshd.cli.publish.hints import gateway_hint, https_hint
 from meshd.cli.publish.plan import KINDS, Plan, Planner, site_text
 from meshd.config.documents.passwords import SitePassword, parse_password
 from meshd.config.documents.publish import (
@@ -31,6 +31,7 @@ from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.htpasswd import entry_problem
 from meshd.protocol.messages.operator import (
     ChangeRequest,
+    ChangeResponse,
     FindingRow,
     ObjectsRequest,
     ObjectsResponse,
@@ -109,22 +110,25 @@ class Change:
             sent = attrs.evolve(request, dry_run=self.dry_run, force=self.planner.force, since=version)
             response = send_change(self.control, path, sent)
             version = response.version
-            if self.dry_run and plan.site is not None and request.objects:
-                for each in request.objects:
-                    print_message(f"this would also delete {each.kind} {each.namespace}/{each.name}")
-            elif self.dry_run and plan.site is not None:
-                # The output is a file for `meshd apply`.
-                print(text, end="")
-                findings = findings_of(response.findings)
-                show_findings(findings)
-                print_rejection(response.changes, findings)
-                if any(each.problem for each in response.changes) or any(each.level == "Error" for each in findings):
-                    raise typer.Exit(NOT_DONE)
-            else:
-                finish_change(response, self.control, dry_run=self.dry_run, wait=False, timeout=0)
+            self._show(plan, request, response)
         for note in plan.notes:
             print_message(printable(note))
         return version
+
+    def _show(self, plan: Plan, request: ChangeRequest, response: ChangeResponse) -> None:
+        if self.dry_run and plan.site is not None and request.objects:
+            for each in request.objects:
+                print_message(f"this would also delete {each.kind} {each.namespace}/{each.name}")
+        elif self.dry_run and plan.site is not None:
+            # The output is a file for `meshd apply`.
+            print(resources_text(plan.writes), end="")
+            findings = findings_of(response.findings)
+            show_findings(findings)
+            print_rejection(response.changes, findings)
+            if any(each.problem for each in response.changes) or any(each.level == "Error" for each in findings):
+                raise typer.Exit(NOT_DONE)
+        else:
+            finish_change(response, self.control, dry_run=self.dry_run, wait=False, timeout=0)
 
 
 def report(change: Change, plan: Plan, destination: Destination, version: str, timeout: float) -> bool:
@@ -132,13 +136,13 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     site = plan.site
     assert site is not None
     if not change.planner.has_acme and is_public_name(site.host) and not plan.is_plain_by_choice:
-        print_message(f"{site.host} has no HTTPS: {_acme_hint()}, and then repeat this command")
+        print_message(f"{site.host} has no HTTPS: {https_hint(change.planner.rows)}")
     if change.dry_run or not version:
         nodes = send_request(change.control, NodesResponse, "nodes")
         if not any(each.kind == "gateway" for each in nodes.nodes):
-            print_message(_no_gateway())
+            print_message(_no_gateway(change))
         return True
-    problems = list(_gateway_problems(change.control, plan, version, timeout))
+    problems = list(_gateway_problems(change, plan, version, timeout))
     if site.https and not problems:
         problems += _certificate_problems(change.control, site.host, timeout)
         if plan.alias:
@@ -151,26 +155,16 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     return not problems
 
 
-def _acme_hint() -> str:
-    if runs_as_service_user():
-        return "add MESHD_CONTROL_ACME=you@example.com to /etc/meshd/control.env, restart meshd-control"
-    return "start the control plane with --acme EMAIL"
+def _no_gateway(change: Change) -> str:
+    return f"no gateway with the label {_SELECTOR} is connected: {gateway_hint(change.planner.rows)}"
 
 
-def _no_gateway() -> str:
-    command = (
-        "sudo systemctl enable --now meshd-gateway.socket meshd-gateway.service"
-        if runs_as_service_user()
-        else "meshd gateway"
-    )
-    return f"no gateway with the label {_SELECTOR} is connected: start one with `{command}`"
-
-
-def _gateway_problems(control: str, plan: Plan, version: str, timeout: float) -> Iterator[str]:
+def _gateway_problems(change: Change, plan: Plan, version: str, timeout: float) -> Iterator[str]:
+    control = change.control
     waiting = wait_for_version(control, version, timeout).waiting
     nodes = send_request(control, NodesResponse, "nodes")
     if any(each.endswith(f": {_SELECTOR}") for each in nodes.unserved):
-        yield _no_gateway()
+        yield _no_gateway(change)
     gateways = {f"{each.name}.{each.namespace}" for each in nodes.nodes if each.kind == "gateway"}
     for each in waiting:
         if each.name in gateways:

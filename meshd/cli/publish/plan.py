@@ -1,4 +1,4 @@
-"""Decides which resources publish a site, or remove it, without a change for any other site. Pure.
+"""Decides which resources publish a site, or remove it, without a change for any other site.
 
 Each host has a Gateway and a VirtualService of its own, and a second VirtualService for a redirect from ``www``.
 An annotation lists the sites from which they were generated.
@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.cli.publish.hints import https_hint, service_hint
 from meshd.config.documents.passwords import SitePassword, includes_path, password_resource, share_paths
 from meshd.config.documents.publish import (
     ANNOTATION,
@@ -80,7 +81,7 @@ def find_destination(text: str, namespace: str, rows: Sequence[ObjectRow]) -> De
     host = own if own in ports else next((each for each in ports if name in service_aliases(each, namespace)), "")
     if not host:
         names = {min(service_aliases(each, namespace), key=len) for each in ports}
-        hint = f"; start its sidecar first: meshd sidecar --service {name or 'NAME'} --upstream :PORT"
+        hint = f"; {service_hint(rows, name)}"
         if "." in name:
             hint = "; the service comes before the host, and `meshd get services` lists the services"
         raise MeshdError(f"there is no service {name!r} in the namespace {namespace}{suggestion(name, names, hint)}")
@@ -270,7 +271,7 @@ class Planner:
         if site.https and ("." not in site.host or is_ip(site.host)):
             raise MeshdError("only a DNS name with a dot can get a certificate: write http://")
         if site.https and not self.has_acme:
-            raise MeshdError(f"HTTPS for {site.host} needs a certificate: start the control plane with --acme EMAIL")
+            raise MeshdError(f"HTTPS for {site.host} needs a certificate: {https_hint(self.rows)}")
 
     def _resources(self, routes: Routes, *, redirect_www: bool) -> list[Resource]:
         return _generate(
@@ -281,7 +282,7 @@ class Planner:
         if is_wildcard(site.host):
             raise MeshdError("a password for a wildcard would also apply to other hosts: write a Password resource")
         if not (site.https or explicit):
-            hint = "write https://" if self.has_acme else "start the control plane with --acme EMAIL"
+            hint = "write https://" if self.has_acme else https_hint(self.rows)
             raise MeshdError(
                 f"without HTTPS, clients send the password in plaintext: {hint}, or accept this with "
                 f"http://{location(site)}"
