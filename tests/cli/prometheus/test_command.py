@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 from contextlib import ExitStack
 
@@ -14,6 +13,7 @@ import yaml
 from meshd.cli.prometheus import command, setup
 from meshd.errors import StartError
 from meshd.net.address import Address
+from tests.support.servers.alerts import without_delays
 from tests.support.servers.prometheus import Prometheus, needs_prometheus, start_prometheus
 from tests.support.system.http import Handler, ThreadedServer, fetch, get
 from tests.support.system.ports import free_port
@@ -65,7 +65,7 @@ def shorten_times(folder, alertmanager: int) -> None:
     config["alerting"]["alertmanagers"][0]["static_configs"][0]["targets"] = [f"127.0.0.1:{alertmanager}"]
     (folder / "prometheus.yml").write_text(json.dumps(config))
     rules = folder / "meshd-alerts.yaml"
-    rules.write_text(re.sub(r"for: \w+", "for: 0s", rules.read_text()))
+    rules.write_text(without_delays(rules.read_text()))
 
 
 def targets(prometheus: Prometheus) -> dict[str, str]:
@@ -133,7 +133,9 @@ def test_a_credential_is_created_only_when_it_is_needed(tmp_path):
             assert run()[0] == 0
             first = credential.read_text()
             assert (run()[0], credential.read_text()) == (0, first)
-        (tmp_path / "file").write_text(finished(tmp_path / "other", "operator", "add", "prometheus")[1].split()[-1])
+        (tmp_path / "file").write_text(
+            finished(tmp_path / "other", "operator", "add", "prometheus", "--ttl", "3650d")[1].split()[-1]
+        )
         assert run("--console", console, "--credential-file", "file")[0] == 0
         assert credential.read_text() == (tmp_path / "file").read_text()
 

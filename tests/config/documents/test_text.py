@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from meshd.config.documents.text import (
@@ -119,7 +117,7 @@ def test_every_example_is_the_same_when_it_is_read_again() -> None:
     documents, _ = load_paths([EXAMPLES])
     assert len(documents) > 20
     for document in documents:
-        (again,) = Loader().load(json.dumps(as_object(document)), "again")
+        (again,) = Loader().load(to_yaml(as_object(document)), "again")
         assert again.document is not None, (str(document), again.problems)
         assert again.document.resource == document.resource
         assert (again.document.key, again.document.labels) == (document.key, document.labels)

@@ -64,6 +64,8 @@ async def test_the_alerts_of_a_mesh(tmp_path, monkeypatch, autojump_clock) -> No
             )
     proxy = '{job="any",instance="10.0.0.5:15090"}'
     cases += [
+        ([*root, 'up{job="meshd",relayed="true"} 0'], {"ProxyDown"}),
+        (['up{job="meshd",relayed="true"} 0'], {"ControlPlaneDown"}),
         ([*root, f"up{proxy} 0", f"meshd_build_info{proxy} 1"], {"ProxyDown"}),
         ([*root, 'up{job="meshd",instance="never"} 0'], {"ProxyDown"}),
         ([*root, f"up{proxy} 0"], set()),
