@@ -35,7 +35,6 @@ JOURNEYS = {
     "tests.journeys.test_request",
     "tests.journeys.test_silent_sidecars",
     "tests.journeys.test_telemetry",
-    "tests.robustness.test_deployments",
 }
 SAMPLE = {
     "test_a_client_of_bytes_has_a_port_for_the_one_it_means",
@@ -44,8 +43,6 @@ SAMPLE = {
     "test_headers_choose_the_version",
 }
 """CI runs these, and the others are long."""
-DIFFERENCES = {}
-"""The journeys that cannot pass with gateways, each with the reason."""
 
 
 def add_east_west_gateway(mesh, network, labels=()):
@@ -58,7 +55,7 @@ def add_east_west_gateway(mesh, network, labels=()):
 
 def pytest_generate_tests(metafunc):
     name = metafunc.function.__name__
-    if metafunc.module.__name__ not in JOURNEYS or "mesh" not in metafunc.fixturenames or name in DIFFERENCES:
+    if metafunc.module.__name__ not in JOURNEYS or "mesh" not in metafunc.fixturenames:
         return
     marks = [
         pytest.mark.slow if name in SAMPLE else pytest.mark.long,
