@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from functools import partial
+from typing import Final
 
 import trio
 
@@ -17,10 +19,14 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.metrics import export_circuit_breaker_metrics, forget_cluster_metrics
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
+from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.outage import Outage
 from meshd.proxy.upstream.pool import Connector
 
 _log = logging.getLogger(__name__)
+
+RENEWAL_DELAY: Final = 5.0
+"""Seconds after which an east-west gateway is expected to have the change that this proxy has received."""
 
 ClusterEndpoints = tuple[Cluster, tuple[Endpoint, ...]]
 
@@ -88,10 +94,7 @@ class Upstreams:
         if before and upstream.hosts is not before:
             changed = [host for key, host in upstream.hosts.items() if host.endpoint.members and key not in before]
             if changed:
-                # Loaded here because most meshes have one network.
-                from meshd.proxy.upstream.remote import schedule_renewal
-
-                schedule_renewal(upstream, changed)
+                self._deps.timers.after(RENEWAL_DELAY, partial(_renew_gateways, upstream, changed))
         return upstream
 
     def _take_outage(self, name: str, endpoints: tuple[Endpoint, ...]) -> Outage | None:
@@ -208,6 +211,20 @@ class Upstreams:
         for upstream in self.present.values():
             _retire(upstream)
         self._connector.nursery = None
+
+
+def _renew_gateways(upstream: Upstream, hosts: list[Host]) -> None:
+    """Renew the connections of east-west gateways a second time, after the instances behind them have changed.
+
+    A gateway that got the change later than this proxy may have chosen a removed instance for the new connections.
+    """
+    in_use = [host for host in hosts if host.outcomes.connections and host.healthy and not host.retired]
+    if not in_use:
+        return
+    endpoints = [host.endpoint for key, host in upstream.hosts.items() if key == Host.key(host.endpoint)]
+    for host in in_use:
+        upstream.forget_host(host)
+    upstream.set_endpoints(endpoints)
 
 
 def _attempt_count(upstream: Upstream) -> int:

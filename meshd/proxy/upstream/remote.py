@@ -1,4 +1,4 @@
-"""The caller's side of calls to other networks: chooses a gateway for each connection, and renews connections.
+"""The caller's side of calls to other networks: chooses a gateway for each connection.
 
 A gateway counts as working only when the TLS handshake with the instance has succeeded. One that hangs, or that does not
 know the instance, still accepts TCP connections.
@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -18,18 +17,12 @@ from meshd.errors import ConnectionLost, ConnectionRefused, UpstreamError, strip
 from meshd.net.abc import Connection
 from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import RemoteNetwork
-from meshd.proxy.upstream.endpoint import Host
-
-if TYPE_CHECKING:
-    from meshd.proxy.upstream.cluster import Upstream
 
 NEXT_GATEWAY_DELAY: Final = 0.5
 """Seconds until the next gateway is tried as well. It is below ``CONNECT_WAIT``, so a request keeps its instance."""
 AVOID_PERIOD: Final = 30.0
 """Seconds in which a failed gateway is tried last (Istio's ``baseEjectionTime``)."""
 MAX_KNOWN_GATEWAYS: Final = 1024
-RENEWAL_DELAY: Final = 5.0
-"""Seconds after which a gateway is expected to have the change that this proxy has received."""
 
 Dial = Callable[[Address], Awaitable[Connection]]
 
@@ -120,21 +113,3 @@ def _unreachable_error(network: RemoteNetwork, errors: dict[Address, UpstreamErr
         # A gateway can pass on a refused connection only by closing. The request then moves to another instance.
         failure.__cause__ = ConnectionRefused(causes)
     return failure
-
-
-def schedule_renewal(upstream: Upstream, hosts: Sequence[Host]) -> None:
-    """Renew the connections of gateways a second time, after the instances behind them have changed.
-
-    A gateway that got the change later than this proxy may have chosen a removed instance for the new connections.
-    """
-    upstream.connector.timers.after(RENEWAL_DELAY, partial(_renew, upstream, hosts))
-
-
-def _renew(upstream: Upstream, hosts: Sequence[Host]) -> None:
-    in_use = [host for host in hosts if host.outcomes.connections and host.healthy and not host.retired]
-    if not in_use:
-        return
-    endpoints = [host.endpoint for key, host in upstream.hosts.items() if key == Host.key(host.endpoint)]
-    for host in in_use:
-        upstream.forget_host(host)
-    upstream.set_endpoints(endpoints)

@@ -8,7 +8,8 @@ import pytest
 import trio
 
 from meshd.config.model.discovery.announcements import INSTANCE_ROUTING
-from meshd.proxy.upstream.remote import NEXT_GATEWAY_DELAY, RENEWAL_DELAY
+from meshd.proxy.upstream.clusters import RENEWAL_DELAY
+from meshd.proxy.upstream.remote import NEXT_GATEWAY_DELAY
 from tests.support.builders.resources import resource, virtual_service
 from tests.support.mesh.networks import NETWORK, add_east_west_gateway
 
