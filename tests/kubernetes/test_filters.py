@@ -65,5 +65,6 @@ def test_a_sidecar_loads_the_library(node):
         node.run(f"kubectl patch deployment hello --patch {shlex.quote(patch)}")
     node.run("kubectl rollout resume deployment hello")
     node.apply(resource("Adapter", "probe", "{file: probe.py, threaded: true, timeout: 10s}"), "default")
+    node.run("kubectl delete peerauthentication --all")
     service = node.get("service hello")["spec"]
     node.until(f"curl -s -m 20 http://{service['clusterIP']}:{service['ports'][0]['port']}/", "driver: binary")
