@@ -5,8 +5,10 @@ It runs where the control plane's local credential is: in its container, or as t
 
 from __future__ import annotations
 
+import json
 import os
 import sys
+from typing import Any
 
 from meshd.cli.clients.control import send_operator_request
 from meshd.cli.deploy.messages import MeshState, Sidecar
@@ -14,13 +16,16 @@ from meshd.cli.sudo import find_systemd_user, switch_user
 from meshd.errors import MeshdError, StartError
 from meshd.protocol.messages.proxy import RegistrationsResponse, write
 from meshd.protocol.messages.rollouts import RolloutsResponse
+from meshd.protocol.snapshot.codec import read_json
 
 
 def relay(control: str, namespace: str, line: bytes) -> MeshState:
     """Send a ``RolloutRequest``, or with an empty line, read the state of a namespace."""
     try:
         rows = send_operator_request(control, RolloutsResponse, "rollouts", line.strip() or None).rollouts
-        workloads = send_operator_request(control, RegistrationsResponse, "registrations").workloads
+        # The client's own decoder does not read the labels of a registration.
+        plain = send_operator_request(control, dict[str, Any], "registrations")
+        workloads = read_json(json.dumps(plain).encode(), RegistrationsResponse, lenient=True).workloads
     except MeshdError as error:
         return MeshState(problem=str(error), is_rejected=not isinstance(error, StartError))
     return MeshState(
