@@ -74,9 +74,9 @@ class Observation:
     """Those of the service, on all machines."""
 
     def _sidecars_of(self, replica: Replica) -> list[Sidecar]:
-        # The name of a node is SERVICE.HOSTNAME.PORT. Earlier containers and other machines use the same names.
+        # A node is named SERVICE.CONTAINER.MACHINE.PORT. Earlier containers and other machines have the same name.
         hostname = replica.name.replace("_", "-")
-        named = (each for each in self.sidecars if each.node.rpartition(".")[0].endswith(f".{hostname}"))
+        named = (each for each in self.sidecars if f".{hostname}." in each.node)
         return [each for each in named if each.created in (0, int(replica.created))]
 
     def version_of(self, replicas: Sequence[Replica]) -> str | None:

@@ -46,7 +46,7 @@ def service(**settings):
 
 
 def sidecar_of(replica, *, is_ready=True):
-    node, build = f"web.{replica.name}.15006", replica.container.image
+    node, build = f"web.{replica.name}.myserver.15006", replica.container.image
     return Sidecar(node=node, service="web", build=build, created=int(replica.created), is_ready=is_ready)
 
 
