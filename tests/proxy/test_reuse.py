@@ -10,6 +10,8 @@ import attrs
 import pytest
 import trio
 
+from meshd.app.docker.network import ContainerNetwork
+from meshd.capture.docker.messages import ContainerState, Peer
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
@@ -18,6 +20,7 @@ from meshd.errors import ConnectionLost
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.tcp import socket_of
+from meshd.protocol.snapshot.cluster import RemoteNetwork
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.downstream import reuse as downstream
 from meshd.proxy.limits import ProxyLimits
@@ -341,6 +344,28 @@ async def test_each_client_gets_its_own_proxy_protocol_header(sidecars, autojump
         client, server = await sidecars.open()
         _, header = await sidecars.finish(client, server)
         assert f" {client.local.port} ".encode() in header
+    assert await sidecars.count_connections() == 0
+
+
+@pytest.mark.parametrize(
+    "fields", [{"members": "1"}, {"via": RemoteNetwork("west", ((HOSTS["db"], INBOUND_PORT),))}], ids=["older", "new"]
+)
+async def test_no_reuse_through_an_east_west_gateway(sidecars, fields, autojump_clock):
+    base = snapshot("web", ON)
+    (group,) = base.endpoints
+    group = attrs.evolve(group, endpoints=(attrs.evolve(group.endpoints[0], **fields),))
+    sidecars.proxies["web"].apply(attrs.evolve(base, endpoints=(group,)))
+    await sidecars.call()
+    assert await sidecars.count_connections() == 0
+
+
+async def test_docker_decides_again_after_a_container_has_changed(sidecars, nursery, autojump_clock):
+    await sidecars.finish(*await sidecars.open(), *await sidecars.open())
+    running = await sidecars.open(b"query")
+    network = ContainerNetwork(None, nursery, lambda: sidecars.proxies["web"].engine.config)
+    peer = Peer(run="1", service="db", addresses=(HOSTS["db"],), registered_host=HOSTS["db"], is_stopping=True)
+    network.adopt(ContainerState(peers=(peer,)))
+    assert await sidecars.finish(*running) == [b"", b"query"]
     assert await sidecars.count_connections() == 0
 
 
