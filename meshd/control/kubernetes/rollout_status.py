@@ -20,8 +20,9 @@ _STATE_FIELDS: Final = ("phase", "stable", "canary", "percent", "cause")
 def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, Any], now: str) -> dict[str, Any]:
     """Return the new status of the object ``existing``."""
     # The last verdict must not be taken for that of pods which are still starting.
-    is_starting = bool(row.unready) and row.phase not in (HELD, PROGRESSING)
-    is_late = any(each.version in row.unready for each in row.inactive)
+    starting = _starting_version(row)
+    is_starting = starting is not None
+    is_late = any(each.version == starting for each in row.inactive)
     has_failed = row.phase == FAILED or (row.phase, row.cause) == (UNJUDGED, ERRORS)
     values = {
         "Progressing": not is_late if is_starting else row.phase in (HELD, PROGRESSING),
@@ -45,13 +46,24 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
     return {
         "phase": phase,
         "stable": row.stable or "",
-        "canary": row.unready[-1] if is_starting else row.canary or "",
+        "canary": starting if is_starting else row.canary or "",
         "percent": 0 if is_starting else row.percent,
         "cause": "" if is_starting else row.cause,
         "message": row.message,
         "warnings": list(warnings),
         "conditions": conditions,
     }
+
+
+def _starting_version(row: RolloutRow) -> str | None:
+    """Return the version whose release is still to begin. It is ready a moment before that is stored."""
+    if row.phase in (HELD, PROGRESSING):
+        return None
+    known = {row.stable, row.canary, *(each.version for each in row.inactive)}
+    new = [each.version for each in row.builds if each.version not in known]
+    if new and row.stable is not None:
+        return new[-1]
+    return row.unready[-1] if row.unready else None
 
 
 def events_of(existing: Mapping[str, Any], status: Mapping[str, Any], now: str) -> Iterator[dict[str, Any]]:

@@ -86,6 +86,9 @@ class _Watch:
         # The pod of a Job often has the labels of the Deployment, and never becomes an endpoint.
         labels = {each.label for each in progress.builds}
         keys = {each.build.key for each in self.instances if each.has_build or each.build.label not in labels}
+        if not progress.builds:
+            # The first builds get their names in a moment.
+            keys = {(label, build_id) for label, build_id in keys if label or not build_id}
         unready = (each for each in map(progress.version_of, keys) if each is not None and each not in self.facts.ready)
         self.unready_since = {each: self.unready_since.get(each, now) for each in sorted(unready)}
 

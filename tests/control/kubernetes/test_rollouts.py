@@ -11,7 +11,7 @@ from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.rollout_status import status_of
 from meshd.control.kubernetes.rollouts import RESYNC_INTERVAL, RolloutReporter
 from meshd.control.releases.rollout_status import RolloutSummary
-from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow
+from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow, RunningBuild
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.fakes.objects import FakeCluster
@@ -50,6 +50,7 @@ class ControlPlane:
         ({"phase": "unjudged", "cause": "serving"}, []),
         ({"phase": "unjudged", "cause": "errors"}, ["Failed"]),
         ({"phase": "promoted", "unready": ("1.2",)}, ["Progressing"]),
+        ({"phase": "promoted", "builds": (RunningBuild("a", "1.2"),)}, ["Progressing"]),
         ({"phase": "failed", "unready": ("1.2",)}, ["Progressing"]),
         ({"phase": "promoted", "unready": ("1.2",), "inactive": (InactiveVersion("1.2", "", True),)}, ["Failed"]),
     ],
