@@ -46,7 +46,7 @@ def call(address, port, host, method, kind):
         if kind != "kept":
             connection.close()
         os.write(1, f"{host} {method} {kind}: {result}\n".encode())
-        time.sleep(0.1)
+        time.sleep(float(os.environ.get("PAUSE", "0.1")))
 
 
 if __name__ == "__main__":

@@ -20,6 +20,7 @@ x-python: &python
   image: busybox:local
   init: true
   entrypoint: [/usr/bin/python3, /replaced.py]
+  environment: {PAUSE: "0.7"}
   volumes: ["/usr:/usr:ro", "/lib:/lib:ro", "/lib64:/lib64:ro", "./replaced.py:/replaced.py:ro"]
 services:
   web:

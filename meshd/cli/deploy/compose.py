@@ -26,8 +26,8 @@ from meshd.text import format_count
 
 LOCAL_PULL_POLICIES: Final = (None, "missing", "if_not_present", "never")
 """With these, Compose uses an image that the engine has."""
-NO_NEW_IMAGE: Final = ("--no-build", "--pull=missing")
-"""All new containers must have the image of the first one."""
+SAME_IMAGE: Final = "--pull=missing"
+"""All new containers must have the image of the first one, whatever the ``pull_policy`` is."""
 _REMOVAL: Final = re.compile(r'\b(Network|Volume) "?([\w.-]+)"? +(?:Removing|Removed|exists but doesn)')
 
 
@@ -95,7 +95,7 @@ class Compose:
             build = created[0].build
         new = await self._list_build(build)
         if len(new) < count:
-            await self._show(await self._up_arguments(count - len(new), "--no-start", *NO_NEW_IMAGE), deadline)
+            await self._show(await self._up_arguments(count - len(new), "--no-start", SAME_IMAGE), deadline)
             new = await self._list_build(build)
         new = new[:count]
         if not all(each.has_started for each in new):
@@ -126,7 +126,7 @@ class Compose:
 
     async def start(self, deadline: float) -> None:
         """Start all containers of the service, after its dependencies."""
-        await self._show(await self._up_arguments(0, "--detach", *NO_NEW_IMAGE), deadline)
+        await self._show(await self._up_arguments(0, "--detach", SAME_IMAGE), deadline)
 
     async def _up_arguments(self, additional: int, *flags: str) -> list[str]:
         """Return an ``up`` that replaces and removes no container, also of a dependency."""
@@ -139,10 +139,9 @@ class Compose:
     async def _show(self, arguments: Sequence[str], deadline: float) -> None:
         await self.docker.show("compose", *self.flags, *arguments, timeout=deadline - trio.current_time())
 
-    async def remove(self, replica: Replica, drain_timeout: float) -> None:
-        """Remove a container after its last request. Its volumes stay."""
+    async def remove(self, replica: Replica) -> None:
+        """Stop and remove a container. Its volumes stay."""
         if replica.is_running:
-            await self._drain(replica, drain_timeout)
             await self._run_stop_hooks(replica)
         await self.docker.run("stop", replica.id, timeout=replica.container.stop_timeout + QUERY_TIMEOUT)
         with suppress(DockerError):
@@ -153,14 +152,23 @@ class Compose:
             if mount.is_anonymous:
                 print_message(f"the data of {replica.name} at {mount.target} stays in the volume {mount.source}")
 
-    async def _drain(self, replica: Replica, seconds: float) -> None:
+    async def drain(self, replica: Replica, seconds: float) -> None:
+        """Wait until a container that gets no new calls has finished the others."""
         command = script_command("drain", str(seconds))
         # A container without a sidecar has no requests.
         with suppress(DockerError):
             sidecar = replica.container.sidecar_name
             if active := int(await self.docker.run("exec", sidecar, *command, timeout=seconds + QUERY_TIMEOUT)):
                 calls = format_count(active, "call")
-                print_message(f"warning: {replica.name} still has {calls} after --drain-timeout, and stops now")
+                print_message(f"warning: {replica.name} still has {calls} after --drain-timeout")
+
+    async def reload_nginx(self, replica: Replica) -> bool:
+        """Let nginx resolve its names again, which fails no request. Return False for another program."""
+        with suppress(DockerError):
+            if "nginx: master process" in await self.docker.run("top", replica.id):
+                await self.docker.run("exec", replica.id, "nginx", "-s", "reload")
+                return True
+        return False
 
     async def _run_stop_hooks(self, replica: Replica) -> None:
         for hook in self.service.settings.get("pre_stop") or ():

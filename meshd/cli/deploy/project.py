@@ -212,3 +212,12 @@ def find_dependents(service: Service, replicas: Sequence[Replica]) -> Iterator[t
         for dependency in replica.container.labels.get(containers.COMPOSE_DEPENDENCIES, "").split(","):
             if replica.is_running and dependency.partition(":")[0] == service.name:
                 yield replica, dependency.endswith(":true")
+
+
+def find_direct_callers(old: Sequence[Replica], others: Sequence[Replica]) -> list[Replica]:
+    """Return the containers for which the name of a service had the addresses of its old containers."""
+    running = [each for each in others if each.is_running]
+    if all(containers.has_rollout_label(each.container.labels) for each in old):
+        # A sidecar answers with the virtual address.
+        return [each for each in running if not containers.is_labelled(each.container.labels)]
+    return running

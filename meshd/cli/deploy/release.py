@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import Final
 
 import attrs
@@ -12,7 +13,7 @@ import trio
 
 from meshd.capture.docker.containers import INJECT, ROLE, ROLLOUT, has_rollout_label, is_labelled
 from meshd.capture.docker.gateway import gateway_name
-from meshd.cli.clients.runner import run_async
+from meshd.cli.clients.runner import map_concurrently, run_async
 from meshd.cli.deploy import project, steps
 from meshd.cli.deploy.compose import Compose, read_service
 from meshd.cli.deploy.docker import Docker, DockerError
@@ -155,19 +156,32 @@ class Release:
         await self._remove(observation, steps.find_leftovers(observation))
         since = min(each.created for each in new)
         attempt = Attempt(restarts={each.id: each.restarts for each in new}, since=min(since, waited_since or since))
-        verdict = await self._start(new, deadline) or await self._wait_verdict(attempt, deadline)
-        observation = await self._observe()
-        if isinstance(verdict, Failure):
-            observation = await self._abort(observation, observation.new)
-            # The promotion may have come just before the abort.
-            if not isinstance(last_step := steps.decide(observation, attempt), Success):
-                raise MeshdError(await self._roll_back(observation, verdict))
-            verdict = last_step
+        if failure := await self._start(new, deadline):
+            raise MeshdError(await self._roll_back(await self._observe(), failure))
+        observation, success = await self._wait_success(attempt, deadline)
         if self._new_ids == {each.id for each in before} and all(each.is_running for each in before):
             return self._describe_unchanged()
-        await self._remove(observation, observation.old)
-        await self._update_dependents(observation, since)
-        return verdict.reason
+        if observation.old:
+            await self._replace(observation.old)
+        return success.reason
+
+    async def _wait_success(self, attempt: Attempt, deadline: float) -> tuple[Observation, Success]:
+        """Return when the old containers are drained and no longer needed. Otherwise roll back, and raise."""
+        while True:
+            verdict = await self._wait_verdict(attempt, deadline)
+            attempt = attrs.evolve(attempt, has_begun=True)
+            observation = await self._observe()
+            if isinstance(verdict, Success):
+                await self._drain(observation, observation.old)
+            elif steps.may_remove_new(observation):
+                await self._abort(observation, observation.new)
+            # A version can still fail during the drain, and can be promoted just before the abort.
+            observation = await self._observe()
+            serves = isinstance(steps.decide(observation, attempt), Success)
+            if isinstance(verdict, Success) and serves:
+                return observation, verdict
+            if isinstance(verdict, Failure) and not serves:
+                raise MeshdError(await self._roll_back(observation, verdict))
 
     async def _create(self, before: Sequence[Replica], deadline: float) -> list[Replica]:
         count = project.wanted_count(self.compose.service, before)
@@ -180,7 +194,7 @@ class Release:
         except DockerError as error:
             for replica in await self.compose.list_replicas():
                 if not replica.has_started:
-                    await self.compose.remove(replica, 0)
+                    await self.compose.remove(replica)
             raise MeshdError(f"{error}. The old version stays. {self._describe_file()}") from error
 
     async def _start(self, new: Sequence[Replica], deadline: float) -> Failure | None:
@@ -247,22 +261,22 @@ class Release:
             self._print_progress(None, Wait("waiting for the control plane"))
             await trio.sleep(POLL_INTERVAL)
 
-    async def _abort(self, observation: Observation, losers: Sequence[Replica]) -> Observation:
-        if (request := steps.abort_request(observation, losers)) is None:
-            return observation
-        with suppress(ConfigError):
-            await self.control.send(request)
-        return await self._observe()
+    async def _abort(self, observation: Observation, losers: Sequence[Replica]) -> None:
+        if request := steps.abort_request(observation, losers):
+            # The release may have ended meanwhile.
+            with suppress(ConfigError):
+                await self.control.send(request)
+
+    async def _drain(self, observation: Observation, losers: Sequence[Replica]) -> None:
+        await self._abort(observation, losers)
+        if running := [each for each in losers if each.is_running]:
+            self._print(f"draining and removing {first_names(each.name for each in running)}")
+            await trio.sleep(DELIVERY_TIME)
+            await map_concurrently(running, partial(self.compose.drain, seconds=self.options.drain_timeout))
 
     async def _remove(self, observation: Observation, losers: Sequence[Replica]) -> None:
-        await self._abort(observation, losers)
-        if any(each.is_running for each in losers):
-            self._print(f"draining and removing {first_names(each.name for each in losers)}")
-            await trio.sleep(DELIVERY_TIME)
-        # An error ends the command, and the next run removes the rest.
-        async with trio.open_nursery() as nursery:
-            for replica in losers:
-                nursery.start_soon(self.compose.remove, replica, self.options.drain_timeout)
+        await self._drain(observation, losers)
+        await map_concurrently(losers, self.compose.remove)
 
     async def _roll_back(self, observation: Observation, failure: Failure) -> str:
         """Remove the new containers, and return the last message."""
@@ -281,20 +295,23 @@ class Release:
             result = "Its containers stay, because no other version can take their place"
         return f"{self.options.service}: {failure.reason}. {result}. {self._describe_file()}"
 
-    async def _update_dependents(self, observation: Observation, since: float) -> None:
-        """Restart the containers that ask for it, as Compose does, and name those that may have kept an old address."""
-        replaced = [each for each in observation.old if each.created < since]
-        if not replaced:
-            return
-        had_virtual_address = all(has_rollout_label(each.container.labels) for each in replaced)
-        for replica, wants_restart in project.find_dependents(self.compose.service, await self.compose.list_project()):
+    async def _replace(self, old: Sequence[Replica]) -> None:
+        """Remove the drained containers, and take care of the callers that may have kept their addresses."""
+        service = self.compose.service
+        others = [each for each in await self.compose.list_project() if each.service != service.name]
+        callers = project.find_direct_callers(old, others)
+        # First nginx learns the new addresses, and then it forgets the old ones.
+        reloaded = [each for each in callers if await self.compose.reload_nginx(each)]
+        await map_concurrently(old, self.compose.remove)
+        for replica in reloaded:
+            self._print(f"reloading nginx in {replica.name}, because the service has a new address")
+            await self.compose.reload_nginx(replica)
+        for replica, wants_restart in project.find_dependents(service, others):
             if wants_restart:
                 self._print(f"restarting {replica.name}, because its depends_on has `restart: true`")
                 await self.compose.docker.run("restart", replica.id)
-            elif not (had_virtual_address and is_labelled(replica.container.labels)):
-                self._print(
-                    f"warning: its address has changed: restart {replica.name} if it keeps addresses, as nginx does"
-                )
+            elif replica in callers and replica not in reloaded:
+                self._print(f"warning: it has a new address: restart {replica.name} if that resolves names only once")
 
     def _describe_timeout(self, observation: Observation, wait: Wait) -> Failure:
         hint = "raise --timeout"

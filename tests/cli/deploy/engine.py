@@ -106,6 +106,8 @@ class Engine:
                 self.stop(by_id[identifier])
             case ["rm", identifier]:
                 self.containers.remove(by_id[identifier])
+            case ["top", identifier]:
+                return f"{by_id[identifier]['Image']}: master process"
             case ["logs", *_]:
                 return "the last line\x1b"
         return "0"

@@ -158,9 +158,27 @@ async def test_the_order_of_a_removal(autojump_clock, capsys):
     engine.service = service(pre_stop=[{"command": ["echo", "$$HOME"]}])
     for name, labels, restart in (("a", LABELS, "true"), ("b", LABELS, "false"), ("c", {}, "false")):
         dependency = {COMPOSE_DEPENDENCIES: f"web:service_started:{restart}"}
-        engine.containers.append(inspected(f"shop-{name}-1", "nginx", labels=labels | dependency))
+        engine.containers.append(inspected(f"shop-{name}-1", "app", labels=labels | dependency))
     await release(engine)
     changes = [f"{each[0]} {each[-1]}" for each in engine.commands if each[0] in {"exec", "stop", "rm", "restart"}]
     assert changes == ["exec 30", "exec $HOME", "stop shop-web-1@1", "rm shop-web-1@1", "restart shop-a-1@1"]
     (warning,) = (each for each in capsys.readouterr().err.splitlines() if "warning" in each)
     assert "shop-c-1" in warning
+
+
+async def test_the_old_version_stays_if_the_new_one_exits_during_the_drain(autojump_clock):
+    def crash():
+        if "drain" in engine.commands[-1]:
+            engine.containers[-1]["State"]["Status"] = "exited"
+
+    engine = Engine()
+    engine.after_command = crash
+    assert ((await release(engine))[0], engine.tags) == (1, ["v1"])
+
+
+@pytest.mark.parametrize(("labels", "expected"), [(LABELS, ["rm"]), ({INJECT: "true"}, ["reload", "rm", "reload"])])
+async def test_nginx_is_reloaded_unless_the_service_had_a_stable_address(autojump_clock, labels, expected):
+    engine = Engine(labels=labels)
+    engine.containers.append(inspected("shop-front-1", "nginx"))
+    await release(engine)
+    assert [word for each in engine.commands for word in each if word in {"reload", "rm"}] == expected
