@@ -348,6 +348,10 @@ class Engine:
                 upstream_nursery.cancel_scope.cancel()
                 self._ended.set()
 
+    async def wait_filters(self) -> str:
+        """Wait for the filters that load in the background. Returns why this proxy must not replace another, or ""."""
+        return await self._filter_state.wait_setup()
+
     async def drain(self, grace: float | None = None) -> None:
         """Drain: report "not ready", accept no more connections, and abort exchanges at the deadline.
 

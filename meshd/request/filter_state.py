@@ -41,6 +41,14 @@ class FilterStateStore:
         """Create the claim of one snapshot."""
         return FilterStateClaim(self)
 
+    async def wait_setup(self) -> str:
+        """Call ``wait_setup`` of all objects that have this method, and return the first problem, or ""."""
+        for entry in tuple(self._entries.values()):
+            wait_setup = getattr(entry.value, "wait_setup", None)
+            if wait_setup is not None and (problem := await wait_setup()):
+                return str(problem)
+        return ""
+
     async def finish(self) -> None:
         """The proxy is about to end: call ``finish`` of all objects that have this method."""
         for entry in tuple(self._entries.values()):

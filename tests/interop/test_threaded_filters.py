@@ -204,6 +204,7 @@ def own_pid():
 
 def setup_filter():
     global pool
+    assert not os.path.exists("down")
     pool = multiprocessing.get_context("fork").Pool(1)
     logging.warning("the pool is open", extra={"size": 1})
 
@@ -226,7 +227,8 @@ def is_running(pid):
 
 
 @needs_linux
-def test_no_process_outlives_a_hot_restart_or_a_kill(tmp_path):
+@pytest.mark.parametrize("workers", ["1", pytest.param("2", marks=pytest.mark.long)])
+def test_no_process_outlives_a_hot_restart_or_a_kill(tmp_path, workers):
     def read_pids():
         return list(map(int, fetch(f"http://{address}/pool").text.split()))
 
@@ -242,7 +244,14 @@ def test_no_process_outlives_a_hot_restart_or_a_kill(tmp_path):
         # systemd sends this signal to all processes, also while the proxy drains.
         os.kill(old_pids[0], signal.SIGTERM)
         assert read_pids() == old_pids
-        with running_forked(tmp_path, *command, "--takeover") as second:
+        command += ("--takeover", "--workers", workers)
+        (tmp_path / "down").touch()
+        status, output = finished(tmp_path, *command, forked=True)
+        assert status == 65, output
+        assert "cannot load the Python filter of Adapter istio-system/pool" in output
+        assert read_pids() == old_pids
+        (tmp_path / "down").unlink()
+        with running_forked(tmp_path, *command) as second:
             assert first.wait() == 0
             until(lambda: not any(map(is_running, old_pids)))
             pids = read_pids()

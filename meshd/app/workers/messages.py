@@ -238,6 +238,13 @@ class ResourceProblem:
 
 
 @attrs.frozen
+class TakeoverFailed:
+    """From a worker: this proxy must end, because it cannot do the work of the one that it is to replace."""
+
+    problem: str
+
+
+@attrs.frozen
 class Drained:
     """From a worker: no request is active any more."""
 
@@ -246,7 +253,9 @@ Order = (
     Start | Sockets | Credentials | Parts | Pack | Configuration | Confirm | AdminRequest | Eject | Level | Open | Ending | DrainNow
     | StopInbound | LeaseResponse | CountCalls
 )  # fmt: skip
-Report = Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest
+Report = (
+    Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest | TakeoverFailed
+)
 
 
 def encode(message: Order | Report, payload: bytes = b"") -> bytes:

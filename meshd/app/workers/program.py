@@ -218,7 +218,7 @@ class Worker:
             case messages.Configuration():
                 self._configure(order, payload)
             case messages.Confirm(serial):
-                await self._send(messages.Done(serial, self._engine.ready.reason, self._config_error))
+                await self._confirm(serial)
             case messages.AdminRequest(number, path, as_json):
                 await self._send(messages.Page(number), await self._page(path, as_json=as_json))
             case messages.Eject(cluster, host, row):
@@ -242,6 +242,13 @@ class Worker:
                 worker_nursery.start_soon(self._drain, self._engine.hand_over if succeeded else self._engine.drain)
             case Start():
                 raise ConfigError("a worker is started once")
+
+    async def _confirm(self, serial: int) -> None:
+        opening = self._resources.opening
+        has_predecessor = opening is not None and not opening.is_set()
+        if has_predecessor and (problem := await self._engine.wait_filters()):
+            await self._send(messages.TakeoverFailed(problem))
+        await self._send(messages.Done(serial, self._engine.ready.reason, self._config_error))
 
     def _count_calls(self, names: str) -> None:
         if not names:

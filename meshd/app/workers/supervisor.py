@@ -171,6 +171,8 @@ class WorkerSupervisor:
                 self._engine.deps.on_ejection(cluster, host, None)
             case messages.ResourceProblem(resource, part, problem):
                 self._note_problem(position.index, resource, part, problem)
+            case messages.TakeoverFailed(problem):
+                raise StartError(problem, exit_code=ConfigError.exit_code)
             case messages.LeaseRequest():
                 worker = self._workers[position.index]
                 self._relay.handle(report, partial(worker.reply, worker.pid))

@@ -7,13 +7,14 @@ It imports neither Trio nor the compiled modules, which would double its size.
 from __future__ import annotations
 
 import faulthandler
+import gc
+import io
 import logging
 import os
 import signal
 import socket
 import sys
 import time
-import traceback
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -38,6 +39,7 @@ from meshd.policy.adapters.code import (
     text_of,
 )
 from meshd.policy.adapters.messages import HeaderEdit, LoadResult, Message, Program
+from meshd.policy.adapters.modules import SavedFinder, find_imports, save_modules
 from meshd.policy.adapters.output import forward_output
 from meshd.policy.adapters.remote import ProxyConnection, RemoteRequest, RemoteResponse
 from meshd.policy.adapters.threads import EventLoop, Pool, start_thread
@@ -49,8 +51,6 @@ log = logging.getLogger("meshd.policy.adapters.child")
 
 EXIT_TIMEOUT = 0.5 * SECONDS
 """The time for ``atexit`` functions and the threads of libraries, after the teardown."""
-MAX_IMPORTS = 100
-"""The proxy checks each of these files once a second."""
 PROXY_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 """systemd sends signals to all processes of a service, but the proxy needs its filters while it drains."""
 
@@ -75,6 +75,7 @@ class Child:
                     self._program = Program(*items)
                     start_thread(self._report_load)
             self._tear_down()
+            _flush_files()
             self._pool.close()
             time.sleep(EXIT_TIMEOUT)  # noqa: TID251 - this process has no Trio
         except Exception:
@@ -100,12 +101,13 @@ class Child:
         if isinstance(loaded, outcome.Error):
             error = loaded.error
             is_invalid = isinstance(error, ConfigError | NotText | SyntaxError | ImportError | NameError)
-            result = LoadResult(describe_load_error(error, origin), is_invalid, _find_imports(Path(origin), error))
+            result = LoadResult(describe_load_error(error, origin), is_invalid, find_imports(Path(origin), error))
         else:
             code = loaded.unwrap()
             self._is_ready = True
             result = LoadResult(
-                imports=_find_imports(Path(origin)),
+                imports=find_imports(Path(origin)),
+                modules=self._program.modules or save_modules(Path(origin)),
                 request_waits=code.request_waits,
                 has_response=code.response is not None,
                 response_waits=code.response_waits,
@@ -118,6 +120,7 @@ class Child:
         path = Path(program.origin)
         # The user's versions of libraries have priority over those that meshd needs.
         sys.path.insert(0, str(path.with_name(LIBRARIES)))
+        sys.meta_path.insert(0, SavedFinder(program.modules))
         module = new_module(_module_name(path), program.origin)
         self._run(partial(execute, module, program.source))
         find = partial(find_code, module, program.name, program.settings)
@@ -185,23 +188,12 @@ def _module_name(path: Path) -> str:
     return "meshd_adapter"
 
 
-def _find_imports(origin: Path, error: BaseException | None = None) -> tuple[str, ...]:
-    """The user's other files that this process has loaded. After an error, also the places that may correct it."""
-    libraries = origin.with_name(LIBRARIES)
-    names = []
-    for module in sys.modules.copy().values():
-        # A usual attribute lookup would make a lazy module load itself.
-        with suppress(AttributeError):
-            names.append(object.__getattribute__(module, "__file__"))
-    if error is not None:
-        names += [frame.f_code.co_filename for frame, _ in traceback.walk_tb(error.__traceback__)]
-    if isinstance(error, SyntaxError):
-        names.append(error.filename)
-    files = {name for name in map(str, names) if name.startswith(f"{origin.parent}/")}
-    files = {name for name in files if name != str(origin) and not name.startswith(f"{libraries}/")}
-    if isinstance(error, ImportError):
-        files |= {str(origin.parent), str(libraries)}
-    return tuple(sorted(files, key=lambda name: (name.count("/"), name))[:MAX_IMPORTS])
+def _flush_files() -> None:
+    """At its exit, Python does not close the files that a daemon thread can still reach."""
+    for each in gc.get_objects():
+        if type(each) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):
+            with suppress(OSError, ValueError):
+                each.flush()
 
 
 def _leave_proxy(sock: socket.socket) -> None:

@@ -21,6 +21,8 @@ from meshd.units import KIB, MIB, SECONDS
 Message = tuple[Any, ...]
 HeaderEdit = tuple[bytes, bytes | None]
 """Adds a field with this name and value. None removes all fields with the name."""
+SavedModule = tuple[str, str, bytes]
+"""Its name, its file, and its source."""
 
 VERSION: Final = 1
 """Raise it when a message changes. After an upgrade of its files, a running proxy starts children of the new release."""
@@ -72,6 +74,7 @@ class Program(NamedTuple):
     name: str
     settings: dict[str, str | int]
     max_threads: int
+    modules: tuple[SavedModule, ...] = ()
 
 
 class LoadResult(NamedTuple):
@@ -82,6 +85,7 @@ class LoadResult(NamedTuple):
     """Whether the problem lasts until somebody changes a file."""
     imports: tuple[str, ...] = ()
     """The other files and directories whose change needs a new process."""
+    modules: tuple[SavedModule, ...] = ()
     request_waits: bool = False
     has_response: bool = False
     response_waits: bool = False

@@ -90,7 +90,7 @@ class AdapterProcess:
         assert context.surroundings is not None
         self._end_task = context.surroundings.tasks.start(self._run)
 
-    async def wait_loaded(self) -> str:
+    async def wait_setup(self) -> str:
         """Wait for the end of the setup. Returns the problem, or "". Cancellation: the process ends."""
         try:
             with real_time():
@@ -206,6 +206,7 @@ class AdapterProcess:
                 logging.root.handle(logging.root.makeRecord(name, level, "", 0, text, (), None, extra=fields))
             case messages.OUTPUT, name, text if (stream := getattr(sys, name)) is not None:
                 stream.write(text)
+                stream.flush()
             case messages.STARTED, messages.VERSION:
                 self._load_scope.deadline = trio.current_time() + LOAD_TIMEOUT
                 self._send((messages.LOAD, *self.program))

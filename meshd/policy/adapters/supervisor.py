@@ -1,7 +1,7 @@
 """Decides which process serves a threaded adapter.
 
 One job starts a process for each new version of the files or the Adapter. Another replaces a process that has failed,
-with the same version, because the file may be invalid by then. The old process is retired when the new one is ready.
+with the same version, because the files may be invalid by then. The old process is retired when the new one is ready.
 """
 
 from __future__ import annotations
@@ -87,12 +87,20 @@ class AdapterSupervisor:
         self._problems.set(REPLACED_ADAPTER, self._resource, "")
         self._notify()
 
+    async def wait_setup(self) -> str:
+        """Wait for the first attempt to load the code. Returns its problem, or ""."""
+        while self._awaits_first_load():
+            await self._progress.wait()
+        # An Adapter for the whole mesh also selects proxies that are not meant to run filters.
+        if self._process is not None or self._is_closed or not self._file.origin:
+            return ""
+        return f"cannot load the Python filter of {self._resource}: {self._file.problem}"
+
     # Requests.
 
     async def find_process(self, seconds: float) -> AdapterProcess | str:
         """The process for a call, or why there is none. The call may wait ``seconds`` for a successor."""
-        while self._awaits_first_load():
-            await self._progress.wait()
+        await self.wait_setup()
         if self._awaits_successor():
             with trio.move_on_after(seconds):
                 while self._awaits_successor():
@@ -179,7 +187,7 @@ class AdapterSupervisor:
         process = self._start(
             Program(self._file.origin, self._source, self._file.name, settings, specification.threads)
         )
-        problem = await process.wait_loaded()
+        problem = await process.wait_setup()
         self._imports.end_load(process.loaded.imports, has_failed=bool(problem))
         if problem:
             self._file.note_failure(problem)
@@ -237,8 +245,8 @@ class AdapterSupervisor:
         self._failed_at = now
 
     async def _restart(self, failed: AdapterProcess) -> None:
-        process = self._start(failed.program)
-        problem = await process.wait_loaded()
+        process = self._start(failed.program._replace(modules=failed.loaded.modules))
+        problem = await process.wait_setup()
         if self._process is not failed:
             # A new version was faster.
             process.retire()

@@ -94,9 +94,13 @@ async def serving_pid(proxy):
 
 
 async def test_a_crash_fails_closed_and_the_last_good_version_returns(nursery, autojump_clock, start, tmp_path, caplog):
-    proxy = await start(nursery, HOOKS, THREADED)
+    (tmp_path / "helpers").mkdir()
+    (tmp_path / "helpers/__init__.py").touch()
+    (tmp_path / "helpers/db.py").touch()
+    proxy = await start(nursery, HOOKS + "import helpers.db", THREADED)
     first = await serving_pid(proxy)
     (tmp_path / "rule.py").unlink()
+    (tmp_path / "helpers/db.py").write_text("invalid(")
     assert await proxy.status("/crash") == 500
     assert "its process ended with exit code 3" in [vars(each).get("error") for each in caplog.records]
     assert await proxy.status() == 200
@@ -157,7 +161,7 @@ async def test_stuck_and_growing_processes_are_replaced(nursery, autojump_clock,
 
 @pytest.mark.slow
 async def test_replaced_code_is_closed_after_its_last_request(nursery, autojump_clock, start, events, tmp_path):
-    proxy = await start(nursery, HOOKS.replace("N", "1"), THREADED)
+    proxy = await start(nursery, HOOKS.replace("N", "1") + "log = open(here / 'log', 'w'); log.write('a')", THREADED)
     nursery.start_soon(proxy.status, "/wait")
     await wait_until(lambda: "waiting" in events())
     (tmp_path / "rule.py").write_text(HOOKS.replace("N", "22"))
@@ -168,6 +172,7 @@ async def test_replaced_code_is_closed_after_its_last_request(nursery, autojump_
     proxy.load("")
     await wait_until(lambda: not children(proxy))
     assert events() == ["setup 1", "waiting", "setup 22", "returned", "response 1", "teardown 1", "teardown 22"]
+    assert (tmp_path / "log").read_text() == "a"
 
 
 @pytest.mark.slow
