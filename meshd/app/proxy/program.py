@@ -180,6 +180,7 @@ class Proxy:
     _unregistered: bool = attrs.field(default=False, init=False)
     _handed_over: bool = attrs.field(default=False, init=False)
     """Whether another process serves in our place."""
+    _has_predecessor: bool = attrs.field(default=False, init=False)
     _on_ready: Callable[[], None] = attrs.field(default=lambda: None, init=False)
 
     def registry(self) -> Registry:
@@ -194,6 +195,7 @@ class Proxy:
     async def run(self, deps: ProcessDependencies) -> None:
         """Start, and serve until cancelled or until a request of the admin interface stops it."""
         self._on_ready = deps.on_ready
+        self._has_predecessor = self.settings.takeover and deps.resources.opening is not None
         for name, problem in unused_settings(self.settings, os.environ).items():
             logger.warning("%s", problem)
             process_problems().set(UNUSED_SETTING, name, problem)
@@ -740,6 +742,9 @@ class Proxy:
                 logger.info("not ready yet: %s", reason)
                 logged = reason
             await trio.sleep(READY_POLL_INTERVAL)
+        # Workers do this themselves.
+        if self._has_predecessor and self._data_plane is None and (problem := await engine.wait_filters()):
+            raise StartError(problem, exit_code=ConfigError.exit_code)
         self.accepts_traffic.set()
         self._on_ready()
         logger.info(
