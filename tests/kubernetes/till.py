@@ -20,7 +20,7 @@ def write_chart(node):
     settings = {"minReadySeconds": MIN_READY, "strategy": {"rollingUpdate": {"maxSurge": "100%", "maxUnavailable": 0}}}
     deployment = workload("Deployment", "till", template({"app": "till"}, web), replicas=2, **settings)
     # A busy machine delays one pod more than another.
-    spec = "{steps: [25], stepDuration: 2s, maxErrorIncrease: 30, maxLatencyFactor: 1000}"
+    spec = "{steps: [50], stepDuration: 2s, maxErrorIncrease: 30, maxLatencyFactor: 1000}"
     service = app_service("till", "{name: http, port: 80, targetPort: 8080}", namespace="shop")
     templates = node.directory / "till/templates"
     templates.mkdir(parents=True, exist_ok=True)

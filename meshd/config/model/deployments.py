@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from meshd.config.extensions.rollout import Rollout
-from meshd.config.kinds.fields import look_up
+from meshd.config.kinds.fields import look_up, look_up_text
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.model.codes import Code
 
@@ -32,9 +32,17 @@ UNKNOWN_REPLICAS: Final = 100
 """A file without ``replicas`` usually has an autoscaler, so its settings must fit any number."""
 
 
-def deployment_problems(rollout: Rollout, specs: Mapping[str, Any]) -> Iterator[Problem]:
-    """Yield the problems of a Rollout. ``specs``: those of its service's Deployments by name, as frozen data."""
-    if any(look_up(each, "selector", "matchLabels", "version") for each in specs.values()):
+def deployment_problems(rollout: Rollout, specs: Mapping[str, Any], *, is_in_place: bool = False) -> Iterator[Problem]:
+    """Yield the problems of a Rollout.
+
+    Args:
+        rollout: The Rollout.
+        specs: Those of its service's Deployments by name, as frozen data.
+        is_in_place: Whether one of them is known to have had several versions.
+    """
+    labels = {name: look_up_text(each, "selector", "matchLabels", "version") for name, each in specs.items()}
+    is_named_by_version = any(label and name.endswith(label) for name, label in labels.items())
+    if len(set(labels.values())) > 1 or (is_named_by_version and not is_in_place):
         # Each version has its own Deployment.
         return
     duration = math.ceil(len(rollout.percentages) * rollout.stepDuration + rollout.confirmation_time)
@@ -48,7 +56,10 @@ def deployment_problems(rollout: Rollout, specs: Mapping[str, Any]) -> Iterator[
         if _number(spec, "progressDeadlineSeconds", DEFAULT_PROGRESS_DEADLINE) < min_ready + SUGGESTED_MARGIN:
             settings += f", `progressDeadlineSeconds: {min_ready + SUGGESTED_MARGIN}`"
         reason = f"the Deployment {name} does not run both versions in full for the {duration} s of a release"
-        yield REMOVES_OLD_PODS.problem(("spec",), f"{reason}: give it {settings} and `minReadySeconds: {min_ready}`")
+        hint = (
+            f"give it {settings} and `minReadySeconds: {min_ready}`, and give Helm or Flux a longer timeout than that"
+        )
+        yield REMOVES_OLD_PODS.problem(("spec",), f"{reason}: {hint}")
 
 
 def _keeps_old_pods(spec: Any) -> bool:

@@ -70,6 +70,12 @@ def events_of(existing: Mapping[str, Any], status: Mapping[str, Any], now: str) 
     """Yield an Event for each thing that a new status tells about the object ``existing``."""
     before, metadata = existing.get("status") or {}, existing["metadata"]
     news = []
+    if (
+        before.get("phase") == _STARTING
+        and before.get("stable")
+        and before.get("canary") not in (status["stable"], status["canary"])
+    ):
+        news.append(("Warning", "NeverReady", f"{before.get('canary')} was replaced before it became ready"))
     if any(status[name] != before.get(name) for name in _STATE_FIELDS):
         has_failed = any((each["type"], each["status"]) == ("Failed", "True") for each in status["conditions"])
         news.append(("Warning" if has_failed else "Normal", status["phase"], status["message"]))

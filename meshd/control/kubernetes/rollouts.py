@@ -103,7 +103,8 @@ class RolloutReporter:
         for name in summary.deployments:
             if deployment := await fetch_optional(self.server, f"{collection}/{quote(name, safe='')}"):
                 specs[name] = freeze(deployment.get("spec"))
-        findings = (problem_finding(each, document) for each in deployment_problems(document.resource, specs))
+        problems = deployment_problems(document.resource, specs, is_in_place=summary.is_in_place)
+        findings = (problem_finding(each, document) for each in problems)
         report.findings = self.unsuppressed(findings, (document,))
 
     async def _write(self, report: _Report, summary: RolloutSummary) -> None:

@@ -42,12 +42,15 @@ class Build:
     """The name of the Deployment, or of the service in Compose."""
     place: str = ""
     """The cluster or machine of the owner."""
+    is_of_deployment: bool = False
     restarted_at: str = ""
     content: str = ""
     """``RESTARTED_AT`` and ``POD_CONTENT`` of its pods."""
     version: str = ""
     """The name from ``naming.py``. The following fields are set there too."""
     was_stable: bool = False
+    is_restored: bool = False
+    """Whether its Deployment is returning to it, as after ``helm rollback``."""
     gone_at: float = 0.0
     """When its version lost the last instance, ready or not; 0 while it has one."""
 
@@ -73,7 +76,6 @@ class Instance:
     """Seconds since the epoch; 0 if it is unknown."""
     has_build: bool = True
     """False if only its label can tell its version, as with systemd."""
-    is_pod: bool = False
     is_ready_pod: bool = False
 
 
@@ -121,6 +123,7 @@ def _of_pod(pod: Document) -> Instance:
         tag=image_tag(next(images, "")),
         owner=controller_of(pod.name, pod.labels),
         place=pod.cluster,
+        is_of_deployment=True,
         restarted_at=to_label_value(pod.annotations.get(RESTARTED_AT, "")),
         content=look_up_text(pod.status, POD_CONTENT),
     )
@@ -128,7 +131,7 @@ def _of_pod(pod: Document) -> Instance:
     is_ready = any(
         (look_up_text(each, "type"), look_up_text(each, "status")) == ("Ready", "True") for each in conditions
     )
-    return Instance(build, epoch_seconds(pod.creation_timestamp), is_pod=True, is_ready_pod=is_ready)
+    return Instance(build, epoch_seconds(pod.creation_timestamp), is_ready_pod=is_ready)
 
 
 def _of_labels(labels: Mapping[str, str]) -> Instance:

@@ -1,7 +1,7 @@
 """Decides to which version each build belongs, and names new versions. Pure.
 
 The decision is stored, so a name never changes, and all other modules know only versions. A new build is a new
-version, unless it is older than the stored builds, only restarts its predecessor, or joins the version of another owner.
+version, unless it is older than the stored builds, repeats a known content, or joins the version of another owner.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def follow_builds(progress: Progress, instances: Sequence[Instance], now: float)
     if not progress.builds:
         return progress
     for version in _redeployed_versions(progress, instances):
-        progress = progress.with_redeployed(version, now)
+        progress = _with_redeployed(progress, version, now)
     return attrs.evolve(progress, builds=_updated_builds(progress, instances, now))
 
 
@@ -63,25 +63,45 @@ def _choose_version(
     if not build.id or (is_early and build.label in progress.versions):
         # The stored versions are labels, from before an upgrade.
         return build.label
-    keys = {each.build.key for each in instances}
-    own = [each for each in progress.builds if each.has_same_owner(build)]
-    predecessors = [each for each in own if each.key in keys] or own
-    if predecessors and _may_restart(build, predecessors[-1]):
-        if not build.content and not instance.is_ready_pod:
-            # Its tag may lead to another image, which the node has not pulled yet.
-            return None
-        if build.content and build.content == predecessors[-1].content:
-            return predecessors[-1].version
-    version = _shared_version(build, progress, is_early=is_early)
+    originals = _possible_originals(build, progress, instances)
+    if originals and not build.content and not instance.is_ready_pod:
+        # Its tag may lead to another image, which the node has not pulled yet.
+        return None
+    version = _copied_version(build, originals, progress)
+    if version is None:
+        version = _shared_version(build, progress, is_early=is_early)
     if version is None:
         version = _labelled_version(build, progress, instances)
     return _unused_name(build, progress) if version is None else version
 
 
-def _may_restart(build: Build, predecessor: Build) -> bool:
-    """Pods get a new sidecar with ``kubectl rollout restart``, which changes their template."""
-    is_alike = (build.label, build.tag) == (predecessor.label, predecessor.tag)
-    return is_alike and build.restarted_at != predecessor.restarted_at
+def _possible_originals(build: Build, progress: Progress, instances: Sequence[Instance]) -> list[Build]:
+    """Return the builds whose content a new pod template may repeat, because it is a restart or a further Deployment.
+
+    Pods get a new sidecar with ``kubectl rollout restart``, which changes their template.
+    """
+    own = [each for each in progress.builds if each.has_same_owner(build)]
+    if own:
+        # Kubernetes removes the pods of an unfinished update first, so later builds count even without pods.
+        keys = {each.build.key for each in instances}
+        oldest = next((index for index, each in enumerate(own) if each.key in keys), -1)
+        candidates = own[oldest:]
+        if any(each.restarted_at == build.restarted_at for each in candidates):
+            return []
+    else:
+        candidates = [each for each in progress.builds_of(progress.stable) if each.content and build.is_of_deployment]
+    return [each for each in candidates if (each.label, each.tag) == (build.label, build.tag)]
+
+
+def _copied_version(build: Build, originals: Sequence[Build], progress: Progress) -> str | None:
+    """Return the version with the content of a build, if there is only one. The content lacks some settings."""
+    versions = {each.version for each in originals if each.content in ("", build.content)}
+    if not build.content or len(versions) != 1:
+        return None
+    (version,) = versions
+    replaces_stable = any(map(build.has_same_owner, progress.builds_of(progress.stable)))
+    # The user may have repaired a Secret, or a service that the failed version needs.
+    return None if version in progress.failed_versions and replaces_stable else version
 
 
 def _shared_version(build: Build, progress: Progress, *, is_early: bool) -> str | None:
@@ -131,14 +151,22 @@ def _unused_name(build: Build, progress: Progress) -> str:
     return f"{prefix}-{build.id}" if name in names else name
 
 
+def _with_redeployed(progress: Progress, version: str, now: float) -> Progress:
+    own = progress.builds_of(version)
+    if version in progress.failed_versions or not any(each.was_stable for each in own):
+        return progress.with_redeployed(version, now)
+    # A return to a version that has worked is a rollback, which no verdict may stop.
+    builds = (attrs.evolve(each, is_restored=each in own and each.is_of_deployment) for each in progress.builds)
+    return attrs.evolve(progress, builds=tuple(builds))
+
+
 def _redeployed_versions(progress: Progress, instances: Sequence[Instance]) -> list[str]:
-    """Return the versions without a promotion that were removed, and are now meant to replace the stable one again."""
+    """Return the inactive versions that were removed, and are now meant to replace the stable one again."""
     stable_builds, versions = progress.builds_of(progress.stable), []
     for inactive in progress.inactive:
         builds = progress.builds_of(inactive.version)
         gone_at = max((each.gone_at for each in builds), default=0.0)
-        # A return to a version that has worked is a rollback, which no verdict may stop.
-        if not gone_at or (any(each.was_stable for each in builds) and not inactive.failed):
+        if not gone_at:
             continue
         oldest = next((each for each in instances if progress.version_of(each.build.key) == inactive.version), None)
         if oldest is None or oldest.created < gone_at - TIME_PRECISION:
@@ -157,7 +185,11 @@ def _updated_builds(progress: Progress, instances: Sequence[Instance], now: floa
         is_stable = build.version == progress.stable
         gone_at = 0.0 if is_stable or build.version in running else build.gone_at or now
         content = contents.get(build.key, build.content)
-        builds.append(attrs.evolve(build, content=content, was_stable=build.was_stable or is_stable, gone_at=gone_at))
+        was_stable = build.was_stable or is_stable
+        is_restored = build.is_restored and not (is_stable or gone_at)
+        builds.append(
+            attrs.evolve(build, content=content, was_stable=was_stable, is_restored=is_restored, gone_at=gone_at)
+        )
     # The stable version may only be restarting.
     keys.update(each.key for each in progress.builds_of(progress.stable)[-MAX_GONE_BUILDS:])
     forgotten = [each for each in builds if each.key not in keys][:-MAX_GONE_BUILDS]
@@ -177,6 +209,6 @@ def withheld_versions(progress: Progress, instances: Sequence[Instance]) -> tupl
     ready = {each.build for each in instances if each.is_ready_pod}
     serving = [each for each in ready if progress.version_of(each.key) == progress.stable]
     failed = progress.failed_versions
-    pods = {each.build.key for each in instances if each.is_pod}
+    pods = {each.build.key for each in instances if each.build.is_of_deployment}
     builds = (each for each in progress.builds if each.version in failed and each.key in pods)
     return tuple(sorted({each.version for each in builds if any(map(each.has_same_owner, serving))}))

@@ -223,6 +223,12 @@ def _with_substitute(progress: Progress, facts: Facts) -> Progress:
     """While an earlier version replaces the stable instances one by one, it gets the share of those that have left."""
     stable = facts.capacity(progress.stable)
     spare = progress.spare_versions(facts.ready)
+    for build in progress.builds:
+        if build.is_restored and build.version in spare:
+            # The stable pods leave only after `minReadySeconds`, and a rollback must not wait that long.
+            restored = facts.capacity(build.version)
+            share = 100 * restored / (stable + restored)
+            return attrs.evolve(progress, substitute=build.version, percent=bounded_percent(share))
     grown = [each for each in spare if facts.capacity(each) > facts.settled.get(each, 0)]
     if not grown or stable >= facts.peak:
         return attrs.evolve(progress, substitute=None, percent=0)

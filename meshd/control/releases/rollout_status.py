@@ -27,6 +27,8 @@ class RolloutSummary:
     row: RolloutRow
     deployments: tuple[str, ...]
     """The owners of its service's pods in the control plane's cluster."""
+    is_in_place: bool = False
+    """Whether one of them has had several versions."""
 
 
 def rollout_row(

@@ -319,8 +319,11 @@ class Rollouts:
         """Yield the Rollouts that do not come from a label."""
         for key, watch in self._watches.items():
             if not watch.document.derived:
-                owners = {each.build.owner for each in watch.instances if each.is_pod and not each.build.place}
-                yield RolloutSummary(watch.document, self._row(key, watch), tuple(sorted(owners)))
+                builds = (each.build for each in watch.instances)
+                owners = {each.owner for each in builds if each.is_of_deployment and not each.place}
+                versions = grouped({(each.owner, each.version) for each in watch.progress.builds})
+                is_in_place = any(len(versions.get(each, ())) > 1 for each in owners)
+                yield RolloutSummary(watch.document, self._row(key, watch), tuple(sorted(owners)), is_in_place)
 
     def may_decide(self) -> bool:
         """Whether this control plane is the one that decides."""

@@ -21,7 +21,7 @@ BUILD_CREATED: Final = "meshd.dev/build-created"
 RESTARTED_AT: Final = "kubectl.kubernetes.io/restartedAt"
 """The annotation that ``kubectl rollout restart`` writes into a pod template."""
 POD_CONTENT: Final = "contentDigest"
-"""The control plane adds this field to the status of a pod: a digest of its pulled images, commands and variables."""
+"""The control plane adds this field to the status of a pod: a digest of its pulled images and main settings."""
 
 ID_LENGTH: Final = 12
 """As in the short IDs of Docker."""

@@ -80,6 +80,12 @@ async def test_a_deployment_without_the_settings_is_reported_until_it_has_them(n
     assert control.reporter.findings() == ()
 
 
+async def test_a_version_that_never_became_ready_leaves_a_warning(nursery, autojump_clock):
+    control = ControlPlane(nursery)
+    await control.events(phase="stable", canary=None, unready=("1.1",))
+    assert ("Warning", "NeverReady") in await control.events(unready=())
+
+
 async def test_the_status_survives_a_missing_right_and_a_conflict(nursery, autojump_clock, caplog):
     control = ControlPlane(nursery)
     control.cluster.refuse = {"deployments": (403, {}), "PUT": (409, {})}

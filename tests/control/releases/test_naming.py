@@ -30,7 +30,7 @@ NEW = Progress(*KEY)
 
 
 def instance(build_id, tag="latest", label="", owner="web", created=200, **more):
-    return Instance(Build(label, build_id, tag, owner, **more), created, is_pod=True, is_ready_pod=True)
+    return Instance(Build(label, build_id, tag, owner, is_of_deployment=True, **more), created, is_ready_pod=True)
 
 
 def stable(*instances, progress=NEW):
@@ -73,6 +73,7 @@ def test_the_tag_of_an_image(image, tag):
         (instance("a"), instance("b", place="second"), ["latest", "latest"]),
         (instance("a", label="v1"), instance("b", label="v1", owner="east"), ["v1", "v1"]),
         (instance("a", "1.0", "v1"), instance("b", "1.1", "v1", "copy"), ["v1", "1.1"]),
+        (instance("a", content="1"), instance("b", owner="spot", content="1"), ["latest", "latest"]),
         # The old container has a sidecar of 0.4.0.
         (instance("", "", "v1", ""), instance("b", "1.1", "v1"), ["v1", "1.1"]),
         (instance("", "", "v1", ""), instance("b", "1.1", "v1", created=50), ["v1", "v1"]),
@@ -94,6 +95,17 @@ def test_an_edit_of_the_old_deployment_does_not_release_it_over_the_new_one():
     progress = stable(old, new).promote("v2", "anna", 150)
     edits = instance("c", label="v1"), instance("d", label="v2", owner="copy")
     assert versions(progress, old, new, *edits) == ["v1", "v2", "v1", "v2-d"]
+
+
+@pytest.mark.parametrize("has_pods", [True, False])
+@pytest.mark.parametrize(
+    ("failed", "restarted", "expected"), [("1", "1", "latest-c"), ("2", "2", "latest-c"), ("2", "1", "latest")]
+)
+def test_a_restart_is_judged_if_it_may_have_the_failed_template(has_pods, failed, restarted, expected):
+    instances = instance("a", content="1"), instance("b", content=failed)
+    progress = stable(*instances).begin("latest-b", 200).fail("errors", "", 200)
+    restart = instance("c", content=restarted, restarted_at="now")
+    assert versions(progress, *instances[: 1 + has_pods], restart)[-1] == expected
 
 
 def test_an_upgrade_keeps_a_stored_release():
@@ -261,6 +273,17 @@ async def test_failed_pods_are_unready_only_while_stable_ones_serve(cluster, aut
     cluster.add("a", "1.0", ready=False)
     await cluster.run()
     assert not cluster.is_withheld("b")
+
+
+async def test_the_rollback_of_a_deployment_gets_requests_at_once(cluster, autojump_clock):
+    cluster.add("b", "1.1")
+    await cluster.run()
+    await cluster.rollouts.command(RolloutRequest("promote", "shop"), "anna")
+    assert "1.0" not in (await cluster.run()).message
+    del cluster.pods["a"]
+    await cluster.run()
+    cluster.add("a", "1.0")
+    assert (await cluster.run()).message.endswith("1.0 is replacing its instances, and gets 50%")
 
 
 async def test_a_withheld_version_can_be_retried(cluster, autojump_clock):

@@ -83,7 +83,10 @@ def _content_field(metadata: Mapping[str, Any], spec: Mapping[str, Any], status:
     if TEMPLATE_HASH not in (metadata.get("labels") or {}):
         return {}
     images = {each.get("name"): each.get("imageID") for each in status.get("containerStatuses") or ()}
-    content = []
+    # Other annotations and volumes differ between the pods of one template.
+    annotations = metadata.get("annotations") or {}
+    content: list[object] = [{name: text for name, text in annotations.items() if "checksum" in name}]
+    content.extend(filter(None, (_select_fields(each, ("configMap", "secret")) for each in spec.get("volumes") or ())))
     for container in spec.get("containers") or ():
         settings = _select_fields(container, ("name", "command", "args", "env", "envFrom"))
         if settings.get("name") == PROXY:

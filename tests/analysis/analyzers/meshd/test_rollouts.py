@@ -57,8 +57,9 @@ SURGE = "strategy: {rollingUpdate: {maxSurge: 100%, maxUnavailable: 0}}"
         ("minReadySeconds: 450, replicas: 4, strategy: {rollingUpdate: {maxSurge: 4}}", True),
         ("minReadySeconds: x, replicas: [], strategy: 1", True),
         ("selector: {matchLabels: {version: v2}}", False),
+        ("selector: {matchLabels: {version: stable}}", True),
     ],
 )
 def test_a_deployment_must_keep_its_old_pods(settings, is_reported):
-    deployment = resource("Deployment", "shop", f"{{{settings}, template: {{metadata: {{labels: {{app: shop}}}}}}}}")
+    deployment = resource("Deployment", "shop-v2", f"{{{settings}, template: {{metadata: {{labels: {{app: shop}}}}}}}}")
     assert codes(check_rollouts, ROLLOUT, SERVICE, deployment) == ["MD0218"] * is_reported
