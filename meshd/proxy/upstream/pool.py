@@ -148,10 +148,18 @@ class Connector:
                 and connection.unresponsive()
             ):
                 drop_free()
+                self._drop_idle_at(connection.peer)
                 connection.abort(ConnectionLost("the host no longer acknowledges data"))
         self._checking = bool(self.pooled)
         if self._checking:
             self.timers.at(next_tick(CHECK_INTERVAL), self._check)
+
+    def _drop_idle_at(self, address: Address) -> None:
+        """An east-west gateway has connections of many hosts, and each would make another request wait."""
+        if self._gateways is not None:
+            for pooled, drop_free in tuple(self.pooled.items()):
+                if not pooled.dropped and pooled.client.connection.peer == address:
+                    drop_free()
 
     async def open(self, cluster: Cluster, host: Host) -> ClientConnection:
         """An HTTP connection to a host, within the connect timeout of the cluster (which includes TLS, as in Envoy).
