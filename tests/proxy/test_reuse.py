@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, closing
-from functools import cache
+from functools import cache, partial
 from random import Random
 
 import attrs
@@ -17,7 +17,7 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConnectionLost
-from meshd.net.address import Address
+from meshd.net.address import Address, is_loopback
 from meshd.net.memory import MemoryNetwork
 from meshd.net.tcp import socket_of
 from meshd.protocol.snapshot.cluster import RemoteNetwork
@@ -27,12 +27,11 @@ from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
 from meshd.proxy.upstream.reuse import ACCEPT_TIMEOUT, IDLE_TIMEOUT, MAX_AGE, MAX_IDLE_PER_HOST
-from tests.robustness.chaos.simulation.networks import OnSockets
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_crl
 from tests.support.builders.resources import joined, mesh_config, resource
 from tests.support.builders.tls import CA, OTHER_CA, IdentityHolder, issue
-from tests.support.fakes.connections import both, open_sockets, receive_all, receive_exactly, until
+from tests.support.fakes.connections import LOOPBACK, both, open_sockets, receive_all, receive_exactly, until
 from tests.support.mesh.engine import EPOCH, RunningProxy
 from tests.support.system.programs import needs_linux
 
@@ -61,6 +60,24 @@ def snapshot(name, *texts, port_name="tcp"):
     ports = (PORT,) if name == "db" else ()
     attributes = ProxyAttributes(service_account=name, labels=[("app", name)], address=HOSTS[name], app_ports=ports)
     return compile_snapshot(mesh, attributes)
+
+
+@attrs.frozen
+class LoopbackMachine:
+    """Replaces the addresses of the configuration with free ports of real sockets."""
+
+    sockets: object
+    addresses: dict
+    host: str
+
+    def listen(self, address):
+        listener = self.sockets.listen(LOOPBACK)
+        self.addresses[self.host, address.port] = listener.address
+        return listener
+
+    async def connect(self, address, source=""):
+        host = self.host if is_loopback(address.host) else address.host
+        return await self.sockets.connect(self.addresses[host, address.port])
 
 
 class Sidecars:
@@ -156,7 +173,7 @@ async def sidecars(nursery, network):
 @pytest.fixture
 async def on_sockets(nursery):
     with ExitStack() as stack:
-        yield await start_sidecars(nursery, OnSockets(await open_sockets(nursery)).for_proxy, stack)
+        yield await start_sidecars(nursery, partial(LoopbackMachine, await open_sockets(nursery), {}), stack)
 
 
 def wire_between(network):

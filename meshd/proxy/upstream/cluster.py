@@ -359,7 +359,7 @@ class Upstream(Members):
             # Loaded here because ``tcpConnectionReuse`` is off by default.
             from meshd.proxy.upstream.reuse import TcpPool
 
-            connector.tcp_pool = TcpPool(connector)
+            connector.tcp_pool = TcpPool(connector.open_tcp, connector.tls, connector.timers)
         return connector.tcp_pool
 
     def closed_tcp(self, host: Host) -> None:

@@ -6,6 +6,7 @@ neither. ``proxy/downstream/reuse.py`` is the server's side.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -15,12 +16,12 @@ from meshd.errors import strip_traceback
 from meshd.net.abc import Connection
 from meshd.net.reuse.connection import CONNECTION_ERRORS, ReusableConnection, Stream
 from meshd.net.tcp import socket_of
-from meshd.net.timers import Timer
+from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.cluster import Cluster
-from meshd.protocol.snapshot.names import REUSE_ALPN, REUSE_OFFER
+from meshd.protocol.snapshot.names import REUSE_ALPN, REUSE_OFFER, TCP_OFFER
 from meshd.proxy.overload import TLS_CONNECTION_SIZE
+from meshd.proxy.tls.provider import TlsProvider
 from meshd.proxy.upstream.endpoint import Host
-from meshd.proxy.upstream.pool import Connector
 from meshd.units import SECONDS
 
 MAX_IDLE_PER_HOST: Final = 16
@@ -31,6 +32,9 @@ MAX_AGE: Final = 60 * SECONDS
 """An older connection gets no further stream, because firewalls and load balancers decide only about new connections."""
 ACCEPT_TIMEOUT: Final = 1 * SECONDS
 """Without a response in this time, a new connection replaces the idle one (the first timeout of TCP)."""
+
+Connect = Callable[[Cluster, Host, tuple[str, ...]], Awaitable[Connection]]
+"""Opens a new connection with this ALPN offer."""
 
 
 def _allows_reuse(cluster: Cluster, host: Host) -> bool:
@@ -58,8 +62,10 @@ class _KeptConnection:
 class TcpPool:
     """The idle connections of an engine. Created for the first connection that may be reused."""
 
-    def __init__(self, connector: Connector) -> None:
-        self._connector = connector
+    def __init__(self, connect: Connect, tls: TlsProvider, timers: Timers) -> None:
+        self._connect = connect
+        self._tls = tls
+        self._timers = timers
         self._idle: dict[_KeptConnection, Timer] = {}
         """With their idle timers, the most recently used one last."""
         self._generation = 0
@@ -67,7 +73,7 @@ class TcpPool:
     async def open(self, cluster: Cluster, host: Host) -> Connection:
         """As ``Connector.open_tcp``, but without a handshake if there is an idle connection."""
         if not _allows_reuse(cluster, host):
-            return await self._connector.open_tcp(cluster, host)
+            return await self._connect(cluster, host, TCP_OFFER)
         kept = self._take(cluster, host)
         if kept is not None:
             stream = await self._open_stream(kept)
@@ -76,7 +82,7 @@ class TcpPool:
             # The others have most likely failed for the same reason.
             self.close_host(host)
         generation = self._generation
-        connection = await self._connector.open_tcp(cluster, host, REUSE_OFFER)
+        connection = await self._connect(cluster, host, REUSE_OFFER)
         if connection.tls is None or connection.tls.alpn != REUSE_ALPN:
             return connection
         reusable = ReusableConnection(connection, is_client=True)
@@ -104,7 +110,7 @@ class TcpPool:
         for kept in reversed(self._idle_of(host)):
             is_young = trio.current_time() < kept.opened_at + MAX_AGE
             has_same_settings = kept.cluster is cluster or kept.cluster == cluster
-            if is_young and has_same_settings and self._connector.tls.is_still_valid(kept.reusable.secured):
+            if is_young and has_same_settings and self._tls.is_still_valid(kept.reusable.secured):
                 self._remove(kept)
                 return kept
             self._close(kept)
@@ -115,7 +121,7 @@ class TcpPool:
         reusable = kept.reusable
         timeout = min(ACCEPT_TIMEOUT, kept.cluster.limits.connect_timeout)
         # A timer costs much less than a cancel scope.
-        timer = self._connector.timers.after(timeout, reusable.close, reusable.secured)
+        timer = self._timers.after(timeout, reusable.close, reusable.secured)
         try:
             return await reusable.open_stream()
         except CONNECTION_ERRORS as error:
@@ -139,7 +145,7 @@ class TcpPool:
         if len(self._idle) >= MAX_IDLE:
             self._close(next(iter(self._idle)))
         close = partial(self._close, kept)
-        self._idle[kept] = self._connector.timers.after(IDLE_TIMEOUT, close, kept.reusable.secured)
+        self._idle[kept] = self._timers.after(IDLE_TIMEOUT, close, kept.reusable.secured)
         kept.reusable.secured.on_hangup = close
 
     def _should_keep(self, kept: _KeptConnection) -> bool:
