@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 from urllib.parse import quote
 
@@ -13,9 +13,8 @@ import trio
 
 from meshd.certs.spiffe.svid import utc_text
 from meshd.config.kinds.fields import freeze
-from meshd.config.model.deployments import deployment_problems
-from meshd.config.model.findings import Finding, problem_finding
-from meshd.config.yaml.document import Document, Key
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Key
 from meshd.control.kubernetes.rollout_status import events_of, status_of
 from meshd.control.kubernetes.status import path_of
 from meshd.control.releases.rollout_status import RolloutSummary
@@ -56,14 +55,14 @@ class RolloutReporter:
         server: The cluster.
         summaries: Returns the Rollouts that are its objects.
         may_write: Whether this control plane writes.
-        unsuppressed: Returns the findings that no annotation of these resources suppresses.
+        analyze: Returns the findings of a Rollout, from the specs of its Deployments by name.
         wall_clock: Seconds since 1970.
     """
 
     server: ApiServer
     summaries: Callable[[], Iterable[RolloutSummary]]
     may_write: Callable[[], bool]
-    unsuppressed: Callable[[Iterable[Finding], Iterable[Document]], tuple[Finding, ...]]
+    analyze: Callable[[RolloutSummary, Mapping[str, object]], tuple[Finding, ...]]
     wall_clock: Callable[[], float]
     _reports: dict[Key, _Report] = attrs.field(factory=dict, init=False)
 
@@ -103,9 +102,7 @@ class RolloutReporter:
         for name in summary.deployments:
             if deployment := await fetch_optional(self.server, f"{collection}/{quote(name, safe='')}"):
                 specs[name] = freeze(deployment.get("spec"))
-        problems = deployment_problems(document.resource, specs, is_in_place=summary.is_in_place)
-        findings = (problem_finding(each, document) for each in problems)
-        report.findings = self.unsuppressed(findings, (document,))
+        report.findings = self.analyze(summary, specs)
 
     async def _write(self, report: _Report, summary: RolloutSummary) -> None:
         if not self.may_write():

@@ -6,7 +6,7 @@ import attrs
 import pytest
 import trio
 
-from meshd.app.control.changes import without_suppressed_findings
+from meshd.app.control.rollouts import deployment_findings
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.rollout_status import status_of
 from meshd.control.kubernetes.rollouts import RESYNC_INTERVAL, RolloutReporter
@@ -30,7 +30,7 @@ class ControlPlane:
             self.cluster,
             lambda: [RolloutSummary(document, self.row, ("shop",))],
             lambda: may_write,
-            without_suppressed_findings,
+            deployment_findings,
             trio.current_time,
         )
         nursery.start_soon(self.reporter.run)

@@ -6,11 +6,11 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
+from meshd.analysis.analyzers.meshd.deployments import REMOVES_OLD_PODS, deployment_problems
 from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.model.codes import Code
-from meshd.config.model.deployments import REMOVES_OLD_PODS, deployment_problems
 from meshd.config.model.discovery.kubernetes import known_workload
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
