@@ -16,7 +16,6 @@ from typing import Any, Final
 
 from meshd.envoy.networks import internal_address
 from meshd.envoy.values import Json, extension, non_empty
-from meshd.net.address import Address
 from meshd.net.protobuf import field, integer_field, struct
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Zones
 from meshd.protocol.snapshot.instances import instance_server_name
@@ -180,7 +179,7 @@ def address_text(address: Json) -> str:
     if internal := address.get("envoy_internal_address"):
         return str(internal.get("endpoint_id", ""))
     if socket := address.get("socket_address"):
-        return str(Address(socket["address"], socket["port_value"]))
+        return Endpoint(socket["address"], socket["port_value"]).name
     return ""
 
 

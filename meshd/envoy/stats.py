@@ -14,7 +14,6 @@ from typing import Final
 
 from meshd.envoy.endpoints import address_text
 from meshd.envoy.values import Json, extension
-from meshd.net.address import Address
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup
 from meshd.protocol.snapshot.matches import Direction
 
@@ -80,7 +79,7 @@ def add_endpoint_identities(assignment: Json, group: EndpointGroup, name_of: Cal
     """A load assignment whose endpoints have their identity as metadata."""
     names = {}
     for endpoint in group.endpoints:
-        text = str(Address(endpoint.host, endpoint.port)) if endpoint.via is None else endpoint.name
+        text = Endpoint(endpoint.host, endpoint.port).name if endpoint.via is None else endpoint.name
         names[text] = name_of(endpoint)
     for locality in assignment["endpoints"]:
         for each in locality["lb_endpoints"]:

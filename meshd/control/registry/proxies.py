@@ -573,7 +573,7 @@ class ProxySource:
     def _announcements(self, workloads: Sequence[Workload]) -> Sequence[Entry]:
         """The resource that describes the gateways. It stays the same object while only other workloads change."""
         gateways = (each for each in workloads if each.registration.kind == "gateway")
-        abilities = ((dict(each.labels), each.registration.routes_instances) for each in gateways)
+        abilities = ((each.namespace, dict(each.labels), each.registration.routes_instances) for each in gateways)
         entries = SourceSet.of(self.name, announcement_documents(abilities, ORIGIN)).entries
         if entries != self._announced:
             self._announced = entries

@@ -464,8 +464,8 @@ class Host:
         """The values that must stay equal so that existing connections can still be used."""
         host = endpoint.host
         if endpoint.via is not None or endpoint.address_scope or endpoint.members:
-            network = "" if endpoint.via is None else endpoint.via.name
-            host = f"{host} {network} {endpoint.address_scope} {endpoint.members}"
+            # With other gateways it is another host, so that a removed gateway keeps no connection.
+            host = f"{host} {hash(endpoint.via)} {endpoint.address_scope} {endpoint.members}"
         return (host, endpoint.port, endpoint.mtls, endpoint.identity)
 
     def begin(self) -> None:

@@ -142,11 +142,40 @@ async def test_hashes_and_server_names_are_those_of_a_local_caller(mesh):
         (await mesh.call("web", f"GET http://shop/?user={user}")).expect(status=200, body=local.body)
 
 
-async def test_an_ingress_gateway_announces_nothing(mesh):
+async def test_an_ingress_gateway_and_that_of_a_team_announce_nothing(mesh):
     add_shop(mesh)
     east_west = add_east_west_gateway(mesh, "west")
     await mesh.gateway(labels={"istio": "ingressgateway", NETWORK: "west"})
+    await mesh.gateway("trial", namespace="team", labels={"istio": "eastwestgateway", NETWORK: "west"})
     await east_west.proxy.stop()
     await mesh.settled()
     _, page = await mesh.workload("web").proxy.admin("/clusters")
     assert f"{east_west.ip}:15443" in page.decode()
+
+
+async def open_connections_through_two_gateways(mesh):
+    add_shop(mesh, ["v1", "v2", "v3", "v4"])
+    first = add_east_west_gateway(mesh, "west")
+    add_east_west_gateway(mesh, "west")
+    mesh.apply(policy("loadBalancer: {simple: ROUND_ROBIN}"))
+    await served(mesh, 4)
+    assert count_connections(mesh, first) == 2
+    return first
+
+
+def count_connections(mesh, gateway):
+    return sum(each.client.peer.port == 15443 for each in mesh.wires(gateway.ip))
+
+
+async def test_a_removed_gateway_keeps_no_connection(mesh):
+    first = await open_connections_through_two_gateways(mesh)
+    await mesh.delete("eastwest-1.yaml")
+    await served(mesh, 4)
+    assert count_connections(mesh, first) == 0
+
+
+async def test_a_disconnected_gateway_fails_only_the_request_that_finds_it(mesh):
+    first = await open_connections_through_two_gateways(mesh)
+    with mesh.unplugged(first.ip):
+        statuses = [(await mesh.call("web", "POST http://shop/")).status for _ in range(4)]
+    assert sorted(statuses) == [200, 200, 200, 503]

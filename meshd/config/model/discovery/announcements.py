@@ -31,13 +31,13 @@ _CONFIG_MAP: Final = "meshd-network-gateways"
 Labels = Mapping[str, str]
 
 
-def announcement_documents(gateways: Iterable[tuple[Labels, bool]], origin: Origin) -> tuple[Document, ...]:
-    """The resource that passes the labels and the ability of registered gateways to the model, if any has a network."""
+def announcement_documents(gateways: Iterable[tuple[str, Labels, bool]], origin: Origin) -> tuple[Document, ...]:
+    """The resource that gives the model the namespace, labels and ability of each registered gateway with a network."""
     texts = set()
-    for labels, routes_instances in gateways:
+    for namespace, labels, routes_instances in gateways:
         if labels.get(NETWORK):
             value = labels.get(INSTANCE_ROUTING, "true") if routes_instances else "false"
-            texts.add(json.dumps({**labels, INSTANCE_ROUTING: value}, sort_keys=True))
+            texts.add(json.dumps([namespace, {**labels, INSTANCE_ROUTING: value}], sort_keys=True))
     if not texts:
         return ()
     data = Map({f"gateway-{number}": text for number, text in enumerate(sorted(texts))})
@@ -55,9 +55,15 @@ def registered_announcements(
     east_west = [each for each in gateways if _has_auto_passthrough(each.resource)]
     announcements = []
     for text in document.resource.data.values():
-        labels = json.loads(text)
-        if any(_selects(gateway, labels) for gateway in east_west):
-            announcements.append((labels[NETWORK], labels[INSTANCE_ROUTING] == "true"))
+        namespace, labels = json.loads(text)
+        owners = {gateway.namespace for gateway in east_west if _selects(gateway, labels)}
+        if not owners:
+            continue
+        if labels[INSTANCE_ROUTING] != "true":
+            announcements.append((labels[NETWORK], False))
+        elif namespace in owners or namespace in SYSTEM_NAMESPACES:
+            # A team's gateway with the same labels says nothing about the one that callers reach.
+            announcements.append((labels[NETWORK], True))
     return tuple(announcements)
 
 
