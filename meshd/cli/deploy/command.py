@@ -13,8 +13,6 @@ import typer
 
 from meshd.cli.options import parsers, shared
 
-DEFAULT_TIMEOUT: Final = 1200.0
-"""Twice the time that a release with the default steps needs at one request a second."""
 DEFAULT_DRAIN_TIMEOUT: Final = 30.0
 """Source: ``terminationGracePeriodSeconds`` of Kubernetes."""
 MAX_ANSWER_SIZE: Final = 1024
@@ -49,8 +47,13 @@ def deploy(
         int, typer.Option("--probe-rate", min=1, max=100, metavar="N", help="Probes a second, for all paths together.")
     ] = 10,
     timeout: Annotated[
-        float, parsers.duration_option("--timeout", help="Keep the old version after this time.", show_default="20m")
-    ] = DEFAULT_TIMEOUT,
+        float,
+        parsers.duration_option(
+            "--timeout",
+            help="Keep the old version after this time; 0 means 20m, or more for a label with long steps.",
+            show_default="0",
+        ),
+    ] = 0.0,
     drain_timeout: Annotated[
         float,
         parsers.duration_option("--drain-timeout", help="How long a container may finish calls.", show_default="30s"),
@@ -80,8 +83,6 @@ def deploy(
     """
     from meshd.cli.deploy import release
 
-    if timeout < 1:
-        raise typer.BadParameter("it must be at least 1s", param_hint="--timeout")
     if "-" in (file or ()):
         raise typer.BadParameter("Compose reads it several times, so it cannot be standard input", param_hint="--file")
     if pull not in {"", "always", "missing", "never"}:

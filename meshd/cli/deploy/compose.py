@@ -61,6 +61,9 @@ class Compose:
     async def list_replicas(self) -> list[Replica]:
         return [each for each in await self.list_project() if each.service == self.service.name]
 
+    async def list_others(self) -> list[Replica]:
+        return [each for each in await self.list_project() if each.service != self.service.name]
+
     async def find_recreated(self) -> str:
         """Return a network or volume whose settings have changed. Compose would stop its containers to recreate it."""
         arguments = await self._up_arguments(0, "--no-start")
@@ -72,7 +75,6 @@ class Compose:
     async def replace_stopped(self, count: int, deadline: float) -> list[Replica]:
         """Create the containers of a service that does not run. They get the anonymous volumes of the stopped ones."""
         name = self.service.name
-        await self._update_dependencies(deadline)
         if await self.list_replicas():
             scale = f"--scale={name}={count}"
             await self._show(["up", "--no-start", "--no-deps", *self.image_flags, scale, name], deadline)
@@ -83,7 +85,7 @@ class Compose:
     async def create_beside(self, count: int, deadline: float) -> list[Replica]:
         """Return the containers that the file describes. Create the missing ones beside all others."""
         before = await self.list_replicas()
-        build = await self._find_build(before)
+        build = await self.find_build(before)
         if build is None:
             # Only a new container tells the build for certain: it may need a pull, and `config --hash` of some
             # versions ignores env_file.
@@ -97,16 +99,13 @@ class Compose:
         if len(new) < count:
             await self._show(await self._up_arguments(count - len(new), "--no-start", SAME_IMAGE), deadline)
             new = await self._list_build(build)
-        new = new[:count]
-        if not all(each.has_started for each in new):
-            await self._update_dependencies(deadline)
-        return new
+        return new[:count]
 
     async def _list_build(self, build: Build) -> list[Replica]:
         replicas = [each for each in await self.list_replicas() if each.build == build]
         return sorted(replicas, key=lambda each: not each.is_running)
 
-    async def _find_build(self, replicas: Sequence[Replica]) -> Build | None:
+    async def find_build(self, replicas: Sequence[Replica]) -> Build | None:
         """Return the build of a container that is up to date, if that is clear without a new one."""
         if self.image_flags or self.service.settings.get("pull_policy") not in LOCAL_PULL_POLICIES:
             return None
@@ -126,6 +125,7 @@ class Compose:
 
     async def start(self, deadline: float) -> None:
         """Start all containers of the service, after its dependencies."""
+        await self._update_dependencies(deadline)
         await self._show(await self._up_arguments(0, "--detach", SAME_IMAGE), deadline)
 
     async def _up_arguments(self, additional: int, *flags: str) -> list[str]:
@@ -167,6 +167,7 @@ class Compose:
         with suppress(DockerError):
             if "nginx: master process" in await self.docker.run("top", replica.id):
                 await self.docker.run("exec", replica.id, "nginx", "-s", "reload")
+                print_message(f"reloaded nginx in {replica.name}, because {self.service.name} has other addresses")
                 return True
         return False
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from pathlib import PurePosixPath
 from typing import Any, Final, NamedTuple
@@ -12,9 +13,20 @@ import attrs
 
 from meshd.capture.docker import containers
 from meshd.capture.docker.containers import COMPOSE_SERVICE, Container
+from meshd.config.extensions.rollout import rollout_of_label
+from meshd.errors import ConfigError
 
+DEFAULT_TIMEOUT: Final = 1200.0
+"""Twice the seconds that a release with the default steps needs at one request a second."""
 CONFIG_HASH: Final = "com.docker.compose.config-hash"
 IMAGE_DIGEST: Final = "com.docker.compose.image"
+FILE_LABELS: Final = {
+    "--file": "com.docker.compose.project.config_files",
+    "--env-file": "com.docker.compose.project.environment_file",
+}
+"""The labels in which Compose records the files of a container."""
+NO_DATA_SUFFIXES: Final = (".sock", "/etc/localtime", "/etc/timezone")
+"""Host paths that hold no data of the application, and that many projects mount without ``:ro``."""
 FIXED_ADDRESSES: Final = ("ipv4_address", "ipv6_address", "mac_address")
 
 
@@ -128,6 +140,12 @@ class Service:
         return [each for each in others if each.scale != 0 and "provider" not in each.settings]
 
     @property
+    def jobs(self) -> list[str]:
+        """The dependencies that must complete before it starts, such as a migration."""
+        dependencies = self.settings.get("depends_on") or {}
+        return [name for name, each in dependencies.items() if each["condition"] == "service_completed_successfully"]
+
+    @property
     def mounts(self) -> Iterator[Mount]:
         """An anonymous volume has no source."""
         for volume in self.settings.get("volumes") or ():
@@ -181,6 +199,27 @@ def find_conflicts(service: Service, old: Sequence[Replica], others: Sequence[Re
             break
 
 
+def find_omitted_files(old: Replica, new: Replica, flags: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yield each flag that the user may have forgotten, with a file that only the old container was created from."""
+    given = {each.partition("=")[0] for each in flags}
+    for flag, label in FILE_LABELS.items():
+        # A pipeline may check out each release into another directory.
+        names = {PurePosixPath(each).name for each in new.container.labels.get(label, "").split(",")}
+        # Compose reads this one without a flag.
+        names.add(".env")
+        for path in old.container.labels.get(label, "").split(","):
+            if path and flag not in given and PurePosixPath(path).name not in names:
+                yield flag, path
+
+
+def default_timeout(service: Service) -> float:
+    """Return the seconds for a deployment. A label with long steps needs more."""
+    with suppress(ConfigError):
+        if rollout := rollout_of_label(service.labels.get(containers.ROLLOUT, "false"), service.name):
+            return max(DEFAULT_TIMEOUT, 2 * len(rollout.percentages) * rollout.stepDuration)
+    return DEFAULT_TIMEOUT
+
+
 def shared_volumes(service: Service, old: Sequence[Replica]) -> list[str]:
     """Return the volumes and paths that one version could write while the other one uses them."""
     shared = {each for each in service.settings.get("volumes_from") or () if not each.endswith(":ro")}
@@ -189,7 +228,7 @@ def shared_volumes(service: Service, old: Sequence[Replica]) -> list[str]:
         for old_mount in old_mounts:
             if _overlap(mount.source, old_mount.source) and (mount.is_writable or old_mount.is_writable):
                 shared.add(mount.source)
-    return sorted(shared)
+    return sorted(each for each in shared if not each.endswith(NO_DATA_SUFFIXES))
 
 
 def _overlap(first: str, second: str) -> bool:

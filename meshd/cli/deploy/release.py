@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -25,7 +26,6 @@ from meshd.cli.deploy.project import Replica
 from meshd.cli.deploy.steps import Attempt, Failure, Observation, Success, Wait
 from meshd.cli.output import print_message
 from meshd.config.model.hosts import service_host
-from meshd.durations import compact_duration
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.protocol.messages.rollouts import PROGRESSING, RETRY, RolloutRequest, RolloutRow, version_name
 from meshd.text import first_names, mask_unprintable
@@ -80,6 +80,7 @@ async def deploy(options: Options, docker: Docker, confirm: Callable[[str], bool
     Cancellation: all containers continue, and the control plane still decides.
     """
     service = await read_service(docker, options.compose_flags, options.service)
+    options = attrs.evolve(options, timeout=options.timeout or project.default_timeout(service))
     mesh = await docker.list_containers(ROLE)
     container = find_control(service.project, mesh)
     async with AsyncExitStack() as stack:
@@ -100,6 +101,10 @@ async def deploy(options: Options, docker: Docker, confirm: Callable[[str], bool
         is_starting = container is not None and container.container.health == "starting"
         await release.check(confirm, RESTART_TIMEOUT if is_starting else 0)
         return await release.run(started if has_waited else None)
+
+
+def _format_limit(seconds: float) -> str:
+    return f"{seconds:g}s" if seconds % 60 else f"{seconds / 60:g}m"
 
 
 def _has_old_version(replicas: Sequence[Replica]) -> bool:
@@ -131,9 +136,9 @@ class Release:
             hint = f'add the label {ROLLOUT}: "true" to it, and run this command again'
             raise ConfigError(f"{service.name} has no Rollout: {hint}")
         old = observation.old
-        if not _has_old_version(old):
+        if not _has_old_version(old) or await self._is_up_to_date(old):
             return
-        conflicts = list(project.find_conflicts(service, old, await self.compose.list_project()))
+        conflicts = list(project.find_conflicts(service, old, await self.compose.list_others()))
         if not conflicts and (changed := await self.compose.find_recreated()):
             conflicts.append(f"the settings of {changed} have changed, so Compose would stop its containers")
         if conflicts:
@@ -145,6 +150,11 @@ class Release:
         if not self.options.renew_anon_volumes and (paths := project.anonymous_volumes(service, old)):
             problem = f"the new version of {service.name} would not get the anonymous volume at {', '.join(paths)}"
             await _require_consent(confirm, problem, "use a named volume, or allow this with --renew-anon-volumes")
+
+    async def _is_up_to_date(self, replicas: Sequence[Replica]) -> bool:
+        build = await self.compose.find_build(replicas)
+        count = project.wanted_count(self.compose.service, replicas)
+        return len(replicas) == count and all(each.is_running and each.build == build for each in replicas)
 
     async def run(self, waited_since: float | None) -> str:
         """Return the result, or raise as ``deploy``. A version that has failed after ``waited_since`` is not retried."""
@@ -185,17 +195,31 @@ class Release:
 
     async def _create(self, before: Sequence[Replica], deadline: float) -> list[Replica]:
         count = project.wanted_count(self.compose.service, before)
-        limit = compact_duration(round(self.options.timeout))
+        limit = _format_limit(self.options.timeout)
         self._print(f"deploying {self.compose.service.image}, with a time limit of {limit}")
         if not _has_old_version(before):
             return await self.compose.replace_stopped(count, deadline)
         try:
-            return await self.compose.create_beside(count, deadline)
+            new = await self.compose.create_beside(count, deadline)
         except DockerError as error:
-            for replica in await self.compose.list_replicas():
-                if not replica.has_started:
-                    await self.compose.remove(replica)
+            await self._remove_unstarted()
             raise MeshdError(f"{error}. The old version stays. {self._describe_file()}") from error
+        if not new[0].has_started:
+            await self._check_files(before[0], new[0])
+        return new
+
+    async def _check_files(self, old: Replica, new: Replica) -> None:
+        """Refuse to release the settings of too few files. Only a new container tells which ones Compose has read."""
+        for flag, path in project.find_omitted_files(old, new, self.options.compose_flags):
+            if os.path.exists(path):  # noqa: ASYNC240, PTH110 - one local file, and no error for a private one
+                await self._remove_unstarted()
+                problem = f"{old.name} was created with {path}, but the new version would not use that file"
+                raise ConfigError(f"{problem}: name each file that you want with {flag}")
+
+    async def _remove_unstarted(self) -> None:
+        for replica in await self.compose.list_replicas():
+            if not replica.has_started:
+                await self.compose.remove(replica)
 
     async def _start(self, new: Sequence[Replica], deadline: float) -> Failure | None:
         if not all(each.is_running for each in new):
@@ -211,8 +235,9 @@ class Release:
         async with trio.open_nursery() as nursery:
             while True:
                 observation = await self._observe()
-                if observation.is_released(observation.new):
+                if observation.is_released(observation.new) and not attempt.has_begun:
                     attempt = attrs.evolve(attempt, has_begun=True)
+                    await self._switch_to_virtual_address(observation.old)
                 step = steps.decide(observation, attempt)
                 if isinstance(step, RolloutRequest):
                     step = await self._request(step)
@@ -291,20 +316,28 @@ class Release:
         if steps.may_remove_new(observation):
             await self._remove(observation, (*observation.new, *steps.find_leftovers(observation)))
             result = "The old version stays"
+            if jobs := self.compose.service.jobs:
+                result += f", but the changes of {first_names(jobs)} are not undone"
         else:
             result = "Its containers stay, because no other version can take their place"
         return f"{self.options.service}: {failure.reason}. {result}. {self._describe_file()}"
 
+    async def _switch_to_virtual_address(self, old: Sequence[Replica]) -> None:
+        """In the release that adds the label, nginx would otherwise send all requests to the old containers."""
+        if has_rollout_label(self.compose.service.labels):
+            for replica in project.find_direct_callers(old, await self.compose.list_others()):
+                if is_labelled(replica.container.labels):
+                    await self.compose.reload_nginx(replica)
+
     async def _replace(self, old: Sequence[Replica]) -> None:
         """Remove the drained containers, and take care of the callers that may have kept their addresses."""
         service = self.compose.service
-        others = [each for each in await self.compose.list_project() if each.service != service.name]
+        others = await self.compose.list_others()
         callers = project.find_direct_callers(old, others)
         # First nginx learns the new addresses, and then it forgets the old ones.
         reloaded = [each for each in callers if await self.compose.reload_nginx(each)]
         await map_concurrently(old, self.compose.remove)
         for replica in reloaded:
-            self._print(f"reloading nginx in {replica.name}, because the service has a new address")
             await self.compose.reload_nginx(replica)
         for replica, wants_restart in project.find_dependents(service, others):
             if wants_restart:
@@ -317,7 +350,7 @@ class Release:
         hint = "raise --timeout"
         if not self.options.probes and observation.ready(observation.new):
             hint += ", or send requests with --probe /PATH"
-        limit = compact_duration(round(self.options.timeout))
+        limit = _format_limit(self.options.timeout)
         return Failure(f"there was no verdict within {limit} ({wait.reason}): {hint}")
 
     def _describe_unchanged(self) -> str:

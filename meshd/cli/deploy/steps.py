@@ -128,7 +128,7 @@ def decide(observation: Observation, attempt: Attempt) -> Step:
     row, version = observation.row, observation.version_of(observation.new)
     ready = observation.ready(observation.new)
     unready = first_names(each.name for each in observation.new if each not in ready)
-    starting = Wait(f"waiting until {unready} listens at its port and is healthy")
+    starting = Wait(f"waiting for {unready} to open a port and become healthy")
     if row is None or version is None:
         return starting if unready else Wait("waiting for the Rollout")
     inactive = next((each for each in row.inactive if each.version == version), None)

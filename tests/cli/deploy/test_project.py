@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshd.cli.deploy.project import anonymous_volumes, find_conflicts, shared_volumes, wanted_count
+from meshd.cli.deploy.project import anonymous_volumes, default_timeout, find_conflicts, shared_volumes, wanted_count
 from tests.cli.deploy.engine import LABELS, replica, service
 
 
@@ -56,3 +56,8 @@ def test_an_anonymous_volume_counts_unless_the_file_replaces_it(volume, paths):
 def test_the_number_of_new_containers(settings, count):
     replicas = [replica(), replica(), replica(state="created"), replica(tag="v2")]
     assert wanted_count(service(**settings), replicas) == count
+
+
+@pytest.mark.parametrize(("label", "seconds"), [("true", 1200), ("invalid", 1200), ("10m", 3600)])
+def test_the_default_timeout_covers_the_steps(label, seconds):
+    assert default_timeout(service(labels={"meshd.dev/rollout": label})) == seconds

@@ -7,6 +7,7 @@ import trio
 
 from meshd.app.process.runtime import expected_error
 from meshd.capture.docker.containers import COMPOSE_DEPENDENCIES, INJECT
+from meshd.cli.deploy.project import FILE_LABELS
 from meshd.cli.deploy.release import Options, deploy
 from meshd.errors import MeshdError
 from tests.cli.deploy.engine import LABELS, Engine, FakeDocker, inspected, service
@@ -59,6 +60,7 @@ async def test_an_unchanged_service_keeps_its_containers(autojump_clock, flags):
     assert engine.replicas == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tag", "code", "winner"), [("v2", 0, "v2"), ("bad", 1, "v1")])
 async def test_the_same_command_finishes_the_job_after_each_change(autojump_clock, tag, code, winner):
     for limit in itertools.count(1):
@@ -176,9 +178,24 @@ async def test_the_old_version_stays_if_the_new_one_exits_during_the_drain(autoj
     assert ((await release(engine))[0], engine.tags) == (1, ["v1"])
 
 
-@pytest.mark.parametrize(("labels", "expected"), [(LABELS, ["rm"]), ({INJECT: "true"}, ["reload", "rm", "reload"])])
+@pytest.mark.parametrize(
+    ("labels", "expected"), [(LABELS, ["rm"]), ({INJECT: "true"}, ["reload", "reload", "rm", "reload"])]
+)
 async def test_nginx_is_reloaded_unless_the_service_had_a_stable_address(autojump_clock, labels, expected):
     engine = Engine(labels=labels)
     engine.containers.append(inspected("shop-front-1", "nginx"))
     await release(engine)
     assert [word for each in engine.commands for word in each if word in {"reload", "rm"}] == expected
+
+
+@pytest.mark.parametrize(("flag", "label"), FILE_LABELS.items())
+async def test_a_forgotten_file_is_refused(autojump_clock, flag, label):
+    engine = Engine(labels=LABELS | {label: __file__})
+    assert ((await release(engine))[0], engine.tags) == (65, ["v1"])
+    assert (await release(engine, compose_flags=(f"{flag}=other",)))[0] == 0
+
+
+async def test_an_unchanged_service_is_not_refused(autojump_clock):
+    engine = Engine()
+    engine.service = service(image="v1", volumes_from=["db"])
+    assert (await release(engine))[0] == 0
