@@ -121,6 +121,26 @@ def test_a_standalone_gateway_retries_an_order(home: Path) -> None:
         assert code == 0, output
 
 
+def test_a_redirect_from_www_begins_and_ends(home: Path) -> None:
+    def has_redirect(*arguments: str) -> bool:
+        code, output = finished(home, *arguments)
+        assert code == 0, output
+        return any(f"www.{HOST}" in each.read_text() for each in home.glob("store/**/*.yaml"))
+
+    (home / "store").mkdir()
+    (home / "store/shop.yaml").write_text(
+        "{apiVersion: v1, kind: Service, metadata: {name: shop}, spec: {ports: [{name: http, port: 80}]}}"
+    )
+    publish = ("publish", "shop", f"http://{HOST}", "--no-wait")
+    with running(home, "control", "--store", "store") as control:
+        control.wait_for("INFO serving")
+        assert has_redirect(*publish, "--redirect-www")
+        assert has_redirect(*publish, "--no-redirect-www", "--dry-run")
+        assert not has_redirect(*publish, "--no-redirect-www")
+    flags = ("--publish", f"{HOST}=:8080", "--redirect-www", "--print-yaml")
+    assert f"authority: {HOST}" in finished(home, "gateway", *flags)[1]
+
+
 def test_what_is_missing(home: Path) -> None:
     (home / "store").mkdir()
     (home / "mesh.yaml").write_text("rootNamespace: root")

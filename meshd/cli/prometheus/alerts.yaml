@@ -38,8 +38,13 @@ groups:
     annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} has rejected the current configuration"}
     expr: increase(meshd_config_rejected_total[10m]) > 0
   - alert: ProxyOverloaded
-    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} is low on memory and refuses requests"}
-    expr: meshd_overload_active == 1
+    annotations: {summary: "A proxy of {{ or $labels.service $labels.pod $labels.instance }} is low on memory or connections, and refuses requests"}
+    # A burst can begin and end between two scrapes.
+    expr: |
+      meshd_overload_active == 1
+        or sum without (listener) (increase(meshd_overload_requests_refused_total[5m])) > 0
+        or sum without (listener, reason) (
+          increase(meshd_downstream_connections_refused_total{reason=~"limit|listener_limit|overload"}[5m])) > 0
   - alert: DependencyDown
     annotations: {summary: "Proxies cannot use {{ $labels.dependency }}"}
     for: 2m
