@@ -162,11 +162,12 @@ class ProxyServices(Protocol):
 class Request:
     """A request before the proxy forwards it. An adapter can change the headers and read everything else."""
 
-    __slots__ = ("_exchange", "_services")
+    __slots__ = ("_exchange", "_fetched_size", "_services")
 
     def __init__(self, exchange: Exchange, help: ProxyServices) -> None:
         self._exchange = exchange
         self._services = help
+        self._fetched_size = 0
 
     @property
     def method(self) -> str:
@@ -257,7 +258,14 @@ class Request:
         """
         fetched = await self._services.fetch(method, url, headers or {}, body)
         self._exchange.reserve_memory(len(fetched.body))
+        self._fetched_size += len(fetched.body)
         return fetched
+
+    def _release_fetched(self) -> None:
+        """A call has ended. Its request may last for hours, but no longer holds the fetched bodies."""
+        if self._fetched_size:
+            self._exchange.release_memory(self._fetched_size)
+            self._fetched_size = 0
 
 
 class _HeldBody:

@@ -70,6 +70,7 @@ class Call:
         finally:
             for number, _, _ in self._service_requests:
                 send(refuse_service(number))
+            self.request._release_fetched()
             if self._reserved:
                 self.exchange.release_memory(self._reserved)
         return self._verdict

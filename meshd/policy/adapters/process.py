@@ -42,8 +42,8 @@ MAX_ASYNC_CALLS = 1024
 """The concurrent ``async`` calls of one adapter. This is Envoy's default for the requests to a cluster."""
 MAX_PENDING_CALLS = 1024
 """The calls of one adapter that wait for their turn. This is Envoy's default for pending requests."""
-START_TIMEOUT = 30 * SECONDS
-"""For Python and meshd's own modules, which need a fifth of a second on an idle machine."""
+SETUP_TIMEOUT = 60 * SECONDS
+"""It is longer than for inline adapters, because the proxy does not wait. Large libraries need it under a CPU limit."""
 RESPONSE_WAIT = 60 * SECONDS
 """How long a replaced process waits for the responses to its requests. Later ones go to its successor."""
 EXIT_TIMEOUT = 0.5 * SECONDS
@@ -86,16 +86,24 @@ class AdapterProcess:
         self._has_unsent = trio.Event()
         self._load_ended = trio.Event()
         self._retired = trio.Event()
+        self._load_started = math.inf
         self._load_scope = trio.CancelScope()
         assert context.surroundings is not None
         self._end_task = context.surroundings.tasks.start(self._run)
 
-    async def wait_setup(self) -> str:
-        """Wait for the end of the setup. Returns the problem, or "". Cancellation: the process ends."""
+    async def wait_setup(self, on_slow: Callable[[], None] = lambda: None) -> str:
+        """Wait for the end of the setup. Returns the problem, or "".
+
+        After ``LOAD_TIMEOUT``, it calls ``on_slow`` once a second. Cancellation: the process ends.
+        """
         try:
             with real_time():
-                await self._load_ended.wait()
-        except trio.Cancelled:
+                while not self._load_ended.is_set():
+                    if trio.current_time() >= self._load_started + LOAD_TIMEOUT and not self._retired.is_set():
+                        on_slow()
+                    with trio.move_on_after(CHECK_INTERVAL):
+                        await self._load_ended.wait()
+        except BaseException:
             self.retire()
             raise
         if self.accepts_calls:
@@ -103,8 +111,9 @@ class AdapterProcess:
         return self.loaded.problem or f"{self.program.origin}: {self.problem}"
 
     def retire(self) -> None:
-        """End the process after its running requests. Idempotent."""
+        """End the process after its running requests, and do not wait for a slow setup. Idempotent."""
         self._retired.set()
+        self._load_scope.deadline = min(self._load_scope.deadline, self._load_started + LOAD_TIMEOUT)
 
     # Calls.
 
@@ -208,7 +217,8 @@ class AdapterProcess:
                 stream.write(text)
                 stream.flush()
             case messages.STARTED, messages.VERSION:
-                self._load_scope.deadline = trio.current_time() + LOAD_TIMEOUT
+                self._load_started = trio.current_time()
+                self._load_scope.deadline = self._load_started + SETUP_TIMEOUT
                 self._send((messages.LOAD, *self.program))
             case messages.STARTED, _:
                 self._kill("is from another release of meshd; restart the proxy")
@@ -234,6 +244,10 @@ class AdapterProcess:
                 try:
                     await self._supervise(process, sock)
                 finally:
+                    self._start_teardown(sock)
+                    with real_time(), trio.move_on_after(EXIT_TIMEOUT, shield=True):
+                        if process.poll() is None:
+                            await wait_exit(process)
                     with real_time(), trio.move_on_after(KILL_TIMEOUT, shield=True):
                         await self._end(process, sock)
         finally:
@@ -255,11 +269,11 @@ class AdapterProcess:
             nursery.start_soon(self._send_loop, sock)
             nursery.start_soon(self._receive_loop, sock)
             nursery.start_soon(self._check_health)
-            self._load_scope.deadline = trio.current_time() + START_TIMEOUT
+            self._load_scope.deadline = trio.current_time() + SETUP_TIMEOUT
             with real_time(), self._load_scope:
                 await self._load_ended.wait()
             if not self._load_ended.is_set():
-                self._report(f"did not load within {LOAD_TIMEOUT:g} s")
+                self._report(f"did not load within {SETUP_TIMEOUT:g} s")
                 self._load_ended.set()
             if self.accepts_calls:
                 await self._retired.wait()
@@ -286,10 +300,6 @@ class AdapterProcess:
             sock.shutdown(socket.SHUT_WR)
 
     async def _end(self, process: subprocess.Popen[bytes], sock: socket.socket) -> None:
-        self._start_teardown(sock)
-        if process.poll() is None:
-            with trio.move_on_after(EXIT_TIMEOUT):
-                await wait_exit(process)
         self._kill("has ended")
         if process.poll() is None:
             await wait_exit(process)

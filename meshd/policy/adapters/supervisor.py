@@ -17,6 +17,7 @@ from meshd.children import MAX_RESTART_DELAY, RestartBackoff, restart_delay
 from meshd.errors import ConfigError
 from meshd.net.owners import BUG_TTL, process_problems
 from meshd.net.virtual_time import is_virtual
+from meshd.policy.adapters.code import LOAD_TIMEOUT
 from meshd.policy.adapters.imports import ImportedFiles
 from meshd.policy.adapters.loader import CHECK_INTERVAL, AdapterFile
 from meshd.policy.adapters.messages import Program
@@ -44,6 +45,9 @@ class AdapterSupervisor:
         self._context = context
         self._specifications: list[Adapter] = []
         self._tried_specification: Adapter | None = None
+        self._slow_specification: Adapter | None = None
+        self._is_outdated = False
+        """Whether the version that is loading has changed again."""
         self._source: bytes | None = None
         self._imports = ImportedFiles()
         self._process: AdapterProcess | None = None
@@ -100,7 +104,8 @@ class AdapterSupervisor:
 
     async def find_process(self, seconds: float) -> AdapterProcess | str:
         """The process for a call, or why there is none. The call may wait ``seconds`` for a successor."""
-        await self.wait_setup()
+        while self._awaits_first_load() and self._slow_specification is not self._specifications[-1]:
+            await self._progress.wait()
         if self._awaits_successor():
             with trio.move_on_after(seconds):
                 while self._awaits_successor():
@@ -150,7 +155,7 @@ class AdapterSupervisor:
             specification = self._specifications[-1]
             now = trio.current_time()
             try:
-                if self._find_change(specification, now):
+                if self._find_change(self._tried_specification, now):
                     self._load_failures, self._next_load = 0, now
                 if now >= self._next_load and not self._imports.delay:
                     await self._load(specification)
@@ -164,12 +169,12 @@ class AdapterSupervisor:
             with trio.move_on_at(next_check):
                 await self._reconfigured.wait()
 
-    def _find_change(self, specification: Adapter, now: float) -> bool:
+    def _find_change(self, known: Adapter | None, now: float) -> bool:
         has_new_imports = self._imports.have_changed(now)
         if self._file.needs_load(now, may_retry=self._source is None):
             self._read_source()
             return True
-        return has_new_imports or specification != self._tried_specification
+        return has_new_imports or known != self._specifications[-1]
 
     def _read_source(self) -> None:
         try:
@@ -187,9 +192,12 @@ class AdapterSupervisor:
         process = self._start(
             Program(self._file.origin, self._source, self._file.name, settings, specification.threads)
         )
-        problem = await process.wait_setup()
+        self._is_outdated = False
+        problem = await process.wait_setup(partial(self._check_slow_load, process, specification))
         self._imports.end_load(process.loaded.imports, has_failed=bool(problem))
-        if problem:
+        if self._is_outdated:
+            self._load_failures, self._next_load = 0, trio.current_time()
+        elif problem:
             self._file.note_failure(problem)
             self._load_failures += 1
             delay = min(restart_delay(self._load_failures + 1), self._max_delay(process))
@@ -198,6 +206,15 @@ class AdapterSupervisor:
             self._next_load = math.inf
             self._adopt(process)
             self._file.note_success()
+
+    def _check_slow_load(self, process: AdapterProcess, specification: Adapter) -> None:
+        """A setup that may hang must delay neither requests nor its own correction."""
+        self._file.note_failure(f"{self._file.origin}: is still loading after {LOAD_TIMEOUT:g} s")
+        self._slow_specification = specification
+        self._notify()
+        if self._find_change(specification, trio.current_time()):
+            self._is_outdated = True
+            process.retire()
 
     def _max_delay(self, failed: AdapterProcess) -> float:
         if failed.loaded.is_invalid:

@@ -225,6 +225,22 @@ async def test_a_request_of_an_earlier_configuration_still_gets_its_filter(
 
 
 @pytest.mark.slow
+async def test_a_slow_setup_delays_neither_requests_nor_its_correction(nursery, mock_clock, start, events, tmp_path):
+    proxy = await start(nursery, HELPERS + "note('hanging'); time.sleep(999)", THREADED)
+    await wait_until(events)
+    mock_clock.jump(11)
+    assert await proxy.status() == 500
+    (tmp_path / "rule.py").write_text(HOOKS.replace("N", "slow"))
+    await wait_until(lambda: "waiting" in events() and len(children(proxy)) == 1)
+    mock_clock.jump(15)
+    assert await proxy.status() == 500
+    (tmp_path / "release").touch()
+    await wait_until(lambda: "setup slow" in events())
+    await serving_pid(proxy)
+    assert events().count("waiting") == 1
+
+
+@pytest.mark.slow
 async def test_a_failed_setup_is_repeated(nursery, autojump_clock, start, events, tmp_path):
     (tmp_path / "down").touch()
     proxy = await start(nursery, HOOKS, THREADED)
@@ -249,12 +265,14 @@ def adapter(request):
     fetched = asyncio.run(request.fetch(http.HTTPMethod.GET, "http://10.0.0.9/"))
     note((asyncio.run(request.body()), fetched.status, request.address, request.canonical_path, request.time.tzname()))
     del request.headers["x-user"]
+    logging.basicConfig(level="INFO")
+    logging.info("done")
 """
     monkeypatch.setenv("MESHD_GATEWAY_TOKEN", "secret")
     proxy = await start(nursery, HELPERS + code, f"{THREADED}, maxThreads: 1")
     assert await proxy.status("/A/", {"x-user": "ann"}, method="POST", body=b"abc") == 200
     assert proxy.received("x-user") is None
-    assert capsys.readouterr().out == "(1,)\n"
+    assert capsys.readouterr() == ("(1,)\n", "INFO:root:done\n")
     assert events() == ["1", "set()", "(b'abc', 200, '203.0.113.9', '/a', 'UTC')"]
 
 

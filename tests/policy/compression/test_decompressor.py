@@ -11,6 +11,7 @@ from meshd.net.http.headers import Headers, ResponseHead
 from meshd.policy import adapter
 from meshd.policy.compression.decompressor import CHUNK_SIZE, DecompressedBody
 from meshd.request.exchange import Response
+from tests.support.builders.exchanges import gateway_exchange
 
 
 class Pieces:
@@ -63,7 +64,8 @@ async def test_a_response_stays_incomplete_if_an_adapter_ignores_its_error():
     response = Response(
         ResponseHead(200, Headers()), DecompressedBody(Pieces(gzip.compress(bytes(range(99)))[:60], 20))
     )
-    view = adapter.Response(200, response.head.headers, None, response)
+    request = adapter.Request(gateway_exchange(), None)
+    view = adapter.Response(200, response.head.headers, request, response)
     for _ in range(2):
         with pytest.raises(ConnectionLost):
             await view.body()
