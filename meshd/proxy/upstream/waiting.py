@@ -26,7 +26,9 @@ class EndpointWait:
     """The wait of one request or TCP connection. Its creator calls ``leave``."""
 
     def __init__(self, upstream: Upstream) -> None:
-        self._upstream, self._is_counted = upstream, False
+        self._upstream = upstream
+        # The cluster that has the slot. A call can move between a service and the subsets of its Rollout.
+        self._slot_owner: str | None = None
         self.deadline = trio.current_time() + upstream.connector.limits.endpoint_wait
 
     def enter(self, upstream: Upstream) -> bool:
@@ -35,8 +37,9 @@ class EndpointWait:
         upstream.note_outage()
         if trio.current_time() >= self.deadline or not upstream.allows_waiting():
             return False
-        self._is_counted = self._is_counted or upstream.connector.waiting_calls.take(upstream.cluster.name)
-        return self._is_counted
+        if self._slot_owner is None and upstream.connector.waiting_calls.take(upstream.cluster.name):
+            self._slot_owner = upstream.cluster.name
+        return self._slot_owner is not None
 
     async def pause(self, *, is_slow: bool = False) -> None:
         """Wait until the next attempt."""
@@ -46,6 +49,6 @@ class EndpointWait:
 
     def leave(self) -> None:
         """Make room for another call. Idempotent."""
-        if self._is_counted:
-            self._is_counted = False
-            self._upstream.connector.waiting_calls.release(self._upstream.cluster.name)
+        if self._slot_owner is not None:
+            self._upstream.connector.waiting_calls.release(self._slot_owner)
+            self._slot_owner = None
