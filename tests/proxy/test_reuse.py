@@ -260,13 +260,16 @@ async def test_a_stale_connection_is_replaced_without_loss_or_repetition(sidecar
     assert (await sidecars.count_connections(), sidecars.reused) == (1, 0)
 
 
-async def test_the_next_stream_does_not_cut_off_a_slow_reader(sidecars, autojump_clock):
+@pytest.mark.parametrize(("size", "delay"), [(100_000, 0), (10_000, ACCEPT_TIMEOUT)])
+async def test_the_next_stream_does_not_cut_off_a_slow_reader(sidecars, size, delay, autojump_clock):
     client, server = await sidecars.open()
+    server.wire.window, started = size * 2 // 3, trio.current_time()
     await server.send_eof()
-    await client.send(bytes(100_000))
+    await client.send(bytes(size))
     await sidecars.finish(client)
     await sidecars.call()
-    assert await receive_all(server) == bytes(100_000)
+    assert await receive_all(server) == bytes(size)
+    assert trio.current_time() - started == pytest.approx(delay)
 
 
 async def test_a_new_policy_denies_the_next_stream_once(sidecars, autojump_clock):

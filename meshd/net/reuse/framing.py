@@ -47,6 +47,7 @@ class Framing:
         "has_received_end",
         "has_sent_end",
         "is_opening",
+        "sent_size",
     )
 
     def __init__(self, *, is_client: bool) -> None:
@@ -55,6 +56,8 @@ class Framing:
         self.has_received_end = False
         self.is_opening = False
         """True between OPEN and ACCEPTED."""
+        self.sent_size = 0
+        """The bytes of payload that this side has sent in the latest stream."""
         self._has_failed = False
         self._header = 0
         self._header_size = 0
@@ -84,6 +87,7 @@ class Framing:
         """The header for a payload of this size, which the caller must send next."""
         if self.has_sent_end or size <= 0 or size > MAX_PAYLOAD_SIZE:
             raise RuntimeError("the stream cannot send this data")
+        self.sent_size += size
         return _render_header(size)
 
     def send_end(self) -> bytes:
@@ -145,6 +149,7 @@ class Framing:
 
     def _begin_stream(self) -> None:
         self.is_opening = self.has_sent_end = self.has_received_end = False
+        self.sent_size = 0
 
     def _fail(self) -> ProtocolError:
         self._has_failed = True

@@ -22,7 +22,7 @@ from meshd.protocol.snapshot.names import REUSE_ALPN, REUSE_OFFER, TCP_OFFER
 from meshd.proxy.overload import TLS_CONNECTION_SIZE
 from meshd.proxy.tls.provider import TlsProvider
 from meshd.proxy.upstream.endpoint import Host
-from meshd.units import SECONDS
+from meshd.units import KIB, SECONDS
 
 MAX_IDLE_PER_HOST: Final = 16
 MAX_IDLE: Final = 64
@@ -30,6 +30,9 @@ MAX_IDLE: Final = 64
 IDLE_TIMEOUT: Final = 10 * SECONDS
 MAX_AGE: Final = 60 * SECONDS
 """An older connection gets no further stream, because firewalls and load balancers decide only about new connections."""
+MAX_SENT_SIZE: Final = 64 * KIB
+"""After a larger upload, the connection is not kept. The server's application may not have read it yet, and the next
+stream would wait for that. A smaller one fits into the application's socket."""
 ACCEPT_TIMEOUT: Final = 1 * SECONDS
 """Without a response in this time, a new connection replaces the idle one (the first timeout of TCP)."""
 
@@ -150,6 +153,8 @@ class TcpPool:
 
     def _should_keep(self, kept: _KeptConnection) -> bool:
         if kept.host.retired or kept.generation != self._generation:
+            return False
+        if kept.reusable.framing.sent_size > MAX_SENT_SIZE:
             return False
         sock = socket_of(kept.reusable.secured)
         if sock is not None and sock.has_copied_keepalive:
