@@ -9,7 +9,9 @@ groups:
     for: 5m
     expr: |
       max by (destination_service) (
-        sum by (destination_service, reporter) (rate(istio_requests_total{response_code=~"5.."}[5m]))
+        sum by (destination_service, reporter) (
+          rate(istio_requests_total{response_code=~"5.."}[5m])
+          or rate(istio_requests_total{grpc_response_status=~"2|4|12|13|14|15"}[5m]))
         / sum by (destination_service, reporter) (rate(istio_requests_total[5m]))) > 0.05
   - alert: SlowRequests
     annotations: {summary: "The p99 latency of {{ $labels.destination_service }} is above 1 s"}

@@ -22,7 +22,10 @@ ALERTS = [rule["alert"] for rule in yaml.safe_load(RULES.read_text())["groups"][
 
 
 def expect_alerts(directory: Path, cases: list[tuple[list[str], set[str]]]) -> None:
-    """Each case has lines of a metrics page, which stay the same for ten minutes, and the alerts that then fire."""
+    """Each case has lines of a metrics page, which stay the same for ten minutes, and the alerts that then fire.
+
+    The value ``0+N`` grows by N a minute.
+    """
     tests = []
     for lines, alerts in cases:
         samples = (line.rpartition(" ") for line in lines if not line.startswith("#"))
@@ -31,7 +34,10 @@ def expect_alerts(directory: Path, cases: list[tuple[list[str], set[str]]]) -> N
             "eval_time": "10m",
             "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts],
         }
-        series = [{"series": name, "values": f"{value}+0x10"} for name, _, value in samples]
+        series = [
+            {"series": name, "values": f"{value}x10" if value.startswith("0+") else f"{value}+0x10"}
+            for name, _, value in samples
+        ]
         tests.append({"interval": "1m", "input_series": series, "promql_expr_test": [query]})
     file = directory / "test.json"
     file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": tests}))
@@ -64,6 +70,9 @@ async def test_the_alerts_of_a_mesh(tmp_path, monkeypatch, autojump_clock) -> No
             )
     proxy = '{job="any",instance="10.0.0.5:15090"}'
     cases += [
+        ([*root, 'istio_requests_total{reporter="destination",response_code="500"} 0+9'], {"ManyErrors"}),
+        ([*root, 'istio_requests_total{response_code="200",grpc_response_status="13"} 0+9'], {"ManyErrors"}),
+        ([*root, 'istio_requests_total{response_code="200",grpc_response_status="5"} 0+9'], set()),
         ([*root, 'up{job="meshd",relayed="true"} 0'], {"ProxyDown"}),
         (['up{job="meshd",relayed="true"} 0'], {"ControlPlaneDown"}),
         ([*root, f"up{proxy} 0", f"meshd_build_info{proxy} 1"], {"ProxyDown"}),

@@ -50,7 +50,11 @@ class Machine:
         commands.backup(file=str(self.file), **self.place, verify=default, abandon_root=abandon_root)
 
     def restore(self, **flags):
-        flags = {"replace": None, "no_proxies": False, "keep_tokens": False, "dry_run": False} | flags
+        flags = (
+            dict.fromkeys(("no_proxies", "keep_tokens", "keep_configuration", "dry_run"), False)
+            | {"replace": None}
+            | flags
+        )
         commands.restore(file=str(self.file), **self.place, **flags)
 
 
