@@ -28,8 +28,8 @@ PRINT_INTERVAL: Final = 15.0
 """Seconds between two lines about the same step."""
 START_TIMEOUT: Final = 30.0
 """Seconds for which ``--wait`` without ``--version`` expects a release to begin."""
-APPEAR_TIMEOUT: Final = 600.0
-"""Seconds in which a version must appear, without ``--timeout``. Source: ``progressDeadlineSeconds`` of Kubernetes."""
+IDLE_TIMEOUT: Final = 600.0
+"""Seconds to wait while no release runs, without ``--timeout``. Source: ``progressDeadlineSeconds`` of Kubernetes."""
 RESTART_TIMEOUT: Final = 60.0
 """Seconds for which ``--wait`` continues without the control plane or the Rollout. Containers may be starting."""
 
@@ -53,7 +53,9 @@ def status(
     timeout: Annotated[
         float,
         parsers.duration_option(
-            "--timeout", help="How long to wait. With 0, only the start has a limit, of 10m.", show_default="0"
+            "--timeout",
+            help="How long to wait. 0 means no limit during a release, and 10m outside one.",
+            show_default="0",
         ),
     ] = 0.0,
     namespace: shared.NamespaceOption = "default",
@@ -192,11 +194,11 @@ def wait_for_verdict(
     """
     # Each request leaves about 50 KiB of garbage, and a release can take hours.
     gc.enable()
-    started = answered = printed_at = clock()
+    started = answered = printed_at = active_at = clock()
     printed: object = None
     unready: tuple[str, ...] = ()
     requested = version
-    appear_timeout = APPEAR_TIMEOUT if math.isinf(timeout) else timeout
+    idle_timeout = IDLE_TIMEOUT if math.isinf(timeout) else timeout
     while True:
         now = clock()
         try:
@@ -212,7 +214,7 @@ def wait_for_verdict(
                 printed != (state := (row.since, row.percent, row.cause, row.warning))
                 or now - printed_at >= PRINT_INTERVAL
             ):
-                limit = f", for up to {appear_timeout:g} s" if _is_absent(row, version) else ""
+                limit = f", for up to {idle_timeout:g} s" if _is_idle(row, version) else ""
                 print_message(f"{row.name}: {_progress_text(row, version)}{limit}")
                 _print_warning(row)
                 printed, printed_at = state, now
@@ -222,9 +224,10 @@ def wait_for_verdict(
                 version = _version_to_follow(row, unready, is_due=now - started >= min(START_TIMEOUT, timeout))
             if (problem := _problem(row, version)) is not None:
                 return row, problem
-            seconds = appear_timeout if _is_absent(row, version) else timeout
-            if now - started >= seconds:
-                return row, f"the release did not finish within {seconds:g} s: {_progress_text(row, version)}"
+            if not _is_idle(row, version):
+                active_at = now
+            if now - started >= timeout or now - active_at >= idle_timeout:
+                return row, f"the release did not finish within {idle_timeout:g} s: {_progress_text(row, version)}"
         sleep(POLL_INTERVAL)
 
 
@@ -239,6 +242,13 @@ def _version_to_follow(row: RolloutRow, unready: tuple[str, ...], *, is_due: boo
     if unready:
         return unready[-1]
     return row.stable if row.canary is None else row.canary
+
+
+def _is_idle(row: RolloutRow, version: str | None) -> bool:
+    """Whether a version has not started, or has replaced the stable one and has had too few requests."""
+    from meshd.protocol.messages.rollouts import UNJUDGED
+
+    return _is_absent(row, version) or (row.phase == UNJUDGED and not row.cause)
 
 
 def _is_absent(row: RolloutRow, version: str | None) -> bool:

@@ -73,8 +73,10 @@ def test_a_lost_control_plane_is_an_error(states):
         wait(states)
 
 
-def test_a_version_that_never_appears_ends_the_wait():
-    assert "did not finish within 600 s" in wait([OLD], "v22")
+@pytest.mark.parametrize("state", [OLD, UNJUDGED])
+def test_the_wait_has_a_limit_only_outside_a_release(state):
+    assert "did not finish within 600 s" in wait([state], "v2")
+    assert wait([RUNNING] * 700 + [state, PROMOTED], "v2") == ""
 
 
 def test_a_label_means_its_newest_build():

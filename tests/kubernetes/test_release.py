@@ -284,14 +284,12 @@ def test_five_helm_releases_change_only_the_tag(node):
     till.write_chart(node)
     assert till.upgrade(node, "1.0.0")
     release("1.1.0")
-    # Helm waits for so long that ready pods would replace the stable ones.
-    for tag, timeout, max_failed in (("broken", till.MIN_READY + 45, 80), ("crashing", 45, 0)):
-        with till.load(node, max_failed):
-            assert not till.upgrade(node, tag, timeout)
-            till.wait_only(node, "1.1.0")
-    node.until(
-        f"kubectl describe {till.ROLLOUT}", r"Warning +Failed .* broken was rolled back to 1.1.0: .* requests failed"
-    )
+    with till.load(node, max_failed=80):
+        till.upgrade_to_broken(node)
+        till.wait_only(node, "1.1.0")
+    with till.load(node):
+        assert not till.upgrade(node, "crashing", timeout=45)
+        till.wait_only(node, "1.1.0")
     release("1.2.0")
     release("1.3.0")
     node.run("kubectl -n shop rollout restart deployment/till")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from tests.kubernetes.workloads import PROGRAM, server, template, workload
@@ -36,6 +37,19 @@ def upgrade(node, tag, timeout=300):
     done = node.attempt(command, timeout=3 * timeout)
     assert not done.returncode or "has been rolled back" in done.stderr, done.stderr + node.state()
     return not done.returncode
+
+
+def upgrade_to_broken(node):
+    """The new pods become unready, although their application passes its probe."""
+    with ThreadPoolExecutor(1) as pool:
+        helm = pool.submit(upgrade, node, "broken", MIN_READY + 45)
+        node.until(f"kubectl describe {ROLLOUT}", "Warning +Failed .* broken was rolled back .* requests failed")
+        columns = ":.spec.containers[0].image,:.metadata.deletionTimestamp,:.status.containerStatuses[0].ready"
+        columns += ',:.status.conditions[?(@.type=="Ready")].status'
+        node.until(
+            f"kubectl -n shop get pods -o 'custom-columns={columns}'", r"(?s)(:broken +<none> +true +False.*){2}"
+        )
+        assert not helm.result()
 
 
 def wait_only(node, tag):
