@@ -28,3 +28,13 @@ async def test_a_call_waits_for_its_service_while_releases_begin_and_end(nursery
     await proxy.upstream(B)
     proxy.apply(of_subset(first, B))
     assert (await read_answer(stream)).status == 200
+
+
+async def test_a_call_that_waits_at_two_clusters_returns_its_slot(nursery, autojump_clock):
+    proxy = await RunningProxy.start(nursery, of_subset("rollout_stable", A), limits=LIMITS)
+    stream = await proxy.begin(RequestHead(b"POST", b"/", b"a", length=None), b"order", end=True)
+    await trio.sleep(1)
+    proxy.apply(of_subset("", B))
+    await trio.sleep(1)
+    await proxy.upstream(B)
+    assert (await read_answer(stream)).status == 200
