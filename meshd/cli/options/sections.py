@@ -29,7 +29,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
     "sidecar": _SIDECAR,
     "run": _SIDECAR,
     "gateway": {
-        COMMON: "config port publish acme print-yaml",
+        COMMON: "config port publish acme redirect-www print-yaml",
         **_JOINING,
         "Workload": "name namespace service-account label",
         "Mesh settings": "mesh-* proxy-config",
