@@ -3,6 +3,7 @@
 from contextlib import aclosing
 
 import pytest
+import trio
 
 from meshd.cli.deploy.mesh import ControlPlane
 from meshd.errors import ConfigError, StartError
@@ -20,7 +21,10 @@ async def test_the_local_control_plane_is_used_if_the_container_has_none(tmp_pat
     engine.is_reachable = False
     async with aclosing(ControlPlane.of(FakeDocker(engine=engine), replica(), "", "shop")) as control:
         with running_control(tmp_path, config=resource("Rollout", "web", "{}", namespace="shop")):
-            assert [each.name for each in (await control.send()).rollouts] == ["web"]
+            with trio.fail_after(120):
+                while not (rows := (await control.send()).rollouts):  # noqa: ASYNC110 - another process
+                    await trio.sleep(0.1)
+            assert [each.name for each in rows] == ["web"]
             with pytest.raises(ConfigError, match="no release is in progress"):
                 await control.send(RolloutRequest(ABORT, "web", "shop"))
         with pytest.raises(StartError):
