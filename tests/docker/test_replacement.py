@@ -63,6 +63,9 @@ def test_a_new_image_of_the_only_instance_loses_no_request(tmp_path, updates):
     with started(tmp_path, RELEASE) as engine:
         engine.run(f"{build(0)}; docker compose up --detach mesh web")
         engine.until(VISIT, "^v0")
+        # test_deploy.py has whole releases. This checks that the exported command finds the mesh and the sidecar.
+        engine.run("docker exec store-mesh-1 meshd-export | tar -x")
+        assert "nothing has changed" in engine.run("bin/meshd rollout deploy web; rm -r bin/meshd lib/meshd-*")
         for version in range(updates + 1):
             if version:
                 engine.run(build(version))
