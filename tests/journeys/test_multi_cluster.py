@@ -61,7 +61,7 @@ class Side:
             application("127.0.0.1", port, name),
             running(self.home, *beside, "--service-account", "hello", "--label", "app=hello", *QUIET) as sidecar,
         ):
-            sidecar.wait_for("ready")
+            sidecar.wait_for("INFO ready")
             self.cluster.run_pod(name, self.at(last), node="worker", account="hello", app="hello", **TLS)
             yield
 
@@ -73,7 +73,7 @@ class Side:
         labels = [f"--label={name}={value}" for name, value in template["metadata"]["labels"].items()]
         account = ("--namespace", "meshd-system", "--service-account", template["spec"]["serviceAccountName"])
         with running(self.home, "gateway", *labels, *account, *more, *QUIET) as gateway:
-            gateway.wait_for("ready")
+            gateway.wait_for("INFO ready")
             yield
 
 
@@ -164,7 +164,7 @@ def client(one: Side, *more: str) -> Iterator[Callable[[], str]]:
     port = free_port()
     outbound = ("--outbound", f"127.0.0.1:{port}", "--service", "client", "--label", f"{REGION}={one.name}", *QUIET)
     with running(one.home, "sidecar", *outbound, *more) as sidecar:
-        sidecar.wait_for("ready")
+        sidecar.wait_for("INFO ready")
         yield lambda: text_or_status("http://hello/", proxy=f"127.0.0.1:{port}")
 
 
@@ -201,6 +201,7 @@ def test_two_clusters_are_one_mesh(tmp_path: Path) -> None:
                 forwarded, asked = call_it.split("sleep 1\n")
                 assert "port-forward" in forwarded
                 assert shell.run(asked) == "there"
+            _announce_gateway(east, west, call)
             _look_after(east, west)
             _fail_over(east, call)
             _servers_die(east, west, call, stack)
@@ -213,6 +214,27 @@ def test_two_clusters_are_one_mesh(tmp_path: Path) -> None:
 def endpoints(one: Side) -> str:
     """All that the client knows."""
     return finished(one.home, "proxy-config", "endpoints", "client", "-o", "json")[1]
+
+
+def _announce_gateway(east: Side, west: Side, call: Callable[[], str]) -> None:
+    """The east gets no registration of the west's gateway, so only its pod shows that callers can name an instance."""
+    assert f"{west.at(THERE)}:8080" not in endpoints(east)
+    deployment = west.cluster.ask("GET", "/apis/apps/v1/namespaces/meshd-system/deployments/meshd-eastwest")
+    metadata = {"name": "eastwest", "labels": deployment["spec"]["template"]["metadata"]["labels"]}
+    spec = {"serviceAccountName": "meshd-eastwest", "containers": [{"name": "istio-proxy", "image": "meshd"}]}
+    pod = west.cluster.ask("POST", f"{SYSTEM}/pods", {"metadata": metadata, "spec": spec})
+    status = {"phase": "Running", "podIP": west.at(GATEWAY), "conditions": [{"type": "Ready", "status": "True"}]}
+    west.cluster.ask("PUT", f"{SYSTEM}/pods/eastwest/status", pod | {"status": status})
+    target = {"kind": "Pod", "namespace": "meshd-system", "name": "eastwest"}
+    endpoint_slice = {
+        "metadata": {"name": "eastwest", "labels": {"kubernetes.io/service-name": "meshd-eastwest"}},
+        "addressType": "IPv4",
+        "endpoints": [{"addresses": [west.at(GATEWAY)], "conditions": {"ready": True}, "targetRef": target}],
+        "ports": [{"name": "tls", "port": 15443}],
+    }
+    west.cluster.ask("POST", "/apis/discovery.k8s.io/v1/namespaces/meshd-system/endpointslices", endpoint_slice)
+    until(lambda: f"{west.at(THERE)}:8080" in endpoints(east))
+    assert call() == "there"
 
 
 def _look_after(east: Side, west: Side) -> None:
