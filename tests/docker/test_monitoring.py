@@ -106,7 +106,7 @@ def test_a_restore_keeps_newer_policies_and_monitoring_returns(engine):
     show = "docker exec meshd-mesh-1 meshd ca show | grep -o 'sha256:[0-9a-f]*'"
     root = engine.run(show)
     engine.run(f"cd meshd; {commands_of('install/backup.md', 'noclobber')}")
-    engine.run(f"{SHOP} down; {MESH} down --volumes; mv meshd/mesh/old.yaml .")
+    engine.run(f"{MESH} down --volumes; mv meshd/mesh/old.yaml .")
     restore = f"exec 2>&1; cd meshd; {commands_of('install/backup.md', 'mesh restore')}"
     (unpack,) = re.findall("`(tar .*)`", engine.attempt(restore).stdout)
     engine.run(f"cd meshd; {unpack.replace('FILE', 'meshd-backup.tar.gz')}; mv mesh/old.yaml mesh/new.yaml")
@@ -115,3 +115,5 @@ def test_a_restore_keeps_newer_policies_and_monitoring_returns(engine):
     assert engine.run(show) == root
     engine.until("docker exec meshd-mesh-1 meshd get -A -o yaml", "new.test")
     engine.until(query('up{job="meshd-control"} == 1'), '"value"')
+    # The sidecars have kept running, so the new agent has written their logs before anything else.
+    engine.until("curl -si http://shop.localhost/", "^HTTP/1.1 500")

@@ -82,6 +82,9 @@ class DockerAgent:
                 if source := container.mounts.get(str(self.docker.socket)):
                     engine.second_path = self.kernel.machine_path(source)
             deps = attrs.evolve(deps, resolver=ComposeResolver(deps.resolver, engine, project))
+            # The logs come first, and a directory with content is not made private later. The node agent reports errors.
+            with suppress(MeshdError):
+                files.ensure_directory(self._state)
             logs = ProxyLogs(engine, self._state / "logs", deps.wall_clock)
             context = ProxyContext(
                 engine,
