@@ -36,6 +36,7 @@ from meshd.protocol.snapshot.instances import local_server_name
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
+    H2_OFFER,
     HTTP1_OFFER,
     REUSE_ALPN,
     VIRTUAL_INBOUND,
@@ -275,6 +276,7 @@ async def _enter_chain(
         return None
     if chain.tcp is not None:
         _check_first_line(chosen, is_undecided=is_undecided, is_protected=_is_protected(matched, connection, sniffed))
+        _note_mesh_requests(chosen, sniffed)
     return chosen
 
 
@@ -338,6 +340,14 @@ def _check_first_line(chosen: FilterChainConnection, *, is_undecided: bool, is_p
         chosen.tcp = TcpConnection(chosen.info, chosen.connection, chosen.config, chosen.chain)
         chosen.tcp.checks_first_line = is_undecided
         chosen.tcp.is_protected = is_protected
+
+
+def _note_mesh_requests(chosen: FilterChainConnection, sniffed: SniffResult) -> None:
+    """A gateway that passes mutual TLS on sees in the ALPN offer whether the connection is for HTTP."""
+    offer = sniffed.application_protocols
+    if chosen.info.direction is Direction.GATEWAY and (H2_OFFER[0] in offer or HTTP1_OFFER[0] in offer):
+        chosen.tcp = chosen.tcp or TcpConnection(chosen.info, chosen.connection, chosen.config, chosen.chain)
+        chosen.tcp.carries_requests = True
 
 
 async def _choose_for_silent_client(

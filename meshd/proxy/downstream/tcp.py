@@ -106,6 +106,8 @@ class TcpConnection:
         """Whether the first bytes of the client can still become HTTP."""
         self.is_protected = False
         """Whether the port has a protection that a request would bypass on this connection."""
+        self.carries_requests = False
+        """Whether the client is a proxy that retries its requests once it knows that the server is gone."""
         self.alpn: tuple[str, ...] = REUSE_OFFER if config.snapshot.reuses_tcp else TCP_OFFER
         """The offer to the sidecar of the server."""
         self.idle_timeout = 0.0
@@ -238,6 +240,7 @@ class TcpConnection:
         config.observers.running[exchange] = None
         try:
             relay = _Relay((self._connection, connection), exchange, config, series, self.idle_timeout)
+            relay.carries_requests = self.carries_requests
             relay_start = None
             if self.checks_first_line or self.is_protected:
                 relay_start = partial(relay_first_line, strict=self.is_protected)
@@ -338,6 +341,7 @@ class _Relay:
         self._finished_sinks: tuple[Connection, ...] = ()
         """The sides to which all data of the other side was sent."""
         self._failure: Exception | None = None
+        self.carries_requests = False
 
     async def run(self, duration: float, relay_start: RelayStart | None) -> None:
         """Forward until both sides have ended, or for this number of seconds; 0: no limit."""
@@ -416,6 +420,10 @@ class _Relay:
         if self._keepalive_reads and client is not None and server is not None:
             self._keepalive_reads -= 1
             server.copy_keepalive(client, self._config.now() - self._exchange.started)
+        if self.carries_requests and isinstance(self._server, AcknowledgedConnection) and self._server.unresponsive():
+            # The caller's ``Connector`` cannot see this, because this machine acknowledges its data.
+            self.abort(ConnectionLost(f"{self._server.peer} no longer acknowledges data"))
+            return
         waiting = [each for each in (client, server) if each is not None and each.has_unacknowledged_data()]
         for each in waiting:
             if each.has_timed_out():

@@ -179,3 +179,13 @@ async def test_a_disconnected_gateway_fails_only_the_request_that_finds_it(mesh)
     with mesh.unplugged(first.ip):
         statuses = [(await mesh.call("web", "POST http://shop/")).status for _ in range(4)]
     assert sorted(statuses) == [200, 200, 200, 503]
+
+
+async def test_the_gateway_ends_a_request_to_a_disconnected_machine(mesh, monkeypatch):
+    # The relay repeats its check only for real sockets.
+    monkeypatch.setattr("meshd.net.memory.UNRESPONSIVE_AFTER", 1)
+    shop = add_shop(mesh, versions=("v1",))
+    add_east_west_gateway(mesh, "west")
+    await served(mesh, 1)
+    with mesh.unplugged(shop["v1"].ip), trio.fail_after(5):
+        (await mesh.call("web", "POST http://shop/")).expect(status=503)
