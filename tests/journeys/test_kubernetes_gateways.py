@@ -87,7 +87,7 @@ def test_a_gateway_starts_its_own_proxy(cluster: Cluster, tmp_path: Path) -> Non
         cluster.set_load_balancer(f"{SERVICES}/web-meshd", {"ip": "192.0.2.7"})
         until(lambda: _programmed(cluster) == "False Pending")
         with proxy_of(cluster, "web-meshd", api, tmp_path, (first, second)) as proxy:
-            proxy.wait_for("ready")
+            proxy.wait_for("INFO ready")
             until(lambda: _programmed(cluster) == "True Programmed")
             said = cluster.ask("GET", GATEWAY)
             assert said["status"]["addresses"] == [{"type": "IPAddress", "value": "192.0.2.7"}]

@@ -50,7 +50,7 @@ def _call_pods(home: Path, cluster: Cluster, url: str) -> None:
     # Its sidecar stands where the application's port is seen from outside, as capture would have it.
     sidecar = ("sidecar", "--upstream", ":9080", "--inbound", f"{MESHED}:9080", "--outbound", "127.0.0.1:0")
     with running(home, *sidecar, "--service-account", "web", "--label", "app=web", *QUIET) as beside:
-        beside.wait_for("ready")
+        beside.wait_for("INFO ready")
         tls = {"security.istio.io/tlsMode": "istio"}
         cluster.run_pod("meshed", MESHED, node="worker", account="web", app="web", **tls)
         cluster.list_endpoints("web", 9080, meshed=MESHED)

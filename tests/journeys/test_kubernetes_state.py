@@ -148,7 +148,7 @@ def start_sidecar(mesh, pod, name, *flags):
     sidecar = mesh.stack.enter_context(
         running(home, "sidecar", *joining, "--inbound", f"127.0.0.1:{free_port()}", *flags, *QUIET, forked=True)
     )
-    sidecar.wait_for("ready")
+    sidecar.wait_for("INFO ready")
     return sidecar
 
 

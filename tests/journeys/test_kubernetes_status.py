@@ -51,7 +51,7 @@ def test_the_status_of_a_gateway_and_its_routes(cluster: Cluster, tmp_path: Path
         until(lambda: conditions(status(cluster, CLASS)) == {"Accepted": "True Accepted"})
         until(lambda: conditions(status(cluster, GATEWAY)).get("Programmed") == "False NoResources")
         with running(tmp_path, "gateway", "--port", "80=127.0.0.1:0", *QUIET) as gateway:
-            gateway.wait_for("ready")
+            gateway.wait_for("INFO ready")
             until(lambda: conditions(status(cluster, GATEWAY))["Programmed"] == "True Programmed")
             said = status(cluster, GATEWAY)
             assert conditions(said)["Accepted"] == "True ListenersNotValid"

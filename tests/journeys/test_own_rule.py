@@ -36,7 +36,7 @@ def test_a_rule_of_this_machine(tmp_path: Path, workers: str, last_part: LastPar
     (tmp_path / "gw.yaml").write_text(answering(80) + ADAPTER)
     flags = ("--config", "gw.yaml", "--port", f"80=127.0.0.1:{port}", "--adapters", "code", "--workers", workers)
     with running_forked(tmp_path, "gateway", *flags) as gateway:
-        gateway.wait_for("ready")
+        gateway.wait_for("INFO ready")
         assert fetched(port, {})[0] == 200
         assert fetched(port, {"x-no": "1"}) == (418, b"no")
         disturb(last_part, [gateway], lambda: fetched(port, {"x-no": "1"}) == (418, b"no"))
