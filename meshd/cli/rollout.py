@@ -158,7 +158,10 @@ def _find(rows: tuple[RolloutRow, ...], name: str, namespace: str) -> RolloutRow
     local = [each for each in rows if each.namespace == namespace]
     found = [each for each in local if each.name == name] or [e for e in local if e.service == resolve(name, namespace)]
     if not found:
-        raise MeshdError(f"the namespace {namespace} has no Rollout {name}; `meshd rollout status` lists them")
+        hint = "`meshd rollout status` lists them"
+        if others := [each.namespace for each in rows if each.service == resolve(name, each.namespace)]:
+            hint = f"add `-n {others[0]}`"
+        raise MeshdError(f"the namespace {namespace} has no Rollout {name}; {hint}")
     return found[0]
 
 

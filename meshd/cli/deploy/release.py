@@ -184,7 +184,7 @@ class Release:
             if isinstance(verdict, Success):
                 await self._drain(observation, observation.old)
             elif steps.may_remove_new(observation):
-                await self._abort(observation, observation.new)
+                await self._abort(observation, observation.new, verdict.reason)
             # A version can still fail during the drain, and can be promoted just before the abort.
             observation = await self._observe()
             serves = isinstance(steps.decide(observation, attempt), Success)
@@ -286,14 +286,14 @@ class Release:
             self._print_progress(None, Wait("waiting for the control plane"))
             await trio.sleep(POLL_INTERVAL)
 
-    async def _abort(self, observation: Observation, losers: Sequence[Replica]) -> None:
-        if request := steps.abort_request(observation, losers):
+    async def _abort(self, observation: Observation, losers: Sequence[Replica], reason: str) -> None:
+        if request := steps.abort_request(observation, losers, reason):
             # The release may have ended meanwhile.
             with suppress(ConfigError):
                 await self.control.send(request)
 
     async def _drain(self, observation: Observation, losers: Sequence[Replica]) -> None:
-        await self._abort(observation, losers)
+        await self._abort(observation, losers, "the file names another version")
         if running := [each for each in losers if each.is_running]:
             self._print(f"draining and removing {first_names(each.name for each in running)}")
             await trio.sleep(DELIVERY_TIME)

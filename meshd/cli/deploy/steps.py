@@ -14,6 +14,7 @@ import attrs
 
 from meshd.cli.deploy.messages import Sidecar
 from meshd.cli.deploy.project import Replica
+from meshd.protocol.messages.graph import MAX_NAME_LENGTH
 from meshd.protocol.messages.rollouts import (
     ABORT,
     ERRORS,
@@ -29,7 +30,7 @@ from meshd.protocol.messages.rollouts import (
     RolloutRow,
     version_name,
 )
-from meshd.text import first_names
+from meshd.text import first_names, mask_unprintable
 
 MAX_RESTARTS: Final = 3
 """As ``MAX_CRASHES`` of the control plane. An application may exit once because its database is not ready."""
@@ -208,9 +209,10 @@ def may_remove_new(observation: Observation) -> bool:
     return bool(observation.ready(observation.old)) and not observation.is_stable(observation.new)
 
 
-def abort_request(observation: Observation, losers: Sequence[Replica]) -> RolloutRequest | None:
+def abort_request(observation: Observation, losers: Sequence[Replica], reason: str) -> RolloutRequest | None:
     """Return the request that takes the traffic from containers before they stop, if they still have a share."""
     row = observation.row
     if row is None or not observation.is_released(losers):
         return None
-    return RolloutRequest(ABORT, row.name, row.namespace, row.canary)
+    reason = mask_unprintable(f"in `meshd rollout deploy`, {reason}")
+    return RolloutRequest(ABORT, row.name, row.namespace, row.canary, reason[:MAX_NAME_LENGTH])

@@ -304,7 +304,8 @@ def apply_request(
     if request.action == ABORT:
         if is_other_version or not can_happen(Event.ABORT, progress.state):
             raise ConfigError(f"{subject} is in progress, because {progress.summary}")
-        return progress.fail(BY_OPERATOR, f"{operator} has aborted the release", now)
+        reason = f"{operator} has aborted the release"
+        return progress.fail(BY_OPERATOR, f"{reason}: {request.reason}" if request.reason else reason, now)
     if request.action == START:
         if is_other_version or progress.phase != HELD:
             raise ConfigError(f"{subject} is held, because {progress.summary}")

@@ -113,3 +113,5 @@ class RolloutRequest:
     name: str = attrs.field(validator=printable(MAX_NAME_LENGTH))
     namespace: str = attrs.field(default="default", validator=printable(MAX_NAME_LENGTH))
     version: str | None = None
+    reason: str = attrs.field(default="", validator=printable(MAX_NAME_LENGTH))
+    """Why a release is aborted."""

@@ -162,3 +162,9 @@ def test_a_retry_ignores_late_reports_only_after_a_failure():
         False,
         True,
     ]
+
+
+@pytest.mark.parametrize(("reason", "ending"), [("", "the release"), ("no verdict", "the release: no verdict")])
+def test_an_abort_keeps_its_reason(reason, ending):
+    request = RolloutRequest("abort", "shop", reason=reason)
+    assert apply_request(RELEASE, request, "anna", ready=THREE, now=0).reason == f"anna has aborted {ending}"
