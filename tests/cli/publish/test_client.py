@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 
+import attrs
 import pytest
 
 from meshd.cli.publish.client import Change
 from meshd.cli.publish.plan import Plan
+from meshd.config.documents.publish import Site
 from meshd.errors import StartError
 from meshd.protocol.messages.operator import ObjectName
 from tests.support.fakes.console import Console, ConsoleHandler
@@ -24,7 +26,7 @@ def test_an_unknown_kind_means_an_older_control_plane(console: Console, message:
     assert raised.value.exit_code == code
 
 
-def test_each_write_names_the_version_that_it_is_based_on(console: Console) -> None:
+def test_each_write_names_the_version_that_it_is_based_on(console: Console, capsys) -> None:
     """The control plane then refuses it if somebody has changed the configuration in the meantime."""
     writes = []
 
@@ -39,12 +41,19 @@ def test_each_write_names_the_version_that_it_is_based_on(console: Console) -> N
             else:
                 assert request.get("missing", False) == (self.path == "/debug/delete")
                 writes.append((self.path, request.get("since")))
-                self.reply(200, b'{"version": "written"}')
+                self.reply(200, b'{"version": "written", "changes": [{"object": "a", "action": "created"}]}')
 
     console.RequestHandlerClass = BusyConsole
     change = Change.read(console.url, dry_run=False, force=True)
-    change.send(Plan(({"kind": "Gateway", "metadata": {"name": "a"}},), (ObjectName("Password", "a"),)))
+    plan = Plan(({"kind": "Gateway", "metadata": {"name": "a"}},), (ObjectName("Password", "a"),), notes=("a note",))
+    change.send(plan)
     assert writes == [("/debug/apply", "read 1"), ("/debug/delete", "written")]
     writes.clear()
     change.send(Plan((), (ObjectName("Password", "a"),)))
     assert writes == [("/debug/delete", "read 1")]
+    writes.clear()
+    change.send(attrs.evolve(plan, site=Site("a.test")))
+    assert writes == [("/debug/delete", "read 1"), ("/debug/apply", "written")]
+    messages = capsys.readouterr().err
+    assert "a note" in messages
+    assert "version written" in messages

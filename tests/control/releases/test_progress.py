@@ -6,6 +6,7 @@ import attrs
 import pytest
 
 from meshd.config.extensions.rollout import Rollout
+from meshd.control.releases.builds import Build
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
 from meshd.control.releases.progress import NO_INSTANCE, Progress, apply_request
@@ -14,7 +15,6 @@ from meshd.control.releases.shares import canary_percent
 from meshd.control.releases.verdict import Sample
 from meshd.errors import ConfigError
 from meshd.protocol.messages.rollouts import ERRORS, RolloutRequest
-from meshd.protocol.snapshot.names import STABLE_SUBSET
 from tests.control.releases.examples import BOTH, RELEASE, STABLE, evidence_of
 
 QUICK = Rollout(steps=(10, 50), stepDuration=10)
@@ -136,11 +136,8 @@ def test_redirects_do_not_confirm_a_service_that_has_served_pages():
 
 
 def test_only_a_held_or_failed_version_is_the_last_choice():
-    def chosen(progress):
-        return list(progress.split.select(["v0", "v2"], str, STABLE_SUBSET))
-
-    assert chosen(HELD) == ["v0"]
-    assert "v2" in chosen(RELEASE)
+    assert HELD.split.failed == RELEASE.fail(ERRORS, "", 0).split.failed == ("v2",)
+    assert RELEASE.split.failed == ()
 
 
 def test_a_rollback_for_a_broken_route_needs_no_proof_that_the_stable_version_is_better():
@@ -168,3 +165,38 @@ def test_a_retry_ignores_late_reports_only_after_a_failure():
 def test_an_abort_keeps_its_reason(reason, ending):
     request = RolloutRequest("abort", "shop", reason=reason)
     assert apply_request(RELEASE, request, "anna", ready=THREE, now=0).reason == f"anna has aborted {ending}"
+
+
+def build(version, **fields):
+    return Build(**{"label": "", "id": f"id-{version}", "owner": "shop", "version": version, **fields})
+
+
+def test_a_label_is_the_version_unless_builds_are_known():
+    assert STABLE.versions == {"v1"}
+    assert STABLE.version_of(("v2", "id")) == "v2"
+    assert attrs.evolve(STABLE, builds=(build("v1"),)).version_of(("v2", "")) == "v2"
+
+
+def test_a_build_that_is_deployed_again_does_not_end_the_release_of_another():
+    progress = RELEASE.without_traffic("v0", "")
+    assert progress.without_traffic("v3", "").with_redeployed("v3", 0) == progress
+
+
+@pytest.mark.parametrize(
+    ("last", "stable"),
+    [(build("v3"), "v1"), (build("v4"), None), (build("v3", owner="other"), None), (build("v3", id=""), None)],
+)
+def test_the_oldest_build_is_stable_only_if_the_others_replace_it(last, stable):
+    progress = Progress("shop", "default", builds=(build("gone"), build("v1"), build("v2"), last))
+    assert decided(progress, ready=THREE).stable == stable
+
+
+@pytest.mark.parametrize(("has_labels", "canary"), [(False, "v2"), (True, "v3")])
+def test_the_latest_build_or_the_highest_label_is_released(has_labels, canary):
+    builds = tuple(build(each, label=each if has_labels else "") for each in ("v1", "v3", "v2"))
+    assert decided(attrs.evolve(STABLE, builds=builds), ready=THREE).canary == canary
+
+
+def test_a_restored_build_gets_no_requests_if_it_has_failed():
+    progress = attrs.evolve(RELEASE.fail(ERRORS, "", 0), builds=(build("v2", is_restored=True),))
+    assert decided(progress).substitute is None

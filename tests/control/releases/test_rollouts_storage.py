@@ -108,3 +108,10 @@ async def test_a_version_that_never_becomes_ready_fails(tmp_path, autojump_clock
     assert (row.warning, row.inactive[-1].version) == ("v3 did not become ready within 10 minutes", "v3")
     control.instances.clear()
     assert (await control.decide("good")).unready == ()
+
+
+async def test_a_new_build_that_cannot_be_stored_delays_no_rollback(tmp_path, autojump_clock):
+    control = ControlPlane(tmp_path)
+    control.before_write = full_disk
+    control.instances.append(ProxyAttributes(labels=(("app", "shop"), ("meshd.dev/build", "3fa91c2"))))
+    assert (await control.decide("failed")).percent == 0
