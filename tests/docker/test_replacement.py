@@ -56,6 +56,8 @@ def build(version):
     return f"docker commit --change 'ENV VERSION=v{version}' $(docker create busybox:local true) web:local"
 
 
+# Beside the slow tests, it takes five minutes.
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("updates", [1, pytest.param(8, marks=pytest.mark.long)])
 def test_a_new_image_of_the_only_instance_loses_no_request(tmp_path, updates):
     (tmp_path / "compose.yaml").write_text(COMPOSE)
