@@ -40,9 +40,11 @@ def test_each_remote_instance_is_an_endpoint(tmp_path, app):
         def start(network, *arguments):
             return programs.enter_context(running(tmp_path, *arguments, *QUIET, "--label", f"{NETWORK}={network}"))
 
-        gateway = start("west", "gateway", "--label", "istio=eastwestgateway", "--port", "15443=127.0.0.1:0")
         for version in ("v1", "v2"):
-            start("west", "sidecar", *FREE_PORTS, "--upstream", f":{app}", "--service", "hello", "--version", version)
+            flags = ("--upstream", f":{app}", "--service", "hello", "--version", version)
+            start("west", "sidecar", *FREE_PORTS, *flags).wait_for("INFO ready")
+        # Without a service to expose, the gateway would become ready before it has a port.
+        gateway = start("west", "gateway", "--label", "istio=eastwestgateway", "--port", "15443=127.0.0.1:0")
         port = int(gateway.wait_for(r"0\.0\.0\.0_15443=127\.0\.0\.1:(\d+)")[1])
         gateways = [{"address": address, "port": port} for address in ("127.0.0.1", "127.0.0.2")]
         replace_file(tmp_path / "store/networks.yaml", mesh_networks(west={"gateways": gateways}))

@@ -88,8 +88,8 @@ SETTINGS = {
 }
 NEEDS = {"--publish": "--port=80=127.0.0.1:PORT8", "--exec-probes": "--group=vm"}
 """Further settings for both sides of the comparison."""
-BEFORE_THE_PROXY = re.compile(r"--help|--print-yaml|--node-capture|--acme-.*")
-"""The command handles these flags before it has a mode. Those for ACME are parts of the value of --acme."""
+BEFORE_THE_PROXY = re.compile(r"--help|--print-yaml|--node-capture|--acme-.*|--redirect-www")
+"""The command handles these flags before it has a mode. The last ones are parts of --acme and --publish."""
 
 
 def name_of(setting):
