@@ -207,11 +207,12 @@ def test_argo_cd_gets_definitions_that_it_never_deletes() -> None:
 
 
 def test_permissions_to_start_proxies_can_be_left_out() -> None:
-    def rules(**values: Any) -> str:
-        return str(rendered(control=values)["ClusterRole", "meshd-control"]["rules"])
+    def deployment_verbs(**values: Any) -> set[str]:
+        rules = rendered(control=values)["ClusterRole", "meshd-control"]["rules"]
+        return {verb for each in rules if "deployments" in each.get("resources", ()) for verb in each["verbs"]}
 
-    assert "deployments" in rules()
-    assert "deployments" not in rules(deployGateways=False)
+    assert "create" in deployment_verbs()
+    assert deployment_verbs(deployGateways=False) == {"get"}, "a Rollout only reads its Deployment"
     without = rendered(control={"deployGateways": False})["Deployment", "meshd-control"]
     assert "--no-deploy-gateways" in without["spec"]["template"]["spec"]["containers"][0]["args"]
 
