@@ -261,12 +261,6 @@ class Request:
         self._fetched_size += len(fetched.body)
         return fetched
 
-    def _release_fetched(self) -> None:
-        """A call has ended. Its request may last for hours, but no longer holds the fetched bodies."""
-        if self._fetched_size:
-            self._exchange.release_memory(self._fetched_size)
-            self._fetched_size = 0
-
 
 class _HeldBody:
     """A body whose beginning an adapter has read (``Body``)."""
@@ -348,3 +342,10 @@ class Response:
         response.body.data = bytearray(data)
         # With a length, HTTP/1.1 cannot send trailers.
         response.head.length = len(data) if response.body.trailers is None else None
+
+
+def release_fetched(request: Request) -> None:
+    """For the proxy, after a call: its request may last for hours, but no longer holds the fetched bodies."""
+    if request._fetched_size:
+        request._exchange.release_memory(request._fetched_size)
+        request._fetched_size = 0

@@ -168,7 +168,6 @@ def client(one: Side, *more: str) -> Iterator[Callable[[], str]]:
         yield lambda: text_or_status("http://hello/", proxy=f"127.0.0.1:{port}")
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.undisturbed(reason="it changes its cluster until the end; test_restarts_real.py has such restarts")
 def test_two_clusters_are_one_mesh(tmp_path: Path) -> None:
     root, install, reader, join, hello, call_it = re.findall(

@@ -9,7 +9,7 @@ import attrs
 import trio
 
 from meshd.errors import MeshdError
-from meshd.policy.adapter import Request, Response
+from meshd.policy.adapter import Request, Response, release_fetched
 from meshd.policy.adapters import messages
 from meshd.policy.adapters.messages import HeaderEdit, Message
 from meshd.policy.adapters.verdicts import Verdict
@@ -70,7 +70,7 @@ class Call:
         finally:
             for number, _, _ in self._service_requests:
                 send(refuse_service(number))
-            self.request._release_fetched()
+            release_fetched(self.request)
             if self._reserved:
                 self.exchange.release_memory(self._reserved)
         return self._verdict

@@ -214,8 +214,6 @@ def main() -> None:
     os.register_at_fork(after_in_child=partial(_leave_proxy, sock))
     forward_output(connection)
     faulthandler.enable(all_threads=False)
-    # Cached bytecode hides a second edit of the same size within one second.
-    sys.dont_write_bytecode = True
     # If memory runs out between two checks, the kernel should kill this process instead of the proxy.
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_bytes(b"1000")

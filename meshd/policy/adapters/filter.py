@@ -125,7 +125,7 @@ class InlineFilter:
         request = Request(exchange, self.services)
         if code.request_waits:
             result = await self._call_async(code, code.request, request)
-            request._release_fetched()
+            adapter.release_fetched(request)
         else:
             result = self._call(code, code.request, request)
         reply = self.results.of_request(judge_request(result, self.results.origin, self.results.timeout))
@@ -141,7 +141,7 @@ class InlineFilter:
         argument = adapter.Response(response.head.status, response.head.headers, request, response)
         if code.response_waits:
             result = await self._call_async(code, code.response, argument)
-            request._release_fetched()
+            adapter.release_fetched(request)
         else:
             result = self._call(code, code.response, argument)
         return self.results.of_response(judge_response(result, self.results.origin, self.results.timeout))

@@ -62,14 +62,6 @@ def forward_output(connection: ProxyConnection) -> None:
     """Replace the streams and the log handler. Processes that a library forks write to the descriptors themselves."""
     handler = _LogSender(connection)
     logging.root.addHandler(handler)
-    basic_config = logging.basicConfig
-
-    def configure_logging(**options: Any) -> None:
-        # It does nothing while the root logger has a handler.
-        logging.root.removeHandler(handler)
-        basic_config(**options)
-
-    logging.basicConfig = configure_logging
     os.register_at_fork(after_in_child=partial(logging.root.removeHandler, handler))
     for name, descriptor in (("stdout", 1), ("stderr", 2)):
         sender = _StreamSender(connection, name, descriptor)

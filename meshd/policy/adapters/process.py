@@ -37,7 +37,8 @@ from meshd.policy.context import FilterContext
 from meshd.request.exchange import Exchange
 from meshd.units import SECONDS
 
-COMMAND = (sys.executable, "-m", "meshd.policy.adapters.child")
+COMMAND = (sys.executable, "-B", "-m", "meshd.policy.adapters.child")
+"""Without ``-B``, cached bytecode would hide a second edit of the same size within one second."""
 MAX_ASYNC_CALLS = 1024
 """The concurrent ``async`` calls of one adapter. This is Envoy's default for the requests to a cluster."""
 MAX_PENDING_CALLS = 1024

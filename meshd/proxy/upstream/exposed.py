@@ -40,7 +40,8 @@ class ExposedUpstream(Upstream):
             connect_timeout=configured.connect_timeout, tcp_idle_timeout=configured.tcp_idle_timeout
         )
         cluster = attrs.evolve(self.cluster, limits=limits, proxy_protocol="", tunnel=None)
-        upstream = Upstream(cluster, self.connector, self._uniform)
+        # It has no hosts to choose from, so it needs no random numbers.
+        upstream = Upstream(cluster, self.connector, lambda: 0.0)
         # The end of a connection must release a removed host of this cluster.
         upstream.leaving = self.leaving
         return upstream

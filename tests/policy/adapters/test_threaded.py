@@ -265,7 +265,7 @@ def adapter(request):
     fetched = asyncio.run(request.fetch(http.HTTPMethod.GET, "http://10.0.0.9/"))
     note((asyncio.run(request.body()), fetched.status, request.address, request.canonical_path, request.time.tzname()))
     del request.headers["x-user"]
-    logging.basicConfig(level="INFO")
+    logging.basicConfig(level="INFO", force=True)
     logging.info("done")
 """
     monkeypatch.setenv("MESHD_GATEWAY_TOKEN", "secret")
