@@ -114,4 +114,5 @@ async def test_a_new_build_that_cannot_be_stored_delays_no_rollback(tmp_path, au
     control = ControlPlane(tmp_path)
     control.before_write = full_disk
     control.instances.append(ProxyAttributes(labels=(("app", "shop"), ("meshd.dev/build", "3fa91c2"))))
+    assert (await control.decide("good")).percent == 10
     assert (await control.decide("failed")).percent == 0
