@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.system.pages import PAGES
+from meshd import __version__
+from tests.support.system.pages import PAGES, USER_PAGES
 from tests.support.system.paths import ROOT
 from tools.reference.__main__ import FOLDERS, REFERENCE, pages
 
@@ -82,6 +83,23 @@ def test_guides_are_short() -> None:
     words = {page: len(page.read_text(encoding="utf-8").split()) for page in (ROOT / "docs").rglob("*.md")}
     long = [page.name for page, count in words.items() if count > 2500 and REFERENCE not in page.parents]
     assert long == [], "give each topic a page of its own"
+
+
+def test_notes_on_older_releases_are_on_the_upgrade_and_compatibility_pages() -> None:
+    homes = {"upgrade.md", "from-0.2.md", "compatibility.md", "formats.md"}
+    link_to_home = re.compile(rf"\[[^\]]*\]\([./a-z]*(?:{'|'.join(homes)})[^)]*\)")
+    note = re.compile(
+        r"[ (](0\.[1-9]\d*\.0(?!\.?\d)|meshd 0\.[\d.]*\d|format \d+"
+        r"|older (?:prox|sidecar|control plane|node agent|meshd))"
+    )
+    found = [
+        f"{page.relative_to(ROOT)}: {words}"
+        for page in USER_PAGES
+        if page.name not in homes and page.parent.name != "develop"
+        for words in note.findall(link_to_home.sub("", page.read_text(encoding="utf-8")).lower().replace("\n", " "))
+        if not __version__.startswith(words.removeprefix("meshd "))
+    ]
+    assert found == [], "move these to docs/install/upgrade.md or docs/reference/compatibility.md"
 
 
 def test_the_pages_that_the_program_names_exist() -> None:
