@@ -17,8 +17,9 @@ UPGRADES=(
 # pytest also succeeds if a missing program has made it skip all tests.
 audit_skips() { "$PYTHON" -m tools.skips "$REPORTS/$STAGE.xml"; }
 
+# Each module has its own engine or node, for which it mostly waits.
 test_release() {
-    MESHD_RELEASE=$RELEASE .venv/bin/pytest --verbose --junit-xml="$REPORTS/$STAGE.xml" "$@"
+    MESHD_RELEASE=$RELEASE .venv/bin/pytest --verbose -n 2 --dist loadfile --junit-xml="$REPORTS/$STAGE.xml" "$(resume_flag)" "$@"
     audit_skips
 }
 
@@ -35,22 +36,29 @@ stage_machines() {
 
 stage_tutorials() {
     [ -d "${MESHD_CORPUS:-}" ] || { echo "MESHD_CORPUS must name Istio's test data: see docs/develop/tests.md" && return 1; }
-    tests test-tutorials RELEASE="$RELEASE"
+    SELECTION=$(resume_flag) tests test-tutorials RELEASE="$RELEASE"
     audit_skips
 }
 
 stage_artefacts() { .ci/install-artefacts "$RELEASE"; }
 
 stage_long() {
-    SELECTION="${UPGRADES[*]/#/--ignore=} --ignore=tests/tutorials" tests test-long MESHD_RELEASE=
+    SELECTION="${UPGRADES[*]/#/--ignore=} --ignore=tests/tutorials $(resume_flag)" tests test-long MESHD_RELEASE=
     audit_skips
 }
 
 # Mutated code may delete the wrong files.
 stage_mutants() {
+    local results=$SCRATCH/nobody/meshd/build/mutants status=0
     clone_for_nobody
     attempt make_as_nobody .venv/.mutants
-    make_as_nobody mutants
+    # With the results of the last run, it tries only the mutants whose code or tests have changed.
+    mkdir -p build/mutants
+    install --directory --owner=nobody "$(dirname "$results")"
+    rsync --archive --chown=nobody build/mutants/ "$results"
+    make_as_nobody mutants || status=$?
+    rsync --archive --no-owner --no-group --delete "$results/" build/mutants
+    return "$status"
 }
 
 stage_coverage() { make coverage; }

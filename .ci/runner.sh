@@ -3,6 +3,8 @@
 
 # The exit code after `run_stages`. A caller cannot test a return value, because that would turn off `set -e` in the stages.
 STATUS=0
+# Set to let a stage continue with the results of an earlier commit.
+KEEP=""
 
 is_one_of() { [[ " ${*:2} " == *" $1 "* ]]; }
 
@@ -18,6 +20,17 @@ record_commit() {
     if [ -n "$COMMIT" ] && [ "$COMMIT" = "$(clean_commit)" ]; then echo "$COMMIT" >"$REPORTS/$1.commit"; fi
 }
 
+begun_at() { cat "$REPORTS/$1.begun" 2>/dev/null || echo -; }
+
+# Prints the flag with which pytest continues an unfinished stage.
+resume_flag() {
+    if [ ! -s "$REPORTS/$STAGE.tests" ] || { [ -z "$KEEP" ] && [ "$(begun_at "$STAGE")" != "$COMMIT" ]; }; then
+        rm -f "$REPORTS/$STAGE.tests"
+        echo "$COMMIT" >"$REPORTS/$STAGE.begun"
+    fi
+    echo "--resume=$REPORTS/$STAGE.tests"
+}
+
 run_stage() {
     local STAGE=$1 started status=0 result=passed
     rm -f "$REPORTS/$STAGE".{log,xml,commit} "$REPORTS/$STAGE"-*.xml
@@ -29,6 +42,8 @@ run_stage() {
     wait $! || status=$?
     if [ "$status" = 0 ]; then record_commit "$STAGE"; else result=FAILED; fi
     echo "$result $((SECONDS - started))" >"$SCRATCH/$STAGE.result"
+    # Only an unfinished stage resumes, and only with the results of a commit.
+    if [ "$status" = 0 ] || [ "$COMMIT" != "$(clean_commit)" ]; then rm -f "$REPORTS/$STAGE.tests"; fi
     # The output of a failed stage comes last, where readers look for it.
     [ "$status" != 0 ] || print_log "$STAGE"
     echo "== $STAGE: $result"

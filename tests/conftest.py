@@ -46,6 +46,7 @@ pytest_plugins = [
     "tests.support.budget",
     "tests.support.mesh.networks",
     "tests.support.reports",
+    "tests.support.resume",
 ]
 
 THOROUGH = "thorough"

@@ -19,6 +19,16 @@ for name in install release fast node slow skips; do
     eval "stage_$name() { echo $name has started; [ $name != \\"\\$FAILING\\" ]; echo $name has ended; }"
 done
 """
+RESUMING_STAGES = """
+stage_node() { touch edited; }
+stage_slow() {
+    echo slow has started
+    flag=$(resume_flag)
+    echo test >>"${flag#*=}"
+    cp "${flag#*=}" reports/seen
+    [ "$FAILING" != slow ]
+}
+"""
 
 
 def run_ci(directory, *stages, failing="", functions=""):
@@ -104,6 +114,7 @@ def test_each_check_before_a_release_has_a_job_and_a_row_in_the_manual():
     assert re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/develop/release.md").read_text(), re.MULTILINE) == stages
 
 
+@pytest.mark.slow
 def test_the_checks_before_a_release_resume_and_name_their_commits(tmp_path):
     def commit():
         git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com"]
@@ -117,17 +128,29 @@ def test_the_checks_before_a_release_resume_and_name_their_commits(tmp_path):
         started = re.findall(r"(fast|slow) has started", done.stdout)
         return done.returncode, started, done.stdout.partition("passed at")[2].split()[1::2]
 
+    def has_resumed():
+        return (tmp_path / "reports/seen").read_text() != "test\n"
+
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
-    (tmp_path / ".ci/stages.sh").write_text(STAGES + "stage_node() { touch edited; }")
+    (tmp_path / ".ci/stages.sh").write_text(STAGES + RESUMING_STAGES)
     (tmp_path / ".ci/long-stages.sh").write_text("CHECKS=(fast slow) PHASES=(fast node slow) LAST_STAGE=")
     (tmp_path / ".gitignore").write_text("reports")
     run_command(["git", "init", tmp_path])
     first = commit()
     assert check(failing="slow") == (1, ["fast", "slow"], [first, "-"])
     assert check() == (0, ["slow"], [first, first])
+    assert has_resumed()
     assert check() == check("--status") == (0, [], [first, first])
+    check("slow", failing="slow")
+    assert not has_resumed()
     second = commit()
     assert check("slow") == (0, ["slow"], [first, second])
+    assert not has_resumed()
     assert check("--status") == (1, [], [first, second])
-    assert check("node", "slow")[2] == [first, "-"], "the checkout has changed during the run"
+    check("slow", failing="slow")
+    third = commit()
+    assert check("--keep") == (0, ["fast", "slow"], [third, f"{second}..{third}"])
+    assert has_resumed()
+    assert check("--status")[0] == 1
+    assert check("node", "slow")[2] == [third, "-"], "the checkout has changed during the run"
     assert check() == (2, [], [])
