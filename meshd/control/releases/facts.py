@@ -36,6 +36,8 @@ class Facts:
     """The lowest capacities since the instances were last settled."""
     peak: int = 0
     """The highest capacity of the stable version since then."""
+    restarting: frozenset[str] = frozenset()
+    """The versions with ready pods from before and after a restart. Their capacity is higher than they need."""
     evidence: Evidence = Evidence()
     recent: Sample = Sample()
     """The last calls of the version that has all requests."""
@@ -63,6 +65,10 @@ class Facts:
     def capacity(self, version: str | None) -> int:
         return 0 if version is None else self.ready.get(version, 0)
 
+    def lasting_capacity(self, version: str | None) -> int:
+        """Return the capacity that a version will keep; 0 while a restart makes it unknown."""
+        return 0 if version in self.restarting else self.capacity(version)
+
     def at(self, now: float, ready: Mapping[str, int], progress: Progress) -> Facts:
         """Return the facts at a later time."""
         has_stable, has_canary = progress.stable in ready, progress.canary in ready
@@ -89,9 +95,9 @@ class Facts:
         if ready != self.ready:
             peak = self.peak
             if now - self.scaled_at >= MAX_OVERLAP:
-                peak = max(peak, self.capacity(progress.stable))
+                peak = max(peak, self.lasting_capacity(progress.stable))
             return attrs.evolve(self, ready=ready, settled=self.settled or ready, peak=peak, scaled_at=now)
-        if self.is_settled:
+        if self.is_settled and progress.stable not in self.restarting:
             return attrs.evolve(self, settled=ready, peak=self.capacity(progress.stable))
         # A version that leaves and starts again has grown.
         lowest = {version: min(capacity, ready.get(version, 0)) for version, capacity in self.settled.items()}

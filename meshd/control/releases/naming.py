@@ -6,14 +6,17 @@ version, unless it is older than the stored builds, repeats a known content, or 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
 import attrs
 
+from meshd.config.model.discovery.workloads import Backends
 from meshd.control.releases.builds import Build, Instance
 from meshd.control.releases.progress import Progress
-from meshd.protocol.messages.rollouts import RunningBuild
+from meshd.protocol.messages.builds import build_key
+from meshd.protocol.messages.rollouts import PROGRESSING, RunningBuild
 
 MAX_GONE_BUILDS: Final = 20
 """The remembered builds without an instance: twice the default ``revisionHistoryLimit`` of Kubernetes."""
@@ -60,7 +63,7 @@ def _choose_version(
     for known in progress.builds:
         if known.key == build.key:
             return known.version
-    if not build.id or (is_early and build.label in progress.versions):
+    if not build.id or (is_early and build.label in progress.versions) or _is_recreated(build, progress, instances):
         # The stored versions are labels, from before an upgrade.
         return build.label
     originals = _possible_originals(build, progress, instances)
@@ -73,6 +76,20 @@ def _choose_version(
     if version is None:
         version = _labelled_version(build, progress, instances)
     return _unused_name(build, progress) if version is None else version
+
+
+def _is_recreated(build: Build, progress: Progress, instances: Sequence[Instance]) -> bool:
+    """Whether a container takes the place of one with an unknown build, in a service with a label for each version.
+
+    Otherwise ``docker compose down`` and ``up`` after an upgrade would release its old and failed versions again.
+    """
+    unknown = {each.label for each in progress.builds if not each.id}
+    own = (each for each in progress.builds if each.label == build.label and each.has_same_owner(build))
+    if build.label not in unknown or len(unknown) == 1 or any(each.id for each in own):
+        return False
+    # `meshd rollout deploy` starts a new build beside the stable one.
+    is_beside_stable = build.label == progress.stable and any(each.build.key == (build.label, "") for each in instances)
+    return progress.phase == PROGRESSING or not is_beside_stable
 
 
 def _possible_originals(build: Build, progress: Progress, instances: Sequence[Instance]) -> list[Build]:
@@ -171,7 +188,11 @@ def _redeployed_versions(progress: Progress, instances: Sequence[Instance]) -> l
         oldest = next((each for each in instances if progress.version_of(each.build.key) == inactive.version), None)
         if oldest is None or oldest.created < gone_at - TIME_PRECISION:
             continue
-        if any(map(oldest.build.has_same_owner, stable_builds)):
+        replaced = [each for each in stable_builds if each.id]
+        if not replaced and all(each.id for each in builds):
+            # The stable version's owner is unknown. Only a version from before the upgrade must have had its own.
+            replaced = stable_builds
+        if any(map(oldest.build.has_same_owner, replaced)):
             versions.append(inactive.version)
     return versions
 
@@ -202,6 +223,14 @@ def running_builds(progress: Progress, instances: Sequence[Instance]) -> tuple[R
     keys = dict.fromkeys(each.build.key for each in instances)
     builds = (known[key] for key in keys if key in known)
     return tuple(RunningBuild(each.id, each.version, each.label, each.tag) for each in builds)
+
+
+def restarting_versions(progress: Progress, backends: Backends) -> frozenset[str]:
+    """Return the versions for which a Deployment has ready pods of several templates, as in a restart."""
+    keys = {build_key(each.labels) for _, listed in backends for each in listed if not each.unready}
+    ready = (each for each in progress.builds if each.is_of_deployment and each.key in keys)
+    templates = Counter((each.version, each.owner, each.place) for each in ready)
+    return frozenset(version for (version, _, _), count in templates.items() if count > 1)
 
 
 def withheld_versions(progress: Progress, instances: Sequence[Instance]) -> tuple[str, ...]:

@@ -73,7 +73,7 @@ def with_shares(rollout: Rollout, progress: Progress, facts: Facts) -> Progress:
     """Return the state with the shares that fit the instances."""
     if progress.state != PROGRESSING:
         return progress
-    progress = attrs.evolve(progress, capacity=max(progress.capacity, facts.capacity(progress.stable)))
+    progress = attrs.evolve(progress, capacity=max(progress.capacity, facts.lasting_capacity(progress.stable)))
     return attrs.evolve(progress, percent=canary_percent(rollout, progress, facts))
 
 
@@ -229,7 +229,7 @@ def _with_substitute(progress: Progress, facts: Facts) -> Progress:
             restored = facts.capacity(build.version)
             share = 100 * restored / (stable + restored)
             return attrs.evolve(progress, substitute=build.version, percent=bounded_percent(share))
-    grown = [each for each in spare if facts.capacity(each) > facts.settled.get(each, 0)]
+    grown = [each for each in spare if facts.lasting_capacity(each) > facts.settled.get(each, 0)]
     if not grown or stable >= facts.peak:
         return attrs.evolve(progress, substitute=None, percent=0)
     share = missing_percent(stable, facts.capacity(grown[-1]), facts.peak)

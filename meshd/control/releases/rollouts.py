@@ -29,7 +29,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.audit import AuditWriteError
 from meshd.control.releases.builds import Instance, find_instances
 from meshd.control.releases.facts import Facts
-from meshd.control.releases.naming import follow_builds, running_builds, withheld_versions
+from meshd.control.releases.naming import follow_builds, restarting_versions, running_builds, withheld_versions
 from meshd.control.releases.progress import Progress, apply_request
 from meshd.control.releases.reports import reports_by_service
 from meshd.control.releases.rollout import Decision, decide, with_shares
@@ -216,8 +216,9 @@ class Rollouts:
         for key, watch in self._watches.items():
             stored = self._stored.get(key, Progress(*key))
             is_new = stored != watch.stored
-            ready = self._ready(key, stored if is_new else watch.progress)
-            watch.facts = watch.facts.at(now, ready, watch.progress)
+            latest = stored if is_new else watch.progress
+            facts = watch.facts.at(now, self._ready(key, latest), watch.progress)
+            watch.facts = attrs.evolve(facts, restarting=restarting_versions(latest, self._backends(key)))
             if now < max(self._complete_at, watch.probed_at):
                 watch.facts = attrs.evolve(watch.facts, canary_seen=now)
             if is_new:
@@ -242,10 +243,12 @@ class Rollouts:
         for key, watch in self._watches.items():
             watch.instances = found[key]
 
-    def _ready(self, key: ServiceKey, progress: Progress) -> Mapping[str, int]:
+    def _backends(self, key: ServiceKey) -> Backends:
         mesh = self._deps.mesh()
-        backends = mesh.backends.get(key, ()) if mesh is not None else ()
-        return ready_versions(backends, lambda each: progress.version_of(build_key(each.labels)))
+        return mesh.backends.get(key, ()) if mesh is not None else ()
+
+    def _ready(self, key: ServiceKey, progress: Progress) -> Mapping[str, int]:
+        return ready_versions(self._backends(key), lambda each: progress.version_of(build_key(each.labels)))
 
     def _decide(self, watch: _Watch) -> Decision:
         return decide(watch.document.resource, watch.progress, watch.facts, self._deps.wall_clock())

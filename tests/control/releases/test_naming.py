@@ -115,6 +115,34 @@ def test_an_upgrade_keeps_a_stored_release():
     assert attrs.evolve(follow_builds(running, instances, 1), builds=(), builds_since=0) == running
 
 
+def old_container(label):
+    """A sidecar of 0.4.0 reports no build."""
+    return Instance(Build(label, ""))
+
+
+def upgraded():
+    """v2 has failed, and v3 is being released."""
+    progress = NEW.with_stable("v1", 0).begin("v2", 0).fail("errors", "", 0).begin("v3", 0)
+    return stable(*map(old_container, ("v1", "v2", "v3")), progress=progress)
+
+
+@pytest.mark.parametrize("before", [upgraded(), upgraded().promote("v3", "anna", 100)])
+def test_containers_that_are_created_again_after_an_upgrade_keep_their_versions(before):
+    labels = ["v1", "v2", "v3"]
+    progress, instances = follow_builds(before, (), 150), []
+    for label in reversed(labels):
+        instances.insert(0, instance(f"of-{label}", label=label, owner=label))
+        progress = follow_builds(progress, instances, 200)
+    assert versions(progress, *instances) == labels
+    assert attrs.evolve(progress, builds=before.builds) == before
+    assert versions(progress, instance("next", "1.1", "v3", "v3")) == ["1.1"]
+
+
+@pytest.mark.parametrize(("progress", "expected"), [(upgraded(), "v1"), (upgraded().fail("errors", "", 100), "1.1")])
+def test_a_build_beside_an_old_stable_container_is_new_only_between_releases(progress, expected):
+    assert versions(progress, old_container("v1"), instance("b", "1.1", "v1")) == ["v1", expected]
+
+
 @pytest.mark.parametrize(("again", "is_new"), [({"created": 500}, True), ({"created": 200}, False)])
 def test_a_failed_build_is_new_if_it_is_created_again(again, is_new):
     old = instance("a", "1.0")
@@ -165,7 +193,7 @@ def test_a_container_has_a_new_build_only_with_a_new_image_or_configuration():
 
 
 class Cluster:
-    """A control plane with one Deployment, which has one pod of each template."""
+    """A control plane with Deployments that have one pod of each template."""
 
     def __init__(self, directory):
         self.pods, self.mesh = {}, None
@@ -188,8 +216,8 @@ class Cluster:
     async def settle(self, action):
         return action()
 
-    def add(self, template, tag, *, ready=True, digest="1", restarted="", env=()):
-        metadata = {"name": f"shop-{template}-x2x5q", "creationTimestamp": utc_text(1000 + trio.current_time())}
+    def add(self, template, tag, *, ready=True, digest="1", restarted="", env=(), owner="shop"):
+        metadata = {"name": f"{owner}-{template}-x2x5q", "creationTimestamp": utc_text(1000 + trio.current_time())}
         metadata["labels"] = {"app": "shop", "pod-template-hash": template}
         metadata["annotations"] = {RESTARTED_AT: restarted}
         sidecar = {"name": "istio-proxy", "image": "meshd:1", "args": [template]}
@@ -253,6 +281,32 @@ async def test_a_restart_is_a_release_only_with_another_content(cluster, autojum
     await cluster.run()
     cluster.add("b", "1.0", restarted="now", **change)
     assert (await cluster.run()).phase == phase
+
+
+@pytest.mark.parametrize("overlap", [10, 130])
+@pytest.mark.parametrize("is_releasing", [True, False])
+async def test_the_additional_pods_of_a_restart_change_no_share(cluster, autojump_clock, is_releasing, overlap):
+    cluster.add("b", "1.1", owner="copy", ready=is_releasing)
+    await cluster.run()
+    cluster.add("c", "1.0", restarted="now")
+    await cluster.run()
+    await trio.sleep(overlap)
+    await cluster.run()
+    del cluster.pods["a"]
+    cluster.add("b", "1.1", owner="copy")
+    assert (await cluster.run()).percent == 10
+
+
+async def test_a_restart_gives_an_earlier_version_no_requests(cluster, autojump_clock):
+    cluster.add("b", "1.1", owner="east")
+    # A second pod of the same template.
+    cluster.add("c", "1.1")
+    cluster.pods["c"]["metadata"] = cluster.pods["b"]["metadata"] | {"name": "east-b-other"}
+    await cluster.run()
+    await cluster.rollouts.command(RolloutRequest("promote", "shop"), "anna")
+    del cluster.pods["c"]
+    cluster.add("d", "1.0", restarted="now")
+    assert "1.0" not in (await cluster.run()).message
 
 
 async def test_a_rollout_that_arrives_with_a_new_build_releases_it(tmp_path, autojump_clock):
