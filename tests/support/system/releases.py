@@ -19,15 +19,28 @@ from tools.artefacts.archives import Member, files_below, tar
 
 ROOT = Path(__file__).parents[3]
 PACKAGES = "opt/meshd/lib/site-packages"
-BUILD = {
-    "deb": ("-c", "from tools import release; release.compiled_versions = lambda *_: []; release.main()"),
-    "image": ("-m", "tools.release", "--quick"),
-}
-"""Arguments of Python for each artefact. Compiled modules take minutes, and only the image needs them."""
-COMPILED_DEB = dict.fromkeys(
-    ("156a8cc04", "a4ffd6485"), (*BUILD["image"], "--pythons", "{}.{}".format(*sys.version_info))
-)
-"""The arguments for releases that build no package without compiled modules."""
+LAST_COMMIT, LAST_VERSION = "0f1f5837c", "0.4.0"
+BUILD = """
+import re, sys
+from unittest.mock import Mock
+from tools import release
+
+def export(repository, source, original=release.export):
+    exported = original(repository, source)
+    # This script checks that the image has compiled modules.
+    for path in source.glob("deploy/image/prepare"):
+        path.write_text(re.sub(".*import FINDER.*", "", path.read_text()))
+    return exported
+
+release.export = export
+if hasattr(release, "ARCHITECTURES"):
+    release.libraries.Compiler = Mock()
+    sys.argv.append("--quick")
+else:
+    release.compiled_versions = lambda *_: []
+release.main()
+"""
+"""Runs the tools of any release without their compiler, which takes minutes and changes nothing about an upgrade."""
 
 
 def released(commit: str, cache: Path) -> str:
@@ -57,8 +70,7 @@ def built(commit: str, artefact: str) -> Path:
             source = Path(clone, "source")
             output_of(["git", "clone", "--quiet", "--shared", "--no-checkout", ROOT, source])
             output_of(["git", "checkout", "--quiet", commit], cwd=source)
-            arguments = COMPILED_DEB.get(commit, BUILD["deb"]) if artefact == "deb" else BUILD[artefact]
-            output_of([sys.executable, "-B", *arguments, "--only", artefact, "--output", target], cwd=source)
+            output_of([sys.executable, "-B", "-c", BUILD, "--only", artefact, "--output", target], cwd=source)
     return target
 
 
