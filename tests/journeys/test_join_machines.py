@@ -17,9 +17,9 @@ from meshd.cli.join.units import plan_sidecar
 from meshd.net.address import Address
 from tests.support.system.machines import MACHINE_STEP, NetworkMachine
 from tests.support.system.namespaces import reason_against
-from tests.support.system.pages import example, read_page
+from tests.support.system.pages import example, read_page, split_commands
 from tests.support.system.paths import ROOT
-from tests.support.system.programs import until
+from tests.support.system.programs import logged_warnings, until
 
 CALL = "curl --silent --max-time 10 --proxy http://127.0.0.1:15001 http://reviews/"
 GREETING = "Greetings, spiffe://cluster.local/ns/default/sa/shop!"
@@ -35,7 +35,7 @@ pytestmark = [
 def follow(machine: NetworkMachine, commands: str) -> None:
     """Run the commands of a block. What ``meshd token create`` prints is then in the files ``token`` and ``told``."""
     (machine.home / "etc/meshd/store").mkdir(parents=True, exist_ok=True)
-    for command in commands.replace("sudo ", "").replace("/etc/", "etc/").splitlines():
+    for command in split_commands(commands.replace("sudo ", "").replace("/etc/", "etc/")):
         if command.startswith("systemctl enable --now "):
             start_unit(machine, command.split()[-1])
         elif command.startswith("meshd join") and "--upstream" in command:
@@ -108,6 +108,8 @@ def test_one_machine_with_systemd(machines: tuple[NetworkMachine, NetworkMachine
     [commands] = re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
     follow(machine, commands)
     machine.run(CALL, HELLO)
+    assert {line["state"] for line in json.loads(machine.output("meshd check -o json"))} == {"ok"}
+    assert [line for log in machine.home.glob("log-*") for line in logged_warnings(log.read_text())] == []
 
 
 @pytest.mark.long

@@ -18,10 +18,21 @@ import pytest
 from tests.support.fakes.acme import HOST
 from tests.support.servers.acme import AUTHORITY, home, pebble
 from tests.support.system.http import Handler, ThreadedServer
+from tests.support.system.machines import expect_green
 from tests.support.system.namespaces import PATH
-from tests.support.system.pages import read_page
+from tests.support.system.pages import read_page, split_commands
 from tests.support.system.paths import EXAMPLES
-from tests.support.system.programs import PATIENCE, QUIET, environment, finished, output_of, run_command, running, until
+from tests.support.system.programs import (
+    PATIENCE,
+    QUIET,
+    environment,
+    finished,
+    logged_warnings,
+    output_of,
+    run_command,
+    running,
+    until,
+)
 
 __all__ = ["home"]
 
@@ -69,10 +80,9 @@ def arguments_of(unit: str, settings: list[str]) -> list[str]:
     name, _, instance = unit.removesuffix(".service").partition("@")
     text = (EXAMPLES / "systemd" / f"{name}{'@' * bool(instance)}.service").read_text()
     words = re.findall(r"^ExecStart=\S+ (.*)", text, re.MULTILINE)[0].replace("/etc/meshd/", "").split()
-    (line,) = [each for each in settings if each.endswith(f"/{unit.removeprefix('meshd-').replace('@', '-')}.env")] or [
-        ""
-    ]
-    variables = re.findall(r"MESHD_[A-Z]+_(\w+)=(\S+)", line)
+    file = f"/{unit.removeprefix('meshd-').replace('@', '-')}.env"
+    command = next((each for each in settings if file in each), "")
+    variables = re.findall(r"MESHD_[A-Z]+_(\w+)=(\S+)", command)
     flags = [f"--{flag.lower()}={value}" for flag, value in variables]
     return [*words, *flags, *([f"--service={instance}"] if instance else ()), *(PEBBLE if "control" in words else ())]
 
@@ -80,20 +90,24 @@ def arguments_of(unit: str, settings: list[str]) -> list[str]:
 @pytest.mark.usefixtures("authority")
 def test_from_an_empty_server(home: Path) -> None:
     block = re.findall(r"```sh example\n(.*?)```", read_page("gateway/publish.md"), re.DOTALL)[0]
-    _install, *settings, start, publish = commands = block.splitlines()
+    _install, *settings, start, publish = commands = split_commands(block)
     assert len(commands) == 5
     for directory in ("store", "gateway"):
         (home / directory).mkdir()
     with ExitStack() as stack:
         stack.enter_context(ThreadedServer(Application, port=8080))
+        programs = []
         # The gateway binds its ports itself, because this test has no systemd.
         for unit in (each for each in start.partition("--now")[2].split() if not each.endswith(".socket")):
-            stack.enter_context(running(home, *arguments_of(unit, settings))).wait_for("INFO (serving|ready)")
+            programs.append(stack.enter_context(running(home, *arguments_of(unit, settings))))
+            programs[-1].wait_for("INFO (serving|ready)")
         command = [sys.executable, "-m", *shlex.split(publish)[1:]]
         done = run_command(command, input="secret\n", env=environment(home), cwd=home)
         assert (done.returncode, done.stderr.splitlines()[-1]) == (0, f"meshd: https://{HOST}/ is published"), done
         assert [status("/"), status("/admin"), status("/admin/users"), status("/", port=80)] == [200, 401, 401, 301]
         assert status("/admin", authorization="Basic YWRtaW46c2VjcmV0") == 200
+        expect_green(home)
+        assert [line for each in programs for line in logged_warnings(each.text)] == []
 
         code, output = finished(home, "publish", "shop", BLOG)
         assert (code, "cannot connect to this gateway" in output, "cert retry" in output) == (1, True, True), output

@@ -212,7 +212,7 @@ class RestartableProgram:
                         resources.succeed()
                         program_nursery.start_soon(run_job, handover.run, directory)
                     resources.forget()
-                    log_unclaimed(resources)
+                    log_unclaimed(resources, is_gateway=self.who.kind == "gateway")
                     self._notifier.ready()
                     if self.report_ready is not None:
                         self.report_ready()

@@ -84,14 +84,21 @@ def _socket_problem(sock: socket.socket) -> str:
     return ""
 
 
-def log_unclaimed(resources: TransferableResources) -> None:
-    """Log sockets without a listener, when all listeners exist, because nothing accepts their connections."""
+def log_unclaimed(resources: TransferableResources, *, is_gateway: bool = False) -> None:
+    """Log sockets without a listener, when all listeners exist, because nothing accepts their connections.
+
+    A new gateway starts before anything is published. This is no mistake in its socket unit, so it is no warning.
+    """
     unclaimed = resources.unclaimed
     names = {address: f" ({name})" for name, address in resources.assigned.items()}
     ports = sorted({each.address.port for each in resources.sockets if each not in unclaimed})
     hints = [f"ListenStream= with the port of a listener ({', '.join(map(str, ports))})"] if ports else []
     hints += [f"FileDescriptorName={name}" for name in sorted(resources.named)]
+    is_unconfigured = is_gateway and set(ports) <= {address.port for address in resources.named.values()}
     for bound in unclaimed:
+        if is_unconfigured and bound.address not in names:
+            logger.info("connections to systemd's socket %s wait until a Gateway has this port", bound.address)
+            continue
         logger.warning(
             "systemd's socket %s%s matches no listener, so nothing accepts its connections; set in its unit %s",
             bound.address,

@@ -206,6 +206,31 @@ def test_a_socket_that_fits_no_listener_is_told(caplog: pytest.LogCaptureFixture
     )
 
 
+@pytest.mark.parametrize(
+    ("is_gateway", "has_listener", "name", "level"),
+    [
+        (True, False, "meshd.socket", "INFO"),
+        (True, True, "meshd.socket", "WARNING"),
+        (True, False, "helth", "WARNING"),
+        (False, False, "meshd.socket", "WARNING"),
+    ],
+)
+def test_only_a_gateway_without_listeners_expects_unused_sockets(caplog, is_gateway, has_listener, name, level):
+    caplog.set_level("INFO")
+    resources = TransferableResources()
+    with socket.create_server(("127.0.0.1", 0)) as used, socket.create_server(("127.0.0.1", 0)) as unused:
+        environ, first = given(used, unused, names=f"meshd.socket:{name}")
+        take_activated_sockets(resources, environ, first=first)
+        address = Address(*used.getsockname())
+    taken = resources.take(address)
+    assert taken is not None
+    taken.close()
+    resources.named = {} if has_listener else {"admin": address}
+    log_unclaimed(resources, is_gateway=is_gateway)
+    resources.close()
+    assert [each.levelname for each in caplog.records if "systemd's socket" in each.getMessage()] == [level]
+
+
 UNITS = Path(__file__).parents[3] / "examples" / "systemd"
 
 

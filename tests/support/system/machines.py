@@ -26,7 +26,7 @@ from meshd.certs.x509.crypto import make_key_and_request
 from tests.support.servers.etcd import Etcd
 from tests.support.system.http import status_and_text
 from tests.support.system.namespaces import PATH, Namespace, connect, make, reason_against, unmake
-from tests.support.system.pages import install_programs, run, start, stop
+from tests.support.system.pages import install_programs, run, split_commands, start, stop
 from tests.support.system.paths import ROOT
 from tests.support.system.ports import free_port
 from tests.support.system.programs import (
@@ -157,8 +157,7 @@ class UnitMachine:
         text = re.sub(r"(-C|cd) /(?= |$)", rf"\1 {self.root}", text, flags=re.MULTILINE)
         text = text.replace("XDG_STATE_HOME=/var/lib", f"XDG_STATE_HOME={self.root}/var/lib")
         text = text.replace("MESHD_RUNTIME_DIR=/run/meshd ", "")
-        # A command is one line, or a line and the text for its standard input.
-        for command in re.findall(r"^.*<<'END'\n(?:.*\n)*?END\n|^.+\n", text, re.MULTILINE):
+        for command in split_commands(text):
             if command.startswith("sudo systemctl "):
                 self.systemctl(*shlex.split(command)[2:])
             elif not command.startswith("make "):

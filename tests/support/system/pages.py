@@ -234,5 +234,10 @@ def install_commands(page: str, heading: str) -> list[str]:
     return re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
 
 
+def split_commands(block: str) -> list[str]:
+    """The commands of a block. Each is one line, or a line and the text for its standard input."""
+    return re.findall(r"^.*<<'END'\n(?:.*\n)*?END$|^.+", block, re.MULTILINE)
+
+
 def read_page(name: str) -> str:
     return (DOCS / name).read_text(encoding="utf-8") + "\n"

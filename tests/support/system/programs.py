@@ -71,6 +71,11 @@ def run_command(command: Any, **options: Any) -> subprocess.CompletedProcess[str
     return subprocess.run(command, capture_output=True, text=True, check=False, **options)
 
 
+def logged_warnings(log: str) -> list[str]:
+    """The lines of a log that have the level of a warning, or a higher one."""
+    return [line for line in log.splitlines() if re.search(r"\b(WARNING|ERROR|CRITICAL)\b", line)]
+
+
 def output_of(command: Any, **options: Any) -> str:
     """The standard output of a program that must succeed."""
     done = run_command(command, **options)
