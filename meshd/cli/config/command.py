@@ -260,7 +260,12 @@ def delete(
     wait: WaitOption = False,
     timeout: TimeoutOption = 60.0,
     force: Annotated[
-        bool, typer.Option("--force", help="Delete even if this causes errors in other resources.")
+        bool,
+        typer.Option(
+            "--force",
+            help="Delete even if this causes errors in other resources, or if a finalizer or another file keeps the "
+            "resource in effect.",
+        ),
     ] = False,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
