@@ -4,12 +4,20 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from meshd.cli.output import print_message
 from meshd.errors import ConfigError, describe_os_error
+
+FAILED_OVERRIDE: Final = """\
+# `meshd compose` has failed. With an empty file, `docker compose up` would remove the project from the mesh.
+services:
+  meshd-override:
+    image: ${MESHD_OVERRIDE:?meshd compose has failed, so generate its override file again}
+"""
+"""A file that Compose refuses with this message, because nobody sets the variable."""
 
 FileArgument = Annotated[
     Path,
@@ -29,6 +37,17 @@ def compose(file: FileArgument = Path("-")) -> None:
 
     Example: docker compose --profile '*' config | meshd compose > compose.meshd.yaml
     """
+    try:
+        text = _generate(file)
+    except Exception:
+        # The shell has already emptied the previous override.
+        if not sys.stdout.isatty():
+            print(FAILED_OVERRIDE, end="")
+        raise
+    print(text, end="")
+
+
+def _generate(file: Path) -> str:
     from meshd.app.compose.override import make_override
     from meshd.app.compose.project import USAGE, read_project
     from meshd.config.documents.input import STDIN, read_file, standard_input
@@ -42,4 +61,4 @@ def compose(file: FileArgument = Path("-")) -> None:
     override = make_override(read_project(source))
     for warning in override.warnings:
         print_message(warning)
-    print(override.text, end="")
+    return override.text

@@ -20,8 +20,8 @@ def test_a_file_and_standard_input_give_the_same_override_and_no_file_changes(tm
 
 
 @pytest.mark.parametrize(("arguments", "message"), [((), "the flag -i"), (("missing.yaml",), "cannot be read")])
-def test_without_input_nothing_is_printed(arguments, message):
+def test_a_failure_leaves_a_file_that_compose_refuses(arguments, message):
     result = invoke("compose", *arguments, input="")
     assert isinstance(result.exception, ConfigError)
     assert message in str(result.exception)
-    assert result.stdout == ""
+    assert "image: ${MESHD_OVERRIDE:?" in result.stdout
