@@ -8,7 +8,7 @@ from typing import Final
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.meshd.deployments import REMOVES_OLD_PODS, deployment_problems
 from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
-from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.networking.virtual_service import HTTPRoute, TCPRoute, TLSRoute, VirtualService
 from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import known_workload
@@ -102,11 +102,26 @@ def _deployments(context: AnalyzerContext, services: Sequence[Service]) -> Itera
             yield document.name, document.resource.get("spec")
 
 
+def _rules(resource: VirtualService) -> Iterator[tuple[Path, HTTPRoute | TCPRoute | TLSRoute]]:
+    yield from with_paths(resource.http, "spec", "http")
+    yield from with_paths(resource.tcp, "spec", "tcp")
+    yield from with_paths(resource.tls, "spec", "tls")
+
+
+def _may_be_for_testers(rule: HTTPRoute | TCPRoute | TLSRoute) -> bool:
+    """Rules for connections usually match a port or a server name, which all callers have in common."""
+    if isinstance(rule, HTTPRoute):
+        return bool(rule.match)
+    return any(each.sourceLabels or each.sourceNamespace for each in rule.match)
+
+
 def _check_routes(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    for rule_path, rule in with_paths(document.resource.http, "spec", "http"):
-        for path, each in with_paths(rule.route, *rule_path, "route"):
-            host, subset = resolve(each.destination.host, document.namespace), each.destination.subset
+    for rule_path, rule in _rules(document.resource):
+        for index, destination in enumerate(each.destination for each in rule.route):
+            host, subset = resolve(destination.host, document.namespace), destination.subset
             rollouts = context.by(_by_host, Rollout).get(host) if subset else ()
-            if rollouts and not (rule.match and "version" in (context.hosts.subset_labels(host, subset) or {})):
+            if not rollouts:
+                continue
+            if not (_may_be_for_testers(rule) and "version" in (context.hosts.subset_labels(host, subset) or {})):
                 reason = f"{rollouts[0]} does not shift these requests, because they go to the subset {subset}: remove the subset from this destination"
-                yield BYPASSED.problem((*path, "destination", "subset"), reason)
+                yield BYPASSED.problem((*rule_path, "route", index, "destination", "subset"), reason)

@@ -39,6 +39,15 @@ def test_findings(texts, expected):
     assert codes(check_rollouts, *texts) == expected
 
 
+@pytest.mark.parametrize(
+    ("protocol", "match", "expected"),
+    [("tcp", "port: 80", ["MD0213"]), ("tls", "sniHosts: [shop]", ["MD0213"]), ("tcp", "sourceLabels: {app: qa}", [])],
+)
+def test_connections_that_go_to_a_subset(protocol, match, expected):
+    routes = resource("VirtualService", "shop", f"{{hosts: [shop], {protocol}: [{{match: [{{{match}}}], {TO_V2}}}]}}")
+    assert codes(check_rollouts, ROLLOUT, SERVICE, VERSIONS, routes) == expected
+
+
 def test_a_proxy_without_a_control_plane():
     assert [each.code for each in without_control_plane((*documents(ROLLOUT), *documents(SERVICE)))] == ["MD0211"]
 
