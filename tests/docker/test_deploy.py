@@ -87,7 +87,9 @@ def prepare(engine):
     )
     for tag, variable in IMAGES.items():
         engine.run(f"docker commit --change 'ENV {variable}' base web:{tag}")
-    engine.run(commands_of(PAGE, "meshd-export").replace("sudo ", "").replace("/usr/local", "local"))
+    install = commands_of(PAGE, "meshd-export").replace("sudo ", "").replace("/usr/local", "local")
+    # The PATH of the tests may have another meshd.
+    engine.run(install.replace("command -v meshd", "command -v local/bin/meshd"))
 
 
 def run_in(engine, project, commands, code=0):

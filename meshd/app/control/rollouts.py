@@ -74,7 +74,7 @@ def deployment_findings(summary: RolloutSummary, specs: Mapping[str, object]) ->
 
 
 class RolloutMetrics:
-    """Two series for each Rollout."""
+    """Two series for each Rollout, and a third after a failed deployment."""
 
     def __init__(self, registry: Registry) -> None:
         names = ("service", "service_namespace")
@@ -86,11 +86,17 @@ class RolloutMetrics:
             "When the phase or step of a Rollout began.",
             (*names, "phase", "stable", "canary", "cause"),
         )
+        self._deploy_failure = registry.gauge(
+            "meshd_rollout_deploy_failure_timestamp_seconds", "When a deployment failed without a verdict.", names
+        )
 
     def update(self, rows: Iterable[RolloutRow]) -> None:
         self._percent.clear()
         self._phase.clear()
+        self._deploy_failure.clear()
         for row in rows:
             service = (row.service, row.namespace)
             self._percent.labels(*service).set(row.percent)
             self._phase.labels(*service, row.phase, row.stable or "", row.canary or "", row.cause).set(row.since)
+            if row.deploy_failed_at:
+                self._deploy_failure.labels(*service).set(row.deploy_failed_at)

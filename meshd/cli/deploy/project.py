@@ -13,6 +13,7 @@ import attrs
 
 from meshd.capture.docker import containers
 from meshd.capture.docker.containers import COMPOSE_SERVICE, Container
+from meshd.capture.docker.project import COMPOSE_DIRECTORY
 from meshd.config.extensions.rollout import rollout_of_label
 from meshd.errors import ConfigError
 
@@ -210,6 +211,22 @@ def find_omitted_files(old: Replica, new: Replica, flags: Sequence[str]) -> Iter
         for path in old.container.labels.get(label, "").split(","):
             if path and flag not in given and PurePosixPath(path).name not in names:
                 yield flag, path
+
+
+def project_directory(flags: Sequence[str]) -> str:
+    """Return the directory that Compose takes for the project, which may be relative."""
+    # Of several files, the first one counts.
+    values = dict(each.split("=", 1) for each in reversed(flags))
+    return values.get("--project-directory") or str(PurePosixPath(values.get("--file", "")).parent)
+
+
+def find_other_projects(service: Service, replicas: Sequence[Replica]) -> Iterator[tuple[str, str]]:
+    """Yield the name and the directory of each other project in which a service of this name runs."""
+    for replica in replicas:
+        labels = replica.container.labels
+        name, directory = labels.get(containers.COMPOSE_PROJECT, ""), labels.get(COMPOSE_DIRECTORY)
+        if directory and replica.is_running and replica.service == service.name and name != service.project:
+            yield name, directory
 
 
 def default_timeout(service: Service) -> float:

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.capture.docker.containers import INJECT, ROLE, ROLLOUT, has_rollout_label, is_labelled
+from meshd.capture.docker.containers import COMPOSE_SERVICE, INJECT, ROLE, ROLLOUT, has_rollout_label, is_labelled
 from meshd.capture.docker.gateway import gateway_name
 from meshd.cli.clients.runner import map_concurrently, run_async
 from meshd.cli.deploy import project, steps
@@ -107,6 +107,10 @@ def _format_limit(seconds: float) -> str:
     return f"{seconds:g}s" if seconds % 60 else f"{seconds / 60:g}m"
 
 
+def _is_same_directory(first: str, second: str) -> bool:
+    return os.path.realpath(first) == os.path.realpath(second)
+
+
 def _has_old_version(replicas: Sequence[Replica]) -> bool:
     """Whether there is a version to keep. After a reboot, both versions of a release may be stopped."""
     return any(each.is_running for each in replicas) or len({each.build for each in replicas}) > 1
@@ -132,6 +136,8 @@ class Release:
         if service.scale == 0:
             raise ConfigError(f"{service.name} has no container to release: set its replicas to 1 or more")
         observation = await self._observe(max_wait)
+        if not observation.old:
+            await self._check_project_name()
         if observation.row is None and not has_rollout_label(service.labels):
             hint = f'add the label {ROLLOUT}: "true" to it, and run this command again'
             raise ConfigError(f"{service.name} has no Rollout: {hint}")
@@ -150,6 +156,17 @@ class Release:
         if not self.options.renew_anon_volumes and (paths := project.anonymous_volumes(service, old)):
             problem = f"the new version of {service.name} would not get the anonymous volume at {', '.join(paths)}"
             await _require_consent(confirm, problem, "use a named volume, or allow this with --renew-anon-volumes")
+
+    async def _check_project_name(self) -> None:
+        """Refuse to start a second copy of a project, with empty volumes, because its name was forgotten."""
+        service, flags = self.compose.service, self.options.compose_flags
+        if os.environ.get("COMPOSE_PROJECT_NAME") or any(each.startswith("--project-name=") for each in flags):
+            return
+        replicas = await self.compose.docker.list_containers(f"{COMPOSE_SERVICE}={service.name}")
+        for name, directory in project.find_other_projects(service, replicas):
+            if _is_same_directory(directory, project.project_directory(flags)):
+                problem = f"{service.name} already runs from this directory, in the project {name}"
+                raise ConfigError(f"{problem}: add `-p {name}`, or `-p {service.project}` to start a second project")
 
     async def _is_up_to_date(self, replicas: Sequence[Replica]) -> bool:
         build = await self.compose.find_build(replicas)
@@ -315,6 +332,10 @@ class Release:
             return f"{self.options.service}: {failure.reason}"
         if steps.may_remove_new(observation):
             await self._remove(observation, (*observation.new, *steps.find_leftovers(observation)))
+            if report := steps.failure_report(observation, failure):
+                # The rollback is complete, so its reason matters more than an error here.
+                with suppress(ConfigError, StartError):
+                    await self.control.send(report)
             result = "The old version stays"
             if jobs := self.compose.service.jobs:
                 result += f", but the changes of {first_names(jobs)} are not undone"

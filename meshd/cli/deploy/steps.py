@@ -22,6 +22,7 @@ from meshd.protocol.messages.rollouts import (
     HELD,
     PROGRESSING,
     PROMOTE,
+    REPORT_FAILURE,
     RETRY,
     SERVING,
     UNJUDGED,
@@ -57,6 +58,8 @@ class Failure:
     reason: str
     replica: Replica | None = None
     """The container whose log explains it."""
+    is_verdict: bool = False
+    """Whether the Rollout has ended the release, and so knows of the failure."""
 
 
 Step = Wait | Success | Failure | RolloutRequest
@@ -134,7 +137,9 @@ def decide(observation: Observation, attempt: Attempt) -> Step:
         return starting if unready else Wait("waiting for the Rollout")
     inactive = next((each for each in row.inactive if each.version == version), None)
     if inactive is not None and _is_verdict(inactive, row, attempt):
-        return Failure(f"{version_name(version)} was rolled back: {inactive.reason}")
+        return Failure(
+            f"{version_name(version)} was rolled back: {inactive.reason}", is_verdict=version not in row.unready
+        )
     if unready:
         return starting
     if (row.stable, row.phase, row.cause) == (version, UNJUDGED, ERRORS):
@@ -214,5 +219,16 @@ def abort_request(observation: Observation, losers: Sequence[Replica], reason: s
     row = observation.row
     if row is None or not observation.is_released(losers):
         return None
-    reason = mask_unprintable(f"in `meshd rollout deploy`, {reason}")
-    return RolloutRequest(ABORT, row.name, row.namespace, row.canary, reason[:MAX_NAME_LENGTH])
+    return RolloutRequest(ABORT, row.name, row.namespace, row.canary, _reported_reason(reason))
+
+
+def failure_report(observation: Observation, failure: Failure) -> RolloutRequest | None:
+    """Return the request that fires the alert for a failure that only this command has seen."""
+    row = observation.row
+    if row is None or failure.is_verdict:
+        return None
+    return RolloutRequest(REPORT_FAILURE, row.name, row.namespace, reason=_reported_reason(failure.reason))
+
+
+def _reported_reason(reason: str) -> str:
+    return mask_unprintable(f"in `meshd rollout deploy`, {reason}")[:MAX_NAME_LENGTH]

@@ -61,10 +61,13 @@ groups:
     expr: max by (destination_service) (meshd_control_service_gone) > 0
   - alert: RolloutFailed
     annotations:
-      summary: "{{ $labels.canary }} of {{ $labels.service }} was rolled back ({{ $labels.cause }}); see `meshd rollout status`"
+      summary: >-
+        {{ or $labels.canary "A new version" }} of {{ $labels.service }} was rolled back
+        ({{ or $labels.cause "no verdict" }}); see `meshd rollout status`
     expr: >-
       time() - max by (service, service_namespace, canary, cause)
-      (meshd_rollout_phase_timestamp_seconds{phase="failed", cause!="operator"}) < 3600
+      (meshd_rollout_phase_timestamp_seconds{phase="failed", cause!="operator"}
+      or meshd_rollout_deploy_failure_timestamp_seconds) < 3600
   - alert: RootCertificateExpires
     annotations: {summary: "The root certificate of the mesh expires in less than 30 days"}
     expr: citadel_server_root_cert_expiry_timestamp - time() < 30 * 86400

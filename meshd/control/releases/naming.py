@@ -233,6 +233,16 @@ def restarting_versions(progress: Progress, backends: Backends) -> frozenset[str
     return frozenset(version for (version, _, _), count in templates.items() if count > 1)
 
 
+def displaced_owners(progress: Progress, instances: Sequence[Instance]) -> list[str]:
+    """Return the owners that have lost their requests to another one, although no label or tag shows a release."""
+    stable_tags = {each.tag for each in progress.builds_of(progress.stable) if each.owner and not each.label}
+    versions = {build: progress.version_of(build.key) for build in {each.build for each in instances}}
+    replaced = {each.version for each in progress.inactive if not each.failed and each.version != progress.substitute}
+    active = {build.owner for build, version in versions.items() if version not in replaced}
+    alike = {each.owner for each in versions if each.owner and not each.label and each.tag in stable_tags}
+    return sorted(alike - active) if progress.stable in versions.values() else []
+
+
 def withheld_versions(progress: Progress, instances: Sequence[Instance]) -> tuple[str, ...]:
     """Return the failed versions for whose ready pods a Deployment would remove pods that serve the stable one."""
     ready = {each.build for each in instances if each.is_ready_pod}

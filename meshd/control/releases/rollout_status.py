@@ -31,6 +31,14 @@ class RolloutSummary:
     """Whether one of them has had several versions."""
 
 
+@attrs.frozen
+class DeployFailure:
+    """What ``meshd rollout deploy`` has reported. ``at``: seconds since the epoch."""
+
+    reason: str
+    at: float
+
+
 def rollout_row(
     document: Document, decision: Decision, ready: Collection[str], *, problem: str, exists: bool
 ) -> RolloutRow:
@@ -91,6 +99,27 @@ def with_unready(row: RolloutRow, waited: Mapping[str, float]) -> RolloutRow:
         row = attrs.evolve(row, warning=f"{_names(late)} {reason}", hint=hint)
     failed = (InactiveVersion(each, f"it {reason}", failed=True) for each in late)
     return attrs.evolve(row, inactive=(*row.inactive, *failed))
+
+
+def with_deploy_failure(row: RolloutRow, failure: DeployFailure | None) -> RolloutRow:
+    """Return the row with a failed deployment, until the next release begins."""
+    if failure is None or failure.at < row.since:
+        return row
+    # The message of an aborted release already has the reason.
+    message = row.message if failure.reason in row.message else f"{row.message}; {failure.reason}"
+    return attrs.evolve(row, message=message, deploy_failed_at=failure.at)
+
+
+def with_displaced(row: RolloutRow, owners: Collection[str]) -> RolloutRow:
+    """Return the row with a warning about the result of ``displaced_owners``."""
+    if row.warning or not owners:
+        return row
+    warning = (
+        f"no requests go to {first_names(owners)}, because another Deployment or Compose service "
+        "with the same image tag counts as a newer version"
+    )
+    hint = "if they should serve together, give all of them the same `version` label; otherwise remove the old one"
+    return attrs.evolve(row, warning=warning, hint=hint)
 
 
 def _in_force(progress: Progress, ready: Collection[str]) -> Progress:

@@ -29,19 +29,32 @@ from meshd.config.yaml.document import Document
 from meshd.control.audit import AuditWriteError
 from meshd.control.releases.builds import Instance, find_instances
 from meshd.control.releases.facts import Facts
-from meshd.control.releases.naming import follow_builds, restarting_versions, running_builds, withheld_versions
+from meshd.control.releases.naming import (
+    displaced_owners,
+    follow_builds,
+    restarting_versions,
+    running_builds,
+    withheld_versions,
+)
 from meshd.control.releases.progress import Progress, apply_request
 from meshd.control.releases.reports import reports_by_service
 from meshd.control.releases.rollout import Decision, decide, with_shares
 from meshd.control.releases.rollout_files import ProgressFiles
-from meshd.control.releases.rollout_status import RolloutSummary, rollout_row, with_unready
+from meshd.control.releases.rollout_status import (
+    DeployFailure,
+    RolloutSummary,
+    rollout_row,
+    with_deploy_failure,
+    with_displaced,
+    with_unready,
+)
 from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import ChunkCache, concatenate
 from meshd.protocol.messages.builds import build_key
 from meshd.protocol.messages.graph import Signals
 from meshd.protocol.messages.health import RESTART_PERIOD
-from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, PROMOTE, RolloutRequest, RolloutRow
+from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, PROMOTE, REPORT_FAILURE, RolloutRequest, RolloutRow
 
 log = logging.getLogger(__name__)
 
@@ -77,6 +90,8 @@ class _Watch:
     """See ``Split.withheld``."""
     probed_at: float = -math.inf
     """Until then, the new version may be unready only because it was withheld."""
+    deploy_failure: DeployFailure | None = None
+    """It decides nothing, so it is not stored."""
 
     def follow_instances(self, now: float) -> None:
         progress = self.progress
@@ -340,10 +355,12 @@ class Rollouts:
         row = rollout_row(watch.document, decision, ready, problem=watch.problem, exists=exists)
         row = attrs.evolve(row, builds=running_builds(watch.progress, watch.instances))
         new = watch.progress.new_versions(watch.unready_since) - {watch.progress.previous, *ready}
-        return with_unready(row, {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)})
+        row = with_unready(row, {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)})
+        row = with_displaced(row, displaced_owners(watch.progress, watch.instances))
+        return with_deploy_failure(row, watch.deploy_failure)
 
     async def command(self, request: RolloutRequest, operator: str) -> RolloutRow:
-        """Promote, abort or retry a release.
+        """Start, promote, abort or retry a release, or note that a deployment has failed.
 
         Raises:
             ConfigError: there is no such Rollout, or the command does not fit its state.
@@ -351,6 +368,10 @@ class Rollouts:
         """
         key = _find(self._watches, request)
         watch, now = self._watches[key], self._deps.wall_clock()
+        if request.action == REPORT_FAILURE:
+            watch.deploy_failure = DeployFailure(request.reason, now)
+            log.warning("rollout of %s: a deployment by %s has failed: %s", key[0], operator, request.reason)
+            return self._row(key, watch)
         request = _with_exact_version(request, self._row(key, watch))
 
         def change(stored: Progress) -> Progress:

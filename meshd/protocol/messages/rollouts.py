@@ -28,6 +28,8 @@ START: Final = "start"
 PROMOTE: Final = "promote"
 ABORT: Final = "abort"
 RETRY: Final = "retry"
+REPORT_FAILURE: Final = "report_failure"
+"""A deployment has failed without a verdict, as with a container that exits at its start. It shifts no traffic."""
 
 
 def version_name(version: str | None) -> str:
@@ -85,6 +87,8 @@ class RolloutRow:
     """The new versions that have registered, but have no ready instance. The latest is the last."""
     builds: tuple[RunningBuild, ...] = ()
     """The latest is the last."""
+    deploy_failed_at: float = 0.0
+    """The time of the last ``REPORT_FAILURE``; 0 if the phase or step has changed since."""
 
     def version_of_build(self, build_id: str, label: str) -> str | None:
         """Return the version of a build; None if it does not run, or has no name yet."""
@@ -109,9 +113,9 @@ class RolloutsResponse:
 class RolloutRequest:
     """``POST /v1/rollouts``. ``name``: the Rollout or its service."""
 
-    action: str = attrs.field(validator=one_of(START, PROMOTE, ABORT, RETRY))
+    action: str = attrs.field(validator=one_of(START, PROMOTE, ABORT, RETRY, REPORT_FAILURE))
     name: str = attrs.field(validator=printable(MAX_NAME_LENGTH))
     namespace: str = attrs.field(default="default", validator=printable(MAX_NAME_LENGTH))
     version: str | None = None
     reason: str = attrs.field(default="", validator=printable(MAX_NAME_LENGTH))
-    """Why a release is aborted."""
+    """Why a release is aborted, or why a deployment has failed."""

@@ -15,7 +15,14 @@ from meshd.cli.deploy.project import CONFIG_HASH, Replica, Service
 from meshd.control.releases.progress import Progress, apply_request
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import read, write
-from meshd.protocol.messages.rollouts import ERRORS, PROGRESSING, RolloutRequest, RolloutRow, RunningBuild
+from meshd.protocol.messages.rollouts import (
+    ERRORS,
+    PROGRESSING,
+    REPORT_FAILURE,
+    RolloutRequest,
+    RolloutRow,
+    RunningBuild,
+)
 
 HOST = "web.shop.svc.cluster.local"
 LABELS = {INJECT: "true", ROLLOUT: "true"}
@@ -71,7 +78,7 @@ class Engine:
         self.control = inspected("meshd-mesh-1", "meshd", labels={ROLE: "control", COMPOSE_PROJECT: "meshd"})
         self.service = service()
         self.progress = Progress(HOST, "shop").with_stable("v1", 0)
-        self.commands, self.releases = [], []
+        self.commands, self.releases, self.failures, self.other_projects = [], [], [], []
         self.is_locked, self.has_rollout, self.is_reachable = False, True, True
         self.dry_run = ""
         self.after_command = lambda: None
@@ -90,8 +97,10 @@ class Engine:
 
     def run(self, words):
         self.commands.append(words)
-        by_id = {each["Id"]: each for each in (*self.containers, self.control)}
+        by_id = {each["Id"]: each for each in (*self.containers, *self.other_projects, self.control)}
         match words:
+            case ["ps", *_, last] if COMPOSE_SERVICE in last:
+                return " ".join(by_id)
             case ["ps", *_, last] if last.startswith("label="):
                 return " ".join(each["Id"] for each in ([self.control] if ROLE in last else self.containers))
             case ["ps", *_]:
@@ -144,10 +153,11 @@ class Engine:
         before = self.progress
         self.judge(ready)
         try:
-            if line:
-                self.progress = apply_request(
-                    self.progress, read(RolloutRequest, line), "me", ready=ready, now=self.now
-                )
+            request = read(RolloutRequest, line) if line else None
+            if request and request.action == REPORT_FAILURE:
+                self.failures.append(request.reason)
+            elif request:
+                self.progress = apply_request(self.progress, request, "me", ready=ready, now=self.now)
         except ConfigError as error:
             return write(MeshState(problem=str(error), is_rejected=True))
         progress = self.progress

@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from meshd.app.process.runtime import expected_error
-from meshd.capture.docker.containers import COMPOSE_DEPENDENCIES, INJECT
+from meshd.capture.docker.containers import COMPOSE_DEPENDENCIES, COMPOSE_PROJECT, INJECT
+from meshd.capture.docker.project import COMPOSE_DIRECTORY
 from meshd.cli.deploy.project import FILE_LABELS
 from meshd.cli.deploy.release import Options, deploy
 from meshd.errors import MeshdError
@@ -42,6 +43,7 @@ async def test_the_old_version_stays_after_a_failure(autojump_clock, tag, reason
     code, message = await release(engine, tag)
     assert (code, engine.tags) == (1, ["v1"])
     assert reason in message
+    assert [reason in each for each in engine.failures] == [True] * (tag in {"crash", "quiet"})
     assert f"still names the new version ({tag})" in message
     assert ("  the last line?\n" in capsys.readouterr().err) == (tag != "missing")
 
@@ -199,3 +201,24 @@ async def test_an_unchanged_service_is_not_refused(autojump_clock):
     engine = Engine()
     engine.service = service(image="v1", volumes_from=["db"])
     assert (await release(engine))[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("directory", "flags", "is_refused"),
+    [
+        (".", (), True),
+        ("site", ("--file=site/a.yaml", "--file=b.yaml"), True),
+        ("site", ("--file=a.yaml", "--project-directory=site"), True),
+        ("site", (), False),
+        (".", ("--project-name=shop",), False),
+    ],
+)
+async def test_a_forgotten_project_name_is_refused(autojump_clock, tmp_path, monkeypatch, directory, flags, is_refused):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("COMPOSE_PROJECT_NAME", raising=False)
+    engine = Engine(0)
+    labels = {COMPOSE_PROJECT: "prod", COMPOSE_DIRECTORY: str(tmp_path / directory)}
+    engine.other_projects.append(inspected("prod-web-1", "v1", labels=labels))
+    code, message = await release(engine, compose_flags=flags)
+    assert (code, engine.tags) == ((65, []) if is_refused else (0, ["v2"]))
+    assert ("-p prod" in message) == is_refused

@@ -349,3 +349,15 @@ async def test_a_withheld_version_can_be_retried(cluster, autojump_clock):
     await cluster.run()
     await cluster.rollouts.command(RolloutRequest("retry", "shop"), "anna")
     assert ((await cluster.run(16)).phase, cluster.is_withheld("b")) == ("progressing", False)
+
+
+@pytest.mark.parametrize(
+    ("owner", "tag", "warns"), [("east", "1.0", True), ("shop", "1.0", False), ("green", "1.1", False)]
+)
+async def test_a_deployment_that_loses_its_requests_without_a_new_tag(cluster, autojump_clock, owner, tag, warns):
+    cluster.add("b", tag, owner=owner, env=[{"name": "ZONE"}])
+    assert (await cluster.run()).warning == ""
+    row = await cluster.rollouts.command(RolloutRequest("promote", "shop"), "anna")
+    assert row.warning.startswith("no requests go to shop,") == warns
+    del cluster.pods["a"]
+    assert (await cluster.run()).warning == ""

@@ -9,9 +9,11 @@ from contextlib import closing, suppress
 import pytest
 import trio
 
+from meshd.app.control.rollouts import RolloutMetrics
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.rollouts import RolloutRequest
+from meshd.telemetry.metrics.prometheus import Registry
 from meshd.testing import hang, respond
 from meshd.testing.apps import reset_at_once
 from tests.support.builders.resources import (
@@ -114,6 +116,20 @@ async def test_a_good_version_is_promoted(mesh):
     events = [each for each in audit_lines(mesh.control.components.state) if each["event"] == "rollout"]
     assert [each["phase"] for each in events] == ["stable", *["progressing"] * 3, "promoted"]
     assert [each for each in mesh.control.findings if each.level.name != "INFO"] == []
+
+
+async def test_a_failed_deployment_is_shown_until_the_next_release(mesh):
+    def is_exported():
+        metrics.update([shop.row])
+        return b"meshd_rollout_deploy_failure_timestamp_seconds{" in b"".join(registry.render())
+
+    registry = Registry()
+    metrics = RolloutMetrics(registry)
+    shop = await Shop.open(mesh, LONG)
+    await shop.control.command(RolloutRequest("report_failure", "shop", reason="v2 has exited"), "anna")
+    assert (shop.row.message, is_exported()) == ("v1 is stable; v2 has exited", True)
+    await shop.start("v2")
+    assert (shop.row.phase, is_exported()) == ("progressing", False)
 
 
 BAD_VERSIONS = {

@@ -81,6 +81,7 @@ async def test_the_alerts_of_a_mesh(tmp_path, monkeypatch, autojump_clock) -> No
         ([*root, 'meshd_control_service_gone{destination_service="web"} 1'], {"ServiceGone"}),
         ([*root, 'meshd_dependency_down{dependency="redis"} 2'], {"DependencyDown"}),
         ([*root, 'meshd_rollout_phase_timestamp_seconds{phase="failed",cause="errors"} 500'], {"RolloutFailed"}),
+        ([*root, 'meshd_rollout_deploy_failure_timestamp_seconds{service="web"} 500'], {"RolloutFailed"}),
         ([*root, 'meshd_rollout_phase_timestamp_seconds{phase="failed",cause="operator"} 500'], set()),
         ([*root, 'meshd_rollout_phase_timestamp_seconds{phase="promoted",cause="passed"} 500'], set()),
     ]
