@@ -9,6 +9,7 @@ import ast
 import functools
 import gc
 import graphlib
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -161,9 +162,8 @@ def imports(tree: ast.AST) -> Iterator[tuple[int, str]]:
 
 
 def pure(tree: ast.Module) -> bool:
-    """Does the module's docstring say, in its first paragraph, that it is pure?"""
-    docstring = ast.get_docstring(tree) or ""
-    return docstring.partition("\n\n")[0].rstrip().endswith(("Pure.", "Pure values."))
+    """Does the module's docstring say that it is pure?"""
+    return re.search(r"\bPure\b", ast.get_docstring(tree) or "") is not None
 
 
 @pytest.fixture(scope="module")
@@ -238,6 +238,8 @@ def test_imports_have_no_cycles(trees: dict[Path, ast.Module]) -> None:
             if isinstance(node, ast.ImportFrom) and node.module:
                 inner = {f"{node.module}.{alias.name}" for alias in node.names} & names
                 graph.setdefault(name, set()).update(inner or {node.module})
+            elif isinstance(node, ast.Import):
+                graph.setdefault(name, set()).update(alias.name for alias in node.names)
         graph.get(name, set()).discard(name)
     try:
         graphlib.TopologicalSorter(graph).prepare()

@@ -13,7 +13,7 @@ COMMANDS = ("cli/", "testing/", "app/demo/", "app/control/backup/")
 STARTS = re.compile(r"(\.start_soon|nursery\.start|spawn_system_task|run_sync_soon|start_thread_soon|\bThread)\(")
 TIMERS = re.compile(r"timers\.(at|after)\(")
 SIGNALS = re.compile(r"signal\.signal\(")
-CATCHES = re.compile(r"except\*? Exception|suppress\(Exception")
+CATCHES = re.compile(r"\b(Base)?Exception\b")
 REPORTS = re.compile(r"\b(report_bug|abort_owner|raise)\b")
 WRAPPERS = {"run_job", "run_job_in", "run_owned", "report_bug", "abort_owner"}
 
@@ -26,7 +26,7 @@ def name_of(node):
 
 def find_unowned(node, function=""):
     """Yield the functions that start without a stated owner, and those that catch a bug without a report."""
-    if isinstance(node, ast.ExceptHandler) and getattr(node.type, "id", "") == "Exception":
+    if isinstance(node, ast.ExceptHandler) and CATCHES.search(ast.unparse(node.type)):
         if not REPORTS.search(ast.unparse(node)):
             yield f"except in {function}"
     elif isinstance(node, ast.Call):
@@ -36,7 +36,7 @@ def find_unowned(node, function=""):
             yield name_of(arguments[0])
         elif (TIMERS.search(call) or SIGNALS.search(call)) and len(arguments) == 2:
             yield "signal handler" if SIGNALS.search(call) else f"timer {name_of(arguments[1])}"
-        elif call.endswith("suppress(") and "Exception" in map(name_of, arguments):
+        elif call.endswith("suppress(") and CATCHES.search(ast.unparse(node)):
             yield f"except in {function}"
     for child in ast.iter_child_nodes(node):
         yield from find_unowned(
@@ -71,6 +71,7 @@ def test_everything_has_an_owner():
         ("self._timers.after(1, partial(check, 2))", ["timer check"]),
         ("self._timers.after(1, check, connection)", []),
         ("def f():\n try: g()\n except Exception: pass", ["except in f"]),
+        ("def f():\n try: g()\n except (OSError, BaseException): pass", ["except in f"]),
     ],
 )
 def test_finds_code_without_an_owner(code, found):
