@@ -180,6 +180,7 @@ def _split_endpoints(
     endpoints: list[tuple[Backend, Endpoint]], split: Split, subset: str
 ) -> list[tuple[Backend, Endpoint]]:
     """The endpoints of a Rollout's subset, or those of both versions with their shares as weights."""
+    split = split.for_instances([backend.labels for backend, _ in endpoints])
 
     def select(name: str) -> list[tuple[Backend, Endpoint]]:
         return split.select(endpoints, lambda each: split.version_of(each[0].labels), name)

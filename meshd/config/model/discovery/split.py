@@ -46,6 +46,16 @@ class Split:
             return label
         return dict(self.builds).get(key, build_id)
 
+    def for_instances(self, instances: Sequence[Mapping[str, str]]) -> Split:
+        """The split for instances with these labels. If none is stable, a build without a name counts by its label.
+
+        All instances may have been replaced while no control plane named builds, as after a rollback to 0.4.0.
+        """
+        if not self.builds or self.stable in map(self.version_of, instances):
+            return self
+        by_label = {key: key[0] for key in map(build_key, instances)}
+        return attrs.evolve(self, builds=tuple((by_label | dict(self.builds)).items()))
+
     def unready_reason(self, labels: Mapping[str, str]) -> str:
         """Why an instance must not be ready; "" if it may."""
         version = self.version_of(labels)

@@ -156,3 +156,15 @@ def test_the_gateway_of_a_network_with_both_versions_counts_for_neither(remote, 
     scope = attrs.evolve(SIDECAR, labels=((network, "east"),))
     (gateway,) = endpoints(snapshot_of(entry, *entries, scope=scope, versions=("v1",)), CANARY)
     assert (gateway.port, gateway.peer.version) == (15443, version)
+
+
+@pytest.mark.parametrize("restarted", [("v1",), ("v1", "v2", "v3", "v0")])
+def test_labels_count_until_the_replaced_stable_instances_have_a_name(restarted):
+    builds = {version: "new" if version in restarted else "old" for version in ADDRESSES.values()}
+    entries = (
+        workload_entry(f"shop-{index}", address, f"app: shop, version: {version}, meshd.dev/build: {builds[version]}")
+        for index, (address, version) in enumerate(ADDRESSES.items())
+    )
+    split = attrs.evolve(SPLIT, builds=tuple(((version, "old"), version) for version in builds))
+    snapshot = snapshot_of(*entries, split=split, versions=())
+    assert (versions_of(snapshot, STABLE), versions_of(snapshot, CANARY)) == ({"v1"}, {"v2"})
