@@ -12,8 +12,9 @@ import pytest
 
 from meshd import __version__
 from tests.support.servers.node import RELEASE
+from tests.support.system import canary_scenario
 from tests.support.system.debian import REASON_AGAINST_SYSTEMD, boot
-from tests.support.system.releases import built
+from tests.support.system.releases import LAST_COMMIT, LAST_VERSION, built
 from tools.artefacts.architectures import NATIVE
 
 pytestmark = [
@@ -101,6 +102,36 @@ for each in $killed; do while [ -e /proc/$each ]; do sleep 0.2; done; done
 until [ $(workers | wc -l) = 2 ]; do sleep 0.2; done
 until call | grep Hello; do sleep 0.2; done
 """
+CANARY = """
+cd /run/test
+units="meshd-control meshd-sidecar@v1 meshd-sidecar@v2 meshd-sidecar@v3 meshd-gateway"
+export MESHD=meshd APPLY='cat >/etc/meshd/store/rollout.yaml' NAMESPACE=default URL=http://127.0.0.1/
+switch() {
+    dpkg --force-unsafe-io --install $1 >&2
+    while pgrep --full "/usr/lib/meshd/$2-" >/dev/null; do sleep 1; done
+    until [ $(meshd proxy-status -o json | grep -c '"release": "'$3) = 4 ]; do sleep 1; done
+    python3 canary.py check
+    meshd check >&2
+}
+
+dpkg --force-unsafe-io --install first.deb >&2
+mkdir /etc/systemd/system/meshd-.service.d
+printf '[Service]\\nTimeoutStartSec=infinity\\n' >/etc/systemd/system/meshd-.service.d/slow.conf
+systemctl daemon-reload
+sed s/hello/reviews/ gateway.yaml >/etc/meshd/store/gateway.yaml
+for n in 1 2 3; do
+    python3 hello.py 808$n v$n >/dev/null 2>&1 &
+    printf 'MESHD_SIDECAR_%s\\n' SERVICE=reviews VERSION=v$n UPSTREAM=:808$n PORT_OFFSET=${n}000 >/etc/meshd/sidecar-v$n.env
+done
+systemctl enable --now meshd-gateway.socket $units
+
+python3 canary.py begin
+python3 canary.py load &
+switch second.deb $OLD $NEW
+switch first.deb $NEW $OLD
+python3 canary.py finish
+echo $(systemctl show --value --property NRestarts $units)
+"""
 JOBS = """
 cd /run/test
 dpkg --force-unsafe-io --install first.deb >&2
@@ -171,16 +202,33 @@ def test_the_life_of_an_installation(tmp_path: Path) -> None:
     ], logs
 
 
-# The first release with a package, and the last one of each version.
-@pytest.mark.parametrize(
-    ("commit", "old"), [("3e94db045", "0.1.0"), ("1cb6eff8e", "0.1.0"), ("156a8cc04", "0.2.0"), ("a4ffd6485", "0.3.0")]
-)
-def test_an_upgrade_from_an_earlier_release_and_back(tmp_path: Path, commit: str, old: str) -> None:
+def boot_with_release(tmp_path: Path, commit: str, old: str, steps: str) -> tuple[list[str], str]:
     (package,) = built(commit, "deb").glob("*.deb")
     # Only the package of a release has compiled modules.
     (new,) = RELEASE.glob(f"meshd_*_{NATIVE}.deb") if RELEASE else (__version__,)
-    output, logs = boot(tmp_path, f"OLD={old} NEW={__version__}" + UPGRADE + ROLLBACK, first=package, second=new)
+    return boot(tmp_path, f"OLD={old} NEW={__version__}\n{steps}", first=package, second=new)
+
+
+# The first release with a package, and the last one of each version.
+@pytest.mark.parametrize(
+    ("commit", "old"),
+    [
+        ("3e94db045", "0.1.0"),
+        ("1cb6eff8e", "0.1.0"),
+        ("156a8cc04", "0.2.0"),
+        ("a4ffd6485", "0.3.0"),
+        (LAST_COMMIT, LAST_VERSION),
+    ],
+)
+def test_an_upgrade_from_an_earlier_release_and_back(tmp_path: Path, commit: str, old: str) -> None:
+    output, logs = boot_with_release(tmp_path, commit, old, UPGRADE + ROLLBACK)
     assert output[1:] == [HELLO, "upgraded: active active active 0 0 0", HELLO, "the same root", HELLO, HELLO], logs
+
+
+def test_a_canary_release_continues_through_an_upgrade_and_a_rollback(tmp_path: Path) -> None:
+    save = f"cat >/run/test/canary.py <<'END'\n{Path(canary_scenario.__file__).read_text()}END"
+    output, logs = boot_with_release(tmp_path, LAST_COMMIT, LAST_VERSION, save + CANARY)
+    assert output == ["0 0 0 0 0"], logs
 
 
 def test_the_everyday_jobs(tmp_path: Path) -> None:
