@@ -9,7 +9,7 @@ from tests.support.servers.docker import commands_of, reason_against
 from tests.support.servers.node import ARCHIVE, RELEASE
 from tests.support.system.debian import REASON_AGAINST_SYSTEMD, boot
 from tests.support.system.pages import example
-from tests.support.system.releases import built
+from tests.support.system.releases import LAST_COMMIT, built
 
 REASON = reason_against(RELEASE) or REASON_AGAINST_SYSTEMD
 pytestmark = [
@@ -96,7 +96,7 @@ def test_the_agent_of_the_package_serves_all_containers(tmp_path):
 
 
 def test_containers_continue_while_an_upgraded_agent_waits_for_its_image(tmp_path):
-    (package,), (image,) = built("a4ffd6485", "deb").glob("*.deb"), built("a4ffd6485", "image").glob("*.tar")
+    (package,), (image,) = built(LAST_COMMIT, "deb").glob("*.deb"), built(LAST_COMMIT, "image").glob("*.tar")
     steps = start(image) + UPGRADE.replace("IMAGE", str((RELEASE / ARCHIVE).resolve())).replace("VERSION", __version__)
     (new,) = RELEASE.glob(f"meshd_*_{package.name.rpartition('_')[2]}")
     output, logs = boot(tmp_path, steps, first=package, second=new)

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from meshd import __version__
 from tests.support.servers.docker import commands_of, reason_against, started
 from tests.support.servers.node import RELEASE
+from tests.support.system.canary import canary_release
+from tests.support.system.canary_scenario import PERCENT
 from tests.support.system.pages import example
-from tests.support.system.releases import built
+from tests.support.system.releases import LAST_COMMIT, LAST_VERSION, built
 
 REASON = reason_against(RELEASE)
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.skipif(bool(REASON), reason=REASON)]
@@ -31,10 +35,18 @@ MESHD = "docker compose exec -T mesh meshd"
 CALLS = "docker logs store-client-1 2>/dev/null"
 
 
-def assert_runs(engine, **versions):
-    """These containers have these versions, and requests succeed."""
+def switch(engine, release):
+    engine.run(f"cp {release.resolve()}/compose.yaml deploy/; docker compose up --detach")
+
+
+def assert_versions(engine, **versions):
     for name, version in versions.items():
         engine.until(f"docker exec store-{name.replace('_', '-')} meshd version", rf"\Ameshd {version}")
+
+
+def assert_runs(engine, **versions):
+    """These containers have these versions, and requests succeed."""
+    assert_versions(engine, **versions)
     engine.until("curl --silent --max-time 60 http://shop.localhost/", "^shop$")
     engine.until(f"{CALLS} --since $(date +%s) --follow | head -n 1 || true", "^shop$")
     engine.until(f"{MESHD} check", "4 proxies, all connected")
@@ -42,24 +54,27 @@ def assert_runs(engine, **versions):
 
 # Earlier releases have no Compose file.
 @pytest.mark.parametrize(
-    ("commit", "old"), [("93d002fe", "0.1.0"), ("1cb6eff8e", "0.1.0"), ("156a8cc04", "0.2.0"), ("a4ffd6485", "0.3.0")]
+    ("commit", "old"),
+    [
+        ("93d002fe", "0.1.0"),
+        ("1cb6eff8e", "0.1.0"),
+        ("156a8cc04", "0.2.0"),
+        ("a4ffd6485", "0.3.0"),
+        (LAST_COMMIT, LAST_VERSION),
+    ],
 )
 def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_path, commit, old):
     earlier, new = built(commit, "image"), __version__
     with started(tmp_path, RELEASE) as engine:
-
-        def switch(release):
-            engine.run(f"cp {release.resolve()}/compose.yaml deploy/; docker compose up --detach")
-
         engine.run(f"docker load --input {earlier}/*.tar; cat >compose.yaml", PROJECT)
         engine.run("umask 022; cat >mesh/strict.yaml", example("install/compose.md", "PeerAuthentication"))
         engine.run(f"cp {earlier}/compose.yaml deploy/; docker compose up --detach mesh")
         root = engine.until(f"{MESHD} ca show --pem", "BEGIN")
-        switch(earlier)
+        switch(engine, earlier)
         assert_runs(engine, mesh_gateway=old)
         before = engine.run(CALLS)
 
-        switch(RELEASE)
+        switch(engine, RELEASE)
         assert_runs(engine, mesh_1=new, mesh_agent_1=new, mesh_gateway=new, shop_1_sidecar=old, client_1_sidecar=old)
         assert set(engine.run(CALLS).removeprefix(before).split()) == {"shop"}
         engine.run("docker restart store-shop-1")
@@ -69,13 +84,55 @@ def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_pa
             # This agent does not know the tables of nftables, which would hold all new containers.
             remove_rules = commands_of("reference/compose.md", "nft list tables").replace("sudo ", "")
             engine.run(f"docker compose stop mesh-agent; set +o pipefail\n{remove_rules}")
-        switch(earlier)
+        switch(engine, earlier)
         assert_runs(engine, mesh_1=old, mesh_agent_1=old, mesh_gateway=old)
         assert engine.run(f"{MESHD} ca show --pem") == root
         assert set(engine.run("docker logs store-intruder-1 2>/dev/null").split()) == {"failed"}
 
-        switch(RELEASE)
+        switch(engine, RELEASE)
         assert_runs(engine, mesh_gateway=new)
         engine.run("docker compose down")
         engine.until("docker ps --all --quiet", r"\A\Z")
         assert "meshd" not in engine.run("iptables-save; ip6tables-save; nft list tables").lower()
+
+
+def reviews(version, replicas):
+    labels = {"sidecar.istio.io/inject": "true", "meshd.dev/service": "reviews", "meshd.dev/host": "reviews.localhost"}
+    return {
+        "image": "busybox:local",
+        "init": True,
+        "command": ["sh", "-c", f"echo {version} >/tmp/index.html; exec httpd -f -h /tmp"],
+        "labels": labels | {"meshd.dev/namespace": "shop", "meshd.dev/ports": "80/http", "version": version},
+        "scale": replicas,
+    }
+
+
+def test_a_canary_release_continues_through_an_upgrade_and_a_rollback(tmp_path):
+    earlier = built(LAST_COMMIT, "image")
+    services = {"v1": reviews("v1", 2), "v2": reviews("v2", 1), "v3": reviews("v3", 2)}
+    variables = {"MESHD": MESHD, "APPLY": "umask 022; cat >mesh/rollout.yaml", "URL": "http://reviews.localhost/"}
+    with started(tmp_path, RELEASE) as engine:
+
+        def wait_mesh(version):
+            assert_versions(engine, mesh_1=version, mesh_agent_1=version, mesh_gateway=version)
+            engine.until(f"curl --silent --fail --max-time 60 {variables['URL']}")
+            engine.until(f"{MESHD} check", "7 proxies, all connected")
+
+        engine.run(f"docker load --input {earlier}/*.tar; cat >compose.yaml", json.dumps({"services": services}))
+        switch(engine, earlier)
+        wait_mesh(LAST_VERSION)
+        with canary_release(engine, NAMESPACE="shop", **variables) as check:
+            switch(engine, RELEASE)
+            wait_mesh(__version__)
+            check("gateway-replaced")
+
+            # The new sidecars report their builds.
+            engine.run("docker restart store-v1-1 store-v3-1; docker compose up --detach --force-recreate v2")
+            assert_versions(engine, v1_1_sidecar=__version__, v2_1_sidecar=__version__, v3_1_sidecar=__version__)
+            wait_mesh(__version__)
+            engine.until(f"{MESHD} rollout status reviews --namespace shop", f"v3 gets {PERCENT}%")
+            check("instance-stopped")
+
+            switch(engine, earlier)
+            wait_mesh(LAST_VERSION)
+            check("gateway-replaced")
