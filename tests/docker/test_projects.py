@@ -13,6 +13,7 @@ from tests.support.builders.pki import make_ca
 from tests.support.servers.docker import follow, reason_against, started
 from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
+from tests.support.system.programs import logged_warnings
 
 REASON = reason_against(RELEASE)
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
@@ -109,6 +110,9 @@ def assert_calls_work(engine):
 def test_the_page_works(engine):
     follow(engine, "install/compose.md")
     assert " ! " not in engine.run(CHECK), "it has a warning"
+    logs = engine.run("docker ps --all --quiet | xargs -n1 docker logs 2>&1")
+    assert "INFO ready" in logs
+    assert logged_warnings(logs) == []
 
 
 def test_projects_with_equal_names_call_each_other_under_strict_and_share_the_gateway(engine):

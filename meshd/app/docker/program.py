@@ -281,7 +281,7 @@ def _gateway(plan: ProxyPlan) -> Proxy:
         adapters=Path(messages.ADAPTERS_DIRECTORY) if plan.has_adapters else None,
         ports=tuple(PortMap(port, Address("", inner)) for port, inner in messages.GATEWAY_PORTS.items()),
     )
-    return Proxy(settings, GatewayRole(settings), relays_metrics=True)
+    return Proxy(settings, GatewayRole(settings, has_spare_ports=True), relays_metrics=True)
 
 
 def main() -> None:

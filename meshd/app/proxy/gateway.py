@@ -50,6 +50,8 @@ class GatewayRole:
     """The directories of ``--config``, if there is no file in them."""
     kind: str = "gateway"
     limits: Limits = GATEWAY
+    has_spare_ports: bool = attrs.field(default=False, kw_only=True)
+    """Whether meshd has mapped the ports in advance. A port without a server is then no mistake of the user."""
     _unused_ports: frozenset[int] = attrs.field(default=frozenset(), init=False)
     """The ports of ``--port`` without a server, as last logged."""
 
@@ -157,7 +159,7 @@ class GatewayRole:
         """The snapshot is not changed. Ports of ``--port`` without a server are logged."""
         served = {port for each in snapshot.listeners for port in (each.port, *each.server_ports)}
         unused = frozenset(each.port for each in self.settings.ports) - served if served else frozenset()
-        if unused - self._unused_ports:
+        if unused - self._unused_ports and not self.has_spare_ports:
             logger.warning(
                 "--port %s: no server of a Gateway has this port, so nothing listens there; the Gateways have the ports %s",
                 ", ".join(map(str, sorted(unused))),

@@ -30,6 +30,12 @@ def test_a_port_that_no_server_has_is_told_once(caplog: pytest.LogCaptureFixture
     ]
 
 
+def test_a_spare_port_needs_no_server(caplog: pytest.LogCaptureFixture) -> None:
+    role = GatewayRole(GatewaySettings(ports=(PortMap(443, Address("", 8443)),)), has_spare_ports=True)
+    role.adapt(Snapshot(listeners=(Listener("web", 80, "outbound", ()),)))
+    assert caplog.messages == []
+
+
 def test_a_gateway_without_ports_names_its_labels() -> None:
     labels = (("istio", "ingressgateway"), ("tier", "edge"))
     role = GatewayRole(GatewaySettings(workload=Workload("default", "", "gateway", labels)))
