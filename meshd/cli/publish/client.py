@@ -42,6 +42,7 @@ from meshd.protocol.messages.proxy import NodesResponse
 from meshd.text import printable
 
 _SELECTOR = " ".join(map("=".join, INGRESS_SELECTOR.items()))
+_HOST_WITHOUT_ROUTES = "MD0041"
 
 
 def read_site(text: str) -> Site:
@@ -122,12 +123,18 @@ class Change:
         elif self.dry_run and plan.site is not None:
             # The output is a file for `meshd apply`.
             print(resources_text(plan.writes), end="")
-            findings = findings_of(response.findings)
+            # A dry run has deleted nothing, so the control plane still analyzes these resources.
+            deleted = {f"{each.kind.partition('.')[0]} {each.namespace}/{each.name}" for each in plan.deletions}
+            findings = findings_of([each for each in response.findings if each.origin not in deleted])
             show_findings(findings)
             print_rejection(response.changes, findings)
             if any(each.problem for each in response.changes) or any(each.level == "Error" for each in findings):
                 raise typer.Exit(NOT_DONE)
         else:
+            if plan.site is not None and request.objects:
+                # The Gateway has the host without routes only until the next request.
+                findings_left = tuple(each for each in response.findings if each.code != _HOST_WITHOUT_ROUTES)
+                response = attrs.evolve(response, findings=findings_left)
             finish_change(response, self.control, dry_run=self.dry_run, wait=False, timeout=0)
 
 

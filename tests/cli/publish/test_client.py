@@ -57,3 +57,29 @@ def test_each_write_names_the_version_that_it_is_based_on(console: Console, caps
     messages = capsys.readouterr().err
     assert "a note" in messages
     assert "version written" in messages
+
+
+def test_a_dry_run_omits_the_findings_of_what_it_would_delete(console: Console, capsys) -> None:
+    findings = [
+        {"code": "IST0132", "level": "Warning", "message": f"about {name}", "origin": f"VirtualService edge/{name}"}
+        for name in ("redirect", "other")
+    ]
+    console.answers["/debug/objects"] = console.answers["/debug/delete"] = (200, b'{"version": "1"}')
+    console.answers["/debug/apply"] = (200, json.dumps({"version": "1", "findings": findings}).encode())
+    redirect = ObjectName("VirtualService.networking.istio.io", "redirect", "edge")
+    plan = Plan(({"kind": "Gateway", "metadata": {"name": "a"}},), (redirect,), site=Site("a.test"))
+    Change.read(console.url, dry_run=True, force=False).send(plan)
+    output = "".join(capsys.readouterr())
+    assert "about other" in output
+    assert "about redirect" not in output
+
+
+def test_the_end_of_a_redirect_reports_no_host_without_routes(console: Console, capsys) -> None:
+    findings = [{"code": "MD0041", "level": "Info", "message": "no routes", "origin": "Gateway edge/a"}]
+    console.answers["/debug/objects"] = console.answers["/debug/apply"] = (200, b'{"version": "1"}')
+    console.answers["/debug/delete"] = (200, json.dumps({"version": "1", "findings": findings}).encode())
+    plan = Plan(
+        ({"kind": "Gateway", "metadata": {"name": "a"}},), (ObjectName("VirtualService", "a"),), site=Site("a.test")
+    )
+    Change.read(console.url, dry_run=False, force=False).send(plan)
+    assert "MD0041" not in "".join(capsys.readouterr())
