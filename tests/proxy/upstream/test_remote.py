@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from meshd.config.model.discovery.announcements import INSTANCE_ROUTING
+from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.proxy.upstream.clusters import RENEWAL_DELAY
 from meshd.proxy.upstream.remote import NEXT_GATEWAY_DELAY
 from tests.support.builders.resources import resource, virtual_service
@@ -189,3 +190,12 @@ async def test_the_gateway_ends_a_request_to_a_disconnected_machine(mesh, monkey
     await served(mesh, 1)
     with mesh.unplugged(shop["v1"].ip), trio.fail_after(5):
         (await mesh.call("web", "POST http://shop/")).expect(status=503)
+
+
+async def test_the_check_names_a_network_whose_gateways_differ(mesh):
+    for network, labels in (("all", {}), ("none", UNANNOUNCED), ("some", {}), ("some", UNANNOUNCED)):
+        add_east_west_gateway(mesh, network, labels)
+    await mesh.settled()
+    await mesh.sleep(RESTART_PERIOD + 1)
+    health = await mesh.control.components.api_context.health.answer("")
+    assert [each.details for each in health.lines if "east-west" in each.text] == [("some",)]

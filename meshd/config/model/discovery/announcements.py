@@ -86,7 +86,8 @@ def _pod_announcements(networks: Networks, backends: Endpoints) -> Iterator[tupl
 
 
 def with_announcements(networks: Networks, registered: Iterable[tuple[str, bool]], backends: Endpoints) -> Networks:
-    """The networks with their value of ``by_instance``."""
+    """The networks with their values of ``by_instance`` and ``partly_announced``."""
     announcements = {*registered, *_pod_announcements(networks, backends)}
-    by_instance = frozenset(network for network, _ in announcements if (network, False) not in announcements)
-    return attrs.evolve(networks, by_instance=by_instance) if by_instance else networks
+    announced = frozenset(network for network, is_able in announcements if is_able)
+    partly = frozenset(network for network in announced if (network, False) in announcements)
+    return attrs.evolve(networks, by_instance=announced - partly, partly_announced=partly) if announced else networks

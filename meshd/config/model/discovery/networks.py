@@ -62,6 +62,8 @@ class Networks:
     """The Services of gateways: the network, the cluster, and the Service's host and namespace."""
     by_instance: frozenset[str] = frozenset()
     """The networks in which callers can choose an instance: see ``announcements.py``."""
+    partly_announced: frozenset[str] = frozenset()
+    """The networks in which they cannot, although some gateways support it."""
 
     def __bool__(self) -> bool:
         return bool(self.gateways)

@@ -21,6 +21,7 @@ import trio
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.crypto import describe
 from meshd.config.kinds.fields import grouped
+from meshd.config.model.discovery.announcements import INSTANCE_ROUTING
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.api.context import ApiContext
@@ -213,6 +214,18 @@ def check_etcd_members(problems: Mapping[str, str]) -> Iterator[Line]:
         yield Line(CONTROL, OK, f"etcd has {len(problems)} members")
 
 
+def check_east_west_gateways(mesh: Mesh) -> Iterator[Line]:
+    """Name the networks in which one gateway turns the load balancing by instance off for all others."""
+    text = (
+        "callers cannot choose an instance in some networks, because only some of their east-west gateways support it"
+    )
+    hint = (
+        f"upgrade the others, run them without --envoy, and label their pods {INSTANCE_ROUTING}=true; "
+        "to keep balancing by gateway, set this label to false on all of them"
+    )
+    yield from report(PROXIES, WARNING, text, sorted(mesh.networks.partly_announced), hint)
+
+
 def check_closed_services(mesh: Mesh) -> Iterator[Line]:
     """Name the TCP services whose address would refuse connections without the mesh."""
     closed = (
@@ -353,6 +366,7 @@ class Health:
             changed = trio.current_time() < self._changed_at + RESTART_PERIOD
             if isinstance(mesh := context.publisher.mesh, Mesh) and not changed:
                 lines += tuple(label(Check.PROXIES, check_closed_services(mesh)))
+                lines += tuple(label(Check.PROXIES, check_east_west_gateways(mesh)))
             return HealthResponse(
                 context.wall_clock(), lines, tuple(self._reported_messages()), restarted=restarted, changed=changed
             )
