@@ -10,6 +10,7 @@ from meshd.config.kinds.fields import Map, PolicyTargetReference
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import HttpOverrides
+from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.route import WeightedCluster
 
 Resource = TypeVar("Resource")
@@ -27,6 +28,11 @@ class RuleAdditions:
     subset: str = ""
     """The settings of its clusters (``NginxIngresses.backends``)."""
     fallback: WeightedCluster | None = None
+
+    @property
+    def location(self) -> NginxLocation | None:
+        """The filter with the annotations and snippets of the rule."""
+        return next((each for each in self.filters if isinstance(each, NginxLocation)), None)
 
 
 @attrs.frozen

@@ -20,6 +20,8 @@ from meshd.analysis.analyzers.istio.gateways import (
     unusable_credential,
 )
 from meshd.analysis.analyzers.istio.virtual_services import gateway_key
+from meshd.certs.spiffe.svid import utc_text
+from meshd.certs.x509.crl import read_lists
 from meshd.certs.x509.parser import certificates_of, fault_of_roots
 from meshd.config.compiler.tls import CLIENT_MODES
 from meshd.config.kinds.fields import UntypedResource, grouped, look_up, look_up_list
@@ -67,7 +69,8 @@ UNUSABLE: Final = Code(
     "CertificateUnusable",
     Level.ERROR,
     "A certificate cannot be used: it has expired, is not valid yet, belongs to another key, or cannot be read. The "
-    "other side refuses it, or no server can be verified with it.",
+    "other side refuses it, or no server can be verified with it. An expired revocation list is a warning: the proxy "
+    "refuses all certificates of its CA.",
     "Renew it, or use the key with which it was requested.",
 )
 EXPIRES_SOON: Final = Code(
@@ -226,6 +229,22 @@ class CertificateLookup:
         problems = problems_of_authorities(text, self.context.now.timestamp()) if text else ()
         yield from (_certificate_problem(path, name, each) for each in problems)
 
+    def revocation_problems(self, path: Path, name: str, *texts: str) -> Iterator[Problem]:
+        """The problem of PEM texts in which the newest revocation list of a CA has expired."""
+        assert self.context.now is not None
+        try:
+            lists = read_lists("\n".join(texts))
+        except IdentityError:
+            # Most texts have no list, and proxies report an unreadable one.
+            return
+        expiry = min(max(times) for times in grouped((each.issuer, each.next_update) for each in lists).values())
+        if expiry < self.context.now.timestamp():
+            message = (
+                f"a revocation list in {name} has expired (at {utc_text(expiry)}), so all certificates of its CA are "
+                "refused; replace it with a current list from the CA"
+            )
+            yield UNUSABLE.problem(path, message, at_value=True, level=Level.WARNING)
+
 
 def _certificate_problem(path: Path, name: str, problem: CertificateProblem) -> Problem:
     code = FAULT_CODES.get(problem.fault.value, UNUSABLE)
@@ -326,9 +345,8 @@ def _check_server(
         yield from _check_authorities(lookup, (*path, "caCertCredentialName"), tls.caCertCredentialName, namespaces)
     if not named:
         key_pairs += _file_key_pairs(lookup, path, tls)
-        if tls.caCertificates and tls.mode in CLIENT_MODES:
-            text = lookup.context.read_file(tls.caCertificates)
-            yield from lookup.ca_problems((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
+        if tls.mode in CLIENT_MODES:
+            yield from _check_authority_files(lookup, path, tls)
     yield from _server_problems(lookup, key_pairs, hosts)
 
 
@@ -361,8 +379,21 @@ def _check_authorities(
         secret = lookup.secret(each, *namespaces)
         text = value_of(secret.resource, "ca.crt", "cacert") if secret is not None else ""
         if secret is not None and text:
-            yield from lookup.ca_problems(path, f"the Secret {secret.namespace}/{secret.name}", text)
+            place = f"the Secret {secret.namespace}/{secret.name}"
+            yield from lookup.ca_problems(path, place, text)
+            yield from lookup.revocation_problems(path, place, text, value_of(secret.resource, "ca.crl", "crl"))
             return
+
+
+def _check_authority_files(
+    lookup: CertificateLookup, path: Path, tls: ServerTLSSettings | ClientTLSSettings
+) -> Iterator[Problem]:
+    """The problems of the files with CA certificates and revocation lists."""
+    roots, lists = (lookup.context.read_file(each) if each else "" for each in (tls.caCertificates, tls.caCrl))
+    if roots:
+        yield from lookup.ca_problems((*path, "caCertificates"), f"the file {tls.caCertificates}", roots)
+    field, file = ("caCrl", tls.caCrl) if lists else ("caCertificates", tls.caCertificates)
+    yield from lookup.revocation_problems((*path, field), f"the file {file}", roots, lists)
 
 
 @analyzer(
@@ -422,9 +453,8 @@ def _check_client_tls(
     key_pair = lookup.of_files(tls.clientCertificate, tls.privateKey) if tls.mode is ClientTLSmode.MUTUAL else None
     if key_pair is not None:
         yield from lookup.problems((*path, "clientCertificate"), key_pair)
-    if tls.caCertificates and not tls.insecureSkipVerify:
-        text = lookup.context.read_file(tls.caCertificates)
-        yield from lookup.ca_problems((*path, "caCertificates"), f"the file {tls.caCertificates}", text)
+    if not tls.insecureSkipVerify:
+        yield from _check_authority_files(lookup, path, tls)
 
 
 CERTIFICATE_KEYS: Final = frozenset({"tls.crt", "cert"})

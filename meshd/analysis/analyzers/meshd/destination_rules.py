@@ -21,6 +21,7 @@ from meshd.analysis.analyzers.index import destinations, rule_host
 from meshd.analysis.analyzers.meshd.visibility import client_namespaces
 from meshd.config.compiler.clusters import outlier_detection
 from meshd.config.kinds.networking.destination_rule import (
+    ClientTLSmode,
     DestinationRule,
     LoadBalancerSettings,
     OutlierDetection,
@@ -79,7 +80,8 @@ NOT_INHERITED: Final = Code(
     "MD0096",
     "PortWithoutSettings",
     Level.INFO,
-    "A port has its own settings in a DestinationRule, so the rule's other settings do not apply to it.",
+    "A port has its own settings in a DestinationRule, so the rule's other settings do not apply to it. It is a "
+    "warning if the port loses the TLS mode SIMPLE or MUTUAL.",
     "Repeat the settings that the port needs in its portLevelSettings.",
 )
 
@@ -158,7 +160,7 @@ def _outlier_detection_blocks(
 @analyzer("meshd.PortSettings", "no port loses settings because it has its own", NOT_INHERITED)
 @for_each(DestinationRule)
 def check_port_inheritance(_context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    """Finds circuit breakers, outlier detection and hashes that apply to all ports except those with their own settings."""
+    """Finds TLS, circuit breakers, outlier detection and hashes that do not apply to ports with their own settings."""
     rule: DestinationRule = document.resource
     policy = rule.trafficPolicy
     if policy is not None:
@@ -172,7 +174,15 @@ def check_port_inheritance(_context: AnalyzerContext, document: Document) -> Ite
 
 
 def _check_port_settings(inherited: tuple[TrafficPolicy, ...], policy: TrafficPolicy, path: Path) -> Iterator[Problem]:
+    mode = next((each.tls.mode for each in inherited if each.tls is not None), None)
     for index, settings in enumerate(policy.portLevelSettings):
+        if mode in (ClientTLSmode.SIMPLE, ClientTLSmode.MUTUAL) and settings.tls is None and settings.port is not None:
+            yield NOT_INHERITED.problem(
+                (*path, "portLevelSettings", index),
+                f"calls to port {settings.port.number} can leave unencrypted, because the settings of a port replace "
+                "all others, including tls; repeat tls here, or set the mode that this port needs",
+                level=Level.WARNING,
+            )
         omitted = [name for name in _important_blocks(inherited) if getattr(settings, name) is None]
         if omitted and settings.port is not None:
             yield NOT_INHERITED.problem(

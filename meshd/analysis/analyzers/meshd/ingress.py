@@ -1,4 +1,4 @@
-"""Ingresses that serve nothing: their class or backend does not exist, or an older Ingress has their path. Pure."""
+"""Ingresses without a class or backend, with the path of an older one, or with an address list without effect. Pure."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import service_host
 from meshd.config.model.routing.ingress import CLASS, CONTROLLER, controllers, nginx_controller, serves_ingress
 from meshd.config.yaml.document import Document, Path
+from meshd.protocol.snapshot.nginx import NginxLocation
 
 NO_CLASS: Final = Code(
     "MD0071",
@@ -24,6 +25,15 @@ NO_CLASS: Final = Code(
     "The IngressClass of an Ingress does not exist, so no gateway serves the Ingress. The level is Info if the files "
     "contain no IngressClass, because it may be in the cluster.",
     "Correct ingressClassName, or create the IngressClass with the controller istio.io/ingress-controller.",
+)
+ADDRESS_FROM_CLIENT: Final = Code(
+    "MD0252",
+    "AddressListTrustsClient",
+    Level.WARNING,
+    "An Ingress of ingress-nginx allows or denies addresses, but the controller's settings accept `x-forwarded-for` from "
+    "every sender. As with nginx, a client can pass the list by naming another address in this header.",
+    "Set `proxy-real-ip-cidr` in the controller's ConfigMap to the addresses of your load balancers. Suppress the finding "
+    "if they replace the header, or if the gateway has its own `numTrustedProxies`.",
 )
 
 
@@ -108,3 +118,33 @@ def shadowed_paths(context: AnalyzerContext) -> Iterable[Finding]:
                     "use another path, or remove one of them"
                 )
                 yield finding_of(document, SHADOWED_AT_GATEWAY.problem(path, message))
+
+
+def _checks_claimed_address(location: NginxLocation) -> bool:
+    """Load balancers append to ``x-forwarded-for``, so its first entry is the client's. They replace other headers."""
+    forwarding = location.forwarding
+    blocks = {*location.allowed, *location.denied, *(block for _, block in location.address_rules)}
+    return (
+        "x-forwarded-for" in forwarding.address_headers
+        and "0.0.0.0/0" in forwarding.trusted
+        and forwarding.recursive
+        and not blocks <= {"all", "0.0.0.0/0", "::/0"}
+    )
+
+
+@analyzer("meshd.IngressAddressLists", "clients cannot choose the address that an Ingress checks", ADDRESS_FROM_CLIENT)
+def lists_that_trust_clients(context: AnalyzerContext) -> Iterable[Finding]:
+    """Finds address lists behind ``use-forwarded-headers`` or ``enable-real-ip`` without ``proxy-real-ip-cidr``."""
+    config = context.mesh.config
+    topology = config.defaultConfig.gatewayTopology
+    if config.ingressNginx is None or (topology is not None and topology.numTrustedProxies):
+        return
+    locations = (each.location for route in context.mesh.virtual_services for each in route.http_additions)
+    affected = {each.resource for each in filter(None, locations) if _checks_claimed_address(each)}
+    message = (
+        "a client can pass the address list of this Ingress with its own x-forwarded-for header: set "
+        "proxy-real-ip-cidr in the controller's ConfigMap to the addresses of your load balancers"
+    )
+    for document in context.kind("Ingress", INGRESS):
+        if str(document.key) in affected:
+            yield finding_of(document, ADDRESS_FROM_CLIENT.problem(("metadata",), message))

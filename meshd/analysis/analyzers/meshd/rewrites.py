@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from itertools import product
+from itertools import product, zip_longest
 from typing import Any, Final
 
 import attrs
@@ -34,7 +34,7 @@ from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.hosts import gateway_name, resolve
-from meshd.config.model.resource import NamedResource, selector_labels, target_refs
+from meshd.config.model.resource import NamedResource, RuleAdditions, selector_labels, target_refs
 from meshd.config.yaml.document import Document, Key
 from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
@@ -80,6 +80,8 @@ class _Rule:
     matches: Sequence[RouteMatch]
     rewrite: Rewrite
     service: str = ""
+    ingress: str = ""
+    """The Ingress whose annotation ``rewrite-target`` is the rewrite."""
 
     def apply(self, host: str, path: str) -> str | None:
         """The path after this rule; None if the rule does not match."""
@@ -110,7 +112,7 @@ def _example_prefix(pattern: str) -> str:
     text = re.split(r"\.[*+]", pattern)[0]
     text = re.sub(r"(\\d|\[0-9\])[*+]?", "1", text)
     text = re.sub(r"(\\w|\[[^]]*\])[*+]?", "x", text)
-    return re.sub(r"\|[^)]*|\?:|[\\^$()?]", "", text).removesuffix("/")
+    return re.sub(r"\(\?i\)|\|[^)]*|\?:|[\\^$()?]", "", text).removesuffix("/")
 
 
 def _page(path: str) -> bytes:
@@ -180,10 +182,12 @@ class _Site:
 
     def checked_paths(self, protection: Document, request: _Request) -> list[str]:
         checked: list[str] = []
+        # These kinds run before the annotations of ingress-nginx.
+        is_early = isinstance(protection.resource, AuthorizationPolicy | RateLimit)
+        misses_route = _is_literal(protection) or (is_early and any(each.ingress for each in request.rewritten_by))
         for proxy, paths in request.hops:
             if self.selects(protection, proxy):
-                # Such a policy does not see the rewrite of the route.
-                checked += paths[:-1] if _is_literal(protection) and proxy is self.gateway else paths
+                checked += paths[:-1] if misses_route and proxy is self.gateway else paths
         return checked
 
 
@@ -281,8 +285,9 @@ def _exemption_problems(
 
 
 def _describe(request: _Request) -> str:
-    resource = request.rewritten_by[-1].document
-    return f"{resource.kind} {resource.namespace}/{resource.name} rewrites {request.paths[0]} to {request.paths[-1]}"
+    rule = request.rewritten_by[-1]
+    resource = rule.ingress or f"{rule.document.kind} {rule.document.namespace}/{rule.document.name}"
+    return f"{resource} rewrites {request.paths[0]} to {request.paths[-1]}"
 
 
 def _samples(site: _Site, operations: Iterable[Operation]) -> list[str]:
@@ -350,7 +355,7 @@ def _valid(context: AnalyzerContext, *kinds: type) -> list[Document]:
 def _rewriting_sites(context: AnalyzerContext) -> Iterator[_Site]:
     policy_rules = _policy_rules(context)
     routes = [each for each in context.mesh.virtual_services if each.resource.gateways]
-    if not policy_rules and not any(rule.rewrite for each in routes for rule in each.resource.http):
+    if not policy_rules and not any(map(_has_rewrite, routes)):
         return
     sidecars = _sidecars(context, routes)
     gateways = {f"{each.namespace}/{each.name}": _gateway_proxy(each) for each in context.mesh.gateways}
@@ -364,6 +369,25 @@ def _rewriting_sites(context: AnalyzerContext) -> Iterator[_Site]:
             yield site
 
 
+def _has_rewrite(route: NamedResource[VirtualService]) -> bool:
+    return any(each.rewrite for each in route.resource.http) or any(
+        each.location and each.location.rewrite for each in route.http_additions
+    )
+
+
+def _with_rewrite_target(rule: _Rule, additions: RuleAdditions | None) -> _Rule:
+    """Add the annotation ``rewrite-target``, if it is a path whose only variables are groups."""
+    location = additions.location if additions else None
+    if location is None or not location.rewrite.startswith(("/", "$")):
+        return rule
+    target = re.sub(r"\$\{?([1-9])\}?", r"\\\1", location.rewrite.partition("?")[0])
+    if "$" in target:
+        return rule
+    # nginx replaces the whole path, and reads a group that the pattern lacks as empty.
+    pattern = f"^(?:{location.pattern}).*" + "()" * 9
+    return attrs.evolve(rule, rewrite=Rewrite(regex=(pattern, target)), ingress=location.resource)
+
+
 def _policy_rules(context: AnalyzerContext) -> list[_Rule]:
     root = context.mesh.root_namespace
     policies = sorted(_valid(context, HeaderPolicy), key=lambda each: (each.namespace != root, each.name))
@@ -374,7 +398,8 @@ def _rules_by_site(routes: Iterable[NamedResource[VirtualService]]) -> dict[tupl
     """A gateway joins the VirtualServices of a host, and moves the rules for all requests to the end."""
     by_site: dict[tuple[str, str], list[_Rule]] = {}
     for route in routes:
-        rules = [_rule(route, each) for each in route.resource.http]
+        pairs = zip_longest(route.resource.http, route.http_additions)
+        rules = [_with_rewrite_target(_rule(route, each), additions) for each, additions in pairs]
         for reference, host in product(route.resource.gateways, route.resource.hosts):
             by_site.setdefault((gateway_name(reference, route.namespace), host), []).extend(rules)
     for rules in by_site.values():

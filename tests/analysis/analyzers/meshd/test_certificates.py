@@ -18,7 +18,7 @@ from meshd.analysis.analyzers.meshd.certificates import (
 )
 from meshd.analysis.analyzers.registry import analyze
 from tests.analysis.analyzers.cases import context_of, rule
-from tests.support.builders.pki import DAY, TestCa, make_ca
+from tests.support.builders.pki import DAY, TestCa, make_ca, make_crl
 from tests.support.builders.resources import kubernetes_gateway, resource, route_to
 
 NOW = 1_800_000_000.0
@@ -216,3 +216,17 @@ def test_the_reader_of_files(tmp_path: Path) -> None:
     assert read_certificates_and_keys(str(tmp_path / "cert.pem")) == CA.pem
     for other in ("note.txt", "missing", ".", "\0"):
         assert read_certificates_and_keys(str(tmp_path / other)) == ""
+
+
+@pytest.mark.parametrize(("days", "expected"), [((-1,), ["MD0140"]), ((1,), []), ((-1, 1), [])])
+def test_an_expired_revocation_list(days: tuple[int, ...], expected: list[str]) -> None:
+    lists = "".join(make_crl(CA, now=NOW - 2 * DAY, next_update=NOW + each * DAY) for each in days)
+    mutual = gateway("mode: MUTUAL, credentialName: cert")
+    own_key = secret(roots=CA.root_pem) + f"  ca.crl: |\n{textwrap.indent(lists, '    ')}"
+    assert codes(check_gateway_certificates, mutual, own_key) == expected
+    assert codes(check_gateway_certificates, mutual, secret(roots=CA.root_pem + lists)) == expected
+    files, tls = {"/ca": CA.root_pem, "/crl": lists}, "caCertificates: /ca, caCrl: /crl"
+    with_files = gateway(f"mode: MUTUAL, serverCertificate: /a, privateKey: /b, {tls}")
+    assert codes(check_gateway_certificates, with_files, files=files) == expected
+    client = rule(f"{{host: a, trafficPolicy: {{tls: {{mode: SIMPLE, {tls}}}}}}}")
+    assert codes(check_client_certificates, client, files=files) == expected

@@ -184,3 +184,18 @@ def test_invisible_subsets_with_an_unreadable_document() -> None:
         SERVICE,
         rule(f"{{{HOST}, subsets: [{V1}], exportTo: [.]}}", namespace="other"),
     )
+
+
+@pytest.mark.parametrize(
+    ("mode", "of_port", "count"),
+    [
+        ("SIMPLE", POOL, 1),
+        ("MUTUAL, credentialName: a", POOL, 1),
+        ("SIMPLE", "tls: {mode: DISABLE}", 0),
+        ("ISTIO_MUTUAL", POOL, 0),
+    ],
+)
+def test_a_port_that_loses_tls(mode: str, of_port: str, count: int) -> None:
+    policy = f"tls: {{mode: {mode}}}, portLevelSettings: [{{port: {{number: 80}}, {of_port}}}]"
+    found = lines(check_port_inheritance, rule(f"{{host: a, trafficPolicy: {{{policy}}}}}"))
+    assert ["unencrypted" in each for each in found] == [True] * count

@@ -1,13 +1,14 @@
-"""Ingresses of a class that does not exist."""
+"""Ingresses of a class that does not exist, or with other problems."""
 
 from __future__ import annotations
 
 import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
-from meshd.analysis.analyzers.meshd.ingress import missing_classes
+from meshd.analysis.analyzers.meshd.ingress import lists_that_trust_clients, missing_classes
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import mesh_config, resource
+from tests.support.mesh.nginx import config_map, ingress
 
 CLASS = resource("IngressClass", "mesh", "{controller: istio.io/ingress-controller}")
 INGRESS = resource("Ingress", "shop", "{%s}", annotations="{%s}")
@@ -29,3 +30,27 @@ def test_a_class_that_does_not_exist(before: str, annotations: str, spec: str, f
     assert [f"{each.level.value}: {each.message.rpartition('should, ')[2]}" for each in findings] == (
         [found] if found else []
     )
+
+
+OFFICE = {"allowlist-source-range": "192.0.2.0/24"}
+FORWARDED = {"use-forwarded-headers": "true", "allow-snippet-annotations": "true", "annotations-risk-level": "Critical"}
+
+
+@pytest.mark.parametrize(
+    ("annotations", "keys", "hops", "count"),
+    [
+        (OFFICE, FORWARDED, 0, 1),
+        ({"denylist-source-range": "192.0.2.1"}, {"enable-real-ip": "true"}, 0, 1),
+        ({"configuration-snippet": "allow 192.0.2.1; deny all;"}, FORWARDED, 0, 1),
+        ({"configuration-snippet": "deny all;"}, FORWARDED, 0, 0),
+        ({}, FORWARDED, 0, 0),
+        (OFFICE, {}, 0, 0),
+        (OFFICE, FORWARDED, 1, 0),
+        (OFFICE, {**FORWARDED, "proxy-real-ip-cidr": "10.0.0.0/8"}, 0, 0),
+        (OFFICE, {**FORWARDED, "use-proxy-protocol": "true"}, 0, 0),
+    ],
+)
+def test_an_address_list_that_trusts_the_client(annotations, keys, hops, count) -> None:
+    settings = mesh_config(f"{{ingressNginx: {{}}, defaultConfig: {{gatewayTopology: {{numTrustedProxies: {hops}}}}}}}")
+    context = AnalyzerContext(documents(settings + config_map(keys) + ingress(annotations)))
+    assert [each.code for each in lists_that_trust_clients(context)] == ["MD0252"] * count

@@ -8,6 +8,7 @@ from meshd.analysis.analyzers.registry import analyze
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_policy, app_service, http_gateway, ingress_policy, resource
 from tests.support.builders.scopes import USERS, to
+from tests.support.mesh.nginx import SETTING, ingress
 
 STRIP = "match: [{uri: {prefix: /v1/}}], rewrite: {uri: /}"
 WEB, API = (f"route: [{{destination: {{host: {each}}}}}]" for each in ("web", "api"))
@@ -94,3 +95,30 @@ def test_the_gateway_api():
     text += resource("HTTPRoute", "b", f"{{parentRefs: [{{name: b}}], rules: [{rules}]}}")
     text += resource("Password", "b", f"{{{target}, {USERS}, {to('paths: [/v1/admin]')}}}")
     assert "MD0215" in [each.code for each in analyze(documents(text))]
+
+
+@pytest.mark.parametrize(
+    ("kind", "place", "paths", "missing"),
+    [
+        ("AuthorizationPolicy", "gateway", "/admin", "/v1/admin"),
+        ("RateLimit", "gateway", "/admin", "/v1/admin"),
+        ("RateLimit", "gateway", "/v1/admin", ""),
+        ("RateLimit", "api", "/admin", ""),
+        ("Password", "gateway", "/admin", ""),
+        ("Password", "api", "/v1/admin", "/admin"),
+    ],
+)
+def test_rewrite_target_of_ingress_nginx(kind, place, paths, missing):
+    scope = to(f"paths: [{paths}]")
+    spec = {
+        "AuthorizationPolicy": f"action: DENY, rules: [{{{scope}}}]",
+        "RateLimit": f"limits: [{{requests: 1, per: hour, {scope}}}]",
+        "Password": f"{USERS}, {scope}",
+    }[kind]
+    text = SETTING + app_service("api", "{port: 9080, name: http}") + policy(kind, place, spec)
+    text += ingress({"rewrite-target": "/$1"}, "/without-groups", name="first") + ingress(
+        {"rewrite-target": "/$2"}, "~/v1(/|$)(.*)", name="second", to="api"
+    )
+    messages = [each.message for each in analyze(documents(text)) if each.code in ("MD0215", "MD0216")]
+    expected = [("Ingress default/second", missing)] if missing else []
+    assert [(each.partition(" rewrites")[0], each.split()[-1]) for each in messages] == expected
