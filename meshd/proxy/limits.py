@@ -44,12 +44,14 @@ class ProxyLimits:
     closes further ones immediately. The default is half of all, so that a single client cannot use all of them (Envoy
     and nginx: no limit). 0: no limit."""
     connection_age: float = 0.0
-    """Maximum age of an HTTP connection from a client, with a random part of 10 %. It then ends after its current
-    request (Envoy's max_connection_duration, also off). 0: no limit."""
+    """Maximum age of an HTTP connection from a client. The connection then ends after its current request. The age
+    varies randomly by 10 %, so that clients do not all reconnect at once. 0: no limit, as for Envoy's
+    max_connection_duration."""
     memory: int = 0
-    """Maximum resident memory of the process in bytes, with the processes of its threaded filters. When running work fills
-    it, the proxy first ends requests whose receivers do not read, and then refuses the destinations that use most (503, flag OM).
-    0: the process uses 90 % of the limit of its cgroup."""
+    """Maximum resident memory of the process in bytes, including the processes of its threaded filters. Near this
+    limit, the proxy first ends requests whose receivers do not read. It then refuses requests to the destinations that
+    use the most memory (503, flag OM). With 0, the limit is 90 % of that of the container or systemd unit (its cgroup),
+    if that has one."""
     h2_window_budget: int = 32 * MIB
     """Bytes by which the HTTP/2 streams of one process may enlarge their windows together. A window grows up to 16 MiB
     if the sender is at least 5 ms away and the receiver keeps up, and shrinks when the receiver gets slower. No window
@@ -77,7 +79,8 @@ class ProxyLimits:
     endpoint_wait: float = 0.0
     """How long requests and new TCP connections wait after the last instance of their service has left or has become
     unreachable. After this time, they fail at once until the service is back. Labelled Docker containers and their
-    gateway use 15 s (Caddy's lb_try_duration is also off by default). Not with --envoy. 0: no wait."""
+    gateway use 15 s (Caddy's lb_try_duration is also off by default). It has no effect with --envoy.
+    0: no wait."""
     waiting_calls: int = 1024
     """Requests and TCP connections of one process that wait during ``endpoint_wait``. Further ones fail at once
     (Envoy's default for pending requests)."""
@@ -86,8 +89,9 @@ class ProxyLimits:
     dns_retry: float = 2 * SECONDS
     """Time until the next DNS query after a failed one. It doubles with each failure up to ``dns_refresh``."""
     destinations: int = 1024
-    """Maximum number of different addresses outside the mesh to which the proxy has connections at the same time.
-    An eighth more is reserved for other callers and ports."""
+    """Maximum number of different addresses outside the mesh to which the proxy has connections at the same time. If
+    one caller uses all of them for one port, other callers and ports can still use a reserve of one eighth of this
+    number."""
     drain_timeout: float = 30 * SECONDS
     """Time in which current requests can finish when the proxy stops or a listener is removed. Then the proxy aborts
     them. Set it with the flag --drain-timeout, without --limit. Otherwise MeshConfig's terminationDrainDuration (stop)
@@ -123,7 +127,7 @@ class DnsLimits:
     dns_questions: int = 512
     """Forwarded DNS queries at the same time. Further ones get an error immediately."""
     dns_connections: int = 64
-    """TCP connections of clients. A further one replaces an older one."""
+    """Open TCP connections of DNS clients. At this number, the proxy closes one of them for each new one."""
     dns_timeout: float = 5 * SECONDS
     """Maximum time for a response of the machine's DNS servers (Istio's value)."""
     dns_idle: float = 10 * SECONDS

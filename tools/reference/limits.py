@@ -91,40 +91,92 @@ With the log level `debug`, it contains all of them.
 
 ## Overload
 
-When a shared pool runs out, its largest users are refused first.
+All traffic of a proxy shares its memory, connections and CPU.
+When one of them runs out, the proxy first refuses the destinations or clients that use most of it, so that one slow service does not stop the others.
 A refused request gets 503 with the flag `OM` and `retry-after: 1`, and a TCP connection is reset.
 Readiness checks and metrics still work.
-`meshd check` reports a lack of memory, connections or CPU for one minute.
+`meshd check` reports a lack of memory, connections or CPU until one minute after it has ended.
+With `--envoy`, Envoy's overload manager replaces the rules for these three.
 
-| pool | counted by | rule |
+### Memory
+
+Python keeps most of the memory that it frees, so the size of the process does not show how busy it is.
+The proxy therefore also estimates the memory of its running requests and connections, including requests that wait for an authorizer.
+Together they have a *budget*: 95 % of the limit `memory`, minus the size of the idle proxy and its threaded filters.
+The budget is never less than 5 % of `memory`.
+
+The proxy acts only if both conditions of a row hold.
+So it serves all requests again as soon as the load has gone, even if the process stays large.
+
+| share of `memory` in use | share of the budget in use | what the proxy does |
 |---|---|---|
-| memory, including requests that wait for an authorizer | destination | Running work has one budget: 95 % of `memory` minus the size of the idle proxy with its threaded filters, and at least 5 %. From 90 % of `memory` in use, the largest users are refused when the budget is nine tenths full. From 95 %, they lose their newest requests above the budget, and HTTP/2 streams after the first 32 of a burst must fit into it. Between 100 % and 105 %, the budget falls to its minimum. The kernel's 4 KiB for each socket count as far as they exceed a tenth of `memory`. Connections without a request get a quarter of a full budget. Idle connections to servers get what is left, at least an eighth. Service is back when the work has gone, even if resident memory stays high. |
-| memory for bodies that filters hold | destination | These bodies and their copies are running work, and count as memory in use before they are allocated. A single copy above 5 % of `memory` must also fit beside the resident memory, or its request is refused. |
-| memory for paused requests and HTTP/2 windows | request | From 70 % of `memory` in use, windows grow only while half of the budget is free. From 80 %, while the budget is three quarters full, requests end whose receivers have read nothing for 2 s, the oldest first. |
-| client connections (also of each listener), file descriptors | destination; unfinished heads and handshakes are one user | If requests fill 98.4 % and most are older than 2 s, the largest users are refused. Above 99.2 %, they lose their newest requests. Idle connections to servers get half of the free descriptors. |
-| CPU for new TLS clients (Linux; also the control plane) | server name | If a tenth of the clients give up in the accept queue, others are reset before the handshake: those of the most requested names after 0.1 s in the queue, the rest after 0.5 s. Until then, all wait. |
-| CPU for a burst of requests | HTTP/2 connection, cluster | Other work runs after about 512 new streams, and after 32 new connections of a cluster. |
-| resolver threads | DNS zone | 8 for a zone, 24 for a domain, 24 for all names that have timed out, 64 in total. Further queries wait. |
-| `dns-questions` | domain | A user may hold eight times as much as is still free, so at most 89 %. |
-| `waiting-calls` | destination | the same |
-| `destinations` | caller and port | the same, of the limit plus an eighth |
-| metric series | caller's namespace and service | the same, of the limit plus an eighth; further series count as `overflow` |
-| DNS lookups that wait for a Docker sidecar | container | the same; further ones do not wait |
-| password checks | Secret, then client address | the same, and resources and addresses take turns |
-| connections and waiting polls at the control plane | identity, otherwise address | the same |
-| requests, certificates and nodes at the control plane | identity, node, address | [a limit for each](control-api.md#limits) |
-| the node agent's threads for attestation; its connections | Unix user | 4 of 16; 1,000 of 4,000 |
-| `dns-connections` | domain; idle connections are one user | The largest user loses its newest query or oldest idle connection. |
-| ACME orders | DNS zone | 3 of 4, and domains take turns |
-| mirrors, background calls of Lua, tables of rate limits, [collectors](#collectors) | resource | Each has a limit of its own. From 90 % of `memory`, while requests and mirrors use half of the budget, no request is mirrored, and large uploads are not kept for a retry. |
-| caches, compressors, `relay-pipes`, `h2-window-budget`, temporary files | not counted | Requests continue without them. |
-| log lines, `recorded`, the control plane's recorded calls | not counted | New lines and old records are dropped. |
-| checks of open connections after a policy change | filter chain and port | 64 at a time, and one more for each further user |
-| 16 access log files, 50,000 remembered services | not counted | First come, first served. |
+| over 70 % | over 50 % | It stops enlarging HTTP/2 windows. |
+| over 80 % | over 75 % | It ends requests whose receivers have read nothing for 2 s, beginning with the longest pause. |
+| over 90 % | over 50 %, including mirrored requests | It mirrors no requests, and keeps no large uploads for a retry. |
+| over 90 % | over 90 % | It closes connections without a request until they use only a quarter of the budget. If that is not enough, it refuses new requests to the destinations that use the most memory. |
+| over 95 % | over 90 %, including the new streams | It accepts only the first 32 streams of an HTTP/2 burst. |
+| over 95 % | over 100 % | It ends the newest requests to the destinations that use the most memory, until the rest fit. |
+
+- If the process still grows beyond `memory`, the budget shrinks, and reaches its minimum at 105 %.
+- Idle connections to servers may use what is left of the budget. They always keep an eighth of it, because otherwise every request would need a new handshake.
+- The kernel needs 4 KiB for each socket, which a container's limit also counts. The part of this that exceeds a tenth of `memory` counts as memory in use.
+- A body that a filter holds counts before it is allocated, and so does each copy of it. If one copy is larger than 5 % of `memory` and would take the process above the limit, its request is refused.
+
+### Connections
 
 At the connection limit, the proxy closes idle connections, first those that would time out next.
 If none is idle, new clients wait for `connection-wait`, and are then refused until a connection ends.
-With `--envoy`, Envoy's overload manager replaces the first six rules.
+
+Slow requests to one destination could hold all connections of the proxy or of a listener, or all file descriptors.
+So if requests hold 98.4 % of them, and most are older than 2 s, the proxy refuses new requests to the destinations that hold the most.
+Above 99.2 %, it also ends their newest requests.
+All connections with an unfinished handshake or request head count as one destination.
+Idle connections to servers may use half of the free file descriptors.
+
+### CPU
+
+New TLS clients wait in the accept queue until the proxy has time for their handshake.
+If about a tenth of them give up, the proxy shortens the queue, because it would otherwise work only for clients that are about to leave.
+It resets clients of the most requested server names if they have waited for 0.1 s, and others after 0.5 s.
+The control plane does the same. This needs Linux.
+
+During a burst, the proxy turns to other work after about 512 new streams of one HTTP/2 connection, and after 32 new connections to one cluster.
+
+### Other shared pools
+
+In the following pools, one user may hold at most eight times as much as is still free.
+So a single user can fill 89 % of a pool, and the rest remains for others.
+
+| pool | one user is | note |
+|---|---|---|
+| `dns-questions` | a domain | |
+| `waiting-calls` | a destination | |
+| `destinations` | a caller with one destination port | The pool is an eighth larger than the limit, so one user can reach the limit. |
+| metric series | a caller's namespace and service | This pool is also an eighth larger than its limit. Further series are counted as `overflow`. |
+| DNS lookups that wait for a Docker sidecar | a container | Further lookups do not wait. |
+| password checks | a Secret, and within its share a client address | The waiting checks of different resources and addresses take turns. |
+| connections and waiting polls at the control plane | an identity, or the address of a client without one | |
+
+These pools have rules of their own:
+
+| pool | rule |
+|---|---|
+| resolver threads | Of the 64 threads, one DNS zone can use 8, and one domain 24. All names that have timed out share 24. Further queries wait. |
+| `dns-connections` | The domain with the most connections loses its newest query. If idle connections are the largest group, the oldest of them is closed instead. |
+| requests, certificates and nodes at the control plane | Each identity, node and address has [its own limit](control-api.md#limits). |
+| the node agent's threads and connections | One Unix user can use 4 of the 16 threads for attestation, and 1,000 of the 4,000 connections. |
+| ACME orders | Four orders run at a time, at most three of them for one DNS zone. Domains take turns. |
+| mirrors, background calls of Lua, tables of rate limits, [collectors](#collectors) | Each resource has its own limit. |
+| checks of open connections after a policy change | 64 checks run at a time. Each further filter chain and port can run one more, so that it need not wait for the others. |
+
+These pools are not counted by user, so one user can fill them:
+
+| pool | when it is full |
+|---|---|
+| caches, compressors, `relay-pipes`, `h2-window-budget`, temporary files | Requests continue without them. |
+| log lines, `recorded`, the control plane's recorded calls | New log lines and old records are dropped. |
+| a proxy's 16 access log files | The proxy opens no further file. |
+| the 50,000 services that the control plane remembers | The sidecars of new services are refused, because callers would use plaintext for a forgotten one. |
 
 ## Collectors
 
@@ -149,25 +201,29 @@ Time and memory grow with the number of resources. With 5,000 services, each wit
 RESOURCES = """
 ## Resources
 
-A resource above one of these limits is invalid.
-Several resources can share a host, a listener or a cluster. If it exceeds 16 MiB, its largest parts refuse their traffic, and `meshd check` reports this.
-After 64 MiB of large hosts in one proxy, this limit is 128 KiB; the same holds for listeners and clusters.
+A resource above one of these limits is invalid, because compiling it would delay all other changes by seconds.
 """
 
 COPIES = """
-Each port and matched host of a Service or ServiceEntry gets a copy of its subsets and routes. `MD0173` reports too many.
+Each port and matched host of a Service or ServiceEntry gets a copy of its subsets and routes. `MD0173` reports too many copies.
 """
 
 USAGE = """
+Several resources can contribute to one host, listener or cluster.
+If the compiled result exceeds 16 MiB, the proxy refuses the traffic of its largest parts, and `meshd check` reports this.
+Once the large hosts of a proxy add up to 64 MiB, each further host may have only 128 KiB. The same holds for listeners and clusters.
+
 A proxy's whole configuration has at most 256 MiB in 250,000 parts, and 64 MiB for one group of services.
-Above these limits or the next one, the largest resources of the largest namespace are rejected (`MD0174`).
+These limits and the next one protect the control plane's memory.
+Above them, it rejects the largest resources of the namespace that contributes most (`MD0174`).
 """
 
 
 GRAPH = """
 ## Service graph
 
-A control plane keeps the calls of the last hour, up to these limits.
+A control plane keeps the calls of the last hour in memory, up to these limits.
+An *edge* connects a caller with a service, and an *account* holds the figures that one end of an edge reports.
 """
 
 

@@ -25,9 +25,11 @@ class CopyLimits:
     """The limits for one Service or ServiceEntry."""
 
     subsets: int = 10_000
-    """Subsets times ports times hosts. Above it, routes to the subsets fail; the host's `trafficPolicy` still applies."""
+    """The number of subsets, multiplied by the numbers of ports and hosts. Above this limit, routes to the subsets
+    fail, but the host's `trafficPolicy` still applies."""
     routes: int = 20_000
-    """The matches of a VirtualService times ports times hosts; a match with a `port` counts for one port. Above it, sidecars refuse the service's traffic."""
+    """The number of a VirtualService's matches, multiplied by the numbers of ports and hosts. A match with a `port`
+    counts for only one port. Above this limit, sidecars refuse the service's traffic."""
 
 
 LIMITS: Final = CopyLimits()

@@ -64,7 +64,7 @@ MIXER_KINDS: dict[str, type[Any]] = {
 """The kinds of Istio 1.4 that have an effect."""
 
 INGRESS = "networking.k8s.io"
-INGRESS_EFFECT = "Ingresses of Istio's class configure the ingress gateway; meshd skips all others"
+INGRESS_EFFECT = "Ingresses of Istio's class or of ingressNginx configure the ingress gateway; meshd skips all others"
 
 PATCH_EFFECT = "the usual patches are translated; a finding names each other one"
 PLUGIN_EFFECT = "proxies with --envoy run it"

@@ -21,13 +21,15 @@ class ResourceLimits:
     """The limits of one resource. At a limit, its compilation takes one to three seconds."""
 
     size: int = 12 * MIB
-    """The size of `spec`. A rule counts for each of its matches, and at sidecars for each host."""
+    """The size of `spec`. A routing rule is copied for each of its matches, and at sidecars also for each host, so each
+    copy counts."""
     routes: int = 20_000
-    """The matches of all rules. At sidecars, they count for each host."""
+    """The number of matches in all routing rules. For sidecars, it is multiplied by the number of hosts."""
     clusters: int = 2_048
-    """Hosts or addresses times ports of a service, and the subsets of a DestinationRule."""
+    """The number of a service's hosts or addresses, multiplied by the number of its ports. The same limit applies to
+    the subsets of a DestinationRule."""
     endpoints: int = 65_536
-    """Hosts times ports times endpoints of a ServiceEntry."""
+    """The number of a ServiceEntry's endpoints, multiplied by the numbers of its hosts and ports."""
     ports: int = 256
     """The different addresses and ports of a Gateway."""
 

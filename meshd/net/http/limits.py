@@ -50,7 +50,8 @@ class HttpLimits:
     max_chunk_line: int = 4 * KIB
     """Bytes of a chunk-size line with its extensions."""
     max_chunk_extensions: int = 16 * KIB
-    """Bytes of chunk extensions in one body, in excess of twice its data (as in Go's net/http after CVE-2023-39326)."""
+    """Bytes of chunk extensions in one body. Each byte of data allows two more, so that only a body that consists
+    mostly of extensions is refused (as in Go's net/http after CVE-2023-39326)."""
 
     # Times
     header_timeout: float = 60 * SECONDS
@@ -64,8 +65,9 @@ class HttpLimits:
     have shorter timeouts of their own. 0: no limit."""
 
     send_timeout: float = 0.0
-    """Maximum time in which a client accepts none of the response: 256 KiB with HTTP/1.1, a piece of up to 64 KiB with
-    HTTP/2 (nginx ``send_timeout`` 60 s, between two writes). 0: the value of ``stream_idle_timeout``."""
+    """Maximum time that a client may take to accept the next piece of a response. A piece has 256 KiB with HTTP/1.1,
+    and up to 64 KiB with HTTP/2 (nginx ``send_timeout`` allows 60 s between two writes). 0: the value of
+    ``stream_idle_timeout``."""
 
     # Reuse
     max_requests: int = 0
@@ -80,21 +82,27 @@ class HttpLimits:
     h2_stream_window: int = 256 * KIB
     """Bytes of one body that are buffered while its receiver does not read. With ``h2_max_streams``, this limits the
     memory that a peer can use. It is also the most that a body can send in one round trip, so the window of a distant
-    peer grows within ``h2_window_budget``. A value below the default never grows. Envoy always offers 16 MiB."""
+    peer grows within ``h2_window_budget``. If you set less than the default, windows never grow. Envoy always offers 16
+    MiB."""
     h2_connection_window: int = 4 * MIB
-    """Bytes of all bodies that are on their way on one connection. Buffered bytes do not count, so a paused stream does
-    not stop others. Also the bytes of the heads of its running requests (further ones get REFUSED_STREAM). For the
-    bodies of a distant peer, it grows to 32 MiB, unless it is below the default. Envoy: 24 MiB, only for bodies."""
+    """Bytes of all bodies that are in transit on one connection (Envoy: 24 MiB). Buffered bytes do not count, so a
+    paused stream does not stop others. For a distant peer, the window grows to 32 MiB, unless you set less than the
+    default. The same number limits the total size of the heads of a connection's running requests, and further requests
+    get REFUSED_STREAM."""
     h2_send_buffer: int = 128 * KIB
-    """Bytes that streams have written and the socket has not accepted. Above it, streams and reading wait."""
+    """Bytes of one connection that wait until its socket accepts them. Above this number, its streams stop writing, and
+    the proxy stops reading from it."""
     h2_premature_resets: int = 250
-    """Number of streams that a client may reset in their first half second without a response, or cause meshd to reset:
-    at once, and again each second, in excess of the streams that get a response (CVE-2023-44487, CVE-2025-8671; Envoy
-    closes after 250). Five streams with REFUSED_STREAM count as one. Above it: GOAWAY ENHANCE_YOUR_CALM."""
+    """Number of streams per second that a client may reset early, which protects against rapid reset attacks
+    (CVE-2023-44487, CVE-2025-8671; Envoy closes after 250). A stream counts if the client resets it in its first half
+    second without a response, or causes meshd to reset it. Five streams with REFUSED_STREAM count as one, and each
+    stream that gets a response allows one more reset. Above the limit, the proxy closes the connection with
+    ENHANCE_YOUR_CALM."""
     h2_idle_frames: int = 1000
-    """Number of frames without effect that a peer may send in a minute, in excess of those for its streams and data:
-    SETTINGS, PING, PRIORITY, CONTINUATION, unknown frames, empty DATA, and needless WINDOW_UPDATE or RST_STREAM (Envoy:
-    1000 outbound control frames). Above it: ENHANCE_YOUR_CALM."""
+    """Number of frames without effect that a peer may send in a minute (Envoy: 1000 outbound control frames). These are
+    SETTINGS, PING, PRIORITY, CONTINUATION, unknown frames, empty DATA, and needless WINDOW_UPDATE or RST_STREAM. A peer
+    that also sends streams and data may send more of them. Above the limit, the proxy closes the connection with
+    ENHANCE_YOUR_CALM."""
 
 
 class WindowBudget:
