@@ -32,7 +32,8 @@ stage_install() {
 stage_release() {
     rm -f "$RELEASE.commit"
     .venv/bin/python -m tools.release --quick --output "$RELEASE"
-    git rev-parse HEAD >"$RELEASE.commit"
+    # HEAD may have moved during the build.
+    [ "$COMMIT" != "$(clean_commit)" ] || echo "$COMMIT" >"$RELEASE.commit"
 }
 
 has_release() { [ -e "$RELEASE/SHA256SUMS" ] && grep -qsx "$(git rev-parse HEAD)" "$RELEASE.commit"; }
