@@ -47,14 +47,18 @@ spec: {hosts: ["*"], gateways: [shop], http: [{route: [{destination: {host: revi
 """
 
 
-def reviews():
+def reviews(version="", replicas=2):
     """An application with the settings that the manual requires for a replacement without failed requests."""
     probe = {"httpGet": {"path": "/", "port": 8080}, "periodSeconds": 2, "timeoutSeconds": 10}
     web = container("web", "serve", readinessProbe=probe, lifecycle={"preStop": {"sleep": {"seconds": 5}}})
+    name, labels = "reviews", {"app": "reviews"}
+    if version:
+        name, labels = f"reviews-{version}", labels | {"version": version}
+        web["env"] = [{"name": "VERSION", "value": version}]
     spread = {"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule"}
     spread |= {"labelSelector": {"matchLabels": {"app": "reviews"}}, "matchLabelKeys": ["pod-template-hash"]}
-    pod = template({"app": "reviews"}, web, topologySpreadConstraints=[spread | {"nodeTaintsPolicy": "Honor"}])
-    return workload("Deployment", "reviews", pod, replicas=2)
+    pod = template(labels, web, topologySpreadConstraints=[spread | {"nodeTaintsPolicy": "Honor"}])
+    return workload("Deployment", name, pod, replicas=replicas)
 
 
 def gateway_url(node):
@@ -113,7 +117,7 @@ def import_old_image(*nodes):
     (directory / "meshd-values.yaml").write_text(f"image: {IMAGE}")
 
 
-def install_old_release(node):
+def install_old_release(node, *deployments):
     """Install the unpacked chart and the application, and wait until the gateway serves it."""
     node.run(blocks("install", "2. Install the mesh")[0])
     node.run(f"helm install meshd unpacked/deploy/chart --namespace meshd-system --set image={OLD_IMAGE}")
@@ -122,6 +126,6 @@ def install_old_release(node):
     node.run(f"{SYSTEM} rollout status deployment/meshd-control")
     # The old release does not replace a gateway that has missed the new webhook by a moment. Such a pod never starts.
     node.run(f"{SYSTEM} delete pods -l app=meshd-gateway --field-selector status.phase=Pending")
-    node.apply(f"{SHOP}---\n{reviews()}")
+    node.apply("\n---\n".join([SHOP, *(deployments or [reviews()])]))
     wait_mesh(node)
     node.until(f"curl -sf {gateway_url(node)}", "sa/meshd-gateway")
