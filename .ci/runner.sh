@@ -8,6 +8,13 @@ KEEP=""
 
 is_one_of() { [[ " ${*:2} " == *" $1 "* ]]; }
 
+# The comment at the top of a script is its help.
+exit_with_help() {
+    sed -n '1d; /^#/!q; s/^# //p' ".ci/${0##*/}"
+    echo "Stages: ${PHASES[*]// |/} $LAST_STAGE"
+    exit 0
+}
+
 has_passed() { grep -qs '^passed' "$SCRATCH/$1.result"; }
 
 # Prints nothing if the checkout has other changes.
@@ -36,6 +43,7 @@ run_stage() {
     rm -f "$REPORTS/$STAGE".{log,xml,commit} "$REPORTS/$STAGE"-*.xml
     if is_one_of "$STAGE" "$NEED_RELEASE" && is_one_of release "${SELECTED[@]}" && ! has_passed release; then return 0; fi
     started=$SECONDS
+    touch "$SCRATCH/$STAGE.started"
     echo "== $STAGE starts after $SECONDS s, and writes ${REPORTS#"$PWD"/}/$STAGE.log"
     # In a condition, Bash would ignore `set -e` for the whole function.
     "stage_$STAGE" >"$REPORTS/$STAGE.log" 2>&1 &
@@ -111,10 +119,19 @@ descendants() {
     for child in $(pgrep --parent "$1"); do echo "$child" && descendants "$child"; done
 }
 
+# The tests of an interrupted stage may have passed only with the changes in the checkout.
+forget_interrupted_tests() {
+    local stage
+    for stage in "${SELECTED[@]}"; do
+        if [ -e "$SCRATCH/$stage.started" ] && [ ! -e "$SCRATCH/$stage.result" ]; then rm -f "$REPORTS/$stage.tests"; fi
+    done
+}
+
 # After Ctrl-C, the stages in the background would continue.
 clean_up() {
     # shellcheck disable=SC2046
     [ -z "$(jobs -rp)" ] || kill $(for job in $(jobs -rp); do echo "$job" && descendants "$job"; done) 2>/dev/null || true
+    [ "$COMMIT" = "$(clean_commit)" ] || forget_interrupted_tests
     rm -rf "$SCRATCH"
 }
 
