@@ -14,7 +14,6 @@ import re
 import signal
 import sys
 import threading
-from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
 from io import BytesIO
 from pathlib import Path
@@ -32,9 +31,9 @@ from hypothesis.internal.conjecture import providers
 from hypothesis.internal.intervalsets import IntervalSet
 
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
+from meshd.config.kinds.conversion import Converter
 from meshd.net import open_files
 from meshd.net.timers import Timers
-from tests.support import recompilation
 from tests.support.builders.pki import TestCa, make_ca
 from tests.support.fakes.console import Console
 from tests.support.wakeups import BROKEN_PROMISES
@@ -45,8 +44,10 @@ pytest_plugins = [
     "tests.support.bugs",
     "tests.support.budget",
     "tests.support.mesh.networks",
+    "tests.support.overhead",
     "tests.support.reports",
     "tests.support.resume",
+    "tests.support.samples",
 ]
 
 THOROUGH = "thorough"
@@ -57,7 +58,7 @@ TESTS = Path(__file__).parent
 EXAMPLES = f"{TESTS.parent / 'examples'}{os.sep}"
 
 # Modules that `make test-slow` and `make test-long` need: some import the marks of another module.
-SOME_SLOW = re.compile(r"mark\.(slow|long|sample)\b|import .*\bpytestmark\b")
+SOME_SLOW = re.compile(r"mark\.(slow|long|sample|fast_sample)\b|import .*\bpytestmark\b")
 
 # As it is, but every property has all of its examples: `pytest -m hypothesis --hypothesis-profile=thorough`.
 # How long an example takes says more of the machine than of the property.
@@ -105,7 +106,17 @@ def _raise_with_body(self: object, request: Request, answer: Any, code: int, rea
 
 HTTPDefaultErrorHandler.http_error_default = _raise_with_body
 
-recompilation.install()
+# A program has few converters, but the tests create hundreds, and each would prepare all resource classes again.
+_init_converter = Converter.__init__
+_shapes: dict[bool, dict[Any, Any]] = {False: {}, True: {}}
+
+
+def _init_with_shared_shapes(self: Converter, *, protobuf: bool = False) -> None:
+    _init_converter(self, protobuf=protobuf)
+    self._shapes = _shapes[protobuf]
+
+
+Converter.__init__ = _init_with_shared_shapes
 
 # Failed assertions in helpers show their values, too.
 pytest.register_assert_rewrite("tests.support.mesh", "tests.support.servers")
@@ -186,25 +197,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
     return Scheduling(config, log)
 
 
-def outside_samples(items: list[pytest.Item]) -> Iterator[pytest.Item]:
-    """The cases that the mark ``sample`` leaves to ``make test-long``."""
-    tables = defaultdict(list)
-    for item in items:
-        if (
-            item.get_closest_marker("sample")
-            and item.get_closest_marker("slow")
-            and not item.get_closest_marker("long")
-        ):
-            tables[item.nodeid.partition("[")[0]].append(item)
-    for cases in tables.values():
-        (count,) = cases[0].get_closest_marker("sample").args
-        kept = {len(cases) * number // count for number in range(count)}
-        yield from (case for index, case in enumerate(cases) if index not in kept)
-
-
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    for item in outside_samples(items):
-        item.add_marker(pytest.mark.long)
     for item in items:
         # They are for readers, whom a mark would only puzzle; the fast suite plays the same stories in tests/journeys.
         if str(item.path).startswith(EXAMPLES):
@@ -254,23 +247,28 @@ def pytest_runtest_call() -> Iterator[None]:
 
 
 def pytest_collection_finish() -> None:
-    """Modules and tests stay to the end: the collector need not look at them again and again."""
-    gc.enable()
-    gc.collect()
+    # This imports most of meshd, which the controller of pytest-xdist does not need.
+    from tests.support import recompilation
+
+    recompilation.install()
+    # Modules and tests stay to the end: the collector need not look at them again and again.
     gc.freeze()
-    # With Python's default of 700 new objects, the collector needs a tenth of the time of the tests.
-    gc.set_threshold(20_000, 20, 20)
+    gc.enable()
     # `make coverage` measures the workers of pytest-xdist, but not the programs that tests start.
     os.environ.pop("COVERAGE_PROCESS_CONFIG", None)
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol() -> Iterator[None]:
-    """So do the reports, and all that caches keep. One collection of them would take seconds."""
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    """Reports and the contents of caches stay to the end, too. One collection of them would take seconds."""
+    # A collection is cheapest right after a test, when most of its objects are garbage and still in the CPU's cache.
+    gc.set_threshold(20_000 if item.get_closest_marker("slow") else 300_000, 20, 20)
     result = yield
     if next(_finished) % 100 == 0:
         gc.collect()
         gc.freeze()
+    elif gc.get_count()[0] > 2000:
+        gc.collect(0)
     return result
 
 

@@ -274,6 +274,7 @@ def needless_late_imports(trees: dict[Path, ast.Module]) -> Iterator[tuple[Path,
                     yield path, node
 
 
+@pytest.mark.slow
 def test_an_import_inside_a_function_shortens_a_start(trees: dict[Path, ast.Module]) -> None:
     needless = sorted(f"{name_of(path)}:{node.lineno}" for path, node in needless_late_imports(trees))
     assert needless == [], "move these imports to the top of the module: see CONTRIBUTING.md"
@@ -351,6 +352,7 @@ def import_problem(path: Path, imported: str) -> str:
     return "" if parts[:1] in (["support"], [path.parts[0]]) else "a helper of another directory"
 
 
+@pytest.mark.slow
 def test_shared_helpers_of_tests_are_in_support() -> None:
     tests = PACKAGE.parent / "tests"
     wrong = [

@@ -47,6 +47,7 @@ def without_libraries(monkeypatch):
     clear_caches()
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("missing_in", ["proxy", "control plane"])
 @pytest.mark.parametrize(
     ("document", "package"),
@@ -73,6 +74,7 @@ async def test_only_bcrypt_passwords_fail_closed(mesh):
     assert "needs the Python package bcrypt, which is not installed" in str(answer)
 
 
+@pytest.mark.slow
 async def test_gzip_replaces_brotli(mesh, caplog):
     settings = config_map({"enable-brotli": "true", "use-gzip": "true"})
     gateway = await serve(mesh, settings, ingress(), web=respond(200, "a" * 300, {"content-type": "text/html"}))

@@ -273,6 +273,7 @@ async def test_a_change_for_others_wakes_nobody_else(control: RunningControl, si
     assert len(sidecar.applied) == 1
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("taken", "fetched"), [(0, 2), (1 << 18, 0)])
 async def test_only_changed_parts_travel(
     taken: int, fetched: int, control: RunningControl, launch: Launch, monkeypatch: pytest.MonkeyPatch

@@ -209,6 +209,7 @@ async def test_looking_is_written_down_once_in_a_while(control: RunningControl) 
     assert len(lines()) == 3
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     "wrong",
     [

@@ -46,6 +46,7 @@ def test_all_mended_is_said_once(found, caplog):
     assert [record.getMessage() for record in caplog.records] == ["the configuration has no errors any more"]
 
 
+@pytest.mark.slow
 def test_a_directory_of_nonsense_does_not_fill_the_log(found, caplog):
     many = found("".join(BROKEN % number for number in range(2 * MAX_LINES_PER_CHANGE)))
     FindingLog().update(many)

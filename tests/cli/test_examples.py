@@ -43,6 +43,7 @@ def of_compose() -> Iterator[tuple[str, list[str]]]:
                 yield name, service["command"]
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(("where", "arguments"), [*of_nomad(), *of_compose()])
 def test_flags_exist(where: str, arguments: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -68,6 +68,7 @@ def test_limits_of_the_variable_and_of_flags_work_together(monkeypatch: pytest.M
     assert limits("--limit", "drain-grace=5s") == [*variable, ("drain_grace", 5)]
 
 
+@pytest.mark.fast_sample(14)
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

@@ -60,6 +60,7 @@ def test_envoy_stats(flags, kind):
     assert translate(f"x es web {flags} -n shop".split(), COMMANDS) == ["proxy-config", kind, "web", "-n", "shop"]
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize("name", ["web", "web-v2", "hello-region1.zone1", *("a" * size for size in range(44, 62))])
 def test_names_of_pods(name):
     pod = f"{name}-5bbdbd6588-"[:58] + "z9vbs"

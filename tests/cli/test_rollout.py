@@ -35,6 +35,7 @@ def wait(states, version=None, timeout=math.inf):
     return wait_for_verdict(fetch, version, timeout, lambda: len(slept), slept.append)[1]
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("states", "version", "problem"),
     [

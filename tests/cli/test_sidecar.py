@@ -46,6 +46,7 @@ def test_a_port_offset_outside_of_the_range_is_refused(text: str) -> None:
     assert "expected 0, or a number from 100 to 50000" in result.output
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("name", ["sidecar", "run"])
 def test_each_bind_can_have_its_own_variable(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     group: Any = typer.main.get_command(app)

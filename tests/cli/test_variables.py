@@ -18,6 +18,7 @@ def warnings(*names):
     return list(warnings_for(names, set(variables_of_named_commands("MESHD_SIDECAR_")), variables_of_named_commands))
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("name", "nearest"),
     [

@@ -60,6 +60,7 @@ def tcp_ports(text: str, *, spec=None, patch=None) -> set[int]:
     return ports
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("mode", ["", STRICT], ids=["permissive", "strict"])
 def test_filters(mode: str) -> None:
     for spec in (
@@ -78,6 +79,7 @@ def test_filters(mode: str) -> None:
         assert tcp_ports(SERVICE + mode, spec=spec) == {0, UNDECLARED, DECLARED}, spec
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("changes", "ports"),
     [

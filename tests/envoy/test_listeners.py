@@ -43,6 +43,7 @@ def chosen(listener: Listener, properties: ConnectionProperties, clusters: dict[
     return None if by_identity[id(found)].closed else by_identity[id(found)].chain
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("case", CASES)
 def test_the_same_chain_is_taken(case: str) -> None:
     snapshot = golden_snapshot(case)

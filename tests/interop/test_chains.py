@@ -35,6 +35,7 @@ def test_the_rules_hold_without_proxies(hops, rounds):
     check_in_memory(hops, rounds)
 
 
+@pytest.mark.slow
 def test_some_scripts_in_memory():
     check_in_memory("1121", 1)
 

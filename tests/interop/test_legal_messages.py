@@ -41,6 +41,7 @@ def check(proxy, results):
     return unused
 
 
+@pytest.mark.slow
 def test_some_messages_through_meshd():
     check(MESHD, through_meshd(cases(24)))
 

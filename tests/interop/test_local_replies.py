@@ -30,6 +30,7 @@ def answered() -> Mapping[str, Answered]:
     return by_meshd(CALLS, SIGNER.jwks)
 
 
+@pytest.mark.fast_sample(13)
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
 def test_own_proxy(answered: Mapping[str, Answered], case: Case) -> None:
     for call in case.calls():

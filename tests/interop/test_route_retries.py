@@ -112,6 +112,7 @@ async def start_chain(nursery, text, attributes=EDGE):
     ), sidecar.app
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_sidecar", [False, True])
 async def test_the_conformance_cases(nursery, autojump_clock, has_sidecar):
     if has_sidecar:
@@ -124,6 +125,7 @@ async def test_the_conformance_cases(nursery, autojump_clock, has_sidecar):
         assert not has_sidecar or all(CALLER_RETRIES_HEADER.encode() not in each.headers for each in app.requests)
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("failure", "duration"), [(answer(500), 0), (reset(), 0), (hang(), 3)])
 async def test_no_retry_begins_before_the_backoff(nursery, autojump_clock, failure, duration):
     gateway, app = await start_chain(nursery, edge)
@@ -133,6 +135,7 @@ async def test_no_retry_begins_before_the_backoff(nursery, autojump_clock, failu
     assert min(pauses) > 0.99
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("conditions", ["", "reset", "5xx", "connect-failure"])
 async def test_a_virtual_service_counts_in_the_same_way(nursery, autojump_clock, conditions):
     def text(address, port):

@@ -89,6 +89,7 @@ async def test_weights_are_exact_for_a_seed(mesh: Mesh) -> None:
     assert seen == {"reviews-v1": 156, "reviews-v2": 44}
 
 
+@pytest.mark.slow
 async def test_what_is_sent_on(mesh: Mesh) -> None:
     reviews = await shop(mesh, v1=echo())
     http = """
@@ -119,6 +120,7 @@ async def test_what_is_sent_on(mesh: Mesh) -> None:
     assert "URI=spiffe://cluster.local/ns/default/sa/productpage" in received.headers["x-forwarded-client-cert"]
 
 
+@pytest.mark.slow
 async def test_nobody_there(mesh: Mesh) -> None:
     reviews = await shop(mesh, v1=respond())
     await mesh.apply(
@@ -138,6 +140,7 @@ async def test_nobody_there(mesh: Mesh) -> None:
 # How long, how often.
 
 
+@pytest.mark.slow
 async def test_a_timeout_is_exact(mesh: Mesh) -> None:
     await shop(mesh, v1=hang())
     await mesh.apply(virtual_service("  - timeout: 60s\n    route: [{destination: {host: reviews}}]"))
@@ -160,6 +163,7 @@ async def test_retries_go_on_until_one_succeeds(mesh: Mesh) -> None:
     assert 0.25 <= answer.took <= 0.35
 
 
+@pytest.mark.slow
 async def test_retries_end(mesh: Mesh) -> None:
     reviews = await shop(mesh, v1=503)
     http = """
@@ -172,6 +176,7 @@ async def test_retries_end(mesh: Mesh) -> None:
     assert len(reviews.requests) == 3
 
 
+@pytest.mark.slow
 async def test_every_try_has_its_own_time(mesh: Mesh) -> None:
     await shop(mesh, v1=[hang(), hang(), respond(200)])
     http = """
@@ -189,6 +194,7 @@ async def test_every_try_has_its_own_time(mesh: Mesh) -> None:
     assert 9.0 <= answer.took <= 9.1
 
 
+@pytest.mark.slow
 async def test_faults_are_injected_before_anybody_is_asked(mesh: Mesh) -> None:
     reviews = await shop(mesh, v1=respond())
     http = """
@@ -208,6 +214,7 @@ async def test_faults_are_injected_before_anybody_is_asked(mesh: Mesh) -> None:
     assert len(reviews.requests) == 1
 
 
+@pytest.mark.slow
 async def test_who_gives_up_is_let_go(mesh: Mesh) -> None:
     await shop(mesh, v1=hang())
     with pytest.raises(DeadlineExceeded):
@@ -337,6 +344,7 @@ def policy(round_: int) -> str:
     return f"  trafficPolicy: {{loadBalancer: {{simple: {('ROUND_ROBIN', 'LEAST_REQUEST', 'RANDOM')[round_ % 3]}}}}}\n"
 
 
+@pytest.mark.slow
 async def test_an_instance_that_dies_is_left_alone(mesh: Mesh) -> None:
     reviews = await shop(mesh)
     await reviews["v2"].proxy.kill()
@@ -349,6 +357,7 @@ async def test_an_instance_that_dies_is_left_alone(mesh: Mesh) -> None:
     assert attempts == {1}
 
 
+@pytest.mark.slow
 async def test_grpc_of_a_service_that_has_said_nothing(mesh: Mesh) -> None:
     def greet(request: Received) -> object:
         return respond(200, request.body, {"content-type": "application/grpc"}, trailers={"grpc-status": "0"})

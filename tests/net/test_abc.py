@@ -124,6 +124,7 @@ async def test_bytes_and_end_that_come_together_are_both_told(client, server, pa
         assert await server.receive() == b""
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize("size", [64 * KIB - 1, 64 * KIB, 64 * KIB + 1, 128 * KIB])
 async def test_reads_that_fill_the_buffer_exactly(client, server, size):
     for _ in range(3):
@@ -245,6 +246,7 @@ async def test_a_cancelled_receive_loses_nothing(client, server):
         assert await server.receive() == b"%d" % number
 
 
+@pytest.mark.fast_sample(1)
 async def test_cancelling_after_any_number_of_steps_leaves_the_reader_sound(pair):
     """Cancel the reader at the first, second, ... scheduling step while bytes arrive; they are all there afterwards."""
     for steps in range(12):
@@ -372,6 +374,7 @@ async def test_aborting_ends_an_aclose_under_way(client, server):
     client.close()
 
 
+@pytest.mark.fast_sample(1)
 async def test_cut_at_every_byte(pair):
     """However much arrived before the cut, the reader gets exactly that, and then a loss, never an end."""
     message = b"HTTP/1.1 200 OK\r\n\r\nbody"

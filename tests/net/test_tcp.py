@@ -46,6 +46,7 @@ async def relay(source, sink, pipes, moved=nothing) -> None:
     await sink.send_eof()
 
 
+@pytest.mark.fast_sample(1)
 async def test_every_byte_arrives_once_and_in_order_whatever_their_pieces(pair, pipes, nursery):
     client, source = await pair()
     sink, server = await pair()

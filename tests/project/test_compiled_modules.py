@@ -104,6 +104,7 @@ def test_the_search_finds_what_mypyc_translates_wrongly(find, source, expected):
     assert len([*find(ast.parse(source))]) == expected
 
 
+@pytest.mark.slow
 def test_no_compiled_module_has_it():
     trees = {module: ast.parse(_path(module).read_text("utf-8")) for module in MODULES}
     searches = (_called_in_slices, _optional_in_finally, _constants_without_final, _fields_of_type_object)

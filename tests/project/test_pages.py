@@ -102,6 +102,7 @@ def test_notes_on_older_releases_are_on_the_upgrade_and_compatibility_pages() ->
     assert found == [], "move these to docs/install/upgrade.md or docs/reference/compatibility.md"
 
 
+@pytest.mark.slow
 def test_the_pages_that_the_program_names_exist() -> None:
     sections_of_manual = "|".join(path.name for path in (ROOT / "docs").iterdir() if path.is_dir())
     named = re.compile(rf"(?<![/\w])docs/(?:{sections_of_manual}|how-to|questions)/[\w./-]+\.md")

@@ -1,5 +1,6 @@
-"""The plugins that change pytest's reports, in a real pytest with a worker."""
+"""The plugins that change how pytest selects, runs and reports tests, in a real pytest with a worker."""
 
+import re
 import sys
 
 import pytest
@@ -35,10 +36,29 @@ def test_fails(): assert False
 def test_setup(bad_setup): pass
 def test_teardown(bad_teardown): pass
 """
+TABLE = """
+import pytest
+
+@pytest.mark.fast_sample(3)
+@pytest.mark.parametrize("digit", "123")
+@pytest.mark.parametrize("letter", "abc")
+def test_table(letter, digit): pass
+"""
+PARAMETERS = """
+import logging, pytest
+
+@pytest.fixture
+def indirect(request, direct): return request.param + direct
+
+@pytest.mark.parametrize(("direct", "indirect", "total"), [(1, 10, 11), (2, 20, 22)], indirect=["indirect"])
+def test_values(direct, indirect, total, caplog):
+    logging.getLogger("meshd.some").warning("%d", direct)
+    assert (indirect, caplog.messages) == (total, [str(direct)])
+"""
 
 
-def run_pytest(directory, *arguments):
-    (directory / "test_some.py").write_text(TESTS)
+def run_pytest(directory, *arguments, tests=TESTS):
+    (directory / "test_some.py").write_text(tests)
     plugins = ["--disable-plugin-autoload", "-pxdist.plugin", "-ptests.support.budget", "-ptests.support.reports"]
     command = [sys.executable, "-m", "pytest", *plugins, "-n1", "-q", "-omarkers=slow", *arguments]
     return run_command(["env", f"PYTHONPATH={ROOT}", *command], cwd=directory)
@@ -72,3 +92,17 @@ def test_a_resumed_run_omits_only_what_has_passed(tmp_path):
     assert run() == (1, still_open | {"good_expensive", "good_waiting", "good_slow"})
     assert run("-n0") == (1, still_open)
     assert run("-n0", "-kgood") == (0, set())
+
+
+def test_a_fast_sample_has_each_value_and_the_other_cases_are_slow(tmp_path):
+    def cases(marks):
+        done = run_pytest(tmp_path, "-ptests.support.samples", "--collect-only", "-m", marks, tests=TABLE)
+        return set(re.findall(r"test_table\[(.)-(.)\]", done.stdout))
+
+    fast, slow = cases("not slow"), cases("slow and not long")
+    assert sorted(value for case in fast for value in case) == list("123abc")
+    assert (len(slow), len(fast | slow)) == (6, 9)
+
+
+def test_parameters_and_logs_arrive_with_less_overhead(tmp_path):
+    assert "2 passed" in run_pytest(tmp_path, "-ptests.support.overhead", tests=PARAMETERS).stdout

@@ -38,6 +38,7 @@ def run_ci(directory, *stages, failing="", functions=""):
     return done, dict(re.findall(r"^(\w+) +(passed|FAILED|omitted) +\d+:\d\d$", done.stdout, re.MULTILINE))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failing", "omitted"),
     [("", ""), ("fast", ""), ("skips", ""), ("release", "node"), ("install", "release node fast slow skips")],
@@ -52,6 +53,7 @@ def test_a_failure_omits_only_the_stages_that_need_its_result(tmp_path, failing,
     assert done.returncode == bool(failing)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stages", "file", "expected"),
     [

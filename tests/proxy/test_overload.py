@@ -164,6 +164,7 @@ async def test_memory_and_file_descriptors_run_out_together(nursery, autojump_cl
     assert (await proxy.get("/b")).status == 200
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("max_sockets", "kept"), [(64, 0), (256, 30)])
 async def test_idle_server_connections_give_up_their_file_descriptors(nursery, autojump_clock, max_sockets, kept):
     async def slow(stream, received):
@@ -296,6 +297,7 @@ async def test_a_full_listener_concerns_only_its_own_users(nursery, autojump_clo
     assert (await proxy.client.get(other, "/a")).status == 200
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("data", [b"", b"GET", b"PRI * HT", burst(1)[:-1]], ids=["silent", "h1", "preface", "h2"])
 @pytest.mark.parametrize("limit", ["connections", "connections_per_listener"])
 async def test_unfinished_heads_cannot_keep_all_connections(nursery, autojump_clock, monkeypatch, limit, data):

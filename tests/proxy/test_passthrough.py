@@ -135,6 +135,7 @@ async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nurse
         assert len(backend.requests) == 2
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("port", [2121, 80], ids=["a port without a listener", "the HTTP port of another service"])
 @pytest.mark.parametrize(
     ("location", "mode", "refusal", "is_open"),

@@ -415,6 +415,7 @@ async def test_an_old_connection_gets_no_further_stream(sidecars, autojump_clock
     assert sidecars.reused == 0
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("name", HOSTS)
 @pytest.mark.parametrize("ending", ["drain", "hand_over"])
 async def test_a_proxy_stops_with_its_last_stream(sidecars, name, ending, autojump_clock):

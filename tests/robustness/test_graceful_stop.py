@@ -175,6 +175,7 @@ async def test_no_post_is_lost_or_repeated_at_an_event(nursery, autojump_clock, 
 @pytest.mark.parametrize("event", [stop, remove_listener])
 @sweep(Link(0.3))
 @pytest.mark.sample(1)
+@pytest.mark.fast_sample(1)
 async def test_an_event_may_meet_each_step_of_a_new_connection(nursery, autojump_clock, link, event):
     """Whole multiples of the latency meet a connection in the queue of the listener, or between two TLS messages."""
     for steps in range(3, 14):

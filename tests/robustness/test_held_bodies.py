@@ -75,6 +75,7 @@ HOLDERS = {
 }
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize("name", HOLDERS)
 @pytest.mark.parametrize(("limit", "status"), [(20 * MIB, 200), (MIB // 2, 503)])
 async def test_a_held_body_must_fit_into_the_budget(nursery, autojump_clock, name, limit, status):

@@ -23,8 +23,10 @@ def pytest_configure(config):
 
 def _take(config):
     path = config.stash[_FILE]
-    if text := path.read_text(errors="replace"):
-        os.truncate(path, 0)
+    if not path.stat().st_size:
+        return ""
+    text = path.read_text(errors="replace")
+    os.truncate(path, 0)
     return text
 
 

@@ -33,6 +33,7 @@ def test_names_are_unique() -> None:
     assert len({analysis.name for analysis in ALL_ANALYZERS}) == len(ALL_ANALYZERS)
 
 
+@pytest.mark.slow
 def test_every_code_is_defined_once_and_registered() -> None:
     defined = [
         node.args[0].value

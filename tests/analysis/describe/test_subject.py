@@ -57,6 +57,7 @@ def described(text: str = BASE, name: str = "reviews", namespace: str = "default
     return describe(MeshConfiguration.of(found, complete=True), name, namespace, analyze(found))
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("name", "namespace"),
     [
@@ -84,6 +85,7 @@ WITH_SETTINGS = resource(
 )
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("settings", "shown"),
     [

@@ -140,6 +140,7 @@ caCertificates: [{trustDomains: [other.example], spiffeBundleUrl: "https://other
 """)
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("domain", "strange"),
     [("cluster.local", False), ("former.example", False), ("other.example", False), ("third.example", True)],

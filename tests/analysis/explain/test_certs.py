@@ -50,6 +50,7 @@ def result(*texts: str, url: str = "http://x/", complete: bool = False) -> dict[
     return explain(found, ExplainRequest("GET", url, through="ingressgateway", namespace="default")).to_json()
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("texts", "reason"),
     [

@@ -28,6 +28,7 @@ spec: {host: shop.example, trafficPolicy: {%s}}
 """
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("policy", "expected"),
     [

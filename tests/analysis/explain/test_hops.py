@@ -76,6 +76,7 @@ def test_one_of_several_workloads_that_refuses_is_told() -> None:
     )
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("url", "note"),
     [
@@ -133,6 +134,7 @@ STRICTLY = ", outboundTrafficPolicy: {mode: REGISTRY_ONLY}"
 PRIVATE = ", annotations: {networking.istio.io/exportTo: .}"
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("hidden", "url", "note"),
     [
@@ -483,6 +485,7 @@ TRACED = joined(
 )
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("headers", "result"),
     [

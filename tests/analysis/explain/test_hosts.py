@@ -16,6 +16,7 @@ SERVICES = (
 )
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("url", "listener", "cluster"),
     [

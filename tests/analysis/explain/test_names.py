@@ -34,6 +34,7 @@ def view(name: str, namespace: str = "") -> ProxyAttributes:
     return explain(mesh, ExplainRequest.of(asked)).hops[0].view.scope
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("name", "proxy"),
     [

@@ -47,6 +47,7 @@ HTTP = "number: 70, name: a, protocol: HTTP"
 WEB = "web.default.svc.cluster.local"
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("text", "host", "virtual_host"),
     [
@@ -66,6 +67,7 @@ def test_a_name_may_end_with_a_dot(text: str, host: str, virtual_host: str) -> N
     assert asked(text, f"http://{host}:70/")["virtual_host"] == virtual_host
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("port", "http", "rest"),
     [
@@ -81,6 +83,7 @@ def test_app_protocol_counts_up_to_its_first_hyphen(port: str, http: str, rest: 
     assert cluster(text, "tcp://web:70") == rest
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("name", ["http", "tcp", "https-x", "grpc"])
 def test_a_service_entry_s_port_without_a_protocol_is_sniffed_whatever_its_name(name: str) -> None:
     text = entry("a.com", f"number: 70, name: {name}")
@@ -108,6 +111,7 @@ TCP = "number: 70, name: a, protocol: TCP"
 OLD, YOUNG = '"2020-01-01T00:00:00Z"', '"2021-01-01T00:00:00Z"'
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("text", "first"),
     [
@@ -123,6 +127,7 @@ def test_whose_bytes_they_are_when_nothing_tells_services_apart(text: str, first
     assert cluster(text, "tcp://x:70") == f"outbound|70||{first}"
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("other", ["HTTP", "TCP", "TLS", "MySQL"])
 def test_mongo_shares_an_address_with_nothing_that_would_need_sniffing(other: str) -> None:
     mongo, second = "number: 70, name: a, protocol: Mongo", f"number: 70, name: a, protocol: {other}"
@@ -147,6 +152,7 @@ TO_NEW = "http: [{route: [{destination: {host: new.com}}]}]"
 ON_80 = service("any", "port: 80, name: http")
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("others", "url", "expected"),
     [
@@ -240,6 +246,7 @@ def test_plaintext_beside_tls_depends_on_which_came_first() -> None:
     assert through(plain_first, "https://a.com/")["verdict"] == "reset"
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("asks", ["sourceLabels: {app: x}", "sourceNamespace: x", "port: 70"])
 @pytest.mark.parametrize(
     ("server", "section", "url"),
@@ -272,6 +279,7 @@ def test_a_virtual_service_has_the_routes_of_the_first_port_where_it_has_any() -
     assert through(text, "http://a.com/")["cluster"] == "outbound|82||b.com"
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("resolution", ["STATIC", "DNS", "NONE"])
 @pytest.mark.parametrize(("namespace", "port"), [("istio-system", 8080), ("default", 80)])
 def test_a_gateway_listens_where_a_service_entry_of_its_own_leads(resolution: str, namespace: str, port: int) -> None:
@@ -283,6 +291,7 @@ def test_a_gateway_listens_where_a_service_entry_of_its_own_leads(resolution: st
     assert (found["listener"], found["route_config"]) == (f"0.0.0.0_{port}", f"http.{port}")
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("redirect", "location"),
     [

@@ -148,6 +148,7 @@ def tell(path: Path, directory: Path, monkeypatch: pytest.MonkeyPatch, *more: st
     return command.strip(), expected.strip(), result.output.strip(), result.exit_code
 
 
+@pytest.mark.fast_sample(9)
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_story(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     command, expected, found, code = tell(path, tmp_path, monkeypatch)

@@ -20,6 +20,7 @@ from tests.support.builders.repositories import (
 from tests.support.builders.resources import kubernetes_gateway, resource
 
 
+@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize("more", [{}, GIT])
 @pytest.mark.parametrize(
     ("text", "code"),

@@ -27,6 +27,7 @@ def test_packages_are_skipped_with_one_line_for_each_tool(tmp_path: Path) -> Non
     assert found(tmp_path) == ["Warning MD0190 chart", "Warning MD0190 dev", "Warning MD0190 prod"]
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     "flags",
     [
@@ -43,6 +44,7 @@ def test_no_flag_hides_that_something_was_skipped(tmp_path: Path, flags: tuple[s
     assert "No problems" not in output
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("flags", [(), ("--no-recursive",)])
 @pytest.mark.parametrize("name", ["chart", "dev"])
 def test_a_check_of_only_a_skipped_directory_fails(tmp_path: Path, name: str, flags: tuple[str, ...]) -> None:
@@ -104,6 +106,7 @@ def test_an_unused_component_is_reported(tmp_path: Path) -> None:
     assert found(tmp_path, "--render") == ["Warning MD0190 a"]
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("host", ["{{ .Host }}", "'${HOST}'", "'<<host>>'", "'$(HOST).example.com'"])
 def test_templates_of_other_tools(tmp_path: Path, host: str) -> None:
     write(tmp_path, {"route.yaml": ROUTE.replace("[shop]", f"\n  - {host}"), "service.yaml": SERVICE})

@@ -21,6 +21,7 @@ spec:
 """
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("text", "level"),
     [

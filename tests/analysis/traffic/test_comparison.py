@@ -115,6 +115,7 @@ def test_a_missing_part_is_named(rule: str, condition: str) -> None:
     assert any("depends on values that were not recorded" in line for line in comparison_text(found))
 
 
+@pytest.mark.slow
 def test_a_change_of_the_last_of_many_values_is_found() -> None:
     rule = '[{when: [{key: "request.headers[x-team]", values: [%s]}]}]'
     old, new = (policy(rule % ", ".join(f"team-{number}" for number in range(count)), "DENY") for count in (21, 22))
@@ -216,6 +217,7 @@ def test_addresses_are_not_recorded() -> None:
     assert "AuthorizationPolicy default/reviews depends on the addresses of callers" in lines[-2]
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("kind", "reason"),
     [

@@ -132,6 +132,7 @@ def test_refusals(line: dict[str, Any]) -> None:
     assert [each.refused for each in kinds(line)] == [True]
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("line", "reason"),
     [

@@ -91,6 +91,7 @@ async def look(client: HttpClient, admin: Address) -> None:
     assert b"\nmeshd_agent_certificates 1\n" in metrics
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("settings", [by_token, by_certificate, by_kubernetes, without_flags])
 async def test_a_program_gets_its_identity(
     settings: Settings, tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch

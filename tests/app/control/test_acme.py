@@ -40,6 +40,7 @@ ROUTE = resource(
 )
 
 
+@pytest.mark.slow
 async def test_the_first_snapshot_has_the_stored_certificate(mesh: Mesh) -> None:
     ca = make_ca(not_before=mesh.wall_clock() - 60)
 
@@ -155,6 +156,7 @@ async def test_a_host_stays_with_its_owner_after_a_restart(mesh: Mesh) -> None:
     assert components.publisher.mesh.ordered_certificates.owners == (("shop", "shop.test"),)
 
 
+@pytest.mark.slow
 async def test_the_check_names_a_gateway_that_may_not_have_the_key(mesh: Mesh) -> None:
     await restart_with_certificate(mesh, make_ca(not_before=mesh.wall_clock() - 60))
     await mesh.apply(SITE, ROUTE)

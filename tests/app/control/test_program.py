@@ -43,6 +43,7 @@ async def ask_console(mesh: Mesh, path: str, status: int = 200) -> bytes:
     return answer.body
 
 
+@pytest.mark.slow
 async def test_prometheus_finds_the_proxies_of_other_machines(mesh: Mesh) -> None:
     await mesh.service("reviews", v1=200)
     await mesh.gateway()
@@ -153,6 +154,7 @@ async def test_before_an_analysis_nobody_is_told_that_all_is_well(mesh: Mesh) ->
     assert (raised.value.status, raised.value.retry_after) == (503, 1)
 
 
+@pytest.mark.slow
 async def test_a_store_that_cannot_be_read_from_the_start_is_waited_for(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -96,6 +96,7 @@ async def test_proxies_report_the_kinds_of_their_calls_from_the_first_one_on(mes
     assert all(node.counts_calls for node in mesh.control.components.nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "failing"),
     [

@@ -208,6 +208,7 @@ async def caller(nursery, monkeypatch):
     return found
 
 
+@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize("authority", [None, "web-2:80", SECOND, "shop.example.com"])
 @pytest.mark.parametrize(
     "mesh", [{}, {"unhealthy": (SECOND,)}, {"hosts": (FIRST,)}, {"hosts": ()}, {"protocol": "http"}]
@@ -239,12 +240,14 @@ async def test_health_decides_only_about_requests_for_the_service(caller, autoju
     assert await caller.reached(VIRTUAL, authority="web", calls=1) == {SECOND}
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("authority", "host"), [("web", FIRST), ("shop.example.com", FIRST), ("web-2", SECOND)])
 async def test_a_virtual_service_routes_the_requests_that_name_no_instance(caller, autojump_clock, authority, host):
     caller.register(text=ROUTES.replace("KIND", "http"))
     assert await caller.reached(SECOND, authority=authority) == {host}
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("mesh", "addresses"),
     [
@@ -268,6 +271,7 @@ async def test_the_short_name_has_real_addresses_unless_the_sidecar_must_choose(
     assert (caller.resolve("web"), caller.resolve("web.default")) == (addresses, (VIRTUAL,))
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("before", "later", "host", "seconds"),
     [
@@ -463,6 +467,7 @@ async def test_an_address_no_longer_means_a_replaced_service_after_another_has_g
     assert (await caller.destination(FIRST)).host == (service_address(other) if is_replaced else FIRST)
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("first", "second", "addresses"),
     [

@@ -144,6 +144,7 @@ async def test_an_authority_that_hangs(setup: AcmeSetup, autojump_clock: MockClo
     await until(lambda: made.secret(NAME), most=300)
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("seconds", [0.1, 0.4, 0.9, 1.3, 2.0])
 async def test_a_process_that_ends_continues_the_order(
     setup: AcmeSetup, autojump_clock: MockClock, seconds: float
@@ -237,6 +238,7 @@ def lose(setup: AcmeSetup, steps: dict[str, int], *, carried_out: bool = True, l
 STEPS = ("directory", "nonce", "account", "new", "authz", "challenge", "order", "finalize", "certificate")
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("loss", [reset(), answer(504)], ids=["reset", "504"])
 @pytest.mark.parametrize("carried_out", [True, False])
 async def test_a_lost_response_at_every_step(

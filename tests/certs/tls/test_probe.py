@@ -76,6 +76,7 @@ CASES: dict[str, tuple[Serve, Identity | None, str, str]] = {
 }
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize("name", with_chains(CASES, "strict, TLS 1.2"))
 async def test_the_step_and_the_cause(name: str, nursery: trio.Nursery, autojump_clock: object) -> None:
     serve, identity, step, message = CASES[name]

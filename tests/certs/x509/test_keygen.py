@@ -82,6 +82,7 @@ def test_a_child_gets_no_credentials(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "a-token" not in keygen.child_environment().values()
 
 
+@pytest.mark.slow
 @needs_linux
 def test_the_child_loads_no_trio() -> None:
     code = "import sys, meshd.certs.x509.crypto; sys.exit('trio' in sys.modules)"

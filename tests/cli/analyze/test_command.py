@@ -96,6 +96,7 @@ def test_output_threshold_changes_no_exit_code(folder: Path) -> None:
     assert (code, output) == (1, "[]\n")
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     "suppress",
     [

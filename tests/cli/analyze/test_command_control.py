@@ -29,6 +29,7 @@ def found(folder: Path, console: Console) -> str:
     return output
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("form", ["json", "yaml", "log"])
 def test_the_same_forms(folder: Path, console: Console, found: str, form: str) -> None:
     assert json.loads(found)
@@ -43,6 +44,7 @@ def test_for_people(folder: Path, console: Console, found: str) -> None:
     assert (code, output.splitlines()) == (1, [*expected[:-1], f"1 error, 1 info in {where}."])
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     "flags",
     [

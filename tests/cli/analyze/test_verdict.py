@@ -20,6 +20,7 @@ PLUGIN = resource("WasmPlugin", "login", "{url: 'oci://example.invalid/login', p
 UDP = "apiVersion: gateway.networking.k8s.io/v1alpha2\nkind: UDPRoute\nmetadata: {name: dns}\nspec: {}\n"
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("flags", [(), ("-S", "MD0160", "-S", "MD0003"), ("--output-threshold", "Error")])
 def test_the_three_parts(tmp_path: Path, flags: tuple[str, ...]) -> None:
     output = run_analyze(write(tmp_path, {"a.yaml": f"{SERVICE}---\n{ROUTE}---\n{PLUGIN}---\n{UDP}"}), *flags)[1]

@@ -38,6 +38,7 @@ def test_show(files: Path) -> None:
     assert (shown["spiffe_id"], shown["authority"], shown["key"]) == (REVIEWS, False, "P-256")
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("arguments", "code", "message"),
     [

@@ -21,6 +21,7 @@ from tests.support.fakes.console import Console
 from tests.support.system.programs import finished, running_control
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("status", "body", "message"),
     [

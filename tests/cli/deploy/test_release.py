@@ -26,6 +26,7 @@ async def release(engine, tag=None, *, consents=False, **options):
     return getattr(error, "exit_code", 1), str(error)
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("count", [0, 1, 2])
 async def test_a_good_version_replaces_all_containers(autojump_clock, count):
     engine = Engine(count)
@@ -34,6 +35,7 @@ async def test_a_good_version_replaces_all_containers(autojump_clock, count):
     assert not engine.is_locked
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("tag", "reason"),
     [("bad", "its requests failed"), ("crash", "exited with code 3"), ("quiet", "--probe"), ("missing", "has failed")],
@@ -81,6 +83,7 @@ async def test_the_same_command_finishes_the_job_after_each_change(autojump_cloc
     assert limit > 6
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(("tag", "code", "winner"), [("v1", 0, "v1"), ("v2", 0, "v2"), ("crash", 1, "v1")])
 @pytest.mark.parametrize("state", ["running", "exited"])
 async def test_another_tag_ends_an_interrupted_release(autojump_clock, tag, code, winner, state):
@@ -133,6 +136,7 @@ async def test_a_refusal_changes_nothing(autojump_clock, changes, text):
     assert text in message
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(("name", "flag"), [("shop_data", "share_volumes"), ("a" * 64, "renew_anon_volumes")])
 @pytest.mark.parametrize("is_asked", [True, False])
 async def test_volumes_need_consent_and_stay(autojump_clock, name, flag, is_asked):

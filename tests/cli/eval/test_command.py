@@ -9,6 +9,7 @@ import pytest
 from tests.support.system.commands import invoke
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("arguments", "printed"),
     [

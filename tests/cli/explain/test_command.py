@@ -61,6 +61,7 @@ def test_what_is_served_is_exit_code_0(config: Path) -> None:
     assert "\x1b" not in result.stdout
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("words", "asked"),
     [
@@ -180,6 +181,7 @@ spec: {{workloadSelector: {{labels: {{app: {app}}}}}, configPatches: [{{applyTo:
 """
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("namespace", "app", "told"),
     [
@@ -240,6 +242,7 @@ def test_a_url_alone_is_got(config: Path) -> None:
     assert alone.stdout.startswith("GET http://reviews:9080/")
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

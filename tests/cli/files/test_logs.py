@@ -21,6 +21,7 @@ def lines(data: bytes, progress: Callable[[str], None] = lambda _: None) -> list
     return list(read_lines(io.BytesIO(data), "access.log", progress))
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize("compress", [bytes, gzip.compress, bz2.compress, lzma.compress])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
 def test_compression_and_encodings(compress: Callable[[bytes], bytes], encoding: str) -> None:

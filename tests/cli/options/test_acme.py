@@ -31,6 +31,7 @@ def test_the_providers():
     assert "a-token" not in repr(settings) + str(scrub_json({"MESHD_CONTROL_ACME_DNS_CREDENTIALS": "a-token"}))
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("provider", "flags", "message"),
     [

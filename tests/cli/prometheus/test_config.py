@@ -22,6 +22,7 @@ scrape_configs:
 """
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("text", ["", "# Only a comment.\n", EXISTING, "{rule_files: [own.yaml], scrape_configs: []}"])
 @pytest.mark.parametrize("has_credential", [False, True])
 def test_a_second_run_changes_nothing(text, has_credential):
@@ -66,6 +67,7 @@ scrape_configs:
 """
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("text", [DEBIAN, f"\ufeff{DEBIAN}", DEBIAN.partition("rule_files")[0].rstrip()])
 def test_all_lines_stay_if_the_job_is_new(text):
     after = add_mesh(text, CONSOLE, has_credential=True)

@@ -52,6 +52,7 @@ def test_unused_lines_of_a_comparison() -> None:
     assert len(notes) == 3
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("name", ["reviews.shop", "shop/reviews", LOGGED_HOST])
 def test_one_service(name: str) -> None:
     assert invoke("propose", "policies", name, "-f", "mesh.yaml", "--from-log", "access.log").stdout == POLICY

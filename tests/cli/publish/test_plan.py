@@ -76,6 +76,7 @@ def test_each_site_can_be_undone_without_a_change_for_the_others() -> None:
         assert store.resources == states.pop(), site
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize("site", SITES)
 def test_the_resources_have_no_findings_and_a_repetition_changes_nothing(site: str) -> None:
     store = Store()

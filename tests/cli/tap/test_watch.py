@@ -134,6 +134,7 @@ async def test_who_remembers_a_request_and_who_does_not_answer(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("names", "found"),
     [

@@ -70,6 +70,7 @@ def test_a_rule_without_tls_keeps_automatic_mtls() -> None:
     assert found.balancing is Balancing.RANDOM
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("given", "expected"),
     [

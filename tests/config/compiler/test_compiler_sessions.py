@@ -33,6 +33,7 @@ def forwards(text: str, host: str = "cart") -> list[Forward]:
     return [route.action for route in found if isinstance(route.action, Forward)]
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("labels", "wanted"),
     [
@@ -48,6 +49,7 @@ def test_a_service_s_labels(labels: str, wanted: Session | None) -> None:
     assert [each.session for each in forwards(SERVICES % labels + RULE % "other", "other")] == [None]
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("given", "wanted"),
     [

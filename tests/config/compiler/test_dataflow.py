@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.model.mesh import Mesh, MeshBuilder
@@ -79,6 +81,7 @@ def test_one_change_compiles_one_service_again() -> None:
     assert 0 < len(theirs.since(ours)) <= 3
 
 
+@pytest.mark.slow
 def test_what_has_not_changed_for_long_is_not_compiled_again_with_its_neighbour() -> None:
     """Routes change all day, then one endpoint."""
     flow, builder, scope = MeshDataflow(), MeshBuilder(), ProxyAttributes(namespace="default")
@@ -93,6 +96,7 @@ def test_what_has_not_changed_for_long_is_not_compiled_again_with_its_neighbour(
     assert flow.computed - made < 20, "fewer than there are services"
 
 
+@pytest.mark.slow
 def test_a_memo_changes_nothing_but_the_work() -> None:
     flow = MeshDataflow()
     for documents_ in (mesh(), mesh(changed=3), mesh()):
@@ -105,6 +109,7 @@ def test_a_memo_changes_nothing_but_the_work() -> None:
             assert compile_snapshot(built, scope, flow) == compile_snapshot(built, scope)
 
 
+@pytest.mark.slow
 def test_what_a_proxy_serves_follows_the_endpoints() -> None:
     flow, builder = MeshDataflow(), MeshBuilder()
     here, there = (ProxyAttributes(address=address, app_ports=(80,)) for address in ("10.0.0.3", "10.0.0.99"))
@@ -153,6 +158,7 @@ def test_functions_of_the_mesh_are_called_again_when_what_they_read_has_changed(
     assert (ask(services=19), made) == ((20, 19), ["hosts", "count", "rules"])
 
 
+@pytest.mark.slow
 def test_a_proxy_s_own_half_stays_whatever_routes_and_servers_others_have() -> None:
     flow = MeshDataflow()
     telling = documents(tracing_mesh("defaultProviders: {tracing: [otel]}"))

@@ -133,6 +133,7 @@ def test_a_gateway_of_the_gateway_api_can_lead_into_a_network() -> None:
     )
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("selector", "ways"),
     [

@@ -76,6 +76,7 @@ CASES = {
 }
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(("resources", "change"), CASES.values(), ids=CASES)
 def test_a_change_gives_the_result_of_a_new_compilation(resources, change):
     present = documents_by_key(joined(service("shop"), service("db"), *resources))

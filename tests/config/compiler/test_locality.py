@@ -25,6 +25,7 @@ def priorities(text: str, scope: ProxyAttributes = at("r1/z1/s1")) -> list[int]:
     return [each.priority for each in endpoints(compiled(text, scope), WEB)]
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("policy", "expected"),
     [
@@ -58,6 +59,7 @@ def test_priorities_without_a_first_one_begin_at_0() -> None:
     assert priorities(spread_service(EJECTS), at("elsewhere")) == [0, 0, 0, 0, 0]
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("service", "more", "scope", "expected"),
     [
@@ -178,6 +180,7 @@ def test_reported_utilization_replaces_the_shares_of_localities() -> None:
     assert cluster(compiled(zones, at("r1/z1")), WEB).zones is None
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("given", "expected"),
     [

@@ -43,6 +43,7 @@ def test_each_instance_is_an_endpoint_with_its_own_identity():
     assert second.via is first.via
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("announcements", [(), ("",), ("true", ""), ("true", "false")])
 def test_all_gateways_must_announce_it(announcements):
     assert [each.name for each in seen(TWO + gateway_pods(*announcements))] == ["192.0.2.2:15443"]

@@ -33,6 +33,7 @@ BYTES = ConnectionProperties(70)
 TLS = ConnectionProperties(70, transport_protocol="tls", application_protocols=("http/1.1",))
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("first", "second", "http", "rest"),
     [
@@ -101,6 +102,7 @@ def sidecar(egress: str) -> str:
     return resource("Sidecar", "default", f"{{egress: [{egress}]}}")
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("egress", "name", "bound"),
     [

@@ -31,6 +31,7 @@ def egress(port: int, bind: str = "") -> str:
     return f"{{{more}, hosts: ['*/*']}}"
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("port", [15000, 15001, 15006, 15021, 15090])
 def test_the_proxy_s_own_ports_stay_its_own(port: int) -> None:
     assert bound(f"ingress: [{ingress(port)}]") == OWN
@@ -43,6 +44,7 @@ def test_other_ports_are_to_be_had() -> None:
     assert len(bound(f"ingress: [{ingress(9080)}], egress: [{egress(9080, '127.0.0.1')}]")) == 4
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("one", "other"),
     [

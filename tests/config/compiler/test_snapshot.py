@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import attrs
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -129,6 +130,7 @@ SCOPES = (
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(st.lists(some_documents(), max_size=14), st.randoms(use_true_random=False), st.sampled_from(SCOPES))
 def test_neither_order_nor_place_of_documents_matters(

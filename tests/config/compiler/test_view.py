@@ -23,6 +23,7 @@ from tests.support.builders.documents import documents
     ],
 )
 @pytest.mark.sample(8)
+@pytest.mark.fast_sample(1)
 def test_what_is_shared_is_what_each_would_get(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     built = Mesh.of(documents(MESHES[name]))
     scopes = scopes_for(name, 1)

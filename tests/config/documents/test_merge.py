@@ -208,6 +208,7 @@ def edited(chance: random.Random, entries: list[Entry], file: str, rank: float) 
     return [*entries[:at], new, *entries[at + 1 :]]
 
 
+@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize("seed", range(20))
 def test_it_is_as_if_everything_were_looked_at(seed: int) -> None:
     chance = random.Random(seed)

@@ -103,6 +103,7 @@ def judged(text: bytes | str) -> tuple[Entry, ...]:
     return entries
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=200) | st.text(max_size=200).map(str.encode))
 def test_any_bytes(data: bytes) -> None:

@@ -89,6 +89,7 @@ PROXIES = {
 }
 
 
+@pytest.mark.fast_sample(8)
 @pytest.mark.parametrize(
     "labels", [APP, {**INGRESS, "release": "istio", "app.kubernetes.io/name": "istio-ingressgateway"}]
 )

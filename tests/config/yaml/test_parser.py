@@ -216,6 +216,7 @@ def test_depth_up_to_the_limit_is_fine() -> None:
     assert "this is nested more than 64 levels deep" in mistake("[" * 65 + "]" * 65)
 
 
+@pytest.mark.slow
 def test_seventy_megabytes() -> None:
     text = "a: " + "x" * 70_000_000
     assert mistake(text) == ("1:1: the file has 70000003 bytes, but the limit is 67108864; split it into several files")

@@ -14,6 +14,7 @@ from tests.support.mesh.control import CONTROL, RunningControl
 from tests.support.mesh.control_client import Client, identity_of
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("data", [b"", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\xff\xff", b"\x00" * 1000, b"\x16"])
 async def test_what_is_no_tls_is_sent_away(control: RunningControl, data: bytes, autojump_clock: MockClock) -> None:
     connection = await control.network.connect(CONTROL)

@@ -55,6 +55,7 @@ ISTIO_SAMPLE = certificate(
 TEXT = "Bag Attributes\n    friendlyName: Café\nsubject=CN = x\n"
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("own", "key", "chain"),
     [

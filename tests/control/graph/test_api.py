@@ -71,6 +71,7 @@ async def test_who_tells_says_the_certificate_alone(control: RunningControl) -> 
     assert (await stranger.ask("GET", "/v1/graph")).status == 403
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     "row",
     [

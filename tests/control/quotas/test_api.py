@@ -72,6 +72,7 @@ async def test_a_quota_that_has_just_changed_is_counted_as_it_is_now(control: Ru
     assert (await lease(client, used=50, wanted=20, needed=20))["granted"] == 10
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     "content",
     [

@@ -106,6 +106,7 @@ def test_the_table_is_consistent(tmp_path):
         assert row.name in listed_files(), "add it to restarts.md"
 
 
+@pytest.mark.fast_sample(9)
 @rows(KEPT_FILES)
 async def test_the_check_names_the_file_and_no_backup_or_copy_accepts_it(tmp_path, row):
     path, check, etcd = example_path(tmp_path, row), StateCheck(tmp_path), FakeEtcd()
@@ -125,6 +126,7 @@ async def test_the_check_names_the_file_and_no_backup_or_copy_accepts_it(tmp_pat
     assert check.lines() == []
 
 
+@pytest.mark.fast_sample(6)
 @rows([row for row in STATE_FILES if row.sharing is Sharing.SHARED and row.unreadable is not Unreadable.UNUSED])
 def test_a_replica_spreads_no_damage_and_gets_the_stored_file(tmp_path, row):
     path = example_path(tmp_path, row)
@@ -257,6 +259,7 @@ def mesh_cases():
             yield pytest.param(row, damage, marks=marks, id=f"{row.pattern[:24]}-{damage}")
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("row", "damage"), list(mesh_cases()))
 async def test_a_mesh_stays_protected_and_recovers(mesh, row, damage):
     stays_protected, control = await protect(mesh), mesh.control

@@ -119,6 +119,7 @@ def plugin(name: str, **spec: Any) -> str:
     return guard("extensions.istio.io/v1alpha1", "WasmPlugin", {"url": "file:///a.wasm", **spec}, name=name)
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("change", "order"),
     [

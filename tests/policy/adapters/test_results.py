@@ -72,6 +72,7 @@ def failure_of(form, mode):
     return (200, 1, 1) if "true" in mode else (500, "response" in form, 1)
 
 
+@pytest.mark.fast_sample(1)
 @table("response", "async function", threaded=("response", "async function"))
 async def test_exceptions_and_wrong_values(nursery, autojump_clock, start, form, place, mode):
     statements = FAILURES + (("return Answer(403)",) if "response" in form else REQUEST_FAILURES)

@@ -30,6 +30,7 @@ def levels(item: RateLimiter) -> dict[bytes, list[float]]:
     return room._levels
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("requests", "seconds", "burst"), [(60, 60.0, 5), (10, 1.0, 1), (1, 60.0, 1), (1000, 3600.0, 1000), (7, 1.0, 3)]
 )

@@ -245,6 +245,7 @@ def check(nursery, tmp_path, monkeypatch):
     return check
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("pool", POOLS)
 @pytest.mark.sample(5)

@@ -125,6 +125,7 @@ async def test_headers_both_ways_and_what_is_left(nursery, autojump_clock) -> No
     assert [each["told"] for each in await at.proxy.logs()] == [None, '{"tier":"gold"}']
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize(
     "behaviour",
     [

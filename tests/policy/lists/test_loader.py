@@ -178,6 +178,7 @@ async def test_an_invalid_file_is_reported_until_it_is_corrected(nursery, autoju
     assert ((await proxy.get()).status, problems[1:]) == (403, [""])
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("writer", ["appends", "rewrites", "renames", "touches"])
 async def test_a_file_that_keeps_changing_takes_effect(nursery, autojump_clock, tmp_path, writer):
     path = tmp_path / "a.txt"

@@ -37,6 +37,7 @@ async def send(proxy, target: str, lines: str = "", body: str = "") -> int:
     return int((await receive_until_closed(connection, 5)).split()[1])
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("condition", "target", "lines", "body"),
     [
@@ -107,6 +108,7 @@ OF_OLDER_CONTROL_PLANES = {
 }
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("case", "reader"), [*((each, 7) for each in CASES), *((each, 6) for each in OF_OLDER_CONTROL_PLANES)]
 )

@@ -48,6 +48,7 @@ async def test_redirects(mesh) -> None:
         assert (answer.status, answer.headers["location"]) == expected
 
 
+@pytest.mark.slow
 async def test_cors(mesh) -> None:
     listed = {"cors-allow-origin": "https://*.b.test, https://c.test", "cors-allow-methods": "PUT", "cors-max-age": "5"}
     gateway = await serve(

@@ -298,6 +298,7 @@ CASES = {
 }
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize("name", CASES)
 async def test_the_reason_has_the_cause_and_the_fix(nursery: trio.Nursery, autojump_clock: object, name: str) -> None:
     snapshot, request, status, texts = CASES[name]

@@ -45,6 +45,7 @@ def test_weighted_round_robin_spreads_the_heavy_one_out():
     assert "11" not in names
 
 
+@pytest.mark.fast_sample(1)
 @settings(max_examples=30, deadline=None)
 @given(weights=st.lists(st.integers(1, 50), min_size=1, max_size=6), seed=st.integers(0, 2**32))
 @pytest.mark.parametrize("balancing", [Balancing.ROUND_ROBIN, Balancing.LEAST_REQUEST, Balancing.RANDOM])

@@ -152,6 +152,7 @@ async def test_two_names_of_one_address_give_it_the_weight_of_both(nursery, auto
     assert host.weight == 2
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("more", [{}, {"http2": True}, {"client_protocol": True}], ids=["h1", "h2", "views"])
 @pytest.mark.parametrize("busy", [False, True])
 async def test_a_dropped_address_of_the_other_family_gets_no_more_requests(nursery, autojump_clock, more, busy) -> None:

@@ -47,6 +47,7 @@ def test_a_grpc_status_counts_as_the_http_status_it_stands_for() -> None:
     assert (outcomes.successes, outcomes.failures) == (11, 6)
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("behaviour", "expected"),
     [
@@ -91,6 +92,7 @@ async def test_a_client_that_leaves_is_not_the_hosts_failure(nursery, autojump_c
     assert proxy.engine.upstreams["c"].usage.active == 0
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("behaviour", "expected"),
     [

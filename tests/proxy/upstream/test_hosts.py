@@ -222,6 +222,7 @@ def anything(rng: random.Random, version: int) -> Snapshot:
     return gateway(route(forward("c")), clusters=[kind], endpoints={"c": endpoints}, version=str(version))
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     "seed",
     [*range(3), *(pytest.param(at, marks=pytest.mark.slow if at < 40 else pytest.mark.long) for at in range(3, 200))],

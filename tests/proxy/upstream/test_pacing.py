@@ -63,6 +63,7 @@ async def test_a_burst_shares_a_few_connections(nursery, autojump_clock):
     assert seconds < BURST * tls.cpu / 3
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("network", [0.004, 0.03, 0.3])
 @pytest.mark.parametrize(("delay", "settings"), [(5.0, {}), (0.0, {"max_requests_per_connection": 1})])
 async def test_requests_that_need_their_own_connections_get_them_soon(
@@ -120,6 +121,7 @@ async def test_the_limit_of_connections_holds(nursery, autojump_clock):
     assert ((await burst(proxy))[0], backend.connections) == ([200] * BURST, 10)
 
 
+@pytest.mark.slow
 async def test_requests_that_are_held_back_do_not_trip_the_circuit_breaker(nursery, autojump_clock):
     proxy, _ = await start(nursery, TimedTls(network=0.004), 1.0, max_pending_requests=20)
     async with trio.open_nursery() as requests:

@@ -50,6 +50,7 @@ async def call_first(proxy):
     return await proxy.running.connect_captured(proxy.running.address("virtualOutbound"), Address(FIRST, 7000))
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("listed", [in_slice, in_endpoints, on_machine])
 async def test_connections_stay_and_balanced_calls_leave(nursery, autojump_clock, listed):
     proxy = await start_proxy(nursery, listed(ready=True))

@@ -32,6 +32,7 @@ async def without_instance(nursery, limits=LIMITS, **action):
     return proxy
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("is_listed", [False, True])
 @pytest.mark.parametrize("http2", [False, True], ids=["same settings", "other settings"])
 async def test_an_upload_reaches_the_next_instance_whole_and_once(nursery, autojump_clock, is_listed, http2):
@@ -76,6 +77,7 @@ async def test_the_number_is_limited_and_a_timeout_ends_the_wait(nursery, autoju
         assert ([each.status for each in answers], trio.current_time()) == ([503, 504, 504], pytest.approx(end))
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("first", "requests"),
     [
@@ -94,6 +96,7 @@ async def test_a_sent_request_waits_only_if_the_sidecar_has_not_passed_it_on(nur
     assert len(sidecar.requests) == requests
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("retry", "status"),
     [
@@ -153,6 +156,7 @@ async def test_a_call_that_waits_in_vain_counts_once_and_a_later_outage_gets_its
         await trio.sleep(WAIT + 1)
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("retry", [None, RetryPolicy()], ids=["no retries", "default retries"])
 @pytest.mark.parametrize("endpoints", [(A,), (A, B)], ids=["one instance", "two instances"])
 async def test_calls_that_cannot_wait_eject_no_instance_during_an_outage(nursery, autojump_clock, retry, endpoints):
@@ -170,6 +174,7 @@ async def test_calls_that_cannot_wait_eject_no_instance_during_an_outage(nursery
     assert not any(each.ejection for each in proxy.engine.upstreams["c"].hosts.values())
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("protocol", ["http", "tcp"])
 @pytest.mark.parametrize("hashing", [None, Hashing(source=True)], ids=["balanced", "hashed"])
 @pytest.mark.parametrize("near", [1, 8])
@@ -195,6 +200,7 @@ async def test_an_older_sidecar_gets_one_probe_a_second(nursery, autojump_clock)
     assert len(sidecar.requests) == 2 + 3
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("http2", [False, True])
 @pytest.mark.parametrize(("downtime", "status"), [(0, 200), (2, 200), (WAIT + 1, 503)])
 async def test_a_large_upload_counts_once_at_a_sidecar(nursery, autojump_clock, http2, downtime, status):
@@ -262,6 +268,7 @@ async def test_the_other_calls_continue_after_a_cancelled_probe(nursery, autojum
     assert ([each.status for each in others], proxy.engine.upstreams["c"].connector.waiting_calls.used) == ([200], 0)
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("value", [b"1", b"upload", b""])
 async def test_an_application_cannot_send_the_header_of_a_probe(nursery, autojump_clock, value):
     pair = await SidecarPair().start(nursery)

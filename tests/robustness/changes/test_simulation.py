@@ -41,7 +41,8 @@ def is_found(seeds, events):
     return any(each.startswith(("missing", "returned", "mixed")) for each in violations)
 
 
-@pytest.mark.parametrize("seed", [3, 4, *(pytest.param(each, marks=pytest.mark.slow) for each in (7, 10))])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [3, 4, 7, 10])
 def test_fixed_seeds(seed):
     check_seed(seed)
 

@@ -26,6 +26,7 @@ def silent(server: Server) -> None:
     server.app.default = hang()
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("protocol", "harm", "reason"),
     [

@@ -115,11 +115,12 @@ async def check_mesh(nursery, seed):
                 assert explained(config, call) == server, f"the explanation of {call}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
     [
         range(8),
-        pytest.param(range(8, 30), marks=pytest.mark.slow),
+        range(8, 30),
         pytest.param(range(30, 100), marks=pytest.mark.long),
         *(
             pytest.param(range(each, each + 100), marks=(pytest.mark.slow, pytest.mark.long))

@@ -35,6 +35,7 @@ def reached(request, nursery, autojump_clock):
     return reached
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("member", "name"),
     [
@@ -68,11 +69,13 @@ def denial(chain):
     return resource("EnvoyFilter", "a", f"configPatches: [{{{patch}}}]").replace("/v1", "/v1alpha3")
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(("name", "server"), [("0.0.0.0_80", REFUSED), ("80-http", REFUSED), ("81-http", WEB.server)])
 async def test_a_patch_selects_a_chain_by_its_name_in_each_release(reached, name, server):
     assert await reached(WEB, denial(f"name: {name}"), Call("dns", "web", 80, "http", "web")) == [server]
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("way", ["dns", "bind", "connect"])
 async def test_a_patch_for_a_server_name_applies(reached, way):
     text = denial("sni: a.example") + "".join(entry(each, f"{each}.example", 80, "TLS", OTHER) for each in "ab")

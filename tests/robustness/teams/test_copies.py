@@ -88,6 +88,7 @@ def test_the_routes_of_delegates_count():
     assert reported(text) == ["VirtualService default/root"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hosts", [["*.test"], ["a0.test", "a1.test", "unknown.example"]])
 @pytest.mark.parametrize("sidecar", ["", resource("Sidecar", "a", "{egress: [{hosts: [./*]}]}")], ids=["all", "some"])
 def test_updates_across_the_limits_equal_a_new_compilation(hosts, sidecar):

@@ -86,6 +86,7 @@ def rejected(compiler, text, scope, substitute=strictest_substitute):
     return names
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize("product", PRODUCTS)
 @pytest.mark.parametrize(
     "limit", [(usage, "LIMITS", usage.UsageLimits(300)), (encoder, "MAX_TOTAL_SIZE", 50_000)], ids=["items", "bytes"]
@@ -101,12 +102,14 @@ def test_too_many_parts(monkeypatch):
     assert rejected(ContainedCompiler(), entry("a", hosts=20), SIDECAR, lambda *_: None) == ["ServiceEntry team-a/a"]
 
 
+@pytest.mark.slow
 def test_too_large_a_pack(monkeypatch):
     monkeypatch.setattr(packer, "MAX_PACK_SIZE", 100_000)
     text = entry("s", hosts=100) + routes("s.a.test", 20, body="x" * 10_000)
     assert rejected(ContainedCompiler(), text, attrs.evolve(SIDECAR, packs=True)) == ["VirtualService team-a/a"]
 
 
+@pytest.mark.slow
 def test_the_sum_of_a_namespace_counts_more_than_one_larger_resource(monkeypatch):
     monkeypatch.setattr(usage, "LIMITS", usage.UsageLimits(100))
     large = routes("large.test", 30).replace("team-a", "team-b")
@@ -126,6 +129,7 @@ def test_other_proxies_keep_a_rejected_resource(monkeypatch):
 HIDING = resource("Sidecar", "default", {"egress": [{"hosts": ["./*"]}]}, namespace="istio-system")
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("correction", ["", entry("s", hosts=20) + HIDING], ids=["undone", "hidden"])
 def test_a_correction_in_another_namespace_ends_a_rejection(monkeypatch, correction):
     monkeypatch.setattr(usage, "LIMITS", usage.UsageLimits(100))

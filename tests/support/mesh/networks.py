@@ -65,6 +65,13 @@ def pytest_generate_tests(metafunc):
     metafunc.parametrize("across_networks", cases, indirect=True)
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    # pytest does not set up a fixture that has a value, which saves time in all other tests.
+    if item.module.__name__ not in JOURNEYS:
+        item.funcargs["across_networks"] = None
+
+
 @pytest.fixture(autouse=True)
 def across_networks(request):
     """Gives each service its own network and gateway."""

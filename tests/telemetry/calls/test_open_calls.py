@@ -22,6 +22,7 @@ CALLS = {
 }
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("case", CALLS)
 async def test_an_open_call_counts_once_and_stays_in_the_record(nursery, autojump_clock, case):
     async def serve(connection, _):

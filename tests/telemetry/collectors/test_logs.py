@@ -223,6 +223,7 @@ async def test_the_last_requests_are_told_before_a_proxy_ends(nursery, autojump_
     assert trio.current_time() - began == IDLE_GRACE + (0 if behaviour is YES else 1)
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("behaviour", "why"),
     [

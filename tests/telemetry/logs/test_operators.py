@@ -183,6 +183,7 @@ PLACES = {
 }
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("place", PLACES)
 def test_an_older_proxy_gets_no_new_operator(place, monkeypatch):
     monkeypatch.setitem(OPERATORS, "PROTOCOL", OPERATORS["PROTOCOL"]._replace(since=FORMAT))

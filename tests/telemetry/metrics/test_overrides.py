@@ -77,6 +77,7 @@ def test_connections_have_labels_of_their_own_too(registry) -> None:
     assert (labels["port"], labels["path"]) == ("15001", "unknown")
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("value", "expected"),
     [

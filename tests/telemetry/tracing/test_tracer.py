@@ -61,6 +61,7 @@ async def test_a_trace_that_is_there_goes_on(nursery, autojump_clock) -> None:
     assert (span.trace, span.parent, span.kind, span.state) == (TRACE, SPAN, "SERVER", "a=1,b=2")
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -89,6 +90,7 @@ async def test_a_later_version_may_say_more(nursery, autojump_clock) -> None:
     assert seen["traceparent"].startswith(f"00-{TRACE}-")
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("propagation", "said"),
     [
@@ -106,6 +108,7 @@ async def test_a_trace_that_says_no_goes_on_as_it_came(nursery, autojump_clock, 
     assert await traced.spans() == []
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("long_ids", [True, False])
 @pytest.mark.parametrize("propagation", list(Propagation))
 async def test_a_new_trace_that_nobody_is_told_of(nursery, autojump_clock, propagation, long_ids) -> None:
@@ -164,6 +167,7 @@ async def test_opentelemetry_takes_up_a_trace_that_came_by_b3_alone(nursery, aut
     assert "tracestate" not in seen
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("wrong", ["nonsense", "0-1", f"{TRACE}-{SPAN}-2", f"{'0' * 32}-{SPAN}-1"])
 async def test_after_malformed_b3_a_new_trace_begins(nursery, autojump_clock, wrong) -> None:
     traced = await TracingProxy.open(nursery, tracing(propagation=Propagation.B3))
@@ -306,6 +310,7 @@ async def test_changing_the_configuration_loses_no_span(nursery, autojump_clock)
     assert len(await traced.spans()) == 2
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("of_mesh", "of_route", "headers", "sampled"),
     [

@@ -45,6 +45,7 @@ def test_a_subset_with_a_route_needs_a_workload_now() -> None:
     )
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("route", "level"),
     [

@@ -256,6 +256,7 @@ def authentication(selector: str = "", ns: str = "default") -> str:
     return istio("RequestAuthentication", "r", f"{{{chosen}jwtRules: [{{issuer: i}}]}}", namespace=ns)
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("policy", "verified"),
     [

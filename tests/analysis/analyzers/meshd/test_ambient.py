@@ -36,6 +36,7 @@ def test_without_the_setting_the_findings_name_it() -> None:
     }
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("text", "codes"),
     [
@@ -121,6 +122,7 @@ MESSAGES = {
 }
 
 
+@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize("message", MESSAGES)
 def test_each_difference_has_its_message(message: str) -> None:
     text = MESSAGES[message] + ("" if "Deployment" in MESSAGES[message] else deployment())

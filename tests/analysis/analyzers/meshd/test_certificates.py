@@ -188,6 +188,7 @@ def test_ingresses() -> None:
     assert codes(check_ingress_certificates, source.replace("CLASS", "nginx"), secret(end=-DAY)) == []
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("tls", "expected"),
     [

@@ -85,6 +85,7 @@ def test_hosts_and_namespaces_of_listeners() -> None:
     assert "accepts routes of the namespace vault" in spaces
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("to", "because"),
     [

@@ -20,6 +20,7 @@ def policy(kind: str, selector: str = "", namespace: str = "default") -> str:
     return istio(kind, "x", f"{{{chosen}{SPECS[kind]}}}", namespace=namespace)
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize("kind", SPECS)
 @pytest.mark.parametrize(
     ("selector", "namespace", "alone"),

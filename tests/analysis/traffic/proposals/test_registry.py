@@ -62,6 +62,7 @@ def test_other_paths_are_refused(seen: list[str], other: str) -> None:
     assert allowed(config, [*map(path, seen), path(other)]) == set(map(path, seen))
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     "kind", [path("*"), path("//a/*"), path("/a|b/*"), path(""), path("/größe"), attrs.evolve(GET, method="*")]
 )

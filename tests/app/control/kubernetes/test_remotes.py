@@ -147,6 +147,7 @@ async def start(nursery: trio.Nursery, state: Path, *running: str) -> EastContro
     return EastControl(servers, supervisor, merged, network)
 
 
+@pytest.mark.slow
 async def test_a_start_waits_for_all_clusters_and_makes_one_mesh_of_them(
     control: EastControl, autojump_clock: MockClock
 ) -> None:
@@ -157,6 +158,7 @@ async def test_a_start_waits_for_all_clusters_and_makes_one_mesh_of_them(
     assert control.seen("west") == [own, ("10.77.1.9", 15443)]
 
 
+@pytest.mark.slow
 async def test_a_cluster_leaves_with_its_secret_and_comes_back(control: EastControl, autojump_clock: MockClock) -> None:
     await trio.sleep(1)
     control.servers["east"].tell("DELETED", secret())
@@ -168,6 +170,7 @@ async def test_a_cluster_leaves_with_its_secret_and_comes_back(control: EastCont
     assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("user", "why"),
     [
@@ -205,6 +208,7 @@ async def test_a_silent_cluster_keeps_what_it_had_and_holds_nobody_up(
     assert control.seen() == [("10.0.0.7", 9080), GATEWAY]
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("delay", [0, 0.3])
 async def test_some_clouds_give_gateways_nothing_but_names(
     control: EastControl, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, delay: float
@@ -246,6 +250,7 @@ async def test_a_start_without_a_cluster_goes_on_with_what_that_had(
     assert control.seen() == [("10.0.0.7", 9080)]
 
 
+@pytest.mark.slow
 async def test_machines_of_another_cluster_serve_its_services(
     nursery: trio.Nursery, tmp_path: Path, autojump_clock: MockClock
 ) -> None:

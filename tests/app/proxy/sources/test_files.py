@@ -71,6 +71,7 @@ async def test_what_could_not_be_run_is_tried_again_when_asked(folder: WatchedFo
     await eventually(lambda: len(folder.applied) == 2)
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("text", ["", "kind: VirtualService\nspec: [", None])
 async def test_what_is_broken_right_after_the_start_changes_nothing(
     tmp_path: Path, text: str | None, monkeypatch: pytest.MonkeyPatch

@@ -66,6 +66,7 @@ async def test_the_client_cannot_choose_the_authorizer(nursery, autojump_clock):
     assert await proxy.status(host=proxies.APP) == 403
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("backend", "reason", "condition"),
     [

@@ -150,6 +150,7 @@ def test_a_fault_leaves_timeout_and_retries_alone() -> None:
     assert (fault.abort.http_status, fault.abort.percent.per_million) == (500, 100)
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("match", "rewrite", "prefix", "full"),
     [
@@ -194,6 +195,7 @@ def test_headers_of_several_destinations_stay_with_them() -> None:
     assert route.action.rewrite.host == ""
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("redirect", "expected"),
     [

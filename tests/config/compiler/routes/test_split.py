@@ -84,6 +84,7 @@ ROUTES = {
 }
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("kind", ROUTES)
 def test_routes_without_a_subset_are_split(kind):
     resources, scope = ROUTES[kind]

@@ -70,6 +70,7 @@ def logs(
     return client, server
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize(
     ("levels", "default", "client", "server"),
     [

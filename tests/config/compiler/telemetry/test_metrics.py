@@ -47,6 +47,7 @@ def measures(*entries: tuple[str, str], default: tuple[str, ...] = ()) -> BothMe
     return compile_measures(held, config) or BothMeasures()
 
 
+@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize(
     ("entries", "default", "expected"),
     [

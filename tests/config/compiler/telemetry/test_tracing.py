@@ -132,6 +132,7 @@ def test_tags() -> None:
     )
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     "given",
     ["defaultProviders: {tracing: [nobody]}", "defaultProviders: {tracing: [prometheus]}", "enableTracing: true"],
@@ -165,6 +166,7 @@ def test_grpc_to_an_address_outside_the_mesh() -> None:
     assert endpoints(snapshot, cluster.name) == (Endpoint("10.1.2.3", 4317),)
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("address", "cluster"),
     [

@@ -13,6 +13,7 @@ def addresses(spec, more="", setting="{}"):
     return [(one.host, one.port) for each in groups for one in each.endpoints]
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize("name", ["b.test", "b.test.", "192.0.2.1", "db-0.db.default.svc.cluster.local"])
 @pytest.mark.parametrize(
     ("ports", "dialled"),

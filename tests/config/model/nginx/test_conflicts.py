@@ -16,6 +16,7 @@ def findings(text: str) -> list[bool]:
     return [part.protects for part in Mesh.of(documents(SETTING + text)).nginx.unsupported["default", "web"]]
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize(
     ("server", "own", "more", "expected"),
     [

@@ -79,6 +79,7 @@ CASES = {
 }
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(("text", "statuses", "has_finding"), CASES.values(), ids=CASES)
 async def test_statuses(nursery, autojump_clock, text: str, statuses: dict[str, int], has_finding) -> None:
     proxy = await start_proxy(nursery, SETTING + text, GATEWAY)

@@ -120,6 +120,7 @@ CASES = {
 }
 
 
+@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize(("setting", "text", "is_served", "message"), CASES.values(), ids=CASES)
 def test_a_port_is_served_or_named(setting, text, is_served, message):
     mesh = Mesh.of(documents(SETTING.replace("{}", setting) + service("git", {}) + text))

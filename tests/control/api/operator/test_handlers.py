@@ -34,6 +34,7 @@ async def test_the_configuration_of_a_proxy(shown: RunningControl, name: str) ->
     assert set(found.clusters) == set(snapshot("one").clusters)
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("name", "words"),
     [

@@ -145,6 +145,7 @@ async def test_a_control_plane_that_does_not_respond_is_named(autojump_clock, pa
     assert "right" not in one.endpoints
 
 
+@pytest.mark.slow
 async def test_one_of_them_counts_a_limit_and_the_other_continues(autojump_clock, pair):
     one, other = pair
     granted = [
@@ -210,6 +211,7 @@ async def test_no_request_is_passed_on_without_the_right_for_it(autojump_clock, 
     assert {path for _, path in other.control.requests} <= {"/v1/peer/exchange"}
 
 
+@pytest.mark.slow
 async def test_a_reset_is_subtracted_once_from_the_shared_state(autojump_clock, pair):
     one, other = (each.control.api._context.counters.accounts for each in pair)
     one.delta, other.delta = UsageDelta(), UsageDelta()
@@ -219,11 +221,13 @@ async def test_a_reset_is_subtracted_once_from_the_shared_state(autojump_clock, 
     assert [row.used for row in (*one.delta.take(), *other.delta.take())] == [-60]
 
 
+@pytest.mark.slow
 async def test_a_page_is_requested_at_the_control_plane_of_the_proxy(autojump_clock, pair):
     answer = await pair[0].ask("POST", "/v1/page", {"proxy": "right", "page": "/stats"})
     assert (answer.code, answer.json["message"].partition(";")[0]) == ("no_page", "right.default: no response")
 
 
+@pytest.mark.slow
 async def test_a_guard_is_followed_at_the_control_plane_that_runs_it(autojump_clock, pair):
     async def unknown(_):
         raise Refusal(400, "no_guard", "the control plane does not know this guard")

@@ -78,6 +78,7 @@ async def test_it_signs_an_intermediate_for_a_key_that_stays_here(setup: StateAn
     await setup.renewal()[0].begin()
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     "method", ["approle:mesh:FILE", "approle@approle:mesh:FILE", "kubernetes:mesh:FILE", "token:TOKEN"]
 )
@@ -109,6 +110,7 @@ def test_what_is_no_way_to_log_in(text: str) -> None:
         Login.parse(text)
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("age", "backdate"), [(2, "1s"), (31, "30s"), (HOUR, "1800s"), (DAY, "4320s")])
 async def test_a_young_root(setup: StateAndVault, age: float, backdate: str) -> None:
     setup.vault.ca = make_ca("young", not_before=setup.clock() - age, not_after=4e9)

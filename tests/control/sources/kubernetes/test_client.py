@@ -108,6 +108,7 @@ async def test_a_server_that_sends_nothing_has_failed(cluster: RunningSource, au
     assert cluster.names == {*routes("a"), SECRET}
 
 
+@pytest.mark.slow
 async def test_a_busy_server_is_not_read_again(cluster: RunningSource, autojump_clock: MockClock) -> None:
     await cluster.start()
     lists = len(cluster.server.asked("limit="))

@@ -64,6 +64,7 @@ async def test_catching_up_finds_what_a_watch_has_not_sent(cluster: RunningSourc
     assert cluster.names == routes("b", "c")
 
 
+@pytest.mark.slow
 async def test_a_watch_is_renewed_and_loses_nothing(cluster: RunningSource, autojump_clock: MockClock) -> None:
     cluster.server.put("VirtualService", "a")
     await cluster.start()

@@ -193,6 +193,7 @@ def test_arbitrary_bytes_in_a_head(fields: list[tuple[bytes, bytes]], target: by
     agree_on_request(raw[: raw.index(b"\r\n\r\n") + 4])
 
 
+@pytest.mark.fast_sample(37)
 @pytest.mark.parametrize("at", range(len(ORDINARY)))
 def test_every_byte_of_an_ordinary_head_replaced(at: int) -> None:
     for byte in (0x00, 0x09, 0x0A, 0x0D, 0x20, 0x3A, 0x5F, 0x7F, 0xE9):

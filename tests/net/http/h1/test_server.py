@@ -204,6 +204,7 @@ async def test_a_broken_body_is_answered_400(send_to) -> None:
     assert not served.bugs
 
 
+@pytest.mark.fast_sample(19)
 @pytest.mark.parametrize("cut", range(1, len(CHUNKED)))
 async def test_a_request_cut_at_every_byte(cut: int, send_to) -> None:
     outcomes: list[str] = []

@@ -81,6 +81,7 @@ async def test_more_than_may_go_stay_and_are_counted(nursery, autojump_clock) ->
 GRPC = b"application/grpc"
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("behaviour", "settings", "kind"),
     [

@@ -36,6 +36,7 @@ def test_shape(pattern: str, literal: str, rest: str) -> None:
     assert shape.prefix == (rest == ".*")
 
 
+@pytest.mark.slow
 @given(st.text("ab/.*+?|()[]^$\\-d", max_size=8), st.text("ab/.|d-", max_size=6))
 def test_what_matches_begins_with_the_literal(pattern: str, text: str) -> None:
     options = re2.Options()
