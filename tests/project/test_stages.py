@@ -26,6 +26,7 @@ stage_slow() {
     flag=$(resume_flag)
     echo test >>"${flag#*=}"
     cp "${flag#*=}" reports/seen
+    if [ "$FAILING" = interrupt ]; then kill $$ && sleep 60; fi
     [ "$FAILING" != slow ]
 }
 """
@@ -154,5 +155,14 @@ def test_the_checks_before_a_release_resume_and_name_their_commits(tmp_path):
     assert check("--keep") == (0, ["fast", "slow"], [third, f"{second}..{third}"])
     assert has_resumed()
     assert check("--status")[0] == 1
-    assert check("node", "slow")[2] == [third, "-"], "the checkout has changed during the run"
+    assert check("node", "slow") == (1, ["slow"], [third, "-"]), "the checkout has changed during the run"
     assert check() == (2, [], [])
+    assert check("--help")[:2] == (0, [])
+    (tmp_path / "edited").unlink()
+    check("slow", failing="interrupt")
+    check("slow")
+    assert has_resumed()
+    check("node", "slow", failing="interrupt")
+    (tmp_path / "edited").unlink()
+    check("slow")
+    assert not has_resumed(), "the checkout had changed before the interruption"
