@@ -36,7 +36,11 @@ stage_release() {
     [ "$COMMIT" != "$(clean_commit)" ] || echo "$COMMIT" >"$RELEASE.commit"
 }
 
-has_release() { [ -e "$RELEASE/SHA256SUMS" ] && grep -qsx "$(git rev-parse HEAD)" "$RELEASE.commit"; }
+# A change of the checks or of the manual leaves the programs of a release as they are.
+has_release() {
+    [ -e "$RELEASE/SHA256SUMS" ] && [ -s "$RELEASE.commit" ] &&
+        git diff --quiet "$(cat "$RELEASE.commit")" HEAD -- ':!tests' ':!.ci' ':!tools/mutants.*' ':!*.md'
+}
 
 # Without this stage, `applications` builds the image itself.
 stage_image() { .venv/bin/python -m tests.applications.image; }
