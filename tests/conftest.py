@@ -32,6 +32,7 @@ from hypothesis.internal.intervalsets import IntervalSet
 
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.config.kinds.conversion import Converter
+from meshd.internals.bytecode import BYTECODE
 from meshd.net import open_files
 from meshd.net.timers import Timers
 from tests.support.builders.pki import TestCa, make_ca
@@ -149,6 +150,13 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     return None
 
 
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Use the stored methods of attrs classes, as the program does."""
+    BYTECODE.recall(collects=False)
+    # The controller of pytest-xdist collects nothing, and must close the file, too.
+    session.config.add_cleanup(BYTECODE.keep)
+
+
 def pytest_collection(session: pytest.Session) -> None:
     """Divide the compilation of the tests among the workers: each would compile all of them in a fresh clone."""
     worker = getattr(session.config, "workerinput", None)
@@ -251,6 +259,7 @@ def pytest_collection_finish() -> None:
     from tests.support import recompilation
 
     recompilation.install()
+    BYTECODE.keep()
     # Modules and tests stay to the end: the collector need not look at them again and again.
     gc.freeze()
     gc.enable()

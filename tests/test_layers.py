@@ -166,12 +166,26 @@ def pure(tree: ast.Module) -> bool:
     return re.search(r"\bPure\b", ast.get_docstring(tree) or "") is not None
 
 
+def outline(path: Path) -> ast.Module:
+    """The statements of a module, without the values that no test here reads. They would need most of the memory."""
+    tree = ast.parse(path.read_text(encoding="utf-8"), str(path))
+    for node in statements(tree):
+        if not isinstance(getattr(node, "value", None), ast.Constant):
+            for field in ("value", "targets", "iter", "exc", "annotation", "returns"):
+                if hasattr(node, field):
+                    setattr(node, field, None)
+    return tree
+
+
 @pytest.fixture(scope="module")
-def trees() -> Iterator[dict[Path, ast.Module]]:
-    # Two million nodes that all stay: the collector would look at them again and again, which is most of the time.
+def trees() -> dict[Path, ast.Module]:
+    # The nodes all stay: the collector would look at them again and again, which is most of the time.
     gc.disable()
-    yield {path: ast.parse(path.read_text(encoding="utf-8"), str(path)) for path in modules()}
-    gc.enable()
+    try:
+        return {path: outline(path) for path in modules()}
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def test_every_module_says_its_job(trees: dict[Path, ast.Module]) -> None:

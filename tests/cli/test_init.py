@@ -45,6 +45,7 @@ def test_it_overwrites_nothing_and_leaves_an_existing_store_alone(tmp_path):
     assert re.search(r"http.server .*? -d (.*)", result.output)[1] == '"$(mktemp -d)"'
 
 
+@pytest.mark.slow
 def test_a_directory_that_cannot_be_created(tmp_path):
     (tmp_path / "file").touch()
     error = invoke("init", tmp_path / "file/new").exception

@@ -85,6 +85,7 @@ def test_a_marked_pod_gets_the_usual_sidecar_and_cannot_start_without_it(tmp_pat
     assert inject(marked, sidecar, "a")["spec"] == inject({**marked, "spec": pod["spec"]}, sidecar, "a")["spec"]
 
 
+@pytest.mark.slow
 async def test_a_deployment_means_one_pod_of_one_namespace(autojump_clock, tmp_path, nursery):
     control = await start_control(tmp_path, nursery)
 

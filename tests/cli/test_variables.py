@@ -60,6 +60,7 @@ def test_the_variables_that_meshd_sets_are_known():
     assert warnings(*names - LOG_OPERATORS) == []
 
 
+@pytest.mark.slow
 def test_a_command_warns_and_runs():
     result = CliRunner().invoke(build_application(["version"]), ["version"], env={"MESHD_VERSION_OUTPT": "json"})
     assert result.exit_code == 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 import yaml
 
 import meshd.net.http.headers
@@ -12,6 +13,7 @@ from meshd.protocol.snapshot.formats import FORMAT
 from tests.support.system.commands import invoke
 
 
+@pytest.mark.slow
 def test_programs_get_one_object() -> None:
     for output, load in (("json", json.loads), ("yaml", yaml.safe_load)):
         result = invoke("version", "-o", output)
@@ -19,6 +21,7 @@ def test_programs_get_one_object() -> None:
         assert load(result.stdout)["meshd"] == __version__
 
 
+@pytest.mark.slow
 def test_people_get_a_line() -> None:
     result = invoke("version")
     assert result.stdout.startswith(f"meshd {__version__} (Python ")

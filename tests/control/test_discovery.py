@@ -130,6 +130,7 @@ def test_where_it_is() -> None:
     assert where({"HOME": "/home/a", "XDG_STATE_HOME": "/s"}) == Path("/s/meshd")
 
 
+@pytest.mark.slow
 @needs_linux
 def test_looking_loads_nothing_heavy() -> None:
     code = (

@@ -52,6 +52,7 @@ total = Updatable(lambda numbers: numbers.call(caught) + numbers["d"], ("d",), u
 product = Updatable(lambda n: n["d"] and n["d"] * n["c"], ("d",), lambda p, old, n: p + (n["d"] - old["d"]) * n["c"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_step", [False, True])
 def test_random_changes_give_the_result_of_a_new_call(has_step, monkeypatch):
     monkeypatch.setattr(dataflow, "MAX_UNUSED_GENERATIONS", 3)

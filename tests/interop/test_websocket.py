@@ -255,6 +255,7 @@ async def test_a_server_may_close(loopback: LoopbackMesh, http1_server: int) -> 
         assert (close.opcode, close.data) == (Opcode.CLOSE, (4001).to_bytes(2, "big") + b"as you wish")
 
 
+@pytest.mark.slow
 async def test_through_two_sidecars(loopback: LoopbackMesh, http1_server: int) -> None:
     for http2 in (False, True):
         out, _ = await loopback.pair(http1_server, between=http2)

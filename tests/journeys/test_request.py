@@ -46,6 +46,7 @@ async def shop(mesh: Mesh, **versions: object) -> Service:
 # Where to.
 
 
+@pytest.mark.slow
 async def test_headers_choose_the_version(mesh: Mesh) -> None:
     await shop(mesh)
     http = """
@@ -149,6 +150,7 @@ async def test_a_timeout_is_exact(mesh: Mesh) -> None:
     assert answer.body == b"upstream request timeout"
 
 
+@pytest.mark.slow
 async def test_retries_go_on_until_one_succeeds(mesh: Mesh) -> None:
     reviews = await shop(mesh, v1=[503, reset(), respond(200, delay=0.25)])
     http = """

@@ -50,6 +50,7 @@ def test_no_literals(host):
     assert not is_ip_literal(host)
 
 
+@pytest.mark.fast_sample(18)
 @pytest.mark.parametrize(
     "octet", [*map(str, range(0, 300, 7)), "199", "249", "255", "256", "00", "01", "", "\u0663", "1\n"]
 )

@@ -164,6 +164,7 @@ async def test_urgent_data_does_not_strand_what_is_behind_it(socket_pair):
         assert await receive_exactly(server, 11) == b"beforeafter"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make_poller", [pytest.param(EdgePoller, marks=needs_linux), LevelPoller])
 async def test_many_connections_at_once(nursery, make_poller):
     """More become ready in one go than are told in one round."""

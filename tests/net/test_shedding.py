@@ -42,6 +42,7 @@ def served(clients, now=0.0):
     return result
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("timeout", [0.5, 1, 5])
 @pytest.mark.parametrize("load", [1.5, 3])
 def test_goodput_stays_high_and_other_hosts_are_served(load, timeout):

@@ -176,6 +176,7 @@ async def test_a_pipe_with_something_in_it_is_never_used_again(socket_pair, pipe
     assert pipes.open == 0
 
 
+@pytest.mark.slow
 @needs_linux
 async def test_a_fast_transfer_lets_others_run(socket_pair, pipes, nursery):
     client, source = await socket_pair()

@@ -72,6 +72,7 @@ async def test_cancelled_timers_do_not_pile_up(timers, autojump_clock):
     assert len(fired) == 200
 
 
+@pytest.mark.slow
 async def test_timers_that_were_cancelled_late_do_not_pile_up(timers):
     for timer in [timers.after(3600, print) for _ in range(20_000)]:
         timer.cancel()

@@ -24,14 +24,20 @@ def name_of(node):
     return getattr(node, "attr", None) or getattr(node, "id", "lambda")
 
 
+def last_names(node):
+    """The last two parts of a dotted name."""
+    if isinstance(node, ast.Attribute):
+        return f"{getattr(node.value, 'attr', None) or getattr(node.value, 'id', '')}.{node.attr}"
+    return getattr(node, "id", "")
+
+
 def find_unowned(node, function=""):
     """Yield the functions that start without a stated owner, and those that catch a bug without a report."""
     if isinstance(node, ast.ExceptHandler) and CATCHES.search(ast.unparse(node.type)):
         if not REPORTS.search(ast.unparse(node)):
             yield f"except in {function}"
     elif isinstance(node, ast.Call):
-        call, arguments = f"{ast.unparse(node.func)}(", [*node.args, *(each.value for each in node.keywords)]
-        call = ".".join(call.split(".")[-2:]).rpartition(")")[2]
+        call, arguments = f"{last_names(node.func)}(", [*node.args, *(each.value for each in node.keywords)]
         if STARTS.search(call) and name_of(arguments[0]) not in WRAPPERS:
             yield name_of(arguments[0])
         elif (TIMERS.search(call) or SIGNALS.search(call)) and len(arguments) == 2:

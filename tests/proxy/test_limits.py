@@ -195,6 +195,7 @@ async def test_a_silent_body_is_408(nursery, autojump_clock):
     assert trio.current_time() == pytest.approx(60)
 
 
+@pytest.mark.slow
 async def test_a_body_that_comes_fast_enough_may_take_its_time(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, BACKEND, limits=ProxyLimits(body_timeout=60), backends=[A])
     size = 300 * 600

@@ -207,6 +207,7 @@ async def test_no_post_is_lost_or_repeated_at_the_end_of_a_connection(nursery, a
     assert service.connections > 2
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("link", [Link(0.3), Link(0.3, mtls=True), Link(3, to_gateway=True)], ids=str)
 @pytest.mark.parametrize("drain_timeout", [0, DRAIN_TIMEOUT])
 async def test_a_post_that_arrives_after_the_stop_goes_to_another_instance(
@@ -265,6 +266,7 @@ async def test_a_client_without_a_sidecar_has_a_short_time_for_one_more_post(nur
     service.check()
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(("caller", "seconds"), [(None, 0), ("h1", 0.2), ("h2", 0.01), ("direct", IDLE_GRACE)])
 async def test_an_idle_proxy_stops_quickly(nursery, autojump_clock, caller, seconds):
     service = await Service(nursery, Link(0.001, http2=caller == "h2")).start(FIRST)

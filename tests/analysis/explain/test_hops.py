@@ -427,6 +427,7 @@ URLS = st.one_of(
 WORDS = st.sampled_from(["", "", "", "x", "10.0.0.1", "a/b"])
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(
     url=URLS,

@@ -101,6 +101,7 @@ def test_injected_errors_and_missing_subsets_fail() -> None:
     assert found.failing == 100
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("rule", "condition"),
     [

@@ -76,6 +76,7 @@ async def test_nobody_there(deps: ProcessDependencies) -> None:
         await demo_client(deps).send(NOBODY, head("/"), max_body=10)
 
 
+@pytest.mark.slow
 @needs_linux
 async def test_two_demos_choose_different_ports(deps: ProcessDependencies) -> None:
     with closing(PortReservations()) as one, closing(PortReservations()) as other:

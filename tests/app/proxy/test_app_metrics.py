@@ -113,6 +113,7 @@ async def test_follows_a_redirect_to_the_application(pod, location):
     assert application.requests[1].target == b"/metrics/"
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("behaviour", "problem"),
     [

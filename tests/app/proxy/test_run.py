@@ -84,6 +84,7 @@ async def test_both_are_told_to_end(tmp_path: Path) -> None:
     assert (runner.code, sidecar.order) == (3, ["leave", "stop_inbound", "drain"])
 
 
+@pytest.mark.slow
 async def test_the_application_has_the_current_drain_timeout_of_its_proxy(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

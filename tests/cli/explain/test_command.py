@@ -157,6 +157,7 @@ def test_flags_hold_for_every_call_that_does_not_say_otherwise(config: Path) -> 
     assert second["headers"]["x-number"] == "5"
 
 
+@pytest.mark.slow
 def test_several_stories_and_several_yaml_documents(config: Path) -> None:
     calls = "- url: http://reviews:9080/reviews/0\n- url: http://reviews:9080/old\n"
     stories = run("--calls", "-", "--config", config, "-o", "text", stdin=calls).stdout

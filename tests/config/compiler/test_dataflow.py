@@ -63,6 +63,7 @@ def test_what_two_meshes_did_not_use_is_forgotten() -> None:
     assert made == [1, 1]
 
 
+@pytest.mark.slow
 def test_one_change_compiles_one_service_again() -> None:
     flow = MeshDataflow()
     scope = ProxyAttributes(labels=(("app", "s1"),), app_ports=(80,))
@@ -132,6 +133,7 @@ def test_proxies_share_what_is_the_same_for_both() -> None:
     assert flow.computed == made + 3
 
 
+@pytest.mark.slow
 def test_functions_of_the_mesh_are_called_again_when_what_they_read_has_changed() -> None:
     flow, made = MeshDataflow(), list[str]()
 

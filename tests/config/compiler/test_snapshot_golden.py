@@ -28,6 +28,7 @@ def pick(expected: Any, found: Any, levels: int) -> Any:
     return {name: pick(each, found.get(name), levels - 1) for name, each in expected.items()}
 
 
+@pytest.mark.fast_sample(10)
 @pytest.mark.parametrize("path", sorted(GOLDEN_SNAPSHOTS.glob("*.yaml")), ids=lambda path: path.stem)
 def test_golden(path: Path) -> None:
     text = path.read_text()

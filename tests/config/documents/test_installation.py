@@ -75,6 +75,7 @@ def test_an_error_has_its_line_and_no_setting_counts(tmp_path: Path, spec: str, 
     assert timeout(found) == DEFAULT
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("texts", "reason"),
     [

@@ -113,6 +113,7 @@ def test_what_is_no_secret_stays() -> None:
     assert without_secrets({"kind": "Secret", "data": "broken"})["data"] == "(hidden)"
 
 
+@pytest.mark.slow
 def test_every_example_is_the_same_when_it_is_read_again() -> None:
     documents, _ = load_paths([EXAMPLES])
     assert len(documents) > 20

@@ -52,6 +52,7 @@ def one_holds(clauses: tuple[Clause, ...], known: Mapping[str, Any]) -> bool:
     return any(all(holds(fact, known) for fact in clause) for clause in clauses)
 
 
+@pytest.mark.slow
 @given(EXPRESSIONS, FIELDS, VALUES, st.dictionaries(MAY_LACK, VALUES), st.booleans())
 def test_clauses_hold_where_the_expression_is_true(
     expression: str, headers: dict[str, str], method: str, caller: dict[str, str], mtls: bool

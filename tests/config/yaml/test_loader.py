@@ -330,6 +330,7 @@ def plain(loaded: LoadResult) -> object:
     )
 
 
+@pytest.mark.fast_sample(12)
 @pytest.mark.parametrize("file", EXAMPLES, ids=lambda file: file.name)
 def test_it_is_what_a_file_says(file: Path) -> None:
     text = file.read_text(encoding="utf-8")

@@ -53,6 +53,7 @@ async def test_operators_see_what_proxies_tell(control: RunningControl, autojump
     assert "minutes" not in plain["edges"][0]
 
 
+@pytest.mark.slow
 async def test_the_history_of_very_many_edges_is_left_out(control: RunningControl, autojump_clock: MockClock) -> None:
     await trio.sleep(60)
     rows = [{"way": "client", **SEEN, "service": f"host-{number}"} for number in range(MAX_EDGE_HISTORIES + 1)]

@@ -129,6 +129,7 @@ async def test_operators_see_who_has_used_how_much(control: RunningControl, auto
     assert (await Client(control, identity_of(control)).ask("GET", "/v1/quotas")).code == "not_admin"
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("more", "shown"), [({}, 100), ({"all": True}, 130)])
 async def test_all_consumers_are_listed_on_request(control: RunningControl, more: dict[str, bool], shown: int) -> None:
     client = await registered_client(control)
@@ -160,6 +161,7 @@ async def test_an_editor_lets_a_consumer_begin_anew(control: RunningControl) -> 
     assert '"quota_reset"' in (control.state / "audit.log").read_text()
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("body", "message"),
     [

@@ -49,6 +49,7 @@ async def test_instances_come_fall_ill_and_go(source: Datacenter, autojump_clock
     assert source.called == {"ratings-1"}
 
 
+@pytest.mark.slow
 async def test_questions_wait_and_nothing_is_read_in_vain(source: Datacenter, autojump_clock: MockClock) -> None:
     await trio.sleep(sources_consul.RESYNC_INTERVAL / 2)
     asked = len(source.consul.upstream.requests)

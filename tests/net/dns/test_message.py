@@ -143,6 +143,7 @@ def test_no_answer_of_a_server_does_harm(message: bytes) -> None:
     assert is_response_to(message, QUERY) in (True, False)
 
 
+@pytest.mark.slow
 @given(st.from_regex(r"[a-z0-9]([a-z0-9-]{0,10}[a-z0-9])?(\.[a-z0-9]{1,10}){0,5}", fullmatch=True))
 def test_names_survive(name: str) -> None:
     assert read_question(make_query(name, Kind.A)).name == name

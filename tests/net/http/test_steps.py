@@ -101,6 +101,7 @@ def test_a_file_needs_one_step_and_no_writer_while_the_socket_has_room(run):
     assert (steps["HTTP/2 stream"], steps["HTTP/2 writer"]) == (16, 0)
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("sizes", [(30_000,), (70_000, 1, 200_000, 30_000, 100_000)])
 def test_the_writer_continues_in_the_middle_of_a_record(run, sizes):
     steps = run(browse([random.Random(size).randbytes(size) for size in sizes], send_buffer=4096))
@@ -129,6 +130,7 @@ def post(*lines):
     return b"\r\n".join([b"POST / HTTP/1.1", b"Host: h", *lines, b"", b""])
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize(
     ("parts", "expected"),
     [
@@ -189,6 +191,7 @@ async def open_second_request(nursery, near, far, method=b"GET"):
     return stream
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize(
     ("method", "parts", "expected"),
     [

@@ -80,6 +80,7 @@ def test_any_bytes_agree_with_the_model(state, parts, sizes):
     check_against_model(state, b"".join(parts), sizes)
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("state", STATES)
 def test_every_order_of_three_frames(state):
     for frames in product([OPEN, ACCEPTED, END, data_frame(b"a"), bytes(4), b"\3\0\0\1", b""], repeat=3):

@@ -108,7 +108,6 @@ OF_OLDER_CONTROL_PLANES = {
 }
 
 
-@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     ("case", "reader"), [*((each, 7) for each in CASES), *((each, 6) for each in OF_OLDER_CONTROL_PLANES)]
 )

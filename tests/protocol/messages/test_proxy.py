@@ -111,6 +111,7 @@ _json = st.recursive(
 _members = st.sampled_from(["service", "labels", "app_port", "healthy", "kind", "applied", "csr", "x"])
 
 
+@pytest.mark.slow
 @given(st.dictionaries(_members, _json))
 def test_any_json_is_a_message_or_an_error(plain: dict[str, object]) -> None:
     data = json.dumps(plain).encode()

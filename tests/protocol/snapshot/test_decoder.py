@@ -110,6 +110,7 @@ def test_the_same_host_in_two_tables_with_a_memo() -> None:
     assert read(encode(snapshot, memo)).route_tables == snapshot.route_tables
 
 
+@pytest.mark.slow
 def test_memos_change_nothing_but_the_work() -> None:
     encode_memo, decode_memo = EncodeMemo(), DecodeMemo()
     first = wide(200)

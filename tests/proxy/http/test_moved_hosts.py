@@ -17,6 +17,7 @@ SERVICES = (
 )
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("host", "address", "closes"),
     [

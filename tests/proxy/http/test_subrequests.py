@@ -58,6 +58,7 @@ async def test_a_missing_mirror_is_in_the_log(nursery, autojump_clock, caplog):
     assert outcomes(proxy) == {"failed": 3}
 
 
+@pytest.mark.slow
 async def test_several_mirrors_have_their_own_shares(nursery, autojump_clock):
     proxy, _ = await with_backend(nursery, copying(Mirror("b", Percent(500_000)), Mirror("c", Percent(100_000))))
     b, c = await proxy.upstream(B), await proxy.upstream(C)

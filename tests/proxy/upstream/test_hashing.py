@@ -51,6 +51,7 @@ async def started(nursery, snapshot: Snapshot) -> RunningProxy:
     return await RunningProxy.start(nursery, snapshot, backends=HOSTS)
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     "table", [Hashing(header="x-user"), Hashing(header="x-user", table=HashTable.MAGLEV, size=101)]
 )
@@ -200,6 +201,7 @@ class HashCounter(trio.abc.Instrument):
         self.steps.append(0)
 
 
+@pytest.mark.slow
 def test_a_large_ring_is_sorted_in_small_steps(monkeypatch) -> None:
     sorted_in_step: Counter[int] = Counter()
     step = 0
@@ -253,6 +255,7 @@ async def test_the_first_request_to_a_name_waits_for_its_table(nursery, autojump
     assert max(hashes.steps) <= 100
 
 
+@pytest.mark.slow
 async def test_whoever_is_called_need_not_wait_for_the_tables_of_others(nursery, autojump_clock) -> None:
     names = [f"c{at}" for at in range(20)]
     clusters = [cluster(name, hashing=Hashing(header="x-user")) for name in names]

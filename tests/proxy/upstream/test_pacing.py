@@ -54,6 +54,7 @@ async def burst(proxy):
     return [each.status for each in answers], trio.current_time() - began
 
 
+@pytest.mark.slow
 async def test_a_burst_shares_a_few_connections(nursery, autojump_clock):
     tls = TimedTls(cpu=0.003)
     proxy, _ = await start(nursery, tls, delay=0.004)
@@ -75,6 +76,7 @@ async def test_requests_that_need_their_own_connections_get_them_soon(
     assert seconds <= network + delay + 0.08
 
 
+@pytest.mark.slow
 async def test_the_pool_of_a_distant_endpoint_grows_while_its_connections_become_free(nursery, autojump_clock):
     tls = TimedTls()
     proxy, _ = await start(nursery, tls, delay=0.008)
@@ -83,6 +85,7 @@ async def test_the_pool_of_a_distant_endpoint_grows_while_its_connections_become
     assert (await burst(proxy))[1] < 0.16
 
 
+@pytest.mark.slow
 async def test_hung_handshakes_delay_no_request(nursery, autojump_clock):
     proxy, _ = await start(nursery, TimedTls(hung=2 * INITIAL_HANDSHAKES))
     statuses, seconds = await burst(proxy)
@@ -90,6 +93,7 @@ async def test_hung_handshakes_delay_no_request(nursery, autojump_clock):
     assert seconds < 0.05
 
 
+@pytest.mark.slow
 async def test_a_dead_endpoint_costs_one_connect_timeout(nursery, autojump_clock):
     limits = ProxyLimits(endpoint_wait=0)
     proxy, _ = await with_backend(nursery, snapshot(A, connect_timeout=2.0), tls=TimedTls(hung=math.inf), limits=limits)

@@ -228,6 +228,7 @@ async def test_a_large_upload_counts_once_at_a_sidecar(nursery, autojump_clock, 
         ] == ["1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("http2", [False, True])
 async def test_a_large_upload_waits_for_the_answer_of_a_busy_sidecar(nursery, autojump_clock, http2):
     pair = SidecarPair(ProxyLimits(endpoint_wait=WAIT, replay_bytes=1000))

@@ -145,7 +145,8 @@ def tasks() -> int:
 def objects() -> Counter[str]:
     """What a proxy has in memory, by type, but for metrics: there is one for every way in which requests may end."""
     gc.collect()
-    kinds = [kind for kind in map(type, gc.get_objects()) if kind.__module__.startswith(("meshd.", "trio."))]
+    # `__module__` is not a string in some types of extension modules.
+    kinds = [kind for kind in map(type, gc.get_objects()) if str(kind.__module__).startswith(("meshd.", "trio."))]
     return Counter(kind.__qualname__ for kind in kinds if not kind.__module__.startswith("meshd.telemetry"))
 
 

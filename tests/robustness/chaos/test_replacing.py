@@ -50,6 +50,7 @@ async def test_three_versions_follow_each_other(nursery, autojump_clock, protoco
     assert len(fleet.caller.engine.upstreams["ratings"].leaving) == 0
 
 
+@pytest.mark.slow
 async def test_a_name_that_fails_and_changes_under_load(nursery, autojump_clock) -> None:
     names = StaticResolver({"api": ["10.0.0.1"]})
     snapshot = gateway_to("api:80", retry=RetryPolicy(), discovery=Discovery.DNS)

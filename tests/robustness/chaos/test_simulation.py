@@ -37,8 +37,9 @@ def check_each(seeds, *, sockets):
     assert successes > len(seeds) / 4
 
 
-def test_fixed_seeds():
-    check_seeds(0, 8)
+@pytest.mark.parametrize(("first", "count"), [(0, 2), pytest.param(2, 6, marks=pytest.mark.slow)])
+def test_fixed_seeds(first, count):
+    check_seeds(first, count)
 
 
 @pytest.mark.slow

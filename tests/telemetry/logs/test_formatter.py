@@ -166,6 +166,7 @@ EXCHANGES = st.builds(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(EXCHANGES)
 def test_the_quick_line_is_the_general_one(exchange: Exchange) -> None:

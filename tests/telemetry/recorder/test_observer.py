@@ -116,6 +116,7 @@ class Load:
         return [int(entry.request_id) for entry in entries(self.recorder)]
 
 
+@pytest.mark.slow
 def test_of_more_than_there_is_time_to_ask_for_the_first_of_a_second_and_the_last_are_kept() -> None:
     load = Load()
     load.come(40)
@@ -141,6 +142,7 @@ def test_the_newest_are_all_there_when_somebody_looks_or_traffic_pauses() -> Non
     assert load.kept[0] == 7777777
 
 
+@pytest.mark.slow
 def test_what_went_wrong_outlives_what_went_well() -> None:
     load = Load()
     load.come(1, failed=[7])
@@ -150,6 +152,7 @@ def test_what_went_wrong_outlives_what_went_well() -> None:
     assert min(load.kept) == 8
 
 
+@pytest.mark.slow
 def test_where_much_goes_wrong_it_is_kept_like_all_else() -> None:
     load = Load()
     for second in range(20):

@@ -121,6 +121,7 @@ def test_clusters() -> None:
     assert summaries(check_mesh_networks, mesh("rootNamespace: istio-system")) == []
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize(
     ("port", "good"),
     [

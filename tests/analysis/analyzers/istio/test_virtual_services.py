@@ -206,6 +206,7 @@ def test_single_hosts_that_no_gateway_serves() -> None:
     assert summaries(hosts_without_gateway, with_mesh, gateway("a.example.com")) == []
 
 
+@pytest.mark.fast_sample(6)
 @pytest.mark.parametrize(
     ("one", "two", "conflict"),
     [

@@ -70,6 +70,7 @@ CASES = {
 }  # fmt: skip
 
 
+@pytest.mark.fast_sample(8)
 @pytest.mark.parametrize("case", CASES)
 def test_findings(case: str) -> None:
     text, expected = CASES[case]

@@ -35,6 +35,7 @@ def deployment(labels: dict[str, str]) -> str:
     return guard("apps/v1", "Deployment", {"template": {"metadata": {"labels": labels}}})
 
 
+@pytest.mark.fast_sample(7)
 @pytest.mark.parametrize(
     ("text", "found"),
     [

@@ -106,6 +106,7 @@ def test_the_root_namespace_is_never_closed() -> None:
     assert "allow-nothing" not in propose("policies", config, calls, "").text
 
 
+@pytest.mark.slow
 def test_another_service_of_the_same_workloads() -> None:
     other = SERVICE.replace("name: reviews", "name: old").replace("app: reviews", "version: v1")
     kinds = [GET, attrs.evolve(path("/old"), service=GET.service.replace("reviews", "old"))]

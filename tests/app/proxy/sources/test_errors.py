@@ -47,6 +47,7 @@ def test_a_link_to_a_missing_directory_prevents_the_start(tmp_path):
     assert "the target of this link is missing" in error_of(tmp_path)
 
 
+@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize(("proxy", "text"), FILES)
 def test_another_proxy_is_named(tmp_path, proxy, text):
     (tmp_path / "gw.yaml").write_text(text)

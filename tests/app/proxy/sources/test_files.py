@@ -44,6 +44,7 @@ async def folder(tmp_path: Path, nursery: trio.Nursery) -> WatchedFolder:
     return made
 
 
+@pytest.mark.slow
 async def test_only_what_changes_is_compiled(folder: WatchedFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files, "compile_snapshot", compiled := Mock(wraps=files.compile_snapshot))
     reads: list[object] = []

@@ -18,6 +18,7 @@ from tests.support.builders.documents import documents
 from tests.support.builders.resources import joined, resource
 
 
+@pytest.mark.fast_sample(9)
 @pytest.mark.parametrize(
     ("number", "name", "app_protocol", "expected"),
     [

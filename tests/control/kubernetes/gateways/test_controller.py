@@ -146,6 +146,7 @@ async def test_gateways_do_not_compete_for_one_name(control: ControlPlane, autoj
     assert control.cluster.objects[SERVICE]["metadata"]["ownerReferences"][0]["name"] == "web"
 
 
+@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("status", "message", "reason", "words"),
     [

@@ -99,6 +99,7 @@ async def test_no_mesh_starts_without_its_services_and_policies(
     assert cluster.names == {*routes("a"), SECRET}
 
 
+@pytest.mark.slow
 async def test_a_server_that_sends_nothing_has_failed(cluster: RunningSource, autojump_clock: MockClock) -> None:
     await cluster.start()
     cluster.server.refuse |= {path.rpartition("/")[2]: 500 for path in PATHS.values()}

@@ -55,6 +55,7 @@ def test_a_match_that_nobody_fulfils(match: str, remedy: str) -> None:
     assert remedy in message
 
 
+@pytest.mark.fast_sample(8)
 @pytest.mark.parametrize(
     "match",
     [

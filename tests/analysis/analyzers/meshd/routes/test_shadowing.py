@@ -158,6 +158,7 @@ MATCHES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(MATCHES, MATCHES, ALPHABET, st.booleans(), st.booleans())
 def test_covering_is_never_wrong(
