@@ -11,6 +11,7 @@ from hashlib import sha256
 from tests.applications.scenarios import SCENARIOS
 from tests.applications.topologies import STACKS
 from tests.support.servers.docker import UNPACKED
+from tests.support.system.paths import locked
 from tools.artefacts.pythons import apt_sources
 
 SUITE = "trixie"
@@ -22,8 +23,9 @@ def root_archive(packages):
     """A tar archive with these packages. The first call builds it, which takes minutes."""
     names = ",".join(sorted({*TOOLS, *packages}))
     archive = UNPACKED.with_name(f"applications-{SUITE}-{sha256(names.encode()).hexdigest()[:12]}.tar")
-    if not archive.exists():
-        archive.parent.mkdir(parents=True, exist_ok=True)
+    with locked(archive):
+        if archive.exists():
+            return archive
         incomplete = archive.with_suffix(".part.tar")
         options = ["--quiet", "--variant=essential", "--dpkgopt=force-unsafe-io", f"--include={names}"]
         options += ["--dpkgopt=path-exclude=/usr/share/locale/*"]

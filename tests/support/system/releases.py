@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.support.system.paths import CACHE
+from tests.support.system.paths import CACHE, locked
 from tests.support.system.programs import output_of, run_command
 from tools.artefacts.archives import Member, files_below, tar
 
@@ -62,7 +62,9 @@ def released(commit: str, cache: Path) -> str:
 def built(commit: str, artefact: str) -> Path:
     """The directory with the ``deb`` or the ``image`` of an earlier release, built once with its own tools."""
     target = CACHE / f"release-{commit}-{artefact}"
-    if not (target / "SHA256SUMS").exists():
+    with locked(target):
+        if (target / "SHA256SUMS").exists():
+            return target
         shutil.rmtree(target, ignore_errors=True)
         with TemporaryDirectory() as clone:
             # This skips the test in a clone without the commit.
