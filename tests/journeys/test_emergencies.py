@@ -37,7 +37,6 @@ PAGE = ROOT / "docs/security/revoke-and-recover.md"
 SECRET = re.compile(rb"BEGIN [A-Z ]*PRIVATE KEY-----[^-]+|(?:local|meshd1\.\w+|meshdop1\.\w+)\.[\w-]{32,}")
 
 
-@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     "failed", ["store", "store and saved roots", pytest.param("compiler", marks=pytest.mark.slow), "download"]
 )

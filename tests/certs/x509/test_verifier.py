@@ -129,7 +129,6 @@ def check_accepted(chain: str, roots: str) -> None:
     handshake_sync(contexts.web_client(roots_pem=pem(roots)), server(chain), "a.test")
 
 
-@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize(("chain", "roots", "alone", "with_roots"), CASES, ids=IDS)
 def test_the_checks_agree_with_python(chain: str, roots: str, alone: str, with_roots: str) -> None:
     assert (findings(chain), findings(chain, roots)) == (alone, with_roots)

@@ -106,7 +106,6 @@ def test_the_table_is_consistent(tmp_path):
         assert row.name in listed_files(), "add it to restarts.md"
 
 
-@pytest.mark.fast_sample(9)
 @rows(KEPT_FILES)
 async def test_the_check_names_the_file_and_no_backup_or_copy_accepts_it(tmp_path, row):
     path, check, etcd = example_path(tmp_path, row), StateCheck(tmp_path), FakeEtcd()
@@ -126,7 +125,6 @@ async def test_the_check_names_the_file_and_no_backup_or_copy_accepts_it(tmp_pat
     assert check.lines() == []
 
 
-@pytest.mark.fast_sample(6)
 @rows([row for row in STATE_FILES if row.sharing is Sharing.SHARED and row.unreadable is not Unreadable.UNUSED])
 def test_a_replica_spreads_no_damage_and_gets_the_stored_file(tmp_path, row):
     path = example_path(tmp_path, row)

@@ -81,7 +81,6 @@ def test_no_python_object_reaches_a_script() -> None:
 FOREVER = "function() while true do end end"
 
 
-@pytest.mark.fast_sample(10)
 @pytest.mark.usefixtures("small_limits")
 @pytest.mark.parametrize(
     "body",

@@ -82,7 +82,6 @@ async def connect(nursery):
     return proxy, connection, received
 
 
-@pytest.mark.fast_sample(9)
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("client", CLIENTS)
 async def test_a_new_policy_applies_in_time(nursery, autojump_clock, client, change):
