@@ -1,20 +1,26 @@
 """Runs mutmut on the code that decides who gets in or can lose data, and lists the faults that no fast test notices.
 
 ``python -m tools.mutants [PATTERN...]``, for example with ``'meshd.policy.jwt.*'``. ``mutants.toml`` names the modules
-and the tests. This module adds four things to mutmut:
+and the tests. This module adds these things to mutmut:
 
 - Mutations that remove a check. mutmut only inverts conditions, and every test of the usual case notices that.
 - Mutations of properties, context managers and other functions with a decorator.
 - A test runner that collects the tests once. A new pytest session for each mutant would take most of the time.
 - An order of the tests. Hundreds of tests call a function, but most of them take the same way through it.
+- A check that a test has failed because of the mutant, and not by itself or because the machine is busy.
+- A record of the test that has caught each mutant. The result is kept until the function or that test changes.
 """
 
 from __future__ import annotations
 
 import collections
+import contextlib
 import difflib
+import filecmp
 import functools
+import hashlib
 import importlib
+import io
 import itertools
 import json
 import os
@@ -28,6 +34,7 @@ import tomllib
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from types import FrameType
+from typing import NamedTuple, NoReturn
 
 import libcst as cst
 import libcst.matchers as m
@@ -41,13 +48,13 @@ LISTS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 configuration._config_reader = lambda: LISTS["mutmut"].get
 
 # ruff: noqa: E402
-from mutmut.__main__ import cli
+from mutmut import __main__ as commands
 from mutmut.configuration import config, get_mutants_dir
 from mutmut.mutation import file_mutation, mutators
 from mutmut.mutation.data import MutantLineSpans, SourceFileMutationData
 from mutmut.runners.harness import ListAllTestsResult, TestRunner
 from mutmut.state import state
-from mutmut.utils.file_utils import change_cwd, walk_source_files
+from mutmut.utils.file_utils import change_cwd, walk_mutatable_files
 from mutmut.workers import isolation
 
 HARMLESS = {change for group in LISTS["harmless"] for change in group["mutants"].splitlines()}
@@ -56,6 +63,8 @@ MAX_CHEAP_TEST_TIME = 0.3
 """A test that needs more seconds runs after the others."""
 MAX_IDLE_TIME = 1.5
 """The seconds after which a test that uses no processor time counts as hanging. Fast tests do not sleep."""
+MAX_WAIT_TIME = 0.5
+"""A test that has waited for more seconds may have missed a real deadline, so it must fail twice."""
 NEARBY_LINES = range(-1, 4)
 """The lines around a change whose instructions show which way a test takes there."""
 ORIGINAL = "__mutmut_orig"
@@ -66,6 +75,7 @@ ALL_LINES = ""
 SURVIVED = 0
 CAUGHT = 1
 NO_TESTS = 33
+SUSPICIOUS = 35
 TIMEOUT = 36
 
 TRUE, FALSE = cst.Name("True"), cst.Name("False")
@@ -249,18 +259,61 @@ def take_in_turn(tests: list[str], group: Callable[[str], object]) -> list[str]:
     return sorted(tests, key=lambda test: next(counters[group(test)]))
 
 
+class Failure(NamedTuple):
+    """The test at which the process of a mutant has ended, and its seconds with and without a processor."""
+
+    test: str
+    cpu_time: float
+    wait_time: float
+
+
+class Catches:
+    """The test that has last caught each mutant, with the hash of its file at that time."""
+
+    def __init__(self) -> None:
+        self.path = get_mutants_dir().resolve() / "catches.tsv"
+        self.by_function = collections.defaultdict(dict)
+        for line in self.path.read_text("utf-8").splitlines() if self.path.exists() else ():
+            mutant, test, digest = line.split("\t")
+            self.of_function(mutant)[mutant] = test, digest
+
+    def of_function(self, mutant: str) -> dict[str, tuple[str, str]]:
+        """The records for all mutants of the same function."""
+        return self.by_function[mutant.partition("__mutmut_")[0]]
+
+    def add(self, mutant: str, test: str) -> None:
+        digest = hash_file(test.partition("::")[0])
+        self.of_function(mutant)[mutant] = test, digest
+        with self.path.open("a", encoding="utf-8") as file:
+            print(mutant, test, digest, sep="\t", file=file)
+
+    def is_current(self, mutant: str) -> bool:
+        """Whether the test is unchanged, is still fast, and still calls the function."""
+        test, digest = self.of_function(mutant).get(mutant, ("", ""))
+        callers = state().tests_by_mangled_function_name.get(mutant.partition("__mutmut_")[0], ())
+        return test in callers and digest == hash_file(test.partition("::")[0])
+
+
+@functools.cache
+def hash_file(path: str) -> str:
+    """The hash of the copy that this run uses."""
+    return hashlib.sha256((get_mutants_dir() / path).read_bytes()).hexdigest()[:16]
+
+
 class SessionRunner(TestRunner):
     """Runs tests in one pytest session, which the process of each mutant inherits."""
 
-    record: Path | None = None
-    """In the process of a mutant: the file with the tests that have caught mutants of its function."""
+    failure_file: int | None = None
+    """In a child process: the descriptor for its ``Failure``. It is opened early, because tests can break ``open``."""
 
     def prepare_main_test_run(self) -> None:
         with change_cwd(get_mutants_dir()):
-            options = ["-qq", "--capture=no", "--tb=native", "--timeout=30", "-p", "no:cacheprovider"]
+            options = ["-qq", "--capture=no", "--tb=native", "--timeout=120", "-p", "no:cacheprovider"]
             # A warning about the garbage of an earlier test would fail the first test of every mutant.
             options += ["-p", "no:unraisableexception", "--assert=plain"]
-            pytest_config = _prepareconfig([*options, *config().pytest_add_cli_args_test_selection], [self])
+            # With a seed, a test has the same order of tasks with and without a mutant.
+            options += ["--trio-seed=0", "-m", "not slow"]
+            pytest_config = _prepareconfig([*options, *LISTS["tests"]["paths"]], [self])
             pytest_config._do_configure()
             self.session = pytest.Session.from_config(pytest_config)
             pytest_config.hook.pytest_sessionstart(session=self.session)
@@ -272,10 +325,11 @@ class SessionRunner(TestRunner):
         if self.session.testsfailed:
             sys.exit("The tests cannot be collected. Run `make test` first.")
         self.items = {item.nodeid: item for item in self.session.items if not item.get_closest_marker("xfail")}
-        pytest_config._tmp_path_factory.getbasetemp()
+        self.children = pytest_config._tmp_path_factory.mktemp("m")
         self.ways = Ways()
-        self.killers = get_mutants_dir().resolve() / "killers"
-        self.killers.mkdir(exist_ok=True)
+        self.catches = Catches()
+        self.suspects: dict[str, str] = {}
+        """For a mutant that runs again: the test that has failed."""
         for test in {item.function for item in self.session.items if hasattr(item.function, "hypothesis")}:
             # The search for the smallest failing example takes seconds.
             phases = (Phase.explicit, Phase.generate)
@@ -287,35 +341,41 @@ class SessionRunner(TestRunner):
         return "", "", ""
 
     @pytest.hookimpl(tryfirst=True)
-    def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo) -> None:
+    def pytest_runtest_makereport(self, call: pytest.CallInfo) -> None:
         """End the process of a mutant at its first failure, because the report would take longer than the test."""
-        if (
-            self.record is not None
-            and call.excinfo is not None
-            and not call.excinfo.errisinstance(pytest.skip.Exception)
-        ):
-            with self.record.open("a", encoding="utf-8") as file:
-                print(item.nodeid, file=file)
-            os._exit(CAUGHT)
+        if self.failure_file and call.excinfo and not call.excinfo.errisinstance(pytest.skip.Exception):
+            self.exit_with_failure(CAUGHT)
+
+    def exit_with_failure(self, exit_code: int) -> NoReturn:
+        """End a child process, and tell the parent which test was running."""
+        test, started, cpu_before = self.running
+        cpu_time = time.process_time() - cpu_before
+        failure = Failure(test, cpu_time, os.times().elapsed - started - cpu_time)
+        os.write(self.failure_file, json.dumps(failure).encode())
+        os._exit(exit_code)
 
     def list_all_tests(self) -> ListAllTestsResult:
-        if state().old_function_hashes != state().current_function_hashes:
-            # mutmut records only new tests again. But a new function has no tests yet, and a changed one has other lines.
-            state().duration_by_test.clear()
-            state().tests_by_mangled_function_name.clear()
-            for path in self.ways.directory.iterdir():
-                path.unlink()
+        # mutmut records only new tests again. But a new function has no tests yet, and a changed one has other lines.
+        old, callers = state().old_function_hashes, state().tests_by_mangled_function_name
+        for function, digest in state().current_function_hashes.items():
+            if old.get(function) != digest:
+                (self.ways.directory / function).unlink(missing_ok=True)
+                for test in callers.pop(function, None) or self.items:
+                    state().duration_by_test.pop(test, None)
         return ListAllTestsResult(ids=set(self.items))
 
     def run_stats(self, *, tests: Iterable[str]) -> int:
         """Record the functions that each test calls, and its processor time."""
-        for test in sorted(tests) or self.items:
+        tests = set(tests or self.items)
+        for callers in state().tests_by_mangled_function_name.values():
+            callers.difference_update(tests)
+        for test in filter(tests.__contains__, self.items):
             clear_caches()
             state()._stats.clear()
             started = time.process_time()
             if not self.ways.record(test, self.passes):
                 print(f"{test} fails without a mutant, so it is not used.", file=sys.__stderr__)
-                state()._stats.clear()
+                continue
             state().duration_by_test[test] = time.process_time() - started
             for function in state()._stats:
                 state().tests_by_mangled_function_name[function].add(test)
@@ -332,11 +392,9 @@ class SessionRunner(TestRunner):
 
     def run_tests(self, *, mutant_name: str, tests: Iterable[str]) -> int:
         """Run the tests that called the function, the most promising first, until one fails."""
-        if find_entries(mutant_name):
-            return SURVIVED
         function = mutant_name.partition("__mutmut_")[0]
-        record = self.record = self.killers / function
-        killers = record.read_text("utf-8").splitlines() if record.exists() else []
+        catches = {mutant: test for mutant, (test, _) in self.catches.of_function(mutant_name).items()}
+        killers = set(catches.values())
         *folders, module = function.split(".")[1:-1]
         folder = "/".join(["tests", *folders])
         nearest = f"{folder}/test_{module}"
@@ -347,16 +405,36 @@ class SessionRunner(TestRunner):
             distance = not is_near, folder not in test, "/security/" not in test
             return state().duration_by_test[test] > MAX_CHEAP_TEST_TIME, test not in killers, *distance
 
-        # pytest lists this directory for each test, so it must not collect the directories of all mutants.
-        temporary = self.session.config._tmp_path_factory
-        temporary._basetemp = Path(tempfile.mkdtemp(dir=temporary.getbasetemp()))
-        signal.signal(signal.SIGPROF, lambda *_: os._exit(TIMEOUT))
-        threading.Thread(target=exit_when_idle, daemon=True).start()
+        self.prepare_child(mutant_name)
+        if (first := self.suspects.get(mutant_name) or catches.get(mutant_name)) in tests:
+            self.run_in_child(first)
         # The sort is stable, and mutmut passes the fastest tests first.
         for test in self.ways.order(mutant_name, sorted(tests, key=rank)):
-            signal.setitimer(signal.ITIMER_PROF, 0.4 + 2 * state().duration_by_test[test])
-            self.passes(test)
+            self.run_in_child(test)
         return SURVIVED
+
+    def prepare_child(self, name: str) -> None:
+        """Let this process end as soon as a test fails or hangs."""
+        self.failure_file = os.open(self.children / name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        # pytest lists this directory for each test, so it must not collect the directories of all mutants.
+        self.session.config._tmp_path_factory._basetemp = Path(tempfile.mkdtemp(prefix="", dir=self.children))
+        signal.signal(signal.SIGPROF, lambda *_: self.exit_with_failure(TIMEOUT))
+        threading.Thread(target=self.exit_when_idle, daemon=True).start()
+
+    def run_in_child(self, test: str, extra_cpu_time: float = 0.4) -> None:
+        """Return only if the test passes."""
+        self.running = test, os.times().elapsed, time.process_time()
+        signal.setitimer(signal.ITIMER_PROF, extra_cpu_time + 2 * state().duration_by_test[test])
+        self.passes(test)
+        signal.setitimer(signal.ITIMER_PROF, 0)
+
+    def exit_when_idle(self) -> None:
+        """End the process of a mutant that makes a test wait forever."""
+        while True:
+            before = time.process_time()
+            time.sleep(MAX_IDLE_TIME)  # noqa: TID251 - This is a thread of its own.
+            if time.process_time() - before < 0.005 and not may_be_starved():
+                self.exit_with_failure(CAUGHT)
 
     def passes(self, test: str) -> bool:
         failures = self.session.testsfailed
@@ -365,19 +443,127 @@ class SessionRunner(TestRunner):
         return self.session.testsfailed == failures
 
 
-def exit_when_idle() -> None:
-    """End the process of a mutant that makes a test wait forever."""
-    while True:
-        before = time.process_time()
-        time.sleep(MAX_IDLE_TIME)  # noqa: TID251 - This is a thread of its own.
-        if time.process_time() - before < 0.005:
-            os._exit(TIMEOUT)
+def may_be_starved() -> bool:
+    """Whether another thread waits for a processor or a disk, or a child process still runs."""
+    for thread in Path("/proc/self/task").glob("*"):
+        with contextlib.suppress(OSError):
+            status = (thread / "stat").read_text("utf-8").rpartition(")")[2].split()[0]
+            if status in "RD" and int(thread.name) != threading.get_native_id():
+                return True
+    try:
+        return os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
+    except ChildProcessError:
+        return False
+
+
+class ConfirmingRunner(isolation.ForkRunner):
+    """Starts the processes of mutants, and repeats those whose failure may have another cause."""
+
+    def __init__(self, **options: object) -> None:
+        super().__init__(**options)
+        self.submitted: dict[str, tuple] = {}
+        self.clean_times: dict[str, float | None] = {}
+        """The processor time of a test in a child process without a mutant; None if it fails there."""
+
+    def submit(self, mutant: str, tests: list[str], *limits: float) -> None:
+        self.submitted[mutant] = tests, *limits
+        usable = [test for test in tests if self.clean_times.get(test, 0) is not None]
+        super().submit(mutant, [] if find_entries(mutant) else usable, *limits)
+
+    def wait_for_result(self) -> isolation.MutantResult:
+        while True:
+            result = super().wait_for_result()
+            mutant = result.mutant_name
+            arguments = self.submitted.pop(mutant)
+            if result.exit_code not in (CAUGHT, TIMEOUT):
+                return result
+            try:
+                failure = Failure(*json.loads((self.test_runner.children / mutant).read_bytes()))
+            except (OSError, ValueError):
+                return isolation.MutantResult(mutant_name=mutant, exit_code=SUSPICIOUS, duration=result.duration)
+            if self.confirm(mutant, failure, result.exit_code):
+                self.test_runner.catches.add(mutant, failure.test)
+                return result
+            self.test_runner.suspects[mutant] = failure.test
+            self.submit(mutant, *arguments)
+
+    def confirm(self, mutant: str, failure: Failure, exit_code: int) -> bool:
+        """Whether the mutant is the cause of a failure."""
+        if failure.test not in self.clean_times:
+            self.clean_times[failure.test] = self.run_without_mutant(failure.test)
+        if (clean_time := self.clean_times[failure.test]) is None:
+            return False
+        if exit_code == TIMEOUT:
+            return failure.cpu_time > 2 * clean_time
+        return failure.wait_time < MAX_WAIT_TIME or self.test_runner.suspects.get(mutant) == failure.test
+
+    def run_without_mutant(self, test: str) -> float | None:
+        """A test that has passed once can still fail in its second run, or after a fork."""
+        if (pid := os.fork()) == 0:
+            try:
+                sys.stdout = sys.stderr = io.StringIO()
+                self.test_runner.prepare_child("clean")
+                self.test_runner.run_in_child(test, extra_cpu_time=10)
+                os._exit(SURVIVED)
+            finally:
+                os._exit(SUSPICIOUS)
+        _, status, usage = os.wait4(pid, 0)
+        if status:
+            print(f"\n{test} fails in a child process without a mutant, so it is not used.")
+            return None
+        cpu_time = usage.ru_utime + usage.ru_stime
+        # The time limit of later attempts follows from this.
+        state().duration_by_test[test] = max(state().duration_by_test[test], cpu_time)
+        return cpu_time
+
+
+def remove_outdated_copies() -> None:
+    """Delete the copies of deleted and changed files. mutmut would keep them, and run tests that no longer exist."""
+    directory = get_mutants_dir()
+    for folder in (*config().source_paths, *config().also_copy):
+        for copy in list((directory / folder).rglob("*")):
+            if copy.is_dir() or copy.suffix in (".pyc", ".meta", ".spans", ".input"):
+                continue
+            source = copy.relative_to(directory)
+            if not source.is_file() or (copy.suffix != ".py" and not filecmp.cmp(source, copy, shallow=False)):
+                copy.unlink()
+
+
+def mutate_if_changed(mutate: Callable, source: Path, output: Path) -> commands.FileMutationResult:
+    """Decide by content whether a mutated file is current. mutmut compares times, which a copy or a clone changes."""
+
+    def hash_input() -> str:
+        names = " ".join(sorted(ONLY_FUNCTIONS.get(str(source), ())))
+        return hashlib.sha256(source.read_bytes() + names.encode() + output.read_bytes()).hexdigest()
+
+    record, results = output.with_suffix(".input"), SourceFileMutationData(path=source)
+    # An interrupted run can leave the file with the results empty, and its mutants would then be omitted.
+    results.load()
+    is_current = results.exit_code_by_key and record.exists() and record.read_text("utf-8") == hash_input()
+    modified = source.stat().st_mtime + (1 if is_current else -1)
+    os.utime(output, (modified, modified))
+    result = mutate(source, output)
+    if result.error is None:
+        record.write_text(hash_input(), "utf-8")
+    return result
+
+
+def load_results(load_stats: Callable, runner: ConfirmingRunner, **options: object) -> None:
+    """Keep only the results of harmless mutants, and of those that a current test has caught."""
+
+    def is_outdated(mutant: str, exit_code: int) -> bool:
+        if exit_code in (CAUGHT, TIMEOUT):
+            return not runner.test_runner.catches.is_current(mutant)
+        return not find_entries(mutant)
+
+    load_stats(runner, **options)
+    commands._reset_mutant_results(is_outdated)
 
 
 @functools.cache
 def find_caches() -> list[functools._lru_cache_wrapper]:
     """The memoized functions of the mutated modules."""
-    names = [".".join(path.with_suffix("").parts) for path in walk_source_files() if config().should_mutate(path)]
+    names = [".".join(path.with_suffix("").parts) for path in walk_mutatable_files()]
     values = [value for name in names if name in sys.modules for value in vars(sys.modules[name]).values()]
     return [value for value in values if isinstance(value, functools._lru_cache_wrapper)]
 
@@ -417,41 +603,54 @@ def find_entries(mutant: str) -> set[str]:
     return HARMLESS & {change, change.partition(":")[0]}
 
 
-def report() -> int:
+def report(*, is_whole: bool) -> int:
     """Print the mutants that survived and are not listed, and the entries that match none. Returns their number."""
     counts, unused = collections.Counter(), set(HARMLESS)
-    for path in sorted(filter(config().should_mutate, walk_source_files())):
+    for path in sorted(walk_mutatable_files()):
         results = SourceFileMutationData(path=path)
         results.load()
         functions = {name[2:].rpartition("ǁ")[2] for name in results.hash_by_function_name}
         unused |= {f"{path} {name}" for name in ONLY_FUNCTIONS.get(str(path), set()) - functions}
         for mutant, exit_code in results.exit_code_by_key.items():
-            if exit_code not in (SURVIVED, NO_TESTS, None):
+            if exit_code in (CAUGHT, TIMEOUT):
                 counts["caught"] += 1
             elif entries := find_entries(mutant):
                 counts["harmless"] += 1
                 unused -= entries
             elif exit_code is None:
                 counts["not tried"] += 1
+            elif exit_code not in (SURVIVED, NO_TESTS):
+                counts["crashed"] += 1
+                print(f"The process ended with status {exit_code}, but no test failed: {describe_change(mutant)}")
             else:
                 counts["survived"] += 1
                 print(describe_change(mutant))
     for entry in sorted(unused):
         print(f"Remove or correct this entry of mutants.toml: {entry}")
     print(", ".join(f"{count} {result}" for result, count in counts.most_common()))
-    return counts["survived"] + len(unused)
+    return counts["survived"] + counts["crashed"] + len(unused) + (counts["not tried"] if is_whole else 0)
 
 
 def main() -> None:
     """Run the mutants that match the arguments, or all that have no result yet."""
+    patterns = sys.argv[1:]
     mutators.mutation_operators.extend(OPERATORS)
     file_mutation.MutationVisitor = Visitor
     file_mutation.create_mutations = functools.partial(select_mutations, file_mutation.create_mutations)
     arrange = file_mutation.function_trampoline_arrangement
     file_mutation.function_trampoline_arrangement = functools.partial(arrange_function, arrange)
     isolation.PytestRunner = SessionRunner
-    cli(["run", *sys.argv[1:]], standalone_mode=False)
-    sys.exit(1 if report() else 0)
+    isolation.ForkRunner = ConfirmingRunner
+    # mutmut never cancels this timeout, so its signal could reach a later process with the same ID.
+    isolation.register_timeout = lambda **_: None
+    commands.create_mutants_for_file = functools.partial(mutate_if_changed, commands.create_mutants_for_file)
+    commands.collect_or_load_stats = functools.partial(load_results, commands.collect_or_load_stats)
+    # mutmut would discard the results of every function that a changed test calls.
+    commands._reset_results_for_test_changes = lambda *_: None
+    remove_outdated_copies()
+    # The process of a mutant that hangs needs no processor.
+    commands.cli(["run", f"--max-children={2 * os.cpu_count()}", *patterns], standalone_mode=False)
+    sys.exit(1 if report(is_whole=not patterns) else 0)
 
 
 if __name__ == "__main__":

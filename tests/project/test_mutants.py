@@ -20,8 +20,7 @@ def mutated_modules() -> dict[str, set[str]]:
 
 
 def test_the_paths_exist():
-    tests = [each for each in MUTMUT["pytest_add_cli_args_test_selection"] if "/" in each]
-    patterns = [*MUTMUT["only_mutate"], *MUTMUT["also_copy"], *tests]
+    patterns = [*MUTMUT["only_mutate"], *MUTMUT["also_copy"], *LISTS["tests"]["paths"]]
     assert [pattern for pattern in patterns if not any(ROOT.glob(pattern))] == []
 
 
