@@ -35,6 +35,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from types import FrameType
 from typing import NamedTuple, NoReturn
+from unittest import mock
 
 import libcst as cst
 import libcst.matchers as m
@@ -357,10 +358,13 @@ class SessionRunner(TestRunner):
     def list_all_tests(self) -> ListAllTestsResult:
         # mutmut records only new tests again. But a new function has no tests yet, and a changed one has other lines.
         old, callers = state().old_function_hashes, state().tests_by_mangled_function_name
+        by_module = collections.defaultdict(set)
+        for function, tests in callers.items():
+            by_module[function.rpartition(".")[0]] |= tests
         for function, digest in state().current_function_hashes.items():
             if old.get(function) != digest:
                 (self.ways.directory / function).unlink(missing_ok=True)
-                for test in callers.pop(function, None) or self.items:
+                for test in callers.pop(function, None) or by_module[function.rpartition(".")[0]] or self.items:
                     state().duration_by_test.pop(test, None)
         return ListAllTestsResult(ids=set(self.items))
 
@@ -384,6 +388,11 @@ class SessionRunner(TestRunner):
         return 0
 
     def run_clean_tests(self, *, tests: Iterable[str]) -> int:  # noqa: ARG002 - `run_stats` has seen them pass.
+        """Run one test of each file. Otherwise each child process would repeat the work of a first call."""
+        cheap = [test for test, seconds in state().duration_by_test.items() if seconds < MAX_CHEAP_TEST_TIME / 3]
+        for test in {test.partition("::")[0]: test for test in cheap}.values():
+            self.passes(test)
+        clear_caches()
         return 0
 
     def run_forced_fail(self) -> int:
@@ -417,7 +426,11 @@ class SessionRunner(TestRunner):
         """Let this process end as soon as a test fails or hangs."""
         self.failure_file = os.open(self.children / name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         # pytest lists this directory for each test, so it must not collect the directories of all mutants.
-        self.session.config._tmp_path_factory._basetemp = Path(tempfile.mkdtemp(prefix="", dir=self.children))
+        directory = Path(tempfile.mkdtemp(prefix="", dir=self.children))
+        self.session.config._tmp_path_factory._basetemp = directory
+        # With a shared file, a bug that one mutant reports would fail a test of another.
+        with mock.patch.object(tempfile, "tempdir", str(directory)):
+            self.session.config.pluginmanager.get_plugin("tests.support.bugs").pytest_configure(self.session.config)
         signal.signal(signal.SIGPROF, lambda *_: self.exit_with_failure(TIMEOUT))
         threading.Thread(target=self.exit_when_idle, daemon=True).start()
 
@@ -515,6 +528,12 @@ class ConfirmingRunner(isolation.ForkRunner):
         # The time limit of later attempts follows from this.
         state().duration_by_test[test] = max(state().duration_by_test[test], cpu_time)
         return cpu_time
+
+
+def print_progress(print_stats: Callable, calls: Iterator[int], results: dict, *, force_output: bool = False) -> None:
+    """Count the results only now and then, because that takes longer than most tests."""
+    if force_output or next(calls) % 100 == 0:
+        print_stats(results, force_output=True)
 
 
 def remove_outdated_copies() -> None:
@@ -647,6 +666,7 @@ def main() -> None:
     commands.collect_or_load_stats = functools.partial(load_results, commands.collect_or_load_stats)
     # mutmut would discard the results of every function that a changed test calls.
     commands._reset_results_for_test_changes = lambda *_: None
+    commands.print_stats = functools.partial(print_progress, commands.print_stats, itertools.count())
     remove_outdated_copies()
     # The process of a mutant that hangs needs no processor.
     commands.cli(["run", f"--max-children={2 * os.cpu_count()}", *patterns], standalone_mode=False)
