@@ -13,6 +13,7 @@ and the tests. This module adds these things to mutmut:
 
 from __future__ import annotations
 
+import ast
 import collections
 import contextlib
 import difflib
@@ -25,6 +26,7 @@ import itertools
 import json
 import os
 import pkgutil
+import re
 import signal
 import sys
 import tempfile
@@ -269,7 +271,7 @@ class Failure(NamedTuple):
 
 
 class Catches:
-    """The test that has last caught each mutant, with the hash of its file at that time."""
+    """The test that has last caught each mutant, with its hash at that time."""
 
     def __init__(self) -> None:
         self.path = get_mutants_dir().resolve() / "catches.tsv"
@@ -283,7 +285,7 @@ class Catches:
         return self.by_function[mutant.partition("__mutmut_")[0]]
 
     def add(self, mutant: str, test: str) -> None:
-        digest = hash_file(test.partition("::")[0])
+        digest = hash_test(function_of(test))
         self.of_function(mutant)[mutant] = test, digest
         with self.path.open("a", encoding="utf-8") as file:
             print(mutant, test, digest, sep="\t", file=file)
@@ -292,13 +294,37 @@ class Catches:
         """Whether the test is unchanged, is still fast, and still calls the function."""
         test, digest = self.of_function(mutant).get(mutant, ("", ""))
         callers = state().tests_by_mangled_function_name.get(mutant.partition("__mutmut_")[0], ())
-        return test in callers and digest == hash_file(test.partition("::")[0])
+        return test in callers and digest == hash_test(function_of(test))
 
 
 @functools.cache
-def hash_file(path: str) -> str:
-    """The hash of the copy that this run uses."""
-    return hashlib.sha256((get_mutants_dir() / path).read_bytes()).hexdigest()[:16]
+def read_statements(path: str) -> dict[str, str]:
+    """The code of a test file, by the name that it defines. Code that may concern every test has the name ""."""
+    statements = collections.defaultdict(str)
+    text = (get_mutants_dir() / path).read_text("utf-8")
+    lines = text.split("\n")
+    for node in ast.parse(text).body:
+        first_line = min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
+        code = "\n".join(lines[first_line - 1 : node.end_lineno])
+        match node:
+            case ast.Import() | ast.ImportFrom():
+                pass
+            case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.ClassDef(name) | ast.Assign([ast.Name(name)]):
+                statements["" if "autouse" in code or name == "pytestmark" else name] += code
+            case _:
+                statements[""] += code
+    return dict(statements)
+
+
+@functools.cache
+def hash_test(test: str) -> str:
+    """The hash of a test function, and of the tables, fixtures and helpers that it uses from its own file."""
+    path, function, *_ = test.split("::")
+    statements, used, names = read_statements(path), set(), {"", function}
+    while names := (names & statements.keys()) - used:
+        used |= names
+        names = {word for name in names for word in re.findall(r"\w+", statements[name])}
+    return hashlib.sha256("".join(statements[name] for name in sorted(used)).encode()).hexdigest()[:16]
 
 
 class SessionRunner(TestRunner):
