@@ -294,3 +294,10 @@ def test_only_a_jump_makes_an_unnoted_rule_one_of_meshd() -> None:
 @pytest.mark.parametrize(("flag", "jumps"), [("-j", True), ("-g", True), ("--comment", False)])
 def test_a_goto_counts_as_a_jump(flag, jumps):
     assert _jumps_to_meshd(f"-A OUTPUT {flag} {PREFIX}OUTPUT") == jumps
+
+
+@pytest.mark.parametrize("server", ["10.0.0.53", "fd00::53"])
+def test_dns_is_captured_only_in_the_family_of_its_server(server: str) -> None:
+    lines = plan(CaptureConfig(dns=True, dns_servers=(server,))).texts[0].splitlines()
+    for jump in ("-A ISTIO_OUTPUT -j ISTIO_OUTPUT_DNS", "-A PREROUTING -j ISTIO_INBOUND"):
+        assert (jump in lines) == ("." in server)

@@ -21,6 +21,7 @@ from meshd.envoy.tls import (
     names_of_mesh,
     secret,
     secrets_of,
+    trust_source,
     web_client_socket,
 )
 from meshd.errors import ConfigError, IdentityError
@@ -262,3 +263,15 @@ def test_only_tls_that_verifies_needs_roots():
 @pytest.mark.parametrize("mode", [TlsMode.ISTIO_MUTUAL, TlsMode.AUTO])
 def test_a_client_in_the_mesh_shows_the_certificate_of_its_workload(mode):
     assert certificate_of_client(UpstreamTls(mode)) == WORKLOAD
+
+
+def test_envoy_gets_the_content_of_a_certificate_file_that_was_read() -> None:
+    name = "file-cert:/c~/k"
+    found = secret(name, None, {name: HELD["kubernetes://web"]})
+    assert "inline_string" in found["tls_certificate"]["private_key"]
+    assert trust_source(name) is None
+
+
+def test_the_lists_among_the_system_s_roots_stay() -> None:
+    found = secret("file-root:system|servers", None, {}, system_trust=lambda: TrustMaterial(ROOT, LIST))
+    assert LIST in found["validation_context"]["trusted_ca"]["inline_string"]

@@ -280,3 +280,11 @@ async def test_a_failed_or_ended_connection_accepts_no_data(nursery, autojump_cl
     for step in (buffer.send(b"a"), buffer.send_eof()):
         with trio.fail_after(1), pytest.raises(ConnectionLost):
             await step
+
+
+async def test_a_failure_while_data_is_held_resets_the_connection(socket_pair) -> None:
+    one, other = await socket_pair()
+    for _ in range(2):
+        one._outgoing.abort(RuntimeError())
+    with pytest.raises(ConnectionLost):
+        await other.receive()

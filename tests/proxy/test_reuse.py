@@ -21,6 +21,7 @@ from meshd.net.address import Address, is_loopback
 from meshd.net.memory import MemoryNetwork
 from meshd.net.tcp import socket_of
 from meshd.protocol.snapshot.cluster import RemoteNetwork
+from meshd.protocol.snapshot.listener import FilterChainMatch
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.downstream import reuse as downstream
 from meshd.proxy.limits import ProxyLimits
@@ -429,3 +430,18 @@ async def test_a_proxy_stops_with_its_last_stream(sidecars, name, ending, autoju
     assert await both(getattr(sidecars.proxies[name].engine, ending), finish) == [None, [b"", b"query"]]
     assert trio.current_time() - started == pytest.approx(1)
     assert (sidecars.reused, await sidecars.count_connections()) == (1, 0)
+
+
+async def test_a_kept_connection_is_refused_when_no_chain_matches_any_more(sidecars, autojump_clock):
+    await sidecars.call()
+    before = snapshot("db", ON)
+    other = FilterChainMatch(server_names=("other",))
+    listeners = [
+        attrs.evolve(each, chains=(attrs.evolve(each.chains[0], match=other),))
+        if each.name == "virtualInbound"
+        else each
+        for each in before.listeners
+    ]
+    sidecars.proxies["db"].apply(attrs.evolve(before, listeners=tuple(listeners), version="other"))
+    await sidecars.expect_refusal()
+    assert sidecars.reused == 0

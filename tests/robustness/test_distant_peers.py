@@ -141,7 +141,6 @@ async def test_a_receiver_that_never_reads_gets_no_larger_window(nursery, autoju
     assert transfer.held <= MAX_HELD
 
 
-@pytest.mark.fast_sample(2)
 @both_ways
 @pytest.mark.parametrize(
     "settings",

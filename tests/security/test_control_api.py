@@ -188,3 +188,10 @@ async def test_a_ban_reaches_the_open_connections_of_sidecars(mesh: Mesh) -> Non
     assert (await client.ask("POST", "/v1/bans", ban, authorization=f"Bearer {credential}")).status == 200
     await mesh.sleep(15)
     assert (await mesh.workload("thief").call("GET http://web/")).status == 503
+
+
+async def test_a_list_of_any_age_refuses_only_what_it_names(tmp_path, nursery, autojump_clock):
+    control = await start_control(tmp_path, nursery)
+    (control.state / "ca/ca-crl.pem").write_text(make_crl(load_ca(control.state / "ca"), identity_of(control)))
+    control.authority.reload()
+    await register(control, identity_of(control))

@@ -7,6 +7,7 @@ import trio
 
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
+from meshd.policy.nginx.request import MAX_ADDRESSES
 from meshd.protocol.snapshot.cluster import TlsMode
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import mesh_config
@@ -276,3 +277,45 @@ async def test_a_snippet_for_the_login_leaves_the_groups_of_the_path(nursery, au
     snippets = {"auth-snippet": "if ($host ~ (test)) { set $a b; }", "configuration-snippet": "proxy_set_header a $1;"}
     proxy = await start_proxy(nursery, SETTING + ingress(AUTH_URL | snippets | {"use-regex": "true"}, "~/(.)"), GATEWAY)
     assert (await proxy.status("/x"), proxy.received("a")) == (200, "x")
+
+
+@pytest.mark.parametrize(
+    ("rules", "status"), [("deny all;", 403), ("allow all;", 200), (f"allow {CLIENT}; deny all;", 200)]
+)
+async def test_the_address_rules_of_other_methods(nursery, autojump_clock, rules, status):
+    proxy = await start_proxy(nursery, site(a={"configuration-snippet": f"limit_except GET {{ {rules} }}"}), GATEWAY)
+    assert [await proxy.status("/a", method=each) for each in ("GET", "DELETE")] == [200, status]
+
+
+async def start_behind_balancer(nursery, header="x-forwarded-for", recursive="on"):
+    snippets = {
+        "server-snippet": f"set_real_ip_from {CLIENT}; real_ip_header {header}; real_ip_recursive {recursive};",
+        "configuration-snippet": "proxy_set_header x-client $remote_addr|$remote_port; deny 192.0.2.66;",
+    }
+    return await start_proxy(nursery, site(a=snippets), GATEWAY)
+
+
+@pytest.mark.parametrize(("header", "client"), [("x-forwarded-for", "192.0.2.2|"), ("x-caller", "192.0.2.1|")])
+async def test_the_address_and_port_of_a_client_behind_a_balancer(nursery, autojump_clock, header, client):
+    proxy = await start_behind_balancer(nursery, header)
+    await proxy.status("/a", {header: "192.0.2.1", header.title(): "192.0.2.2"})
+    assert proxy.received("x-client") == client
+    for sent, read in {"192.0.2.1:5": "192.0.2.1|5", "[fd00::1]:6": "fd00::1|6", "[fd00::1]": "fd00::1|"}.items():
+        await proxy.status("/a", {header: sent})
+        assert proxy.received("x-client") == read
+
+
+@pytest.mark.parametrize(("recursive", "status"), [("on", 400), ("off", 200)])
+async def test_trusted_addresses_cannot_hide_a_denied_one(nursery, autojump_clock, recursive, status):
+    proxy = await start_behind_balancer(nursery, recursive=recursive)
+    balancers = f",{CLIENT}" * (MAX_ADDRESSES - 1)
+    assert await proxy.status("/a", {"x-forwarded-for": f"192.0.2.66,{CLIENT}{balancers}"}) == status
+    assert await proxy.status("/a", {"x-forwarded-for": f"192.0.2.66,192.0.2.1{balancers}"}) == 200
+
+
+async def test_a_snippet_replaces_headers_that_the_gateway_has_removed(nursery, autojump_clock):
+    snippet = """more_set_input_headers "x-request-id: new" "x-user: ";
+        proxy_set_header x-seen $http_x_request_id|$http_x_user;"""
+    proxy = await start_proxy(nursery, site(a={"configuration-snippet": snippet}), GATEWAY)
+    await proxy.status("/a", {"x-request-id": "forged", "x-user": "forged", "connection": "x-user"})
+    assert (proxy.received("x-seen"), proxy.received("x-user")) == ("new|", None)

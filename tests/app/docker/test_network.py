@@ -208,7 +208,6 @@ async def caller(nursery, monkeypatch):
     return found
 
 
-@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize("authority", [None, "web-2:80", SECOND, "shop.example.com"])
 @pytest.mark.parametrize(
     "mesh", [{}, {"unhealthy": (SECOND,)}, {"hosts": (FIRST,)}, {"hosts": ()}, {"protocol": "http"}]
@@ -240,14 +239,12 @@ async def test_health_decides_only_about_requests_for_the_service(caller, autoju
     assert await caller.reached(VIRTUAL, authority="web", calls=1) == {SECOND}
 
 
-@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("authority", "host"), [("web", FIRST), ("shop.example.com", FIRST), ("web-2", SECOND)])
 async def test_a_virtual_service_routes_the_requests_that_name_no_instance(caller, autojump_clock, authority, host):
     caller.register(text=ROUTES.replace("KIND", "http"))
     assert await caller.reached(SECOND, authority=authority) == {host}
 
 
-@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("mesh", "addresses"),
     [
@@ -271,7 +268,6 @@ async def test_the_short_name_has_real_addresses_unless_the_sidecar_must_choose(
     assert (caller.resolve("web"), caller.resolve("web.default")) == (addresses, (VIRTUAL,))
 
 
-@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("before", "later", "host", "seconds"),
     [
@@ -467,7 +463,6 @@ async def test_an_address_no_longer_means_a_replaced_service_after_another_has_g
     assert (await caller.destination(FIRST)).host == (service_address(other) if is_replaced else FIRST)
 
 
-@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("first", "second", "addresses"),
     [
@@ -626,3 +621,19 @@ async def test_a_replacement_renews_only_the_balanced_connections_to_its_service
 async def test_a_short_name_is_no_real_host(caller, autojump_clock):
     caller.network.adopt(attrs.evolve(KNOWN, docker_names=("web",)))
     assert type(await caller.destination("192.0.2.1")) is Address
+
+
+@pytest.mark.parametrize(
+    ("changes", "addresses"),
+    [
+        ({"addresses": ()}, (FIRST,)),
+        ({"finds_ports": False, "service_ports": ()}, (FIRST,)),
+        ({"finds_ports": True, "service_ports": ()}, (FIRST, SECOND)),
+        ({"finds_ports": False, "service_ports": (80,)}, (FIRST, SECOND)),
+        ({"ports": (80, 81)}, (FIRST, SECOND)),
+        ({"has_rollout": True}, (VIRTUAL,)),
+    ],
+)
+async def test_which_containers_have_the_short_name(caller, autojump_clock, changes, addresses):
+    caller.see(web_peer(FIRST), attrs.evolve(web_peer(SECOND), **changes))
+    assert caller.resolve("web") == addresses

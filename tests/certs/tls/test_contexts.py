@@ -588,3 +588,7 @@ async def test_a_known_certificate_is_checked_in_every_handshake(ca, clock):
     assert renewed.tls.peer_certificate != first.peer_certificate
     clock.now += 120
     assert "has expired" in str(await connect(reviews, REVIEWS))
+
+
+def test_only_dns_names_ignore_the_case():
+    assert not _matches("URI", "spiffe://a/ns/b/sa/Admin", frozenset({"spiffe://a/ns/b/sa/admin"}))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import ssl
 import textwrap
 import time
 
@@ -19,9 +20,9 @@ from meshd.certs.tls.system import system_trust
 from meshd.certs.tls.trust import TrustMaterial, read_trust
 from meshd.certs.tls.trust_source import TrustSource
 from meshd.certs.x509.details import subject_and_issuer
-from meshd.envoy.sans import AcceptedIdentities
+from meshd.envoy.sans import AcceptedIdentities, Withdrawal
 from meshd.envoy.tls import roots_of_clients, secret
-from meshd.envoy.withdrawals import with_refusals
+from meshd.envoy.withdrawals import MAX_ISSUERS_LENGTH, MAX_SERIALS, with_refusals
 from meshd.errors import IdentityError
 from meshd.net.clients.service import Trust
 from meshd.net.tls.connection import TlsConnection
@@ -170,3 +171,23 @@ def test_envoy_s_routes_refuse_the_former_clients(later, refused):
     clients = {"ann": ANN, "bob": BOB, "eve": issue(None, OTHER_CA, dns=["eve"])}
     assert {name for name, each in clients.items() if is_refused(each, "0")} == refused
     assert not any(is_refused(each, "1") for each in clients.values())
+
+
+def test_lists_without_roots_refuse_only_what_they_name():
+    trust = TrustMaterial(lists=LIST)
+    trust.check([der(ANN), ssl.PEM_cert_to_DER_cert(CA.pem)], EPOCH)
+    with pytest.raises(IdentityError, match="revoked"):
+        trust.check([der(BOB), ssl.PEM_cert_to_DER_cert(CA.pem)], EPOCH)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{"serials": frozenset(range(MAX_SERIALS + 1))}, {"remaining_issuers": frozenset({"a" * MAX_ISSUERS_LENGTH, "b"})}],
+)
+def test_envoy_refuses_all_former_clients_if_the_expression_would_be_too_large(fields):
+    chain = FilterChain("a", tls=DownstreamTls("web", "ca"))
+    peers = AcceptedIdentities(withdrawals={roots_of_clients(chain.tls): Withdrawal(**fields)})
+    (route,) = with_refusals({"virtual_hosts": [{}]}, [FilterChain("plain"), chain], peers)["virtual_hosts"][0][
+        "routes"
+    ]
+    assert route["match"]["filter_state"][-1]["string_match"] == {"safe_regex": {"regex": ".+"}}

@@ -7,6 +7,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import run
+from meshd.config.compiler.policies.authz import _with_replacements
 from meshd.config.model.gateway_api.infrastructure import MANAGED, MANAGED_BY
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -227,3 +228,16 @@ def test_a_shared_gateway_refuses_routes_whose_policy_selects_the_name_of_their_
         assert (
             explained(text + more, "http://site.test/", through="ingressgateway").verdict.name == "ALLOW"
         ) == is_allowed
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "owner", "is_named"),
+    [
+        ("source.serviceAccount", "istio-ingressgateway", "istio-system", True),
+        ("source.serviceAccount", "istio-ingressgateway", "shop", False),
+        ("source.principal", "istio-ingressgateway", "istio-system", False),
+        ("source.principal", f"spiffe://{PRINCIPAL}", "shop", True),
+    ],
+)
+def test_the_ways_to_name_a_replaced_gateway(key, value, owner, is_named):
+    assert (_with_replacements(key, (value,), owner, ()) != (value,)) == is_named

@@ -214,7 +214,6 @@ async def test_not_registered(proxy: Client) -> None:
     assert (answer.status, answer.code) == (409, "unregistered")
 
 
-@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize(
     "body",
     [
@@ -406,7 +405,6 @@ async def test_polls_of_one_node_are_bounded(control: RunningControl, autojump_c
     assert control.api.polling.waiting == 0
 
 
-@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     "status", [b"x", b"[]", b'{"applied": "v1"}', b'{"node": "a"}', b'{"reason": "' + b"x" * 600 + b'"}']
 )

@@ -243,3 +243,13 @@ def test_a_repeated_ban_keeps_its_certificates(tmp_path: Path) -> None:
     assert read_banned(bans.text()).serials == {0xAB12}
     editor.finish(ban, ())
     assert read_banned(bans.text()).serials == {0xAB12}
+
+
+def test_an_unreadable_ban_is_an_error_until_it_is_repaired(tmp_path: Path) -> None:
+    bans, ban = Bans(tmp_path / "bans", time.time), Ban(IDENTITY, REVIEWS, 1.0)
+    bans.add(ban)
+    next((tmp_path / "bans").glob("*.json")).write_text("{")
+    assert not bans.all
+    assert bans.error is not None
+    bans.add(ban)
+    assert (bans.all, bans.error) == ((ban,), None)

@@ -19,7 +19,7 @@ from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.protocol.messages.builds import RESTARTED_AT, build_key, creation_time, image_tag
-from meshd.protocol.messages.proxy import Registration
+from meshd.protocol.messages.proxy import MAX_LABELS, Registration
 from meshd.protocol.messages.rollouts import RolloutRequest
 from tests.support.builders.compiled import SIDECAR, compiled, endpoints
 from tests.support.builders.documents import documents
@@ -361,3 +361,12 @@ async def test_a_deployment_that_loses_its_requests_without_a_new_tag(cluster, a
     assert row.warning.startswith("no requests go to shop,") == warns
     del cluster.pods["a"]
     assert (await cluster.run()).warning == ""
+
+
+def test_a_one_off_container_and_one_with_too_many_labels_have_no_build():
+    usual = Container(id="1", name="web")
+    workload = workload_of(usual)
+    one_off = attrs.evolve(usual, labels={"com.docker.compose.oneoff": "True"})
+    assert registered_labels(one_off, workload, "a") == workload.labels
+    full = attrs.evolve(workload, labels=tuple((f"label{each}", "") for each in range(MAX_LABELS)))
+    assert registered_labels(usual, full, "a") == full.labels

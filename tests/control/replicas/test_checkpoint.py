@@ -101,3 +101,10 @@ async def test_etcd_gets_only_the_knowledge_about_services_and_encrypted(tmp_pat
     assert [(path.name, path.read_bytes()) for path in (tmp_path / "new").iterdir()] == [("services.json", b"[]")]
     await in_etcd("other", b"o" * 32).restore()
     assert not list((tmp_path / "other").iterdir())
+
+
+async def test_the_first_checkpoint_can_be_saved_at_once(autojump_clock, tmp_path):
+    etcd, files = FakeEtcd(), {"services.json": b"[]"}
+    with trio.move_on_after(1):
+        await checkpoint_of(etcd, tmp_path / "old", files).run(lambda: False, at_once=True)
+    assert await restored(etcd, tmp_path / "new") == files

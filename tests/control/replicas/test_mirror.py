@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
+import os
 import shutil
 from unittest.mock import AsyncMock
 
@@ -223,3 +225,28 @@ async def test_a_quiet_mirror_notices_an_older_or_empty_store(mirror, volume):
     # The directory of an external CA has no key.
     (volume / "ca/key.pem").rename(volume / SIGNING_ROOT)
     await synchronize(mirror_of(volume, FakeEtcd()))
+
+
+async def test_unreadable_files_are_compared_when_they_are_readable_again(mirror, volume, monkeypatch):
+    read = files.read
+
+    def fail_for_two(path, **options):
+        if path.name in ("b.pem", "c.pem"):
+            raise OSError(errno.EIO, "input/output error")
+        return read(path, **options)
+
+    files.write(volume / "roots/b.pem", b"1")
+    mirror = Mirror(volume, mirror.store, WallClock())
+    await synchronize(mirror)
+    for name in ("b", "c"):
+        files.write(volume / f"roots/{name}.pem", b"2")
+    for path in (volume, *volume.iterdir()):
+        os.utime(path, (1, 1))
+    with monkeypatch.context() as patch:
+        patch.setattr(files, "read", fail_for_two)
+        await synchronize(mirror)
+    await synchronize(mirror)
+    change_log, _ = await mirror.store.read_change_log()
+    stored = await mirror.store.read_all(change_log)
+    assert stored["roots/c.pem"] == stored["roots/b.pem"] == b"2"
+    assert "control-planes/a" not in stored

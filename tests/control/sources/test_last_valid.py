@@ -354,3 +354,20 @@ def test_the_index_cannot_name_a_file_outside_the_state(root: Path) -> None:
     copy.rename(root / copy.name)
     index.write_text(index.read_text().replace(copy.name, f"../{copy.name}"))
     assert read_after_loss(root) == {}
+
+
+def test_an_unreadable_index_is_set_aside_once(root):
+    write(root, policy())
+    Life(root).read()
+    (root / "state" / INDEX).write_text("damaged")
+    life = Life(root)
+    for path in ("/a", "/other"):
+        write(root, policy(path=path))
+        assert life.read() == {"p": path}
+    assert [each.read_text() for each in (root / "state").glob(f".{INDEX}*.unreadable")] == ["damaged"]
+
+
+def test_a_copy_that_this_release_cannot_convert_is_not_put_in_force(root):
+    text = policy().replace("ALLOW", "[]")
+    accepted_once(root, text, ["security.istio.io", "AuthorizationPolicy", "default", "p"])
+    assert Life(root).read() == {}

@@ -139,7 +139,6 @@ def test_a_slow_upload(process, name):
     assert (process.always_denied, process.messages) == ({"/p", "/q", "/admin"}, "")
 
 
-@pytest.mark.fast_sample(4)
 @with_restart
 @pytest.mark.parametrize(
     "marker", [".git/index.lock", "../.git/index.lock", ".git/rebase-merge/a", "../main/index.lock"]
@@ -219,7 +218,6 @@ def test_a_link_is_swapped_during_every_scan(tmp_path, monkeypatch):
     assert process.always_denied == {"/a", "/b"}
 
 
-@pytest.mark.fast_sample(8)
 @with_restart
 @pytest.mark.parametrize("file", ["p.yaml", "renamed.yaml"])
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 from unittest.mock import Mock
 
+import attrs
 import pytest
 
 from meshd.certs import files as certs_files
@@ -259,3 +260,26 @@ async def test_a_mounted_file_undoes_the_change(folder, monkeypatch, crashes):
         await folder.replace(texts, dict.fromkeys(before, digest_of(b"a")))
     with folder.unchanging():
         assert files(folder) == before
+
+
+@pytest.mark.parametrize("case", ["edited since", "not moved", "no saved file"])
+def test_an_undo_deletes_only_a_file_that_the_change_has_created(folder, case):
+    file, staged = folder.root / "a.yaml", folder.root / ".staged"
+    file.write_bytes(b"edited" if case == "edited since" else b"new")
+    if case == "not moved":
+        staged.write_bytes(b"new")
+    before = digest_of(b"old" if case == "no saved file" else None)
+    move = module.Move(str(file), str(staged), before, after=digest_of(b"new"), is_given_up=True)
+    (folder.state / module.JOURNAL).write_text(json.dumps([attrs.asdict(move)]))
+    with folder.unchanging():
+        assert file.exists()
+
+
+def test_an_interrupted_change_is_completed_after_another_was_undone(folder):
+    file = folder.root / "a.yaml"
+    file.write_bytes(b"a")
+    for is_given_up in (True, False):
+        move = module.Move(str(file), "", digest_of(b"a"), is_given_up=is_given_up)
+        (folder.state / module.JOURNAL).write_text(json.dumps([attrs.asdict(move)]))
+        with folder.unchanging():
+            assert file.exists() == is_given_up

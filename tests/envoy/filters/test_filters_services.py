@@ -8,11 +8,12 @@ import pytest
 from meshd.envoy.filters.chain import http_filters, network_filters
 from meshd.envoy.filters.ext_authz import ext_authz_filters
 from meshd.envoy.filters.jwt import keys_cluster
-from meshd.envoy.filters.rbac import ConnectionOrigin
+from meshd.envoy.filters.rbac import ConnectionOrigin, challenge_mappers
 from meshd.envoy.grpc import extra_clusters
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.filters import (
+    Authorization,
     AuthorizationPolicy,
     AuthorizationRule,
     ExternalAuthorization,
@@ -179,3 +180,31 @@ def test_an_http_authorizer_gets_the_body_and_only_the_listed_headers():
         "allowed_client_headers": "denied",
         "allowed_client_headers_on_success": "allowed",
     }
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        attrs.evolve(GUARD, resource="EnvoyFilter a/b"),
+        attrs.evolve(GUARD, mark_failures=True),
+        TokenRules((attrs.evolve(FETCHED, refresh=5),)),
+    ],
+)
+def test_the_settings_of_patches_are_not_dropped_silently(spec):
+    with pytest.raises(ConfigError):
+        settings_of(spec)
+
+
+def test_other_spellings_of_the_authorizer_s_headers_are_removed():
+    spec = attrs.evolve(GUARD, upstream_headers=(StringMatch(MatchKind.EXACT, "x-user"),))
+    assert ext_authz_filters(spec, ConnectionOrigin(http=True))[0]["name"] == "meshd.forged_headers"
+
+
+def test_keys_come_from_the_cluster_of_their_service():
+    providers = settings_of(TokenRules((attrs.evolve(FETCHED, keys_cluster="login"),)))["providers"]
+    assert providers["rule-0-0"]["remote_jwks"]["http_uri"]["cluster"] == "login"
+
+
+def test_only_a_policy_with_a_challenge_asks_for_a_password():
+    policies = AuthorizationPolicy("a", (ADMIN,)), AuthorizationPolicy("b", (ADMIN,), challenge="Basic")
+    assert [each["status_code"] for each in challenge_mappers(Authorization(deny=policies))] == [401]

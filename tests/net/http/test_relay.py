@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import AsyncMock
+
 import pytest
 import trio
 
-from meshd.errors import ConnectionLost
+from meshd.errors import ConnectionLost, UpstreamError
 from meshd.net.http.abc import ServerStream
-from meshd.net.http.h1.client import H1ClientConnection
+from meshd.net.http.h1.client import H1ClientConnection, H1ClientStream
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.relay import relay, splice_body
 from meshd.net.memory import MemoryNetwork, memory_pair
@@ -169,3 +171,44 @@ async def test_the_kernel_moves_only_bodies_that_need_no_encoding(nursery, case:
     for connection in (*first, *second):
         connection.close()
     assert pipes.refused == (not case)
+
+
+class TunnelEnd:
+    """It is its own body, and has one piece."""
+
+    def __init__(self):
+        self.body, self.ended, self.errors = self, False, {}
+
+    async def receive(self):
+        if error := self.errors.get("receive"):
+            raise error
+        self.ended = True
+        return b"piece"
+
+    async def send(self, data, *, end=False):
+        if error := self.errors.get("send"):
+            raise error
+
+
+@pytest.mark.parametrize(("operation", "has_ended"), [("receive", False), ("send", False), ("send", True)])
+@pytest.mark.parametrize(("side", "expected"), [(0, ConnectionLost), (1, UpstreamError)])
+async def test_the_error_of_a_tunnel_names_the_side_that_has_failed(operation, has_ended, side, expected):
+    ends = TunnelEnd(), TunnelEnd()
+    ends[side].errors[operation], ends[1 - side].ended = ConnectionLost("reset"), has_ended
+    with pytest.raises(expected) as raised:
+        await relay(*ends)
+    assert expected is ConnectionLost or raised.value.sent
+
+
+async def test_a_failed_send_waits_for_the_last_data_of_that_side(monkeypatch, serve: Serve):
+    async def lose(*_, **__):
+        raise ConnectionLost("reset")
+
+    served = serve(relaying(H1ClientConnection(serve(shout).client)))
+    await served.send(UPGRADE)
+    await served.read_until(b"hello")
+    monkeypatch.setattr(H1ClientStream, "send", lose)
+    monkeypatch.setattr("meshd.net.http.relay.wait_last_data", wait := AsyncMock())
+    await served.send(b"late")
+    await served.done.wait()
+    wait.assert_awaited_once()

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from meshd.certs.jwt.keys import Key
+from meshd.policy.copies import SavedCopy
 from meshd.policy.jwt.jwks import MAX_AGE, KeySource, matching_keys
 from meshd.policy.outages import OUTAGE_DELAY
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
@@ -17,7 +18,7 @@ from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.builders.tokens import Signer
 from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang
 from tests.support.mesh import engine
-from tests.support.mesh.engine import RunningProxy
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 A, B, ISSUER = "10.0.0.1:9080", "10.0.0.2:9080", "10.0.0.9:80"
 FAILED = b"Jwks remote fetch is failed"
@@ -161,3 +162,26 @@ async def test_loaded_keys_belong_to_one_issuer_and_place(nursery, autojump_cloc
 def test_a_key_without_an_id_fits_each_token():
     keys = tuple(Key(name, {"ES256": None}) for name in ("", "a", "b"))
     assert [each.id for each in matching_keys(keys, "a", "ES256")] == ["", "a"]
+
+
+@pytest.mark.parametrize(("age", "status"), [(60, 200), (MAX_AGE + 60, 401)])
+async def test_saved_keys_serve_after_a_restart_until_they_are_too_old(nursery, autojump_clock, tmp_path, age, status):
+    rule = TokenRule("http://10.0.0.9/", keys_url="http://10.0.0.9/keys", headers=(("authorization", "Bearer "),))
+    copies = str(tmp_path / "copies")
+    SavedCopy(copies, "keys", rule.issuer, rule.keys_url, "")._write(SIGNER.jwks.encode(), EPOCH - age)
+    snapshot = gateway(route(forward("a")), endpoints={"a": [A]}, filters=(TokenRules((rule,)),))
+    proxy = await RunningProxy.start(nursery, snapshot, copies=copies)
+    await proxy.upstream(A)
+    assert (await ask(proxy, SIGNER))[0] == status
+
+
+async def test_keys_from_a_cluster_follow_a_redirect(nursery, autojump_clock):
+    rule = TokenRule(
+        "http://10.0.0.9/", keys_url="http://10.0.0.9/old", keys_cluster="keys", headers=(("authorization", "Bearer "),)
+    )
+    snapshot = gateway(route(forward("a")), endpoints={"a": [A], "keys": [ISSUER]}, filters=(TokenRules((rule,)),))
+    responses = {b"/old": answer(302, headers=[(b"location", b"/new")]), b"/new": keys(SIGNER)}
+    proxy = await RunningProxy.start(nursery, snapshot)
+    await proxy.upstream(A)
+    await proxy.upstream(ISSUER, behaviour=lambda stream, received: responses[received.target](stream, received))
+    assert (await ask(proxy, SIGNER))[0] == 200

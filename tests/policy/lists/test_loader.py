@@ -223,3 +223,43 @@ async def test_a_slow_download_does_not_shorten_the_list(tmp_path, autojump_cloc
         (tmp_path / "a.txt").write_bytes(text)
         assert [await read_later(origin) for _ in range(2)] == [None, None]
     assert [await read_later(origin) for _ in range(2)] == [None, text]
+
+
+async def origin_with_list(file):
+    file.write_bytes(b"1\n" * 50 + b"end\n")
+    origin = loader.FileOrigin(file.name, str(file.parent))
+    origin.note_active(await origin.read())
+    return origin
+
+
+@pytest.mark.parametrize(
+    ("start", "seconds"), [(b"end\n", 10), (b"2\n" * 60, 10), (b"2\n", 60)], ids=["shorter", "other end", "both"]
+)
+async def test_only_an_unfinished_copy_waits_for_as_long_as_it_grows(tmp_path, autojump_clock, start, seconds):
+    origin = await origin_with_list(file := tmp_path / "a.txt")
+    for lines in range(40):
+        file.write_bytes(start + b"2\n" * lines)
+        if await origin.read():
+            break
+        await trio.sleep(2)
+    assert trio.current_time() == seconds
+
+
+async def test_the_wait_for_a_shorter_list_begins_again_after_an_error(tmp_path, autojump_clock):
+    origin = await origin_with_list(file := tmp_path / "a.txt")
+    for _ in range(2):
+        file.write_bytes(b"end\n")
+        assert await origin.read() is None
+        file.unlink()
+        with pytest.raises(ConfigError):
+            await origin.read()
+        await trio.sleep(100)
+
+
+async def test_a_growing_file_that_is_too_large_is_not_cut_to_a_valid_list(tmp_path, autojump_clock, monkeypatch):
+    origin = await origin_with_list(file := tmp_path / "a.txt")
+    monkeypatch.setattr(loader, "MAX_LIST_SIZE", 200)
+    for lines in (200, 300):
+        file.write_bytes(b"end\n" * lines)
+        data = await read_later(origin)
+    assert len(data) == 201

@@ -12,6 +12,7 @@ from meshd.protocol.snapshot.chains import (
     select_chain,
     select_listener,
     terminates_tls,
+    whole_port_owner,
 )
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener
 from meshd.protocol.snapshot.matches import Direction, Step
@@ -206,3 +207,12 @@ def test_a_host_of_another_tls_server_has_another_owner() -> None:
 
 def test_both_families_have_an_address_for_all():
     assert [is_any_address(each) for each in ("0.0.0.0", "::", "::1")] == [True, True, False]
+
+
+@pytest.mark.parametrize(
+    ("name", "server_names", "owner"),
+    [("outbound|80||db", (), "db"), ("outbound|80||db", ("db",), ""), ("other", (), "")],
+)
+def test_the_owner_of_a_whole_port(name, server_names, owner):
+    chain = FilterChain(name, match=FilterChainMatch(server_names=server_names))
+    assert whole_port_owner(Listener("a", 80, Direction.OUTBOUND, (chain,))) == owner

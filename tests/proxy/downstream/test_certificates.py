@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import pytest
 import trio
 
-from meshd.errors import MeshdError
+from meshd.errors import IdentityError, MeshdError
 from meshd.net.tls.connection import wrap_client
 from tests.support.builders.pki import make_ca, make_crl
 from tests.support.builders.tls import CA, OTHER_CA, FakeSecret, issue, tls_client, web_secret
@@ -70,3 +71,27 @@ async def test_only_refused_clients_lose_their_connection(autojump_clock, nurser
         proxy.load(publish(*step))
     await trio.sleep(proxy.running.engine.drain_timeout(stopping=False) + 2)
     assert {name for name, each in connections.items() if not await is_served(each)} == expected
+
+
+@pytest.mark.parametrize("knows_chain", [True, False])
+async def test_a_removed_ca_ends_a_connection_after_the_drain_time(autojump_clock, nursery, monkeypatch, knows_chain):
+    if not knows_chain:
+        monkeypatch.setattr(
+            "meshd.proxy.downstream.certificates.verified_chain", Mock(side_effect=IdentityError("unknown"))
+        )
+        monkeypatch.setattr("meshd.certs.tls.contexts.has_chains", lambda: False)
+    secrets = {"kubernetes://site": web_secret("a.test"), "kubernetes://site-cacert": FakeSecret(ca_pem=ROOTS)}
+    proxy = await start_proxy(nursery, CONFIG % json.dumps({"ca.crt": ROOTS}), GATEWAY, secrets)
+    connections = []
+    for name in ("ann", "bob"):
+        transport = await proxy.running.network.network.machine(CLIENT).connect(proxy.address(8443))
+        connections.append(await wrap_client(transport, tls_client(CLIENTS[name]), server_hostname="a.test"))
+        assert await is_served(connections[-1])
+    closed, refused = connections
+    closed.close()
+    secrets["kubernetes://site-cacert"] = FakeSecret(ca_pem=CA.pem)
+    proxy.load(CONFIG % json.dumps({"ca.crt": CA.pem}))
+    await trio.sleep(proxy.running.engine.drain_timeout(stopping=False) - 1)
+    assert await is_served(refused)
+    await trio.sleep(2.5)
+    assert not await is_served(refused)

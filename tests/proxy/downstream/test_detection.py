@@ -139,7 +139,6 @@ async def test_low_memory_does_not_end_a_tunnel_as_an_idle_connection(nursery, a
     assert await sidecars.send(b"more", tunnel) == b"more"
 
 
-@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize(
     ("text", "passes"),
     [

@@ -254,7 +254,6 @@ async def test_the_application_may_use_the_ports_of_closed_connections():
     assert len(own._recent) <= 2
 
 
-@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(("share", "found"), [(1, True), (16, True), (100, False)], ids=["loop", "workers", "chance"])
 async def test_only_frequent_matches_are_a_loop(share, found):
     own = OwnConnections()

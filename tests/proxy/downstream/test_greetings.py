@@ -97,7 +97,6 @@ async def test_only_the_first_greeting_waits(server, autojump_clock, side, delay
     assert not any(each.usage.connections for each in server.proxy.running.engine.upstreams.values())
 
 
-@pytest.mark.fast_sample(6)
 @both_sides
 @pytest.mark.parametrize(
     ("greeting", "sent", "pause"),
@@ -114,7 +113,6 @@ async def test_a_slow_client_is_still_http(server, autojump_clock, side, greetin
     assert b"x-request-id" in server.received[0]
 
 
-@pytest.mark.fast_sample(6)
 @both_sides
 @pytest.mark.parametrize("silence", [0, 2])
 @pytest.mark.parametrize("message", [b"ruok", b"PING", b"GET key", b"ls /", b"\r\n", b"42"])
@@ -128,7 +126,6 @@ async def test_a_message_without_a_line_end_does_not_wait(server, autojump_clock
     assert server.connections == 1
 
 
-@pytest.mark.fast_sample(5)
 @both_sides
 @pytest.mark.parametrize("silence", [0, 2])
 @pytest.mark.parametrize(

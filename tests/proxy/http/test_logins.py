@@ -89,7 +89,6 @@ async def test_a_login_belongs_to_its_client(nursery, autojump_clock, header, sc
     await check_alice_and_strangers(await one_gateway(nursery), header=header, scheme=scheme, http2=http2)
 
 
-@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize("http2", [False, True], ids=["hop-h1", "hop-h2"])
 @pytest.mark.parametrize("second", ["sidecar", "plain sidecar", "gateway"])
 @pytest.mark.parametrize("first", [outbound, gateway])
@@ -140,7 +139,6 @@ async def test_a_copy_for_a_mirror_leaves_no_authenticated_connection(nursery, a
     assert setup.servers[1].default.served == ["", "alice", "", ""]
 
 
-@pytest.mark.fast_sample(5)
 @pytest.mark.parametrize(("hops", "http2"), [(1, False), (2, True)])
 @pytest.mark.parametrize("sign", FROM_PROXY, ids=lambda header: header[0].decode())
 async def test_the_clients_of_another_proxy_log_in_for_each_request(nursery, autojump_clock, sign, hops, http2):
@@ -193,7 +191,6 @@ async def test_other_credentials_share_connections(nursery, autojump_clock):
     assert setup.servers[0].connections == 1
 
 
-@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("behind_proxy", [False, True], ids=["own-connections", "one-connection"])
 @pytest.mark.parametrize("http2", [False, True], ids=["hop-h1", "hop-h2"])
 async def test_concurrent_clients_never_get_the_name_of_another(nursery, autojump_clock, http2, behind_proxy):

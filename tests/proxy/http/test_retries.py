@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from meshd.errors import ConnectionLost, NoResponseError, ResponseFlag, UpstreamError
@@ -126,3 +127,10 @@ def test_only_the_user_s_policy_repeats_a_call_that_an_application_has_not_answe
     head = ResponseHead(200, Headers.of([(b"grpc-status", b"14"), (b"x-meshd-reason", reason)]))
     assert RetryPlan.of(RetryPolicy()).wants(head, grpc=True, method=b"POST", unexecuted=False) == wanted
     assert plan("unavailable").wants(head, grpc=True, method=b"POST", unexecuted=False)
+
+
+@pytest.mark.parametrize("condition", ["connect-failure", "reset", "retriable-status-codes"])
+def test_which_policies_wait_for_an_endpoint(condition):
+    policy = RetryPolicy(on=(condition,), status_codes=(503,))
+    assert RetryPlan.of(policy).wants_missing_endpoint()
+    assert not RetryPlan.of(attrs.evolve(policy, read_timeout=1)).wants_missing_endpoint()

@@ -10,6 +10,7 @@ from unittest.mock import Mock, create_autospec
 import pytest
 
 from meshd.errors import ConnectionLost
+from meshd.net.disk import DISKS
 from meshd.net.http.body import whole_body
 from meshd.proxy.http.spool import PIECE_SIZE, SpooledBody
 from meshd.request.exchange import SpoolSpace
@@ -76,3 +77,13 @@ async def test_all_bodies_share_a_limit_and_a_lost_file_is_no_end(monkeypatch):
     for body in (first, second):
         body.close()
     assert (space.free, first._file.closed, second.receive_nowait()) == (10, True, b"rest")
+
+
+@pytest.mark.parametrize("setting", ["tempdir", "TMPDIR", ""])
+async def test_a_stalled_disk_is_recognized_by_its_directory_and_uses_no_space(monkeypatch, setting):
+    monkeypatch.setattr(tempfile, "tempdir", "/set" if setting == "tempdir" else None)
+    monkeypatch.setenv("TMPDIR", "/set" if setting == "TMPDIR" else "")
+    monkeypatch.setattr(type(DISKS), "change", change := Mock(side_effect=OSError))
+    space = SpoolSpace(10)
+    assert not await SpooledBody(space).write(b"x")
+    assert (space.free, str(change.call_args.args[0])) == (10, "/set" if setting else "/tmp")

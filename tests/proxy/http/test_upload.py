@@ -143,7 +143,6 @@ def counted(proxy: RunningProxy) -> tuple[float, float]:
     return requests, responses
 
 
-@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     "more", [{}, {"timeout": 5.0}, {"session": Session(cookie="c")}, {"mirrors": (Mirror("c", Percent(1_000_000)),)}]
 )
@@ -269,7 +268,6 @@ async def test_only_the_last_step_ends_an_upload(
     assert exchange.config.timers.pending() == 1
 
 
-@pytest.mark.fast_sample(7)
 @pytest.mark.parametrize("pause", [0, 0.5, 1])
 @pytest.mark.parametrize("failure_time", [0, 0.5, 1, 2, 2.5, 3, 4])
 @pytest.mark.parametrize("keep", [0, 2, 4])

@@ -6,10 +6,10 @@ import attrs
 import pytest
 
 from meshd.net.address import Address
-from meshd.protocol.snapshot.cluster import Cluster, Endpoint
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, RemoteNetwork
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host, HostView
-from meshd.proxy.upstream.instances import DirectAddress, Instance
+from meshd.proxy.upstream.instances import DirectAddress, Instance, OutsideDestination
 from tests.support.builders.snapshots import A, tcp
 from tests.support.mesh.engine import RunningProxy
 
@@ -42,6 +42,7 @@ def test_which_requests_stay_with_the_instance(authority, routed, is_meant):
         ((), {}, True, False),
         ((attrs.evolve(PLAIN, identity="earlier"),), {}, True, False),
         ((OTHER, attrs.evolve(OTHER, port=81, mtls=True)), {}, True, False),
+        ((attrs.evolve(PLAIN, via=RemoteNetwork("east", ())),), {}, True, False),
         ((OTHER,), {}, False, False),
         ((OTHER, PLAIN), {}, False, True),
         ((PLAIN, attrs.evolve(OTHER, mtls=True)), {"is_stopping": True}, False, False),
@@ -71,3 +72,8 @@ async def test_earlier_calls_do_not_turn_mutual_tls_off(nursery):
     for accepts_mtls in (False, True):
         _, host = attrs.evolve(INSTANCE, accepts_mtls=accepts_mtls).find_host(lambda _: upstream, upstream)
         assert host.endpoint.mtls == accepts_mtls
+
+
+def test_an_outside_address_is_meant_only_by_its_names():
+    destination = OutsideDestination("10.0.0.1", 80, frozenset({"db"}))
+    assert [destination.is_meant(each) for each in (b"db:80", b"db.", b"web")] == [True, True, False]

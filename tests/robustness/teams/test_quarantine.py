@@ -86,7 +86,6 @@ def rejected(compiler, text, scope, substitute=strictest_substitute):
     return names
 
 
-@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize("product", PRODUCTS)
 @pytest.mark.parametrize(
     "limit", [(usage, "LIMITS", usage.UsageLimits(300)), (encoder, "MAX_TOTAL_SIZE", 50_000)], ids=["items", "bytes"]
@@ -129,7 +128,6 @@ def test_other_proxies_keep_a_rejected_resource(monkeypatch):
 HIDING = resource("Sidecar", "default", {"egress": [{"hosts": ["./*"]}]}, namespace="istio-system")
 
 
-@pytest.mark.fast_sample(1)
 @pytest.mark.parametrize("correction", ["", entry("s", hosts=20) + HIDING], ids=["undone", "hidden"])
 def test_a_correction_in_another_namespace_ends_a_rejection(monkeypatch, correction):
     monkeypatch.setattr(usage, "LIMITS", usage.UsageLimits(100))
@@ -228,3 +226,39 @@ def test_a_protection_is_never_dropped(kind, spec, closed):
 def test_a_failed_part_names_its_resource(part, name):
     declared = documents(TEAM_B + servers("HTTP") + entry("s") + SUBSETS)
     assert Origins(Mesh.of(declared), declared).of_report(part, GATEWAY) == name
+
+
+def substitute_of(document):
+    return strictest_substitute(document, as_object(document))
+
+
+def test_a_destination_rule_loses_its_subsets_first_and_never_its_tls():
+    ports = [{"port": {"number": 80}}, {"port": {"number": 81}, "tls": {"mode": "SIMPLE"}}]
+    spec = {"host": "a.test", "subsets": [{"name": "a"}], "trafficPolicy": {"portLevelSettings": ports}}
+    (declared,) = documents(team_a("DestinationRule", spec))
+    first = substitute_of(declared)
+    assert (first.stands_in, first.resource) == (True, attrs.evolve(declared.resource, subsets=()))
+    assert substitute_of(first).resource.trafficPolicy.tls.mode == "ISTIO_MUTUAL"
+
+
+@pytest.mark.parametrize("more", [{}, {"trafficPolicy": {"loadBalancer": {"simple": "RANDOM"}}}])
+def test_a_destination_rule_without_tls_needs_no_substitute(more):
+    (declared,) = documents(team_a("DestinationRule", {"host": "a.test", **more}))
+    assert substitute_of(declared) is None
+
+
+def test_a_sidecar_stays_if_one_of_its_ports_has_tls():
+    plain = {"port": {"number": 80, "name": "a", "protocol": "HTTP"}, "defaultEndpoint": "127.0.0.1:80"}
+    tls = {"mode": "SIMPLE", "serverCertificate": "/c", "privateKey": "/k"}
+    secure = plain | {"port": {"number": 443, "name": "b", "protocol": "HTTPS"}, "tls": tls}
+    for ingress in ([plain], [plain, secure]):
+        (declared,) = documents(team_a("Sidecar", {"workloadSelector": {"labels": {"a": "b"}}, "ingress": ingress}))
+        assert substitute_of(declared) == (declared if secure in ingress else None)
+
+
+def test_only_a_substitute_that_refuses_requests_stays():
+    assert substitute_of(*documents(entry("a"))).stands_in
+    unsupported = "{apiVersion: extensions.istio.io/v1alpha1, kind: WasmPlugin, metadata: {name: a}, spec: {url: a}}"
+    for text, stays in ((GATEWAY_API, True), (unsupported, True), (routes("a.test", 1), False)):
+        substitute = attrs.evolve(*documents(text), stands_in=True)
+        assert (substitute_of(substitute) is substitute) == stays

@@ -467,3 +467,12 @@ def test_an_empty_read_only_store_gets_no_ca(tmp_path, backup, monkeypatch):
     with pytest.raises(StartError, match="none of the backup's policies"):
         restore(backup, new)
     assert not files_of(new)
+
+
+def test_a_failure_puts_a_replaced_setting_back(tmp_path, monkeypatch, saved):
+    installation = install_layout(tmp_path, {"key.pem": b"present"})
+    before = tree(tmp_path)
+    monkeypatch.setattr(DirectoryState, "write", AsyncMock(side_effect=ConfigError("no space")))
+    with pytest.raises(MeshdError, match="no space"):
+        restore(saved, installation, replace=REPLACEABLE_PARTS)
+    assert tree(tmp_path) == before

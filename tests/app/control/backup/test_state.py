@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from base64 import b64encode
 from contextlib import closing, suppress
 from itertools import count
@@ -16,6 +17,7 @@ from meshd.app.control.backup.restore import Restore, RestoreOptions
 from meshd.app.control.replication import open_shared_state
 from meshd.app.control.stores import ETCD_MARK, etcd_of
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
+from meshd.control.replicas.state import StateStore
 from meshd.control.store.etcd import MAX_VALUE_SIZE
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.clients.service import ServiceError
@@ -261,3 +263,61 @@ async def test_a_control_plane_writes_its_bans_back_only_after_a_loss(autojump_c
         etcd.items.clear()
     await restore(in_etcd, "state")
     assert await bans_after_start() == ({"stolen", "later"} if is_lost else {"stolen"})
+
+
+OLD_STATE = {"in-use/old": b"1", "audit.log": b"", "domains/a": b"old"}
+
+
+def fail_last_write(monkeypatch, written_mesh=""):
+    """With ``written_mesh``, the state of that mesh is stored although the request fails."""
+    initialize = StateStore.initialize
+
+    async def fail(store, contents, _mesh, *others):
+        if written_mesh:
+            await initialize(store, contents, written_mesh, *others)
+        raise ServiceError("the server", "does not respond")
+
+    monkeypatch.setattr(StateStore, "initialize", fail)
+
+
+async def test_a_failed_restore_puts_the_keys_of_etcd_back(autojump_clock, monkeypatch, in_etcd):
+    old = {"a.yaml": b"old", "b.yaml": b"old"}
+    await restore(in_etcd, state=OLD_STATE, store=old)
+    fail_last_write(monkeypatch)
+    with pytest.RaisesGroup(ServiceError, flatten_subgroups=True):
+        await restore(in_etcd, "state", "configuration", store={"a.yaml": b"new", "c.yaml": b"new"})
+    after = await create_backup(in_etcd, DEPS)
+    assert (after.state, after.store) == (OLD_STATE, old)
+
+
+async def test_a_failed_restore_puts_the_resources_back(autojump_clock, monkeypatch, cluster, in_cluster, store):
+    cluster.put(NAMESPACE, {"spec": {"of": "backup"}})
+    cluster.put(POLICY, {"spec": {"of": "cluster"}})
+    fail_last_write(monkeypatch)
+    with pytest.raises(ServiceError):
+        await restore(in_cluster, "configuration", store=store)
+    assert cluster.objects[POLICY]["spec"] == {"of": "cluster"}
+    assert ROUTE not in cluster.objects
+
+
+async def test_a_restore_succeeds_if_only_the_last_response_is_lost(autojump_clock, monkeypatch, in_etcd):
+    await restore(in_etcd, state=OLD_STATE)
+    fail_last_write(monkeypatch, "id")
+    await restore(in_etcd, "state")
+    assert (await create_backup(in_etcd, DEPS)).state == STATE
+
+
+async def test_the_state_of_another_writer_keeps_the_restored_policies(autojump_clock, monkeypatch, in_etcd):
+    fail_last_write(monkeypatch, "other")
+    with pytest.RaisesGroup(pytest.RaisesExc(MeshdError, match="at the same time"), flatten_subgroups=True):
+        await restore(in_etcd, store={"a.yaml": b"new"})
+    assert (await create_backup(in_etcd, DEPS)).store == {"a.yaml": b"new"}
+
+
+async def test_a_restored_directory_gets_an_id_and_keeps_its_certificates(autojump_clock, in_etcd):
+    issued = {"event": "certificate_issued", "identity": "web", "serial": "ab", "node": "n"}
+    line = json.dumps(issued | {"not_after": DEPS.wall_clock() + 600}).encode() + b"\n"
+    await restore(in_etcd, state=STATE | {"audit.log": line}, mesh="")
+    after = await create_backup(in_etcd, DEPS)
+    assert after.mesh
+    assert after.state["audit.log"] == line

@@ -74,6 +74,7 @@ PROTECTING = {
     "adapter of a service": security("Adapter", {**FOR_SERVICE, "file": "a.py"}, "meshd.dev/v1"),
     "invalid installation": guard("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, labels=1),
     "installation": installation(meshConfig=REGISTRY_ONLY),
+    "installation in another root namespace": installation(meshConfig=REGISTRY_ONLY).replace("istio-system", "root") + mesh_config("rootNamespace: root"),
     "values of an installation": installation(values={"meshConfig": REGISTRY_ONLY}),
     "invalid attached policy": PLAIN + attached("SecurityPolicy", "HTTPRoute", "a").replace('"guard"', '"guard", "labels": 1'),
 }  # fmt: skip

@@ -147,3 +147,32 @@ def test_a_removed_service_stays_closed_without_a_warning(tmp_path):
     assert [each.name for each in memory.complete(())] == ["a", "b"]
     assert [each.resource for each in memory.findings] == ["Service default/b"]
     assert memory.forget("a", "default")
+
+
+def claim_of(project, since, **times):
+    return claims.Claim(project, "web", *claims.parse_sites(["a.test"]), since, since, **times)
+
+
+def test_a_host_is_handed_over_only_if_all_earlier_projects_were_stopped():
+    found = claim_of("old", 1, stopped_at=3), claim_of("shop", 2), claim_of("new", 4)
+    assert claims.valid_claims(found, 5) == found
+
+
+@pytest.mark.parametrize(("is_stopped_first", "removed_at"), [(False, 2), (True, 4)])
+def test_later_reports_keep_the_times_of_a_stop_and_a_removal(is_stopped_first, removed_at):
+    stopped = [ContainerService("shop", "web", ("a.test",), is_running=False)] * is_stopped_first
+    found = [claim_of("shop", 1)]
+    for now, reported in enumerate([stopped, stopped, [], []], 2):
+        found = claims.updated_claims(found, reported, (), now)
+    assert [(each.stopped_at, each.removed_at) for each in found if each.site] == [(2, removed_at)]
+
+
+def test_a_project_that_has_never_run_claims_no_host():
+    created = ContainerService("shop", "web", ("a.test",), is_running=False)
+    assert not any(each.site for each in claims.updated_claims((), [created], (), 1))
+
+
+@pytest.mark.parametrize("before", [(), (claim_of("shop", 1),)])
+def test_the_only_project_of_a_host_waits_for_nobody(before):
+    shop = ContainerService("shop", "web", ("a.test",), is_running=True)
+    assert not any(each.in_use_since for each in claims.updated_claims(before, [shop], (), 2))

@@ -140,3 +140,19 @@ def test_a_redirect_takes_no_host_of_another_project(value, other):
 def test_the_resources_can_be_printed():
     values = [as_object(each.document) for each in PublishedSites(allow_all, has_acme=True).entries([redirected()])]
     assert yaml.safe_load(to_yaml(values))[0]["spec"]["servers"][1]["tls"] == {"mode": "SIMPLE"}
+
+
+@pytest.mark.parametrize(
+    ("host", "is_own", "has_redirect"), [("b.com", False, True), ("*.a.com", True, True), ("www.a.com", True, False)]
+)
+def test_which_other_hosts_prevent_a_redirect(host, is_own, has_redirect):
+    sites, other = PublishedSites(allow_all, has_acme=True), container("blog", host)
+    sites.entries([redirected(), other if is_own else attrs.evolve(other, namespace="blog")])
+    assert any("no redirect" in line.text for line in sites.check()) != has_redirect
+
+
+def test_a_wildcard_has_no_redirect():
+    sites, shop = PublishedSites(allow_all, has_acme=True), container("shop", "*.a.com")
+    registration = attrs.evolve(shop.registration, labels=redirected().registration.labels)
+    sites.entries([attrs.evolve(shop, registration=registration)])
+    assert any("no redirect" in line.text for line in sites.check())
