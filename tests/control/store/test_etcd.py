@@ -444,3 +444,15 @@ async def test_a_change_needs_a_head_of_limited_size(clock, monkeypatch):
         monkeypatch.setattr("meshd.control.store.etcd.MAX_VALUE_SIZE", 1)
         with pytest.raises(NotWritable, match="the limit of etcd"):
             await one.store.replace({"web": None}, {})
+
+
+async def test_a_loss_is_known_from_an_empty_mark_or_from_memory(clock, tmp_path):
+    (tmp_path / "mark").touch()
+    async with planes(FakeEtcd(), count=1, mark=tmp_path / "mark") as (restarted,):
+        assert await restarted.store.accept_loss()
+    async with planes(server := FakeEtcd(), count=1) as (running,):
+        await running.store.catch_up()
+        await running.store.replace({"web": SERVICE}, {})
+        await running.store.catch_up()
+        server.set_back((1, {}))
+        assert await running.store.accept_loss()

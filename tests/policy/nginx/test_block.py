@@ -37,7 +37,6 @@ async def send(proxy, target: str, lines: str = "", body: str = "") -> int:
     return int((await receive_until_closed(connection, 5)).split()[1])
 
 
-@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize(
     ("condition", "target", "lines", "body"),
     [
