@@ -355,6 +355,11 @@ class SessionRunner(TestRunner):
         self.children = pytest_config._tmp_path_factory.mktemp("m")
         self.ways = Ways()
         self.catches = Catches()
+        stats = get_mutants_dir() / "mutmut-stats.json"
+        self.new_tests = (
+            self.items.keys() - json.loads(stats.read_bytes())["duration_by_test"] if stats.exists() else ()
+        )
+        """They run first, because they were probably written for a survivor."""
         self.suspects: dict[str, str] = {}
         """For a mutant that runs again: the test that has failed."""
         for test in {item.function for item in self.session.items if hasattr(item.function, "hypothesis")}:
@@ -438,7 +443,8 @@ class SessionRunner(TestRunner):
         def rank(test: str) -> tuple[bool, ...]:
             is_near = test.startswith(nearest) or function_of(test) in tables
             distance = not is_near, folder not in test, "/security/" not in test
-            return state().duration_by_test[test] > MAX_CHEAP_TEST_TIME, test not in killers, *distance
+            is_expensive = state().duration_by_test[test] > MAX_CHEAP_TEST_TIME
+            return test not in self.new_tests, is_expensive, test not in killers, *distance
 
         self.prepare_child(mutant_name)
         if (first := self.suspects.get(mutant_name) or catches.get(mutant_name)) in tests:

@@ -301,3 +301,25 @@ def test_dns_is_captured_only_in_the_family_of_its_server(server: str) -> None:
     lines = plan(CaptureConfig(dns=True, dns_servers=(server,))).texts[0].splitlines()
     for jump in ("-A ISTIO_OUTPUT -j ISTIO_OUTPUT_DNS", "-A PREROUTING -j ISTIO_INBOUND"):
         assert (jump in lines) == ("." in server)
+
+
+ALL_DNS = {"dns": True, "all_dns": True}
+
+
+@pytest.mark.parametrize(
+    ("settings", "text", "count"),
+    [
+        ({"dns": True}, "53", 0),
+        ({}, "-A PREROUTING -p tcp -j ISTIO_INBOUND", 0),
+        ({"mode": Mode.TPROXY}, "--save-mark", 1),
+        ({"excluded_interfaces": ("eth1",)}, "-i eth1 -j RETURN", 1),
+        ({"excluded_interfaces": ("eth1",), "mode": Mode.TPROXY}, "-i eth1 -j RETURN", 2),
+        ({"outbound_ranges": ("10.0.0.0/8", "127.1.0.0/16")}, "-o lo -m owner !", 0),
+        ({"outbound_ranges": ("10.0.0.0/8",)}, "-A ISTIO_OUTPUT -d 10.0.0.0/8 -j ISTIO_REDIRECT", 1),
+        (ALL_DNS, "-o lo -p tcp ! --dport 53 -m owner !", 2),
+        (ALL_DNS, "! --dports 53,15008", 1),
+        ({"groups": ("7",)}, "-m owner ! --gid-owner 7 -j RETURN", 1),
+    ],
+)
+def test_the_rules_of_a_setting(settings, text, count) -> None:
+    assert plan(CaptureConfig(**settings)).texts[0].count(text) == count

@@ -58,6 +58,7 @@ TABLE = [
     ("hosts", "*.a.test", "b.A.test:1", "a.test"),
     ("hosts", "*.b.test", "a.b.test. a.b.test:1", "b.test"),
     ("hosts", "Api.*", "api.test API.test:1", "api apis.test"),
+    ("paths", "/É/B", "/%C3%89/%42 /%c3%89/b", "/e/b"),
     ("hosts", "*", "a.test", ""),
     ("hosts", "b.test.", "b.test", "ab.test"),
     ("not_paths", "/Pub/*", "/pub/x /%50ub/x", "/Pub/x"),
@@ -248,3 +249,9 @@ async def test_the_protections_of_many_sites(nursery, autojump_clock, kind, spec
     text = "".join(resource(kind, f"{spec}, {to(f'hosts: [h{each}.test]')}", f"a{each}") for each in range(500))
     proxy = await start_proxy(nursery, text)
     assert [await proxy.status(host=each) for each in ("a.test", "h99.test")] == [200, status]
+
+
+async def test_a_prefix_beside_an_exact_path_still_counts(nursery, autojump_clock):
+    limit = f"limits: [{{requests: 1, per: hour, {to('paths: [/in, /a/*]')}}}]"
+    proxy = await start_proxy(nursery, resource("RateLimit", limit))
+    assert [await proxy.status(each) for each in ("/in", "/a/b")] == [200, 429]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from contextlib import ExitStack, closing
 from functools import cache, partial
 from random import Random
@@ -27,7 +28,7 @@ from meshd.proxy.downstream import reuse as downstream
 from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from meshd.proxy.upstream.reuse import ACCEPT_TIMEOUT, IDLE_TIMEOUT, MAX_AGE, MAX_IDLE_PER_HOST
+from meshd.proxy.upstream.reuse import ACCEPT_TIMEOUT, IDLE_TIMEOUT, MAX_AGE, MAX_IDLE_PER_HOST, _allows_reuse
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_crl
 from tests.support.builders.resources import joined, mesh_config, resource
@@ -219,7 +220,6 @@ async def test_greetings_and_half_closes_on_sockets(on_sockets):
 
 
 @needs_linux
-@pytest.mark.slow
 async def test_no_client_gets_the_keepalive_time_of_another(on_sockets):
     await on_sockets.call()
     pool = next(iter(on_sockets.proxies["web"].engine.upstreams.values())).connector.tcp_pool
@@ -445,3 +445,21 @@ async def test_a_kept_connection_is_refused_when_no_chain_matches_any_more(sidec
     sidecars.proxies["db"].apply(attrs.evolve(before, listeners=tuple(listeners), version="other"))
     await sidecars.expect_refusal()
     assert sidecars.reused == 0
+
+
+async def test_a_kept_connection_serves_only_its_host_and_its_settings(sidecars, autojump_clock, monkeypatch):
+    await sidecars.call()
+    await trio.sleep(1)
+    pool = next(iter(sidecars.proxies["web"].engine.upstreams.values())).connector.tcp_pool
+    (kept,) = pool._idle
+    cluster, host, other = kept.cluster, kept.host, copy.copy(kept.host)
+    assert pool._take(cluster, other) is None
+    other.dial = object()
+    assert not _allows_reuse(cluster, other)
+    assert not _allows_reuse(attrs.evolve(cluster, tunnel=object()), host)
+    monkeypatch.setattr("meshd.proxy.upstream.reuse.MAX_IDLE_PER_HOST", 1)
+    assert not pool._should_keep(kept)
+    assert pool._take(attrs.evolve(cluster, tls=None), host) is None
+    assert pool._should_keep(kept)
+    host.retired = True
+    assert not pool._should_keep(kept)

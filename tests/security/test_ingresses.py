@@ -319,3 +319,16 @@ async def test_a_snippet_replaces_headers_that_the_gateway_has_removed(nursery, 
     proxy = await start_proxy(nursery, site(a={"configuration-snippet": snippet}), GATEWAY)
     await proxy.status("/a", {"x-request-id": "forged", "x-user": "forged", "connection": "x-user"})
     assert (proxy.received("x-seen"), proxy.received("x-user")) == ("new|", None)
+
+
+async def test_a_snippet_sees_the_groups_of_the_certificate_s_name(nursery, autojump_clock) -> None:
+    annotations = {
+        "auth-tls-secret": "default/site",
+        "auth-tls-match-cn": "CN=(ann)",
+        "server-snippet": "set $user $1;",
+        "configuration-snippet": "proxy_set_header x-user $user;",
+    }
+    text = SETTING + certificate("site", "a.test") + ingress(annotations, tls=TLS)
+    proxy = await start_proxy(nursery, text, GATEWAY, Secrets(site=SITE_SECRET))
+    assert await proxy.status(port=443, context=ANN, server_name="a.test") == 200
+    assert proxy.received("x-user") == "ann"

@@ -20,7 +20,14 @@ from meshd.app.docker.network import (
     PeerIndex,
     tunnel_destination,
 )
-from meshd.capture.docker.messages import INBOUND_PORT, OUTBOUND_PORT, TUNNEL_PORT, ContainerState, Peer
+from meshd.capture.docker.messages import (
+    INBOUND_PORT,
+    OUTBOUND_PORT,
+    TUNNEL_PORT,
+    ContainerState,
+    Peer,
+    find_sole_replaced,
+)
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
@@ -637,3 +644,11 @@ async def test_a_short_name_is_no_real_host(caller, autojump_clock):
 async def test_which_containers_have_the_short_name(caller, autojump_clock, changes, addresses):
     caller.see(web_peer(FIRST), attrs.evolve(web_peer(SECOND), **changes))
     assert caller.resolve("web") == addresses
+
+
+async def test_an_outsider_with_the_address_of_a_replaced_container_is_not_awaited(caller, autojump_clock):
+    state = attrs.evolve(KNOWN, peers=(web_peer(FIRST, is_replaced=True),))
+    for changes in ({}, {"outsiders": (FIRST,)}, {"address": FIRST}):
+        caller.network.adopt(attrs.evolve(state, **changes))
+        assert (caller.network._find_replaced(FIRST) is None) == bool(changes)
+    assert find_sole_replaced([web_peer(FIRST)]) == []

@@ -19,6 +19,7 @@ from meshd.capture.docker.containers import (
     _set_fields,
     closed_ports,
     docker_names,
+    has_rollout_label,
     is_closed_network,
     is_labelled,
     is_owner,
@@ -245,3 +246,8 @@ def test_empty_fields_of_the_engine_count_as_missing():
 
 def test_the_label_for_injection_is_not_a_label_of_the_workload():
     assert [_is_selectable(each, "true") for each in (INJECT, "app")] == [False, True]
+
+
+@pytest.mark.parametrize("value", ["False", "no", "off", "true", "typo"])
+def test_only_a_clear_no_asks_for_no_rollout(value):
+    assert has_rollout_label({"meshd.dev/rollout": value}) == (value in ("true", "typo"))

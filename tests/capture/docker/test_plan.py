@@ -11,6 +11,7 @@ from meshd.capture.docker import plan
 from meshd.capture.docker.containers import (
     AGENT_LABEL,
     COMPOSE_HOOK,
+    COMPOSE_NUMBER,
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
     HOST,
@@ -124,3 +125,16 @@ def test_only_containers_without_the_label_are_outsiders_and_all_bridges_are_hel
     assert (wanted.bridges["default"].outsiders, set(wanted.bridges)) == (("plain",), {"default", "back", "other", "a"})
     hold = wanted_hold(wanted, [Interface(name="eth0", bridge="a", hardware_address="02:02")], (), Hold())
     assert (hold.temporary_bridges, hold.released, hold.hardware_addresses) == ({"docker0", "br-+", "a"}, set(), set())
+
+
+def test_one_network_of_another_project_is_enough_to_outlast_it():
+    assert make_plan(state_of(container("web"), container("db", network="back"))).holds_others("shop")
+
+
+@pytest.mark.parametrize("is_one_off", [False, True])
+def test_a_one_off_container_keeps_no_service(is_one_off):
+    labels = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "web"}
+    history = make_plan(state_of(container("web", LABELLED | labels | {COMPOSE_NUMBER: "1"}))).history
+    labels |= {"com.docker.compose.oneoff": "True"} if is_one_off else {COMPOSE_NUMBER: "1"}
+    for more in ({}, LABELLED | {"meshd.dev/ports": "invalid"}):
+        assert bool(make_plan(state_of(container("web", labels | more)), history).services) != is_one_off

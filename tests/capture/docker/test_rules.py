@@ -189,3 +189,7 @@ def test_the_rules_are_those_that_a_real_kernel_has_tested():
         path.write_text(text)
     assert text == path.read_text()
     assert container_rules(workload, has_docker_dns=False, ipv6=False).restore() == ipv4.replace(" -d 127.0.0.11", "")
+
+
+def test_an_older_kernel_gets_a_table_without_an_owner():
+    assert "owner" not in render_table("a", Hold(), NftFeatures(), is_live=True)

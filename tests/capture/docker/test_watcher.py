@@ -11,7 +11,15 @@ import pytest
 import trio
 
 from meshd.capture.docker import watcher
-from meshd.capture.docker.containers import COMPOSE_PROJECT, INTERCEPTION_MODE, OWNER, PORTS, ROLE, workload_of
+from meshd.capture.docker.containers import (
+    COMPOSE_PROJECT,
+    COMPOSE_SERVICE,
+    INTERCEPTION_MODE,
+    OWNER,
+    PORTS,
+    ROLE,
+    workload_of,
+)
 from meshd.capture.docker.firewall import Firewall
 from meshd.capture.docker.kernel import Iptables
 from meshd.capture.docker.messages import Policies
@@ -568,3 +576,30 @@ async def test_a_bug_in_a_task_leaves_no_container_open_or_waiting(engine, machi
     await trio.sleep(1)
     assert (elements(machine), is_captured(machine)) == ({"veth-db"}, True)
     assert expected_bugs().count("job (EngineWatcher.") == len(kinds & bugs.waiting_tasks().keys()) == 4
+
+
+async def test_a_pass_saves_the_names_and_reports_gaps(engine, autojump_clock, monkeypatch):
+    avoided, saved = [], []
+    monkeypatch.setattr(watcher.DockerGateway, "avoid", staticmethod(avoided.append))
+    agent = await engine.start_agent()
+    assert not agent.holds_others.is_set()
+    agent.save_history = saved.append
+    await engine.start("web", LABELLED | {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "web"})
+    await engine.start("plain", {"meshd.dev/publish": "a.test"})
+    assert (saved[-1], avoided[-1]) == (agent._plan.history, {})
+    assert "plain" in str(agent.report.warnings)
+
+
+async def test_a_bug_during_the_capture_counts_as_a_failure(engine, autojump_clock, monkeypatch, expected_bugs):
+    agent = await engine.start_agent()
+    monkeypatch.setattr(watcher.EngineWatcher, "_capture", None)
+    await engine.start("web")
+    assert "veth-web" not in agent._hold.released
+    assert "TypeError" in expected_bugs()
+
+
+async def test_a_container_whose_process_has_changed_is_inspected_again(engine, machine, autojump_clock, monkeypatch):
+    await engine.start("web")
+    agent = await engine.start_agent()
+    monkeypatch.setattr(type(machine), "is_running", lambda *_: False)
+    assert "web" in (await agent._read_engine()).details

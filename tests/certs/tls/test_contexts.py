@@ -26,6 +26,7 @@ from meshd.certs.tls.contexts import (
     secret_file,
 )
 from meshd.certs.tls.peers import _matches, verify_names, verify_spiffe
+from meshd.certs.tls.pinning import covers
 from meshd.certs.tls.servers import gateway_server
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net.memory import memory_pair
@@ -43,9 +44,10 @@ from tests.support.builders.pki import (
     make_crl,
     to_pem,
 )
-from tests.support.builders.tls import IdentityHolder, handshake, handshake_error, needs_chains
+from tests.support.builders.tls import CA, OTHER_CA, IdentityHolder, handshake, handshake_error, issue, needs_chains
 from tests.support.fakes.connections import both
 from tests.support.fakes.process import ManualClock
+from tests.support.mesh.engine import EPOCH
 from tests.support.system.programs import needs_linux
 
 
@@ -592,3 +594,16 @@ async def test_a_known_certificate_is_checked_in_every_handshake(ca, clock):
 
 def test_only_dns_names_ignore_the_case():
     assert not _matches("URI", "spiffe://a/ns/b/sa/Admin", frozenset({"spiffe://a/ns/b/sa/admin"}))
+
+
+def test_a_context_of_the_previous_identity_stays_outdated():
+    holder = IdentityHolder(issue(REVIEWS))
+    contexts = TlsContexts(holder, wall_clock=lambda: EPOCH)
+    old = contexts.mesh_server(alpn=())
+    holder.current = attrs.evolve(holder.current, bundle_pem=CA.pem + OTHER_CA.pem)
+    assert contexts.is_current(contexts.mesh_server(alpn=()))
+    assert not contexts.is_current(old)
+
+
+def test_one_name_is_enough_for_a_wildcard_host():
+    assert covers(["b.test", "www.a.test"], "*.a.test")

@@ -22,11 +22,11 @@ from meshd.certs.tls.trust_source import TrustSource
 from meshd.certs.x509.details import subject_and_issuer
 from meshd.envoy.sans import AcceptedIdentities, Withdrawal
 from meshd.envoy.tls import roots_of_clients, secret
-from meshd.envoy.withdrawals import MAX_ISSUERS_LENGTH, MAX_SERIALS, with_refusals
+from meshd.envoy.withdrawals import MAX_ISSUERS_LENGTH, MAX_SERIALS, client_state_filters, with_refusals
 from meshd.errors import IdentityError
 from meshd.net.clients.service import Trust
 from meshd.net.tls.connection import TlsConnection
-from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot, revocation_list_file, root_file
 from tests.support.builders.pki import make_ca, make_crl
@@ -191,3 +191,13 @@ def test_envoy_refuses_all_former_clients_if_the_expression_would_be_too_large(f
         "routes"
     ]
     assert route["match"]["filter_state"][-1]["string_match"] == {"safe_regex": {"regex": ".+"}}
+
+
+def test_envoy_records_the_clients_of_http_chains_with_an_operator_s_roots():
+    chain, peers = FilterChain("a", tls=DownstreamTls("web", "ca"), http=HttpManager("a")), AcceptedIdentities()
+    (recorder,) = client_state_filters(chain, peers)
+    # A client without a certificate must have no state, or it would be refused too.
+    for entry in recorder["typed_config"]["on_downstream_tls_handshake"]:
+        assert entry["skip_if_empty"] is entry["format_string"]["omit_empty_values"] is True
+    for change in ({"http": None}, {"tls": DownstreamTls()}):
+        assert client_state_filters(attrs.evolve(chain, **change), peers) == []

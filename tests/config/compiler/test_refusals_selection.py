@@ -19,6 +19,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.unsupported.parts import Clusters, Routes
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import CANARY_SUBSET
 from meshd.protocol.snapshot.route import DirectResponse, VirtualHost
 from tests.support.builders.compiled import GATEWAY, REVIEWS_SIDECAR, compile_for, is_refused
 from tests.support.builders.configurations import CUSTOM, PROVIDER
@@ -689,3 +690,8 @@ def test_the_cluster_of_a_subset(conditions, matches) -> None:
 @pytest.mark.parametrize(("domain", "matches"), [("shop", True), ("shop:80", True), ("shop:81", False)])
 def test_a_domain_may_have_its_port(domain, matches) -> None:
     assert matches_host(Routes(domain=domain), VirtualHost("a", ("shop",), ()), {80}, exactly=True) == matches
+
+
+@pytest.mark.parametrize("subset", ["", CANARY_SUBSET])
+def test_the_name_of_a_cluster_also_selects_the_subsets_of_its_rollout(subset):
+    assert _matches_cluster(Clusters(name=f"outbound|80|{subset}|a"), Cluster(f"outbound|80|{CANARY_SUBSET}|a"))

@@ -10,7 +10,7 @@ import pytest
 
 from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
 from meshd.config.documents.source import SourceSet, read_entries
-from meshd.config.documents.substitute import MATCHES_NOTHING, _with_selector
+from meshd.config.documents.substitute import MATCHES_NOTHING, _labels, _rules, _with_selector
 from meshd.config.kinds.fields import FALSE, UntypedResource, thaw
 from meshd.config.model.findings import SUBSTITUTE_IN_FORCE
 from meshd.config.validation.security import MAX_RULES
@@ -335,3 +335,11 @@ def test_a_kind_without_selectors_is_closed_despite_an_unreadable_one(api: str, 
     spec = {"selector": "a", "actions": [{"handler": "a.denier"}]}
     (document,) = merged(json.dumps({"apiVersion": api, "kind": kind, "metadata": metadata, "spec": spec})).documents
     assert document.stands_in
+
+
+def test_a_misplaced_field_of_a_selector_hides_no_label():
+    assert list(_labels({"matchLabels": "typo", "app": "web"})) == [("app", "web")]
+
+
+def test_unreadable_rules_allow_nothing_and_deny_everything():
+    assert [_rules("typo", set(), allow=each) for each in (True, False)] == [[], [{}]]

@@ -724,3 +724,18 @@ async def test_a_poll_ends_with_its_connection(proxy: Client, control: RunningCo
         await proxy.ask("GET", "/v1/config", meshd_node="n1", if_none_match=etag, prefer="wait=30")
     await trio.sleep(5)
     assert control.api.polling.waiting == 0
+
+
+async def test_the_right_to_read_a_secret_is_checked_for_each_request(
+    control: RunningControl, nursery: trio.Nursery
+) -> None:
+    async def deny(*_):
+        raise Refusal(403, "denied", "the account may not read Secrets")
+
+    await control.restart(
+        nursery, secrets=lambda _, name: SecretResponse(name, "v1", "CERT", "KEY"), check_secrets=deny
+    )
+    control.publish(gateway=snapshot("g", secrets=(SecretRef("web", "v1"),)))
+    gateway = await registered_client(control, "gateway", "n1")
+    assert (await gateway.ask("GET", "/v1/secrets/web", meshd_node="n1")).code == "denied"
+    assert (await gateway.ask("POST", "/v1/secrets", {"names": ["web"]}, meshd_node="n1")).code == "denied"

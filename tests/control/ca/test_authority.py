@@ -18,7 +18,7 @@ from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject, veri
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import CaMaterial, make_root
 from meshd.certs.x509.crypto import describe, key_to_pem
-from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT, Authority, RevocationLists, open_authority
+from meshd.control.ca.authority import AUDIT_LOG, PREVIOUS_CA, SIGNING_ROOT, Authority, RevocationLists, open_authority
 from meshd.control.ca.issuer import ControlIdentity
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
@@ -334,3 +334,17 @@ def test_the_list_of_the_next_ca_is_in_force_as_soon_as_it_signs(tmp_path, waiti
     waiting.reload()
     waiting.activate()
     assert (waiting.bundle.revocations, waiting.unsent) == (text, ("", ""))
+
+
+def signer_of(ca, root) -> CertificateAuthority:
+    return CertificateAuthority(CaMaterial(ca.pem, ca.key_pem, root.pem), "cluster.local", time.time)
+
+
+def test_only_the_key_of_an_intermediate_is_kept_and_only_while_a_new_root_waits(tmp_path: Path) -> None:
+    authority, other, kept = open_with(tmp_path, None), make_ca("other"), tmp_path / "state" / PREVIOUS_CA
+    for ca, root in ((other, other), (CA, ROOT), (other, other)):
+        authority.offer(signer_of(ca, root))
+        assert kept.exists() == (ca is other)
+    authority.activate()
+    authority.offer(signer_of(CA, ROOT))
+    assert not kept.exists()

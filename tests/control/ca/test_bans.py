@@ -253,3 +253,11 @@ def test_an_unreadable_ban_is_an_error_until_it_is_repaired(tmp_path: Path) -> N
     assert bans.error is not None
     bans.add(ban)
     assert (bans.all, bans.error) == ((ban,), None)
+
+
+@pytest.mark.parametrize("target", ["ab12cd34ef", "default/reviews", "vm7"])
+def test_a_serial_or_an_account_is_never_taken_for_a_banned_node(tmp_path: Path, target: str) -> None:
+    Bans(tmp_path / "bans", time.time).add(Ban(NODE, target, 1.0, serials={"ab": time.time() + 60}))
+    editor = BanEditor(tmp_path, "cluster.local", time.time)
+    assert editor.resolve(BanRequest(what=target)).node == ("vm7" if target == "vm7" else "")
+    assert not editor.begin("", "other").serials

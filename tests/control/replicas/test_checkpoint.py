@@ -108,3 +108,17 @@ async def test_the_first_checkpoint_can_be_saved_at_once(autojump_clock, tmp_pat
     with trio.move_on_after(1):
         await checkpoint_of(etcd, tmp_path / "old", files).run(lambda: False, at_once=True)
     assert await restored(etcd, tmp_path / "new") == files
+
+
+@pytest.mark.parametrize("damaged", ["services.json", "sidecars.json"])
+async def test_a_damaged_file_does_not_keep_the_others_from_being_saved(tmp_path, damaged):
+    etcd, files = FakeEtcd(), {"services.json": b"[]", "sidecars.json": b"{}"}
+    with pytest.raises(OSError, match=damaged):
+        await checkpoint_of(etcd, tmp_path / "old", files | {damaged: b"{"}).save()
+    assert (await restored(etcd, tmp_path / "new")).keys() == files.keys() - {damaged}
+
+
+async def test_an_archive_that_is_given_up_early_is_not_saved(tmp_path, monkeypatch):
+    monkeypatch.setattr("meshd.control.replicas.checkpoint.MAX_ARCHIVE_SIZE", 1)
+    await checkpoint_of(etcd := FakeEtcd(), tmp_path / "old", {"services.json": b"[]"}).save()
+    assert await restored(etcd, tmp_path / "new") == {}

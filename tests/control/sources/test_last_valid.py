@@ -16,7 +16,7 @@ from meshd.config.documents.merge import apply_source_set, combine_sources
 from meshd.config.documents.source import SourceLost, SourceSet, read_entries
 from meshd.config.model.findings import LAST_GOOD_IN_FORCE
 from meshd.config.yaml.loader import Loader
-from meshd.control.sources.last_valid import INDEX, RECORD, LastValidResourceStore
+from meshd.control.sources.last_valid import INDEX, RECORD, LastValidResourceStore, _check_digest
 from meshd.control.sources.reader import FileReader
 from tests.support.builders.resources import resource
 
@@ -371,3 +371,18 @@ def test_a_copy_that_this_release_cannot_convert_is_not_put_in_force(root):
     text = policy().replace("ALLOW", "[]")
     accepted_once(root, text, ["security.istio.io", "AuthorizationPolicy", "default", "p"])
     assert Life(root).read() == {}
+
+
+def test_another_definition_takes_over_although_a_third_file_is_invalid(root):
+    write(root, policy(), name="z.yaml")
+    write(root, policy(path="/b"), name="b.yaml")
+    life = Life(root)
+    assert life.read() == {"p": "/a"}
+    (root / "store/z.yaml").unlink()
+    write(root, "a: [", name="c.yaml")
+    assert life.read() == {"p": "/b"}
+
+
+def test_a_path_with_the_length_of_a_digest_is_refused():
+    with pytest.raises(ValueError, match="not a digest"):
+        _check_digest("../" + "a" * 61)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from meshd.certs.jwt.keys import Key
+from meshd.net.clients.http import ServiceClient
 from meshd.policy.copies import SavedCopy
 from meshd.policy.jwt.jwks import MAX_AGE, KeySource, matching_keys
 from meshd.policy.outages import OUTAGE_DELAY
@@ -185,3 +187,27 @@ async def test_keys_from_a_cluster_follow_a_redirect(nursery, autojump_clock):
     await proxy.upstream(A)
     await proxy.upstream(ISSUER, behaviour=lambda stream, received: responses[received.target](stream, received))
     assert (await ask(proxy, SIGNER))[0] == 200
+
+
+@pytest.mark.parametrize("server", ["login.test", "10.0.0.8"])
+async def test_only_the_issuer_s_own_urls_use_its_cluster(nursery, autojump_clock, tmp_path, server):
+    rule = TokenRule("http://login.test", keys_cluster="keys", headers=(("token", ""),))
+    snapshot = gateway(route(forward("a")), endpoints={"a": [A], "keys": [ISSUER]}, filters=(TokenRules((rule,)),))
+    proxy = await RunningProxy.start(nursery, snapshot, copies=str(tmp_path / "copies"))
+    document, responses = answer(200, b'{"jwks_uri": "http://%b/keys"}' % server.encode()), {b"/keys": keys(SIGNER)}
+    await proxy.upstream(A)
+    await proxy.upstream(
+        ISSUER, behaviour=lambda stream, received: responses.get(received.target, document)(stream, received)
+    )
+    other = await proxy.upstream("10.0.0.8:80", behaviour=keys(SIGNER))
+    assert (await proxy.get("/", headers=[(b"token", SIGNER.token(iss=rule.issuer).encode())])).status == 200
+    assert bool(other.requests) == (server == "10.0.0.8")
+    assert any((tmp_path / "copies").iterdir())
+
+
+async def test_the_server_of_keys_is_external_and_its_query_is_not_logged(nursery, autojump_clock, monkeypatch):
+    monkeypatch.setattr("meshd.policy.jwt.jwks.ServiceClient", create := Mock(wraps=ServiceClient))
+    proxy, _ = await start(nursery, behaviour=keys(SIGNER), url="http://10.0.0.9/keys?secret=a?b")
+    await ask(proxy, SIGNER)
+    service = create.call_args.args[0]
+    assert (service.external, "secret" in service.name) == (True, False)

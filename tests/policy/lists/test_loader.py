@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import logging
+import math
 import os
+import random
+from collections import defaultdict
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -11,12 +16,14 @@ import trio
 
 from meshd.errors import ConfigError
 from meshd.net.owners import RESTART_BACKOFF
+from meshd.policy.copies import SavedCopy
 from meshd.policy.lists import loader
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
 from meshd.proxy.tasks import BackgroundTasks
 from tests.support.builders.snapshots import forward, gateway, route
 from tests.support.fakes.backends import Behaviour, FakeUpstream, answer, hang
-from tests.support.mesh.engine import RunningProxy
+from tests.support.fakes.process import memory_dependencies
+from tests.support.mesh.engine import EPOCH, RunningProxy
 
 BACKEND, LISTS = "10.0.0.1:9080", "10.0.0.9:80"
 ME = b"127.0.0.1\n"
@@ -263,3 +270,45 @@ async def test_a_growing_file_that_is_too_large_is_not_cut_to_a_valid_list(tmp_p
         file.write_bytes(b"end\n" * lines)
         data = await read_later(origin)
     assert len(data) == 201
+
+
+async def test_a_saved_list_blocks_after_a_restart_without_its_server(nursery, autojump_clock, tmp_path):
+    for behaviour in (answer(200, ME), answer(500)):
+        proxy = await RunningProxy.start(nursery, copies=str(tmp_path / "copies"))
+        await proxy.upstream(LISTS, behaviour=behaviour)
+        proxy.apply(with_lists(blocked()))
+        assert (await proxy.get()).status == 403
+
+
+async def test_the_server_of_a_list_is_external_and_its_query_is_not_logged():
+    service = loader.UrlOrigin("http://a.test/list?secret=a?b", memory_dependencies())._service
+    assert (service.external, "secret" in service.name) == (True, False)
+
+
+def refresher_of(file):
+    def read(data):
+        yield
+        return SimpleNamespace(entries=data)
+
+    origin, copy = loader.FileOrigin(file.name, str(file.parent)), SavedCopy(str(file.parent / "copies"), "a")
+    return loader.ListRefresher(
+        "a", read, loader.Content("a"), origin, 1, random.Random(0), defaultdict(Mock), Mock(), copy, lambda: EPOCH
+    )
+
+
+async def test_a_shorter_list_waits_and_an_old_copy_never_replaces_a_loaded_one(tmp_path, autojump_clock):
+    refresher = refresher_of(file := tmp_path / "a.txt")
+    for text in (b"1\n2\n", b"1\n"):
+        file.write_bytes(text)
+        refresher.copy._write(b"old", 1)
+        with trio.move_on_after(2.5):
+            await refresher.run()
+        assert refresher.content.members.entries == b"1\n2\n"
+
+
+async def test_a_saved_list_is_unconfirmed_and_stays_while_it_is_used(tmp_path, autojump_clock):
+    refresher = refresher_of(tmp_path / "missing.txt")
+    refresher.copy._write(b"old", 1)
+    with trio.move_on_after(1):
+        await refresher.run()
+    assert (refresher.content.confirmed, refresher.copy.read(10)) == (-math.inf, (b"old", EPOCH))

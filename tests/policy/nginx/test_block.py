@@ -156,3 +156,27 @@ async def test_the_login_of_an_inner_location_has_cors(nursery, autojump_clock) 
     proxy.login.default = answer(401)
     response = await proxy.client.request(proxy.address(80), "GET", "/a", host="a.test")
     assert (response.status, response.header("access-control-allow-origin")) == (302, "*")
+
+
+@pytest.mark.parametrize(("value", "expected"), [("off", None), ("1h", b"max-age=3600")])
+async def test_a_condition_replaces_the_expiry_of_its_location(nursery, autojump_clock, value, expected) -> None:
+    proxy = await start_proxy(nursery, SETTING + location(f"expires 1m; if ($arg_a) {{ expires {value}; }}"), GATEWAY)
+    response = await proxy.client.request(proxy.address(80), "GET", "/?a=1", host="a.test")
+    assert response.headers.get(b"cache-control") == expected
+
+
+@pytest.mark.parametrize(("returned", "status"), [(403, 403), (200, 401)])
+async def test_the_server_s_script_can_refuse_a_login_but_not_grant_it(
+    nursery, autojump_clock, returned, status
+) -> None:
+    snippet = f"if ($uri ~ external-auth) {{ return {returned}; }}"
+    proxy = await start_proxy(nursery, SETTING + ingress({"server-snippet": snippet, **LOGIN}), GATEWAY)
+    proxy.login.default = answer(401)
+    assert await proxy.status() == status
+
+
+async def test_the_client_gets_the_cookie_of_the_login(nursery, autojump_clock) -> None:
+    proxy = await start_proxy(nursery, SETTING + ingress(LOGIN), GATEWAY)
+    proxy.login.default = answer(200, headers=[(b"set-cookie", b"a=b")])
+    response = await proxy.client.request(proxy.address(80), "GET", "/", host="a.test")
+    assert response.headers.get(b"set-cookie") == b"a=b"

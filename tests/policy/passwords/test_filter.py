@@ -12,6 +12,7 @@ from meshd.config.model.secrets import KeyAccess, find_secret
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents, problem_lines
 from tests.support.builders.scopes import HASH, USERS, resource, to
+from tests.support.builders.tls import tls_client, web_secret
 from tests.support.builders.tokens import basic
 from tests.support.mesh.nginx import secret
 from tests.support.mesh.proxies import CLIENT, GATEWAY, SIDECAR, start_proxy
@@ -179,3 +180,12 @@ def test_errors(spec, problem):
 def test_findings(text, problem):
     found = "".join(each.message for each in analyze(documents(text)) if each.code == "MD0210")
     assert (problem in found, bool(found), "hunter2" in found) == (True, bool(problem), False)
+
+
+async def test_a_redirect_of_a_request_with_tls_needs_the_password(nursery, autojump_clock):
+    text = SITE % ("tls: {mode: SIMPLE, credentialName: site}", "redirect: {scheme: https}")
+    text = text.replace("HTTP", "HTTPS") + resource("Password", "secret: a", "a", "istio-system")
+    proxy = await start_proxy(
+        nursery, text, GATEWAY, {"kubernetes://site": web_secret("a.test")}, secret=lambda _: f"ann:{HASH}"
+    )
+    assert await proxy.status(context=tls_client(), server_name="a.test") == 401

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import bcrypt
 import pytest
@@ -99,3 +101,20 @@ def test_an_explanation_shows_the_redirect_to_https():
     request = exchange()
     request.route = Route("a", RouteMatch(), Redirect(scheme="https"))
     assert password_filter().explain(request, [].append).status == 301
+
+
+@pytest.mark.parametrize(("secrets", "is_shared"), [(("s", "s"), True), (("", ""), False)])
+async def test_only_resources_with_one_secret_share_results_and_slots(monkeypatch, secrets, is_shared):
+    context = FilterContext(random.Random(0), in_thread=AsyncMock(return_value=False))
+    credentials, hashes = verifier.Credentials("eve", b"x"), {"ann": "x"}
+    filters = [
+        PasswordFilter(Password(name, secret, "", "realm", forwards_header=False), context)
+        for name, secret in zip("ab", secrets, strict=True)
+    ]
+    assert (len({each._verifier.digest_of(credentials, hashes) for each in filters}) == 1) == is_shared
+    holders = set()
+    monkeypatch.setattr(filters[0]._verifier._process, "waiting", SimpleNamespace(take=holders.add))
+    for each in filters:
+        assert (await each._verifier.check(credentials, hashes, exchange())).status == 503
+        assert (await each._verifier.check(credentials, {}, exchange())).status == 401
+    assert (len(holders) == 1) == is_shared

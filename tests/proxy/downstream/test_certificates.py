@@ -87,8 +87,10 @@ async def test_a_removed_ca_ends_a_connection_after_the_drain_time(autojump_cloc
         transport = await proxy.running.network.network.machine(CLIENT).connect(proxy.address(8443))
         connections.append(await wrap_client(transport, tls_client(CLIENTS[name]), server_hostname="a.test"))
         assert await is_served(connections[-1])
-    closed, refused = connections
-    closed.close()
+        # The review ends with its last client, and must begin again for the next one.
+        connections[0].close()
+        await trio.sleep(2)
+    refused = connections[-1]
     secrets["kubernetes://site-cacert"] = FakeSecret(ca_pem=CA.pem)
     proxy.load(CONFIG % json.dumps({"ca.crt": CA.pem}))
     await trio.sleep(proxy.running.engine.drain_timeout(stopping=False) - 1)

@@ -1,5 +1,6 @@
 """The body of a request between its filters and its attempts."""
 
+from meshd.errors import ConnectionLost
 from meshd.net.http.body import EMPTY_BODY, whole_body
 from meshd.proxy.http.body import RequestBody
 
@@ -16,3 +17,23 @@ async def test_a_body_that_is_being_sent_counts_and_stays_unchanged(nursery):
     body.reader = None
     assert body.clear()
     assert (body.held_size(), sender.scope.cancel_called) == (0, True)
+
+
+async def test_only_the_current_sender_splices_and_only_after_the_held_data(nursery):
+    body = RequestBody()
+    body.open(whole_body(b"rest"), nursery)
+    sender = body.start_sender(0)
+    body.add(b"first")
+    assert not body.may_splice(sender)
+    body.take(sender)
+    assert body.may_splice(sender)
+    body.stop_sender()
+    assert not body.may_splice(sender)
+
+
+async def test_a_failed_body_never_becomes_whole(nursery):
+    body = RequestBody()
+    body.open(EMPTY_BODY, nursery)
+    body.fail(ConnectionLost("reset"))
+    body.settle()
+    assert not body.can_rewind()

@@ -16,7 +16,7 @@ from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
-from meshd.proxy.http.headers import ForwardingHeaders, RequestIds, _scheme, client_cert_entry, has_login
+from meshd.proxy.http.headers import ForwardingHeaders, RequestIds, _host_before, _scheme, client_cert_entry, has_login
 from meshd.request.exchange import ConnectionInfo, Exchange
 
 PEER = Address("203.0.113.9", 4711)
@@ -323,3 +323,8 @@ def test_the_first_forwarded_scheme_counts_also_on_a_secure_connection():
 )
 def test_a_forwarded_address_can_have_a_port(http, entry, expected):
     assert introduced(http, [(b"x-forwarded-for", b"10.0.0.1, " + entry)]).remote_host == expected
+
+
+@pytest.mark.parametrize("entry", [b"[10.0.0.12", b"210.0.0.1]"])
+def test_an_address_with_one_bracket_is_invalid(entry):
+    assert _host_before(entry + b"," + entry, 1) == ""

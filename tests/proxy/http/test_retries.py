@@ -115,6 +115,10 @@ def test_back_off_is_uniform_up_to_a_growing_and_capped_bound():
         ("connect-failure", 200, (b"x-meshd-reason", b"UF"), False, False),
         ("connect-failure", 503, (b"x-meshd-reason", b"UO"), False, False),
         ("unavailable", 503, (b"x-meshd-reason", b"UF"), False, False),
+        ("reset", 503, (b"x-meshd-reason", b"UR"), False, True),
+        ("reset", 503, (b"x-meshd-reason", b"UR,URX"), False, False),
+        ("reset", 503, (b"x-meshd-reason", b"UO"), False, False),
+        ("connect-failure", 503, (b"x-meshd-reason", b"UR"), False, False),
     ],
 )
 def test_responses(on, status, header, grpc, wanted):
@@ -134,3 +138,12 @@ def test_which_policies_wait_for_an_endpoint(condition):
     policy = RetryPolicy(on=(condition,), status_codes=(503,))
     assert RetryPlan.of(policy).wants_missing_endpoint()
     assert not RetryPlan.of(attrs.evolve(policy, read_timeout=1)).wants_missing_endpoint()
+
+
+@pytest.mark.parametrize("read_timeout", [0, 60])
+def test_nginx_s_policy_does_not_repeat_a_request_for_an_invalid_response(read_timeout):
+    invalid = UpstreamError("protocol error", ResponseFlag.UPSTREAM_PROTOCOL_ERROR, sent=True)
+    retries = plan("reset", read_timeout=read_timeout)
+    assert retries.wants_failure(BROKEN, method=b"GET", unexecuted=False)
+    assert retries.wants_failure(invalid, method=b"GET", unexecuted=False) == (not read_timeout)
+    assert not plan("reset-before-request").wants_failure(invalid, method=b"GET", unexecuted=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -343,3 +343,10 @@ async def test_a_stream_keeps_no_message_after_its_response_has_begun(nursery, a
     (exchange,) = proxy.engine.acceptors[0]._context.deps.backlog.running
     body = exchange.request_body
     assert (body.sender.size, body.sender.kept, body.unsent) == (30_005, b"", b"")
+
+
+async def test_a_held_body_is_counted_once_and_its_client_is_checked(exchange, nursery, autojump_clock):
+    give_body(exchange, nursery, SlowBody(b"b"), b"a")
+    exchange.stream.check_client = check = Mock()
+    assert await hold_body(exchange, 99) == b"ab"
+    assert (exchange.reserved, check.call_count) == (0, 1)

@@ -90,6 +90,7 @@ HARMLESS = {
     "CUSTOM without rules": security("AuthorizationPolicy", {**FOR_SERVICE, "action": "CUSTOM", "provider": {"name": "a"}}),
     "other class": USED_WAYPOINT + for_target("GatewayClass", "istio", namespace="istio-system"),
     "class outside the root namespace": USED_WAYPOINT + for_target("GatewayClass", "istio-waypoint"),
+    "classification at a waypoint": USED_WAYPOINT + wasm(url="oci://a.test/attributegen:1", **FOR_SERVICE),
     "other kind of target": USED_WAYPOINT + wasm(targetRefs=[{"kind": "HTTPRoute", "name": "a"}]),
     "other waypoint": USED_WAYPOINT + WAYPOINT.replace('"waypoint"', '"b"') + for_target("Gateway", "b"),
     "route of another controller": PLAIN.replace("Name: istio", "Name: guard") + attached("SecurityPolicy", "HTTPRoute", "a")

@@ -27,6 +27,7 @@ from meshd.control.ca.signing.rotation import (
     RotationRefused,
     RotationSteps,
 )
+from meshd.control.discovery import JOIN_FILE
 from meshd.errors import ConfigError
 from meshd.net import clock_jumps
 from tests.support.builders.pki import REVIEWS, key_to_pem, load_ca, make_ca, make_crl
@@ -308,3 +309,14 @@ def test_the_stored_expiry_is_never_too_early_after_a_restart(tmp_path, clock):
         clock.now += 3000
         roots.note("a", clock() + DAY)
         assert roots.last_expiry("a") >= clock() + DAY
+
+
+def test_a_root_that_is_forgotten_in_time_ends_no_join_token(tmp_path: Path, clock: ManualClock) -> None:
+    open_at(tmp_path, clock).make_identity(Subject(REVIEWS))
+    steps = steps_at(tmp_path, clock)
+    steps.prepare()
+    steps.activate(force=True)
+    (tmp_path / JOIN_FILE).touch()
+    clock.now += 2 * DAY
+    assert steps.forget()
+    assert (tmp_path / JOIN_FILE).exists()

@@ -156,3 +156,19 @@ def test_a_wildcard_has_no_redirect():
     registration = attrs.evolve(shop.registration, labels=redirected().registration.labels)
     sites.entries([attrs.evolve(shop, registration=registration)])
     assert any("no redirect" in line.text for line in sites.check())
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_own", "problem"),
+    [
+        ("https://a.com", "https://a.com/b", True, ""),
+        ("http://a.com", "a.com/b", True, ""),
+        ("http://a.com", "a.com/b", False, "without HTTPS"),
+        ("a.com", "https://intranet", True, "with a dot"),
+        ("a.com", "https://192.0.2.1", True, "with a dot"),
+    ],
+)
+def test_which_labels_can_get_https(first, second, is_own, problem):
+    sites, other = PublishedSites(allow_all, has_acme=True), container("wiki", second)
+    sites.entries([container("shop", first), other if is_own else attrs.evolve(other, namespace="wiki")])
+    assert [problem in str(line.details) for line in sites.check()] == [True] * bool(problem)
