@@ -62,8 +62,7 @@ from mutmut.workers import isolation
 
 HARMLESS = {change for group in LISTS["harmless"] for change in group["mutants"].splitlines()}
 ONLY_FUNCTIONS = {path: set(names.split()) for path, names in LISTS.get("only_functions", {}).items()}
-MAX_CHEAP_TEST_TIME = 0.3
-"""A test that needs more seconds runs after the others."""
+MAX_CHEAP_TEST_TIME = 0.1
 MAX_IDLE_TIME = 1.5
 """The seconds after which a test that uses no processor time counts as hanging. Fast tests do not sleep."""
 MAX_WAIT_TIME = 0.5
@@ -233,8 +232,8 @@ class Ways:
             function, tests = self.recorded.popitem()
             (self.directory / function).write_text(json.dumps(self.load(function) | tests), "utf-8")
 
-    def order(self, mutant: str, tests: list[str]) -> list[str]:
-        """The tests that reach the change of a mutant, with different ways and test functions in turn."""
+    def order(self, mutant: str, tests: list[str], cost: Callable[[str], float]) -> list[str]:
+        """The tests that reach the change of a mutant. The same cost is spent on each way through it."""
         function = mutant.partition("__mutmut_")[0]
         pairs = itertools.zip_longest(*read_sources(mutant))
         changed = next((line for line, (old, new) in enumerate(pairs) if old != new), 0)
@@ -246,20 +245,21 @@ class Ways:
             reaching = [test for test in tests if any(ways[test])] or tests
         # A test that calls the function in another thread has no record.
         reaching += [test for test in tests if test not in lines and test not in reaching]
-        varied = take_in_turn(take_in_turn(reaching, function_of), ways.get)
-        # Every second test keeps the given order. Otherwise the rows of a near table would wait for all far tests.
-        return list(dict.fromkeys(itertools.chain(*zip(varied, reaching, strict=True))))
+        rows, costs = collections.Counter(), {}
+        for test in reaching:
+            # Each further row of a table is less likely to notice something new.
+            rows[table := (function_of(test), ways[test])] += 1
+            costs[test] = cost(test) * rows[table] ** 0.5
+        spent, turns = collections.Counter(), {}
+        for test in sorted(reaching, key=costs.get):
+            spent[ways[test]] += costs[test]
+            turns[test] = spent[ways[test]]
+        return sorted(turns, key=turns.get)
 
 
 def function_of(test: str) -> str:
     """The name of a test without its parameters."""
     return test.partition("[")[0]
-
-
-def take_in_turn(tests: list[str], group: Callable[[str], object]) -> list[str]:
-    """The first test of each group, then the second of each, and so on."""
-    counters = collections.defaultdict(itertools.count)
-    return sorted(tests, key=lambda test: next(counters[group(test)]))
 
 
 class Failure(NamedTuple):
@@ -359,7 +359,7 @@ class SessionRunner(TestRunner):
         self.new_tests = (
             self.items.keys() - json.loads(stats.read_bytes())["duration_by_test"] if stats.exists() else ()
         )
-        """They run first, because they were probably written for a survivor."""
+        """They run early, because they were probably written for a survivor."""
         self.suspects: dict[str, str] = {}
         """For a mutant that runs again: the test that has failed."""
         for test in {item.function for item in self.session.items if hasattr(item.function, "hypothesis")}:
@@ -420,7 +420,7 @@ class SessionRunner(TestRunner):
 
     def run_clean_tests(self, *, tests: Iterable[str]) -> int:  # noqa: ARG002 - `run_stats` has seen them pass.
         """Run one test of each file. Otherwise each child process would repeat the work of a first call."""
-        cheap = [test for test, seconds in state().duration_by_test.items() if seconds < MAX_CHEAP_TEST_TIME / 3]
+        cheap = [test for test, seconds in state().duration_by_test.items() if seconds < MAX_CHEAP_TEST_TIME]
         for test in {test.partition("::")[0]: test for test in cheap}.values():
             self.passes(test)
         clear_caches()
@@ -439,18 +439,23 @@ class SessionRunner(TestRunner):
         folder = "/".join(["tests", *folders])
         nearest = f"{folder}/test_{module}"
         tables = set(map(function_of, killers))
+        files = {test.partition("::")[0] for test in killers}
 
-        def rank(test: str) -> tuple[bool, ...]:
-            is_near = test.startswith(nearest) or function_of(test) in tables
-            distance = not is_near, folder not in test, "/security/" not in test
-            is_expensive = state().duration_by_test[test] > MAX_CHEAP_TEST_TIME
-            return test not in self.new_tests, is_expensive, test not in killers, *distance
+        def cost(test: str) -> float:
+            """The time of a test, reduced by each sign that it checks this function."""
+            signs = (
+                test in self.new_tests,
+                test in killers,
+                function_of(test) in tables,
+                test.startswith(nearest) or test.partition("::")[0] in files,
+                folder in test or "/security/" in test,
+            )
+            return state().duration_by_test[test] / 3 ** sum(signs)
 
         self.prepare_child(mutant_name)
         if (first := self.suspects.get(mutant_name) or catches.get(mutant_name)) in tests:
             self.run_in_child(first)
-        # The sort is stable, and mutmut passes the fastest tests first.
-        for test in self.ways.order(mutant_name, sorted(tests, key=rank)):
+        for test in self.ways.order(mutant_name, list(tests), cost):
             self.run_in_child(test)
         return SURVIVED
 

@@ -652,3 +652,9 @@ async def test_an_outsider_with_the_address_of_a_replaced_container_is_not_await
         caller.network.adopt(attrs.evolve(state, **changes))
         assert (caller.network._find_replaced(FIRST) is None) == bool(changes)
     assert find_sole_replaced([web_peer(FIRST)]) == []
+
+
+async def test_no_kept_connection_is_reused_after_the_containers_have_changed(caller, autojump_clock):
+    next(iter(caller.harness.engine.upstreams.values())).connector.tcp_pool = pool = Mock()
+    caller.see(web_peer(FIRST))
+    pool.renew.assert_called()

@@ -251,3 +251,7 @@ def test_the_label_for_injection_is_not_a_label_of_the_workload():
 @pytest.mark.parametrize("value", ["False", "no", "off", "true", "typo"])
 def test_only_a_clear_no_asks_for_no_rollout(value):
     assert has_rollout_label({"meshd.dev/rollout": value}) == (value in ("true", "typo"))
+
+
+def test_the_label_with_a_password_is_not_registered():
+    assert not _is_selectable("meshd.dev/password", "secret")

@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
+import attrs
 import pytest
 
 from meshd.config.documents.merge import EffectiveSourceSet, MergeResult, apply_source_set, combine_sources
@@ -13,12 +14,13 @@ from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.documents.substitute import MATCHES_NOTHING, _labels, _rules, _with_selector
 from meshd.config.kinds.fields import FALSE, UntypedResource, thaw
 from meshd.config.model.findings import SUBSTITUTE_IN_FORCE
+from meshd.config.validation import cost
 from meshd.config.validation.security import MAX_RULES
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.testing import Mesh
 from tests.support.builders.documents import LOADER, documents
-from tests.support.builders.resources import manifest
+from tests.support.builders.resources import manifest, resource
 
 HEAD = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: p%s}\nspec:\n"
 REVIEWS = "  selector: {matchLabels: {app: reviews}}\n"
@@ -343,3 +345,23 @@ def test_a_misplaced_field_of_a_selector_hides_no_label():
 
 def test_unreadable_rules_allow_nothing_and_deny_everything():
     assert [_rules("typo", set(), allow=each) for each in (True, False)] == [[], [{}]]
+
+
+@pytest.mark.parametrize("mode", ["SIMPLE", "MUTUAL"])
+@pytest.mark.parametrize("names", [["a", "b", "c"], ["a", "b|c"]], ids=["too many", "invalid name"])
+def test_a_rule_whose_only_errors_are_subsets_keeps_its_tls(monkeypatch, names, mode):
+    """MUTUAL without a certificate is another error."""
+    limits = attrs.evolve(cost.LIMITS, clusters=2)
+    for module in ("validation.cost", "documents.substitute"):
+        monkeypatch.setattr(f"meshd.config.{module}.LIMITS", limits)
+    spec = {"host": "a", "trafficPolicy": {"tls": {"mode": mode}}, "subsets": [{"name": each} for each in names]}
+    (entry,) = read_entries(Loader(), resource("DestinationRule", "a", spec), "f.yaml")
+    assert entry.document is None
+    assert bool(entry.stand_in and entry.stand_in.stands_in and len(entry.stand_in.resource.subsets) == 2) == (
+        mode == "SIMPLE"
+    )
+
+
+def test_a_policy_without_an_action_keeps_its_valid_rules():
+    rules = of("  rules: [{to: [{operation: {methd: [GET]}}]}, {to: [{operation: {paths: [/b]}}]}]\n").resource.rules
+    assert rules[1].to[0].operation.paths == ("/b",)

@@ -10,7 +10,7 @@ from meshd.control.api.proxy.handlers import known_versions
 from meshd.control.api.requests import Caller, Refusal, Request, Response
 from meshd.control.staleness.copies import Copy
 from meshd.control.staleness.gate import CONFIRM_TIMEOUT, StaleGate
-from meshd.control.staleness.stamps import Stamp, hash_version, write_stamps
+from meshd.control.staleness.stamps import Stamp, hash_version, read_stamps, write_stamps
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers
 
@@ -93,3 +93,33 @@ async def test_saved_roots_of_another_domain_are_unconfirmed(autojump_clock, nur
     gate = start_gate(nursery)
     gate.has_saved_roots = lambda: True
     assert await poll(gate, (OURS, OURS)) == (200, True, False)
+
+
+async def test_a_control_plane_that_has_not_read_its_store_confirms_no_configuration(autojump_clock, nursery):
+    gate = start_gate(nursery)
+    gate.store.version = str
+    assert await poll(gate, (THEIRS, OURS), version=OURS, bundle=OURS) == NOTHING
+    assert await poll(gate, (THEIRS, OURS), version="") == NOTHING
+
+
+@pytest.mark.parametrize(("has_read_store", "expected"), [(True, NOTHING), (False, ONLY_BANS)])
+async def test_an_older_client_gets_no_roots_of_a_stale_store(autojump_clock, nursery, has_read_store, expected):
+    gate = start_gate(nursery)
+    gate.state.catch_up = trio.lowlevel.checkpoint
+    if not has_read_store:
+        gate.store.version = str
+    assert await poll(gate) == expected
+
+
+async def test_a_client_that_got_its_first_configuration_here_can_poll_again(autojump_clock, nursery):
+    gate = start_gate(nursery)
+    assert [await poll(gate, version=each) for each in ("", OURS)] == [(200, False, False), (304, False, False)]
+
+
+async def test_new_bans_come_with_their_stamp_and_keep_that_of_the_store(autojump_clock, nursery):
+    stamps = write_stamps([Stamp(hash_version(each), 0) for each in (THEIRS, OURS)])
+    headers = Headers.of(
+        [(b"if-none-match", f'"{THEIRS}"'.encode()), (b"meshd-format", b"10"), (b"meshd-stamp", stamps)]
+    )
+    response = await start_gate(nursery).poll(respond, Request(b"GET", "/v1/config", headers, b"", CALLER))
+    assert read_stamps(dict(response.headers)[b"meshd-stamp"])[0] == read_stamps(stamps)[0]

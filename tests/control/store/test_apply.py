@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import attrs
 import pytest
@@ -25,7 +26,7 @@ from meshd.control.store.apply import (
 )
 from meshd.control.store.changes import Change, ConfigurationHistory
 from meshd.control.store.history import History, VersionHistory
-from meshd.control.store.plan import NotWritable, Plan, StoreContent, StoreView
+from meshd.control.store.plan import ChangeNotPossible, NotWritable, Plan, StoreContent, StoreView
 from meshd.protocol.messages.operator import SentText
 from tests.support.builders.resources import resource
 
@@ -130,3 +131,26 @@ async def test_a_restore_and_changes_that_write_nothing(tmp_path: Path, autojump
     with pytest.raises(Refusal, match="has not read its store"):
         await changer.restore({"b": ROUTE.encode()}, options)
     assert (store.read, store.written) == (["a"], [ApplyOptions(whole=True)])
+
+
+@pytest.mark.parametrize(
+    ("change", "is_writable", "is_checked"),
+    [({"by": "anna"}, True, True), ({"files": ("a",)}, True, True), ({}, True, False), ({"by": "anna"}, False, False)],
+)
+async def test_a_rollback_must_reach_its_version_unless_another_source_has_changed(
+    tmp_path, monkeypatch, change, is_writable, is_checked
+):
+    changer = changer_for(FakeKeeper(), tmp_path, [])
+    changer.deps = attrs.evolve(
+        changer.deps, writable=object() if is_writable else None, content=lambda: StoreContent((), {"copy": "1"})
+    )
+    changes = Change("3", 0.0, **change), Change("2", 0.0, by="bob", texts={"a": ("", "1")}), Change("1", 0.0)
+    changer.history.recorded = ConfigurationHistory(changes=changes)
+    monkeypatch.setattr(ConfigurationChanger, "restore", restore := AsyncMock())
+    options = ChangeOptions(Operator("anna", Role.EDITOR), "rollback")
+    await changer.rollback(0, options)
+    with pytest.raises(ChangeNotPossible):
+        await changer.rollback(1, options)
+    await changer.rollback(2, options)
+    texts, options = restore.call_args.args
+    assert (options.version == "1", "copy" in texts) == (is_checked, is_writable)

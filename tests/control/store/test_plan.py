@@ -7,10 +7,12 @@ import pytest
 
 from meshd.config.documents.source import SourceSet, read_entries
 from meshd.config.documents.text import WrittenResource, read_written
+from meshd.config.documents.version import object_digests, version_of
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.last_valid import LastValidResourceStore
+from meshd.control.store.outcome import version_after
 from meshd.control.store.plan import (
     ABSENT_DIGEST,
     Action,
@@ -236,3 +238,48 @@ def test_the_history_gets_each_new_text_and_each_removal(tmp_path) -> None:
 def test_an_object_of_the_whole_cluster_gets_no_namespace() -> None:
     text = '{"apiVersion": "v1",   "kind": "Namespace", "metadata": {"name": "shop", "namespace": ""}}  # As written.\n'
     assert list(plan_apply(wanted(text), store()).texts.values()) == [text.encode()]
+
+
+VALID = ROUTE.replace("[reviews]}", "[reviews], http: [{directResponse: {status: 200}}]}")
+
+
+def with_last_valid(**files: str) -> StoreView:
+    """The route of a.yaml is in force, whatever that file has now."""
+    present = store(**files)
+    present.in_force = present.last_valid = {"a.yaml": [each.document for each in store(a=VALID).content.entries]}
+    return present
+
+
+@pytest.mark.parametrize(
+    ("files", "text", "written", "action"),
+    [
+        ({"a": "a: ["}, b"", b"\n", Action.DELETED),
+        ({}, None, None, Action.DELETED),
+        ({"a": "a: ["}, VALID.encode(), VALID.encode(), Action.CONFIGURED),
+        ({"a": "a: [", "b": VALID}, None, None, Action.CONFIGURED),
+        ({"a": VALID, "z": ROUTE}, None, None, Action.DELETED),
+    ],
+)
+def test_a_rollback_replaces_a_last_valid_version(files, text, written, action) -> None:
+    plan = plan_texts({"a.yaml": text}, with_last_valid(**files))
+    assert (plan.texts, [each.action for each in plan.steps]) == ({"a.yaml": written}, [action])
+
+
+def test_a_rollback_leaves_what_is_the_same() -> None:
+    assert plan_texts({"a.yaml": b"a: ["}, with_last_valid(a="a: [")).texts == {}
+    more = f"{VALID}---\n{VALID.replace('reviews', 'x')}".encode()
+    assert plan_texts({"a.yaml": more}, with_last_valid(a=VALID)).steps[0].action is Action.UNCHANGED
+
+
+def test_a_valid_definition_counts_before_an_invalid_one() -> None:
+    (step,) = plan_texts({"z.yaml": None}, store(a=VALID, z=ROUTE)).steps
+    assert step.action is Action.UNCHANGED
+
+
+def test_the_version_after_a_deletion_has_the_other_resources() -> None:
+    present = store(a=VALID, b=VALID.replace("reviews", "x"))
+    deleted, other = (each.document for each in present.content.entries)
+    present.in_force = {"a.yaml": [deleted], "b.yaml": [other]}
+    assert version_after(object_digests([deleted, other]), present, {deleted.key: None}) == version_of(
+        object_digests([other])
+    )

@@ -18,6 +18,7 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.root import AccessLog
 from meshd.protocol.snapshot.route import DirectResponse
+from meshd.proxy.http.request import ProxyExchange
 from tests.support.builders.exchanges import connection, exchange
 from tests.support.builders.snapshots import forward, inbound, route
 from tests.support.fakes.backends import answer, hang, read_answer, reset
@@ -280,3 +281,12 @@ async def test_a_connection_is_refused_without_the_provider() -> None:
         ext_authz("/admin", problem="it is missing", fail_open=True), FilterContext(Random(1))
     )
     assert "it is missing" in (await authorizer(connection(), None)).reason
+
+
+async def test_the_copy_of_a_body_is_reserved_and_released(nursery, autojump_clock, monkeypatch) -> None:
+    sizes = []
+    monkeypatch.setattr(ProxyExchange, "reserve_memory", lambda _, size: sizes.append(size))
+    monkeypatch.setattr(ProxyExchange, "release_memory", lambda _, size: sizes.append(-size))
+    at = await with_service(nursery, ext_authz(max_body_size=10, partial_body=True))
+    await at.call("POST", body=bytes(20))
+    assert sizes[-2:] == [10, -10]

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 
 from meshd.certs.jwt.keys import read_keys
+from meshd.net.http.headers import RequestHead
 from meshd.policy.authz.filter import RequestAuthorization
 from meshd.policy.context import FilterContext
-from meshd.policy.jwt.filter import MAX_TRIED_KEYS, make_tokens
+from meshd.policy.jwt.filter import MAX_TRIED_KEYS, MissingToken, make_tokens, refuse
 from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
@@ -367,3 +368,7 @@ def test_the_signature_covers_the_padding(subject: str) -> None:
     assert words(made, bearer(token)) is None
     assert words(made, bearer(token.replace("=", ""))) == (401, "Jwt verification fails")
     assert words(made, bearer(token + "=")) == (401, "Jwt signature is an invalid Base64url encoded")
+
+
+def test_a_challenge_has_no_part_of_the_query():
+    assert "secret" not in str(refuse(RequestHead(b"GET", b"/a?token=secret?b"), MissingToken()).headers)

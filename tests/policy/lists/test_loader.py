@@ -300,9 +300,9 @@ async def test_a_shorter_list_waits_and_an_old_copy_never_replaces_a_loaded_one(
     refresher = refresher_of(file := tmp_path / "a.txt")
     for text in (b"1\n2\n", b"1\n"):
         file.write_bytes(text)
-        refresher.copy._write(b"old", 1)
         with trio.move_on_after(2.5):
             await refresher.run()
+        refresher.copy._write(b"old", 1)
         assert refresher.content.members.entries == b"1\n2\n"
 
 

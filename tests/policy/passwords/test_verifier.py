@@ -118,3 +118,7 @@ async def test_only_resources_with_one_secret_share_results_and_slots(monkeypatc
         assert (await each._verifier.check(credentials, hashes, exchange())).status == 503
         assert (await each._verifier.check(credentials, {}, exchange())).status == 401
     assert (len(holders) == 1) == is_shared
+
+
+def test_several_spaces_may_follow_the_scheme():
+    assert verifier.credentials_of(exchange(headers=(("authorization", "Basic  YTpi"),))) == ("a", b"b")

@@ -37,3 +37,15 @@ async def test_a_failed_body_never_becomes_whole(nursery):
     body.fail(ConnectionLost("reset"))
     body.settle()
     assert not body.can_rewind()
+
+
+async def test_held_bytes_stay_for_a_retry_until_new_ones_exceed_the_limit(nursery):
+    body = RequestBody()
+    body.open(whole_body(b"rest"), nursery)
+    body.add(b"held")
+    assert body.is_wanted()
+    body.start_sender(1)
+    body.add(b"")
+    assert body.can_rewind()
+    body.add(b"new")
+    assert not body.can_rewind()

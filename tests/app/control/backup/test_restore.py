@@ -8,6 +8,7 @@ import os
 import tarfile
 from contextlib import contextmanager
 from functools import cache, partial
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import attrs
@@ -21,7 +22,7 @@ from meshd.app.control.backup.create import Installation, create_backup
 from meshd.app.control.backup.directory import read_directory, read_stable
 from meshd.app.control.backup.location import LOCATION_FILE, Location, read_location
 from meshd.app.control.backup.restore import REPLACEABLE_PARTS, Restore, RestoreOptions
-from meshd.app.control.backup.state import DirectoryState
+from meshd.app.control.backup.state import DirectoryState, _is_compared
 from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
 from meshd.app.control.replication import run_command
 from meshd.certs.x509.ca_keys import make_root
@@ -476,3 +477,39 @@ def test_a_failure_puts_a_replaced_setting_back(tmp_path, monkeypatch, saved):
     with pytest.raises(MeshdError, match="no space"):
         restore(saved, installation, replace=REPLACEABLE_PARTS)
     assert tree(tmp_path) == before
+
+
+def test_only_the_top_level_of_the_state_has_files_that_are_left_out(tmp_path):
+    installation = install(tmp_path, "own", {"var/control/history/replica.json": b"{}"})
+    assert "history/replica.json" in backup_of(installation).state
+
+
+def test_an_unreadable_file_of_the_state_prevents_a_backup(tmp_path):
+    with pytest.raises(MeshdError, match="would be incomplete"):
+        backup_of(install(tmp_path, "own", {f"var/control/bans/{'a' * 32}.json": b"{"}))
+
+
+def test_which_files_must_not_change_during_a_backup():
+    names = ["signing-root.pem", "ca/key.pem", "in-use/a", "audit.log"]
+    assert list(filter(_is_compared, names)) == names[:2]
+
+
+@pytest.mark.parametrize(("state", "is_used"), [("var/control", True), ("other", False), ("", True)])
+def test_a_control_plane_without_a_lock_file_is_known_by_its_state_or_its_store(tmp_path, monkeypatch, state, is_used):
+    installation = install(tmp_path, "own")
+    running = SimpleNamespace(state=state and str(tmp_path / state))
+    monkeypatch.setattr("meshd.control.discovery.find_running", lambda _: running)
+    found = SimpleNamespace(directory=installation.state, location=installation.location)
+    use = DirectoryUse.begin({tmp_path: installation.location.store})
+    try:
+        assert DirectoryState._is_used_without_lock(found) == is_used
+        (installation.state / LOCK_FILE).touch()
+        assert DirectoryState._is_used_without_lock(found) == (state == "var/control")
+    finally:
+        use.end()
+
+
+def test_a_read_only_store_cannot_be_replaced(tmp_path, monkeypatch, saved):
+    monkeypatch.setattr(DirectoryConfiguration, "is_read_only", True)
+    with pytest.raises(MeshdError, match="read-only"):
+        restore(saved, install_layout(tmp_path, {"store/a.yaml": b"new"}), replace=REPLACEABLE_PARTS)
