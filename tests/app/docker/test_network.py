@@ -655,6 +655,7 @@ async def test_an_outsider_with_the_address_of_a_replaced_container_is_not_await
 
 
 async def test_no_kept_connection_is_reused_after_the_containers_have_changed(caller, autojump_clock):
+    caller.register(text=mesh_config("tcpConnectionReuse: true"))
     next(iter(caller.harness.engine.upstreams.values())).connector.tcp_pool = pool = Mock()
     caller.see(web_peer(FIRST))
     pool.renew.assert_called()

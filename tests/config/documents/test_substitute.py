@@ -347,19 +347,22 @@ def test_unreadable_rules_allow_nothing_and_deny_everything():
     assert [_rules("typo", set(), allow=each) for each in (True, False)] == [[], [{}]]
 
 
-@pytest.mark.parametrize("mode", ["SIMPLE", "MUTUAL"])
-@pytest.mark.parametrize("names", [["a", "b", "c"], ["a", "b|c"]], ids=["too many", "invalid name"])
-def test_a_rule_whose_only_errors_are_subsets_keeps_its_tls(monkeypatch, names, mode):
-    """MUTUAL without a certificate is another error."""
+@pytest.mark.parametrize(
+    ("subsets", "path", "mode", "kept"),
+    [("abc", "/ca", "SIMPLE", 2), ("", "/ca\n", "SIMPLE", 0), ("abc", "/ca", "MUTUAL", None)],
+    ids=["too many subsets", "invalid path", "also no certificate"],
+)
+def test_a_rule_keeps_its_tls_if_only_names_or_subsets_are_wrong(monkeypatch, subsets, path, mode, kept):
     limits = attrs.evolve(cost.LIMITS, clusters=2)
     for module in ("validation.cost", "documents.substitute"):
         monkeypatch.setattr(f"meshd.config.{module}.LIMITS", limits)
-    spec = {"host": "a", "trafficPolicy": {"tls": {"mode": mode}}, "subsets": [{"name": each} for each in names]}
+    spec = {"host": "a", "trafficPolicy": {"tls": {"mode": mode, "caCertificates": path}}}
+    if subsets:
+        spec["subsets"] = [{"name": each} for each in subsets]
     (entry,) = read_entries(Loader(), resource("DestinationRule", "a", spec), "f.yaml")
     assert entry.document is None
-    assert bool(entry.stand_in and entry.stand_in.stands_in and len(entry.stand_in.resource.subsets) == 2) == (
-        mode == "SIMPLE"
-    )
+    assert (entry.stand_in and len(entry.stand_in.resource.subsets)) == kept
+    assert kept is None or entry.stand_in.stands_in
 
 
 def test_a_policy_without_an_action_keeps_its_valid_rules():

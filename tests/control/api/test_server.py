@@ -732,8 +732,9 @@ async def test_the_right_to_read_a_secret_is_checked_for_each_request(
     async def deny(*_):
         raise Refusal(403, "denied", "the account may not read Secrets")
 
-    await control.restart(nursery, secrets=lambda _, name: SecretResponse(name, "v1", "CERT", "KEY"))
-    control.workloads._check_secrets = deny
+    await control.restart(
+        nursery, secrets=lambda _, name: SecretResponse(name, "v1", "CERT", "KEY"), check_secrets=deny
+    )
     control.publish(gateway=snapshot("g", secrets=(SecretRef("web", "v1"),)))
     gateway = await registered_client(control, "gateway", "n1")
     assert (await gateway.ask("GET", "/v1/secrets/web", meshd_node="n1")).code == "denied"

@@ -166,6 +166,7 @@ class RunningControl:
             self.clock,
             epoch=f"epoch{self.starts}",
             secrets=secrets,
+            check_secrets=get("check_secrets", None),
             record=self.audit.write,
             limits=get("limits", ApiLimits()),  # type: ignore[arg-type]
             explain=get("explain"),  # type: ignore[arg-type]
