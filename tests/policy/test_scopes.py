@@ -62,6 +62,7 @@ TABLE = [
     ("paths", "*", "/ /a", ""),
     ("paths", "/x//y.*", "/x/y.z", "/x/yz"),
     ("paths", "/v[1]+", "/v[1]+", "/v2"),
+    ("paths", "/%ff", "/%FF", "/%fe"),
     ("hosts", "*", "a.test", ""),
     ("hosts", "b.test.", "b.test", "ab.test"),
     ("not_paths", "/Pub/*", "/pub/x /%50ub/x", "/Pub/x"),

@@ -16,13 +16,15 @@ from meshd.control.api.operator.bans import BanEditor
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.requests import Caller
 from meshd.control.api.server import ControlApi, bearer_credential
+from meshd.control.ca.acceptance import _revocation_problem
 from meshd.control.ca.signing.rotation import PROPAGATION_TIME
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.operator import BanRequest
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_MESSAGE_SIZE
 from meshd.testing import Mesh
 from meshd.testing.processes import API
-from tests.support.builders.pki import load_ca, make_crl
+from tests.support.builders.pki import load_ca, make_ca, make_crl
+from tests.support.builders.tls import der, issue
 from tests.support.fakes.process import memory_dependencies
 from tests.support.mesh.control_client import REGISTRATION, Client, identity_of, start_control
 
@@ -190,8 +192,5 @@ async def test_a_ban_reaches_the_open_connections_of_sidecars(mesh: Mesh) -> Non
     assert (await mesh.workload("thief").call("GET http://web/")).status == 503
 
 
-async def test_a_list_of_any_age_refuses_only_what_it_names(tmp_path, nursery, autojump_clock):
-    control = await start_control(tmp_path, nursery)
-    (control.state / "ca/ca-crl.pem").write_text(make_crl(load_ca(control.state / "ca"), identity_of(control)))
-    control.authority.reload()
-    await register(control, identity_of(control))
+def test_a_ca_of_the_mesh_needs_no_list_of_its_own():
+    assert _revocation_problem((der(issue(None, dns=["a"])),), make_crl(make_ca("another"))) == ""

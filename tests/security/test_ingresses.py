@@ -332,3 +332,15 @@ async def test_a_snippet_sees_the_groups_of_the_certificate_s_name(nursery, auto
     proxy = await start_proxy(nursery, text, GATEWAY, Secrets(site=SITE_SECRET))
     assert await proxy.status(port=443, context=ANN, server_name="a.test") == 200
     assert proxy.received("x-user") == "ann"
+
+
+@pytest.mark.parametrize(
+    ("annotations", "status"),
+    [
+        ({"auth-tls-verify-client": "on"}, 200),
+        ({"auth-tls-secret": "default/site", "auth-tls-verify-client": "off", "auth-tls-match-cn": "CN=ann"}, 403),
+    ],
+)
+async def test_settings_for_client_certificates_without_a_verification(nursery, autojump_clock, annotations, status):
+    proxy = await start_proxy(nursery, site(a=annotations) + certificate("site", "a.test"), GATEWAY)
+    assert await proxy.status("/a") == status

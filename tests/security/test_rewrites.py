@@ -276,3 +276,20 @@ def test_the_gaps_of_an_older_proxy_are_reported(text, attributes, gap):
     for listener in compiled((*SERVICES, *documents(text)), attrs.evolve(attributes, reads=9)).listeners:
         codecs.of(Listener).write(listener)
     assert [gap in each for each in codecs.take_omitted()] == ([True] if gap else [])
+
+
+async def test_a_scope_covers_a_route_without_a_backend_and_an_overridden_method(proxy):
+    proxy.load(routes("directResponse: {status: 204}") + password(to("paths: [/a], methods: [DELETE]")))
+    assert await proxy.status("/b", method="DELETE") == 204
+    assert await proxy.status("/a", {"x-http-method-override": "DELETE"}, method="POST") == 401
+
+
+async def test_several_passwords_are_checked_again_after_a_late_rewrite(proxy):
+    passwords = "".join(ingress_policy("Password", each, "secret: a", to(f"paths: [/{each}]")) for each in "ab")
+    proxy.load(LATE_REWRITES["last script"] + passwords)
+    assert [await proxy.status(f"/v1/{each}") for each in "abc"] == [401, 401, 200]
+
+
+async def test_a_scope_covers_each_value_of_a_repeated_header(proxy):
+    proxy.load(routes() + password("when: [{key: 'request.headers[role]', values: [admin]}]"))
+    assert await proxy.status("/", {"role": "guest", "Role": "admin"}) == 401

@@ -659,3 +659,7 @@ async def test_no_kept_connection_is_reused_after_the_containers_have_changed(ca
     next(iter(caller.harness.engine.upstreams.values())).connector.tcp_pool = pool = Mock()
     caller.see(web_peer(FIRST))
     pool.renew.assert_called()
+
+
+def test_a_container_without_a_tunnel_is_registered_with_its_own_port():
+    assert registered_address(web_peer(FIRST), 80) == Address(FIRST, 80)

@@ -368,3 +368,13 @@ def test_a_rule_keeps_its_tls_if_only_names_or_subsets_are_wrong(monkeypatch, su
 def test_a_policy_without_an_action_keeps_its_valid_rules():
     rules = of("  rules: [{to: [{operation: {methd: [GET]}}]}, {to: [{operation: {paths: [/b]}}]}]\n").resource.rules
     assert rules[1].to[0].operation.paths == ("/b",)
+
+
+@pytest.mark.parametrize("value", ["true", "false"])
+def test_a_substitute_covers_the_same_spellings(value):
+    text = policy(
+        "  action: DENY\n  rules: [{to: [{operation: {paths: [/a], methd: [GET]}}]}]\n",
+        f", annotations: {{meshd.dev/all-spellings: '{value}'}}",
+    )
+    (substitute,) = merged(text).documents
+    assert dict(substitute.annotations).get("meshd.dev/all-spellings", "false") == value

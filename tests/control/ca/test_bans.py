@@ -6,6 +6,7 @@ import errno
 import json
 import os
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ import trio
 
 from meshd.certs.spiffe.federation import read_banned
 from meshd.control.api.operator.bans import BanEditor
-from meshd.control.audit import unexpired_certificates
+from meshd.control.audit import AuditLog, unexpired_certificates
 from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans, check_name
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.operator import BanRequest
@@ -261,3 +262,11 @@ def test_a_serial_or_an_account_is_never_taken_for_a_banned_node(tmp_path: Path,
     editor = BanEditor(tmp_path, "cluster.local", time.time)
     assert editor.resolve(BanRequest(what=target)).node == ("vm7" if target == "vm7" else "")
     assert not editor.begin("", "other").serials
+
+
+def test_the_ban_of_an_identity_revokes_only_its_certificates(tmp_path: Path) -> None:
+    with closing(AuditLog(tmp_path / "audit.log", time.time)) as audit:
+        for identity, serial in ((REVIEWS, "ab"), (f"{REVIEWS}2", "cd")):
+            audit.write("certificate_issued", identity=identity, serial=serial, node="n", not_after=time.time() + 600)
+    editor = BanEditor(tmp_path, "cluster.local", time.time)
+    assert [each.serial for each in editor.certificates(editor.begin(REVIEWS))] == ["ab"]

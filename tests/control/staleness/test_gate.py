@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -123,3 +124,7 @@ async def test_new_bans_come_with_their_stamp_and_keep_that_of_the_store(autojum
     )
     response = await start_gate(nursery).poll(respond, Request(b"GET", "/v1/config", headers, b"", CALLER))
     assert read_stamps(dict(response.headers)[b"meshd-stamp"])[0] == read_stamps(stamps)[0]
+
+
+async def test_a_failed_read_confirms_nothing(autojump_clock, nursery):
+    assert await poll(start_gate(nursery, AsyncMock(side_effect=OSError)), (THEIRS, THEIRS)) == NOTHING

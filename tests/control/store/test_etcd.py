@@ -455,3 +455,45 @@ async def test_a_loss_is_known_from_an_empty_mark_or_from_memory(clock, tmp_path
         await running.store.catch_up()
         server.set_back((1, {}))
         assert await running.store.accept_loss()
+
+
+def store_in(etcd):
+    """A store without a watch, which reads only when the test says so."""
+    store = EtcdStore(lambda: FakeClient(etcd), "a/", float)
+    store._client = store.connect()
+    return store
+
+
+async def test_a_missing_text_is_uncertain_until_it_returns_and_a_missing_head_is_a_loss(clock):
+    await store_in(etcd := FakeEtcd()).replace({"web": SERVICE}, {})
+    store, key = store_in(etcd), f"a/texts/{digest_of(SERVICE)}"
+    for text in (None, SERVICE):
+        await (store._client.change([], {key: text}) if text else store._client.change([], {}, [key]))
+        await store._read_head(store._client)
+        assert bool(store.read().stale) == store.read().is_uncertain("web") == (text is None)
+    etcd.set_back((1, {}))
+    with pytest.raises(SourceLost):
+        await store._read_head(store._client)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_a_change_that_another_one_follows_before_its_response_has_succeeded(clock, monkeypatch, is_lost):
+    etcd, change = FakeEtcd(), FakeClient.change
+    store, other = store_in(etcd), store_in(etcd)
+
+    async def overtaken(client, conditions, values):
+        revision = await change(client, conditions, values)
+        if revision is not None and store._head_key in values:
+            monkeypatch.undo()
+            await other._read_head(client)
+            await other.replace({"db": SERVICE.replace(b"web", b"db")}, {})
+            await store._read_head(client)
+            if is_lost:
+                raise ServiceError("etcd", "does not respond")
+        return revision
+
+    monkeypatch.setattr(FakeClient, "change", overtaken)
+    await store.replace({"web": SERVICE}, {})
+    assert store.shared.digests.keys() == {"web", "db"}
+    # A change of comments has no entry in the history.
+    await store._confirm(store._client, store.shared, store.shared.version)

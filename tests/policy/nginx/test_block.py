@@ -97,6 +97,8 @@ CASES = {
 }
 OF_OLDER_CONTROL_PLANES = {
     "limit_except": (location("limit_except GET { deny all; }"), {"GET /": 200, "PUT /": 403}),
+    "allowed client": (location(f"limit_except GET {{ allow {CLIENT}; deny all; }}"), {"PUT /": 200}),
+    "all allowed": (location("limit_except GET { allow all; }"), {"PUT /": 200}),
     "inner location": (location("location /a { deny all; }"), {"GET /a": 403, "GET /b": 200}),
     "login": (ingress({"auth-signin": "https://b.test/", **LOGIN}), {"GET /": 302}),
     "body": (ingress({"proxy-body-size": "1"}), {"POST /": 413}),

@@ -9,9 +9,13 @@ import trio
 from meshd.analysis.analyzers.registry import analyze
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.secrets import KeyAccess, find_secret
+from meshd.policy.passwords.filter import _https_redirect
+from meshd.protocol.snapshot.route import Redirect
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents, problem_lines
+from tests.support.builders.exchanges import exchange
 from tests.support.builders.scopes import HASH, USERS, resource, to
+from tests.support.builders.snapshots import route
 from tests.support.builders.tls import tls_client, web_secret
 from tests.support.builders.tokens import basic
 from tests.support.mesh.nginx import secret
@@ -189,3 +193,9 @@ async def test_a_redirect_of_a_request_with_tls_needs_the_password(nursery, auto
         nursery, text, GATEWAY, {"kubernetes://site": web_secret("a.test")}, secret=lambda _: f"ann:{HASH}"
     )
     assert await proxy.status(context=tls_client(), server_name="a.test") == 401
+
+
+def test_a_redirect_to_another_prefix_needs_the_password():
+    request = exchange()
+    request.route = route(Redirect(scheme="https", prefix="/private"))
+    assert _https_redirect(request) is None

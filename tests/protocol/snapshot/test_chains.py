@@ -9,12 +9,14 @@ from meshd.protocol.snapshot.chains import (
     is_any_address,
     needs_inspection,
     other_owner,
+    protects_only_requests,
     select_chain,
     select_listener,
     terminates_tls,
     whole_port_owner,
 )
-from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener
+from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule, Operation, Scoped
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, Step
 
 
@@ -216,3 +218,9 @@ def test_both_families_have_an_address_for_all():
 def test_the_owner_of_a_whole_port(name, server_names, owner):
     chain = FilterChain(name, match=FilterChainMatch(server_names=server_names))
     assert whole_port_owner(Listener("a", 80, Direction.OUTBOUND, (chain,))) == owner
+
+
+@pytest.mark.parametrize(("port", "is_protected"), [(0, True), (80, True), (81, False)])
+def test_a_chain_for_all_ports_is_protected_by_a_scope_for_one(port, is_protected):
+    scoped = Scoped((), AuthorizationRule(operations=(Operation(ports=(80,)),)), Authorization())
+    assert protects_only_requests(HttpManager("a", filters=(scoped,)), port) == is_protected

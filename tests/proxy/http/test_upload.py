@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from meshd.errors import DeadlineExceeded, Denied, ProtocolError
+from meshd.errors import ConnectionLost, DeadlineExceeded, Denied, ProtocolError
 from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.relay import MIN_SPLICE_SIZE
@@ -23,9 +23,10 @@ from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
 from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE, hold_body
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.slow_clients import UploadMonitor
+from meshd.proxy.http.spool import measure_body
 from meshd.proxy.http.upload import LATE_RESPONSE_TIMEOUT, start_upload
 from meshd.proxy.limits import ProxyLimits
-from meshd.request.exchange import TOO_LARGE
+from meshd.request.exchange import TOO_LARGE, SpoolSpace
 from tests.support.builders import exchanges
 from tests.support.builders.snapshots import A, cluster, forward, gateway, gateway_to, route
 from tests.support.fakes.backends import answer, early, echo
@@ -348,5 +349,69 @@ async def test_a_stream_keeps_no_message_after_its_response_has_begun(nursery, a
 async def test_a_held_body_is_counted_once_and_its_client_is_checked(exchange, nursery, autojump_clock):
     give_body(exchange, nursery, SlowBody(b"b"), b"a")
     exchange.stream.check_client = check = Mock()
+    # The exchange is not running, so it reserves nothing by itself.
+    exchange.reserved = 2
     assert await hold_body(exchange, 99) == b"ab"
     assert (exchange.reserved, check.call_count) == (0, 1)
+
+
+@pytest.mark.parametrize("is_confirmed", [True, False])
+async def test_an_upload_pauses_at_its_limit_until_it_is_confirmed(
+    exchange, nursery, autojump_clock, monkeypatch, is_confirmed
+):
+    monkeypatch.setattr("meshd.proxy.http.upload._confirmation_timeout", lambda *_: 20)
+    body, server = give_body(exchange, nursery, SlowBody(b"bb", b"c"), b"a", keep=2), FakeServer()
+    exchange.stream.check_client = check = Mock()
+    await start_upload(exchange, server, exchange.request, list)
+    body.sender.confirmed = trio.Event()
+    await trio.sleep(10)
+    assert (server.steps[-1], body.can_rewind()) == ((b"bb", False), True)
+    if is_confirmed:
+        body.sender.confirm()
+    await trio.sleep(2 if is_confirmed else 60)
+    assert (server.steps[-1], check.call_count, exchange.failure) == ((b"c", True), 1, None)
+
+
+async def test_a_stopped_sender_finishes_its_read_but_reports_no_end(exchange, nursery, autojump_clock):
+    body, on_end = give_body(exchange, nursery, SlowBody(b"b"), b"a"), Mock()
+    await start_upload(exchange, FakeServer(), exchange.request, on_end)
+    await trio.sleep(0.5)
+    body.stop_sender()
+    await trio.sleep(1)
+    assert (body.unsent, on_end.called) == (b"b", False)
+
+
+async def test_the_client_is_not_checked_while_an_earlier_attempt_reads(exchange, nursery, autojump_clock):
+    body = give_body(exchange, nursery, SlowBody(b"b"), b"a", keep=9)
+    exchange.stream.check_client = check = Mock()
+    for _ in range(2):
+        await start_upload(exchange, FakeServer(), exchange.request, list)
+        await trio.sleep(0.1)
+        assert body.rewind()
+    await trio.sleep(0.1)
+    check.assert_not_called()
+
+
+async def test_an_invalid_body_ends_a_request_without_a_response_at_once(exchange, nursery, autojump_clock):
+    exchange.stream.response_started = False
+    give_body(exchange, nursery, SlowBody(error := ProtocolError("invalid chunk"), b""), b"a")
+    await start_upload(exchange, FakeServer(), exchange.request, list)
+    await trio.sleep(1.001)
+    assert exchange.failure is error
+
+
+async def test_nothing_follows_a_piece_that_could_not_be_sent(exchange, nursery, autojump_clock):
+    give_body(exchange, nursery, SlowBody(b"b", b"c"), b"a")
+    await start_upload(exchange, server := FakeServer(), exchange.request, list)
+    server.send = AsyncMock(side_effect=ConnectionLost("reset"))
+    await trio.sleep(3)
+    server.send.assert_awaited_once()
+
+
+async def test_a_body_that_is_being_sent_is_not_measured(exchange, nursery, autojump_clock):
+    give_body(exchange, nursery, SlowBody(b"b"), b"a")
+    exchange.request.length = None
+    await start_upload(exchange, FakeServer(), exchange.request, list)
+    await trio.sleep(2)
+    await measure_body(exchange, SpoolSpace(0))
+    assert exchange.request.length is None

@@ -513,3 +513,30 @@ def test_a_read_only_store_cannot_be_replaced(tmp_path, monkeypatch, saved):
     monkeypatch.setattr(DirectoryConfiguration, "is_read_only", True)
     with pytest.raises(MeshdError, match="read-only"):
         restore(saved, install_layout(tmp_path, {"store/a.yaml": b"new"}), replace=REPLACEABLE_PARTS)
+
+
+def test_a_store_that_another_control_plane_uses_is_not_restored(tmp_path, saved):
+    installation = install(tmp_path, "own", {f"var/control/{LOCK_FILE}": b""})
+    use = DirectoryUse.begin({tmp_path: installation.location.store})
+    try:
+        with pytest.raises(StartError, match="stop it first"):
+            restore(saved, installation)
+    finally:
+        use.end()
+
+
+def test_an_equal_setting_is_no_conflict_and_needs_no_backup(tmp_path, saved):
+    installation = install_layout(tmp_path, {"key.pem": SAVED["key.pem"]})
+    installation.location.store.rmdir()
+    assert restore(saved, installation) == []
+
+
+@pytest.mark.parametrize(("in_etcd", "layout"), [(False, {"store/a.yaml": b"other"}), (True, {"key.pem": b"other"})])
+def test_no_setting_is_written_before_a_conflict_is_known(tmp_path, monkeypatch, saved, in_etcd, layout):
+    installation = install_layout(tmp_path, layout)
+    if in_etcd:
+        installation = attrs.evolve(installation, location=Location(FakeEtcd().install(monkeypatch)))
+    monkeypatch.setattr("meshd.app.control.backup.restore.write_settings", write := Mock())
+    with pytest.raises(StartError, match="nothing was restored"):
+        restore(saved, installation)
+    write.assert_not_called()
