@@ -17,9 +17,10 @@ UPGRADES=(
 # pytest also succeeds if a missing program has made it skip all tests.
 audit_skips() { "$PYTHON" -m tools.skips "$REPORTS/$STAGE.xml"; }
 
-# Each module has its own engine or node, for which it mostly waits.
+# Each worker has its own engine or node, for which it mostly waits. The timeout allows for the build of an image.
 test_release() {
-    MESHD_RELEASE=$RELEASE .venv/bin/pytest --verbose -n 2 --dist loadfile --junit-xml="$REPORTS/$STAGE.xml" "$(resume_flag)" "$@"
+    MESHD_RELEASE=$RELEASE .venv/bin/pytest --verbose -n 3 --dist loadgroup --timeout=1800 \
+        --junit-xml="$REPORTS/$STAGE.xml" "$(resume_flag)" "$@"
     audit_skips
 }
 

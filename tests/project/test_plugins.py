@@ -55,6 +55,15 @@ def test_values(direct, indirect, total, caplog):
     logging.getLogger("meshd.some").warning("%d", direct)
     assert (indirect, caplog.messages) == (total, [str(direct)])
 """
+STEPS = """
+import pytest
+
+@pytest.fixture(scope="module")
+def engine(): pass
+
+def test_first(engine): pass
+def test_second(engine): assert False
+"""
 
 
 def run_pytest(directory, *arguments, tests=TESTS):
@@ -87,7 +96,7 @@ def test_a_resumed_run_omits_only_what_has_passed(tmp_path):
         return done.returncode, {test.rpartition(".test_")[2] for test in skips.read_report(tmp_path / "report.xml")}
 
     (tmp_path / "tests/docker").mkdir(parents=True)
-    (tmp_path / "tests/docker/test_steps.py").write_text("def test_first(): pass\ndef test_second(): assert False")
+    (tmp_path / "tests/docker/test_steps.py").write_text(STEPS)
     still_open = {"skipped", "fails", "setup", "teardown", "first", "second"}
     assert run() == (1, still_open | {"good_expensive", "good_waiting", "good_slow"})
     assert run("-n0") == (1, still_open)

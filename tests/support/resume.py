@@ -4,8 +4,7 @@ from pathlib import Path
 
 import pytest
 
-# The tests of a module in these folders continue with each other's containers.
-WHOLE_MODULES = ("tests/docker/", "tests/kubernetes/")
+ON_MACHINES = ("tests/docker/", "tests/kubernetes/")
 _HAS_PASSED = pytest.StashKey[bool]()
 
 
@@ -18,9 +17,10 @@ def pytest_configure(config):
         config.pluginmanager.register(Record(config, path.absolute()))
 
 
-def unit_of(test):
-    """The test or module that runs as a whole."""
-    return test.partition("::")[0] if test.startswith(WHOLE_MODULES) else test
+def unit_of(item):
+    """The test or module that runs as a whole. Tests that share an engine or node continue with the same containers."""
+    shares_machine = item.nodeid.startswith(ON_MACHINES) and 'scope="module"' in item.path.read_text("utf-8")
+    return item.path if shares_machine else item.nodeid
 
 
 def read_passed(path):
@@ -42,9 +42,10 @@ class Record:
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, config, items):
-        open_units = {unit_of(test) for test in {item.nodeid for item in items}.difference(self.passed)}
-        config.hook.pytest_deselected(items=[item for item in items if unit_of(item.nodeid) not in open_units])
-        items[:] = [item for item in items if unit_of(item.nodeid) in open_units]
+        passed = set(self.passed)
+        open_units = {unit_of(item) for item in items if item.nodeid not in passed}
+        config.hook.pytest_deselected(items=[item for item in items if unit_of(item) not in open_units])
+        items[:] = [item for item in items if unit_of(item) in open_units]
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_makereport(self, item):
