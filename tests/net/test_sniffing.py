@@ -26,6 +26,7 @@ from meshd.net.sniffing import (
     inspect_nowait,
     relay_first_line,
 )
+from meshd.proxy.downstream.inspector import sends_within
 from tests.support.builders.tls import openssl_hello
 from tests.support.fakes.connections import receive_exactly
 
@@ -391,3 +392,11 @@ async def test_a_request_without_its_line_end_is_http():
 @pytest.mark.parametrize("method", [b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"PATCH", b"OPTIONS", b"TRACE"])
 def test_a_usual_method_without_a_version_is_http(method: bytes) -> None:
     assert guess_protocol(method) is classify(method + b" /\r\n", tls=True, http=True) is HTTP11
+
+
+async def test_the_wait_for_first_bytes_leaves_them_unread(socket_pair):
+    client, server = await socket_pair()
+    await client.send(b"first")
+    await client.send_eof()
+    assert await sends_within(server, 30)
+    assert await server.receive() == b"first"

@@ -17,7 +17,7 @@ from meshd.policy.scopes import merge_checks, scoped_filter
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, AuthorizationRule, Operation, Scoped
 from meshd.protocol.snapshot.listener import Listener
-from meshd.protocol.snapshot.spellings import canonical_path, with_all_spellings
+from meshd.protocol.snapshot.spellings import canonical_path, has_all_spellings, with_all_spellings
 from meshd.request.exchange import Exchange, NamedFilter
 from tests.support.builders.compiled import compiled
 from tests.support.builders.exchanges import connection, exchange
@@ -259,3 +259,8 @@ async def test_a_prefix_beside_an_exact_path_still_counts(nursery, autojump_cloc
     limit = f"limits: [{{requests: 1, per: hour, {to('paths: [/in, /a/*]')}}}]"
     proxy = await start_proxy(nursery, resource("RateLimit", limit))
     assert [await proxy.status(each) for each in ("/in", "/a/b")] == [200, 429]
+
+
+def test_a_rule_with_only_hosts_is_recognized_as_covering_all_spellings():
+    rule = AuthorizationRule(operations=(Operation(hosts=(string_match("a.test", ignore_case=True),)),))
+    assert [has_all_spellings(each) for each in (rule, with_all_spellings(rule))] == [False, True]

@@ -344,3 +344,12 @@ async def test_a_snippet_sees_the_groups_of_the_certificate_s_name(nursery, auto
 async def test_settings_for_client_certificates_without_a_verification(nursery, autojump_clock, annotations, status):
     proxy = await start_proxy(nursery, site(a=annotations) + certificate("site", "a.test"), GATEWAY)
     assert await proxy.status("/a") == status
+
+
+def test_a_depth_of_zero_allows_one_intermediate() -> None:
+    text = (
+        SETTING
+        + certificate("site", "a.test")
+        + ingress({"auth-tls-secret": "default/site", "auth-tls-verify-depth": "0"}, tls=TLS)
+    )
+    assert "max_intermediates=1" in repr(compile_snapshot(Mesh.of(documents(text)), GATEWAY))

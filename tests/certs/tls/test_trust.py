@@ -20,6 +20,7 @@ from meshd.certs.tls.system import system_trust
 from meshd.certs.tls.trust import TrustMaterial, read_trust
 from meshd.certs.tls.trust_source import TrustSource
 from meshd.certs.x509.details import subject_and_issuer
+from meshd.certs.x509.roots import TrustBundle
 from meshd.envoy.sans import AcceptedIdentities, Withdrawal
 from meshd.envoy.tls import roots_of_clients, secret
 from meshd.envoy.withdrawals import MAX_ISSUERS_LENGTH, MAX_SERIALS, client_state_filters, with_refusals
@@ -201,3 +202,14 @@ def test_envoy_records_the_clients_of_http_chains_with_an_operator_s_roots():
         assert entry["skip_if_empty"] is entry["format_string"]["omit_empty_values"] is True
     for change in ({"http": None}, {"tls": DownstreamTls()}):
         assert client_state_filters(attrs.evolve(chain, **change), peers) == []
+
+
+def test_one_of_several_secrets_is_enough():
+    secrets = {"a": SecretMaterial("a", "", ANN.chain_pem, crl_pem=LIST), "b": SecretMaterial("b", "")}
+    trust = TrustSource("a,b", "a,b", is_for_servers=True).read(secrets)
+    assert (bool(trust.roots), bool(trust.lists)) == (False, True)
+
+
+def test_a_stale_store_does_not_keep_a_root_that_the_mesh_has_removed():
+    bundle = TrustBundle("cluster.local", roots=(CA.pem,), is_confirmed=False)
+    assert bundle.without_unconfirmed(CA.pem + OTHER_CA.pem).roots == (CA.pem,)

@@ -90,3 +90,11 @@ def test_a_certificate_is_revoked_also_if_the_chain_omits_its_issuer() -> None:
     leaf, *_, root = chain(BAD)
     with pytest.raises(IdentityError, match="certificate has been revoked"):
         Revocations(read_lists(make_crl(BETWEEN, BAD)), strict=False).check([leaf, root], time.time())
+
+
+def test_a_list_revokes_its_own_signer_only_as_a_leaf() -> None:
+    root = Identity("", "", "", "", 0, 0, f"{ROOT.certificate.serial_number:x}")
+    revocations = Revocations(read_lists(make_crl(ROOT, root)), strict=False)
+    revocations.check(chain(GOOD), time.time())
+    with pytest.raises(IdentityError, match="revoked"):
+        revocations.check(chain(GOOD)[-1:], time.time())

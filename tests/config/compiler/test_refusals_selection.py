@@ -13,13 +13,15 @@ import pytest
 import trio
 
 from meshd.analysis.explain.request import Call, RequestOptions
-from meshd.config.compiler.refusals import _matches_cluster, matches_host, refused_clusters
+from meshd.config.compiler.refusals import _matches_cluster, chain_test, matches_host, refused_clusters
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.model.unsupported.parts import Clusters, Routes
+from meshd.config.model.unsupported.parts import Chains, Clusters, Routes
 from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import CANARY_SUBSET
+from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, VirtualHost
 from tests.support.builders.compiled import GATEWAY, REVIEWS_SIDECAR, compile_for, is_refused
 from tests.support.builders.configurations import CUSTOM, PROVIDER
@@ -695,3 +697,17 @@ def test_a_domain_may_have_its_port(domain, matches) -> None:
 @pytest.mark.parametrize("subset", ["", CANARY_SUBSET])
 def test_the_name_of_a_cluster_also_selects_the_subsets_of_its_rollout(subset):
     assert _matches_cluster(Clusters(name=f"outbound|80|{subset}|a"), Cluster(f"outbound|80|{CANARY_SUBSET}|a"))
+
+
+@pytest.mark.parametrize(
+    ("chains", "expected"), [(Chains(transport="tls"), ["port", "service"]), (Chains(listener="other"), ["other"])]
+)
+def test_only_the_listener_of_a_service_stands_for_a_chain_with_a_server_name(chains, expected):
+    plain, named = FilterChain("a"), FilterChain("a", match=FilterChainMatch(server_names=("a",)))
+    listeners = (
+        Listener("port", 443, Direction.OUTBOUND, (named,)),
+        Listener("service", 443, Direction.OUTBOUND, (plain,), service="a"),
+        Listener("other", 80, Direction.OUTBOUND, (plain,)),
+    )
+    test = chain_test(Snapshot(listeners=listeners), chains)
+    assert [each.name for each in listeners if test(each, each.chains[0])] == expected

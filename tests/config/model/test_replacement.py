@@ -241,3 +241,8 @@ def test_a_shared_gateway_refuses_routes_whose_policy_selects_the_name_of_their_
 )
 def test_the_ways_to_name_a_replaced_gateway(key, value, owner, is_named):
     assert (_with_replacements(key, (value,), owner, ()) != (value,)) == is_named
+
+
+def test_a_gateway_is_recognized_by_a_suffix_among_other_values():
+    values = "*/web", "*-ingressgateway-service-account"
+    assert _with_replacements("source.principal", values, "shop", ()) != values

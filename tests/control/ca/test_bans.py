@@ -15,7 +15,7 @@ import trio
 from meshd.certs.spiffe.federation import read_banned
 from meshd.control.api.operator.bans import BanEditor
 from meshd.control.audit import AuditLog, unexpired_certificates
-from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans, check_name
+from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans, check_name, node_names
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.operator import BanRequest
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
@@ -270,3 +270,8 @@ def test_the_ban_of_an_identity_revokes_only_its_certificates(tmp_path: Path) ->
             audit.write("certificate_issued", identity=identity, serial=serial, node="n", not_after=time.time() + 600)
     editor = BanEditor(tmp_path, "cluster.local", time.time)
     assert [each.serial for each in editor.certificates(editor.begin(REVIEWS))] == ["ab"]
+
+
+def test_the_names_of_a_node() -> None:
+    assert node_names("vm7", "spiffe://cluster.local/ns/ns/sa/web") == ("vm7", "vm7.ns")
+    assert node_names("vm7", "spiffe://cluster.local/node/vm7") == ("vm7",)

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from meshd.certs.jwt.keys import read_keys
 from meshd.certs.jwt.tokens import read_token
-from meshd.control.ca.jwt import JwtAuthority
+from meshd.control.ca.jwt import JwtAuthority, replace_keys
 from meshd.errors import IdentityError
 from meshd.units import DAYS
 from tests.support.builders.pki import key_to_pem
@@ -80,3 +80,11 @@ def test_a_key_of_another_type_is_not_used(tmp_path: Path, key, caplog) -> None:
     authority.reload()
     assert authority.jwks == before
     assert len(json.loads(JwtAuthority(tmp_path, "example.org", ManualClock(NOW)).jwks)["keys"]) == 1
+
+
+def test_replaced_keys_are_used_after_a_reload(tmp_path):
+    authority = JwtAuthority(tmp_path / "jwt", "cluster.local", lambda: 1e9)
+    before = authority.jwks
+    replace_keys(tmp_path / "jwt")
+    authority.reload()
+    assert authority.jwks != before

@@ -7,6 +7,7 @@ import pytest
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.facts import Facts
+from meshd.control.releases.progress import Progress
 from meshd.control.releases.verdict import Sample
 from tests.control.releases.examples import BOTH, RELEASE, STABLE
 
@@ -60,3 +61,12 @@ def test_calls_are_not_matched_across_a_change_of_the_share(percent, matched):
 def test_the_warm_up_is_the_first_step_or_the_duration_of_the_only_one(steps, now, warm):
     facts = BOTH.at(now, BOTH.ready, RELEASE).with_report(REPORT, Rollout(steps=steps, stepDuration=10), RELEASE, 0)
     assert facts.evidence.warm_calls.total.requests == warm
+
+
+def test_the_settled_capacities_are_the_lowest_until_the_stable_version_changes():
+    progress, facts = Progress("web", "shop", stable="a"), Facts()
+    for now, capacity, lowest in [(1, 2, 2), (2, 1, 2), (3, 1, 1), (4, 3, 1), (5, 3, 1)]:
+        facts = facts.at(now, {"a": capacity, "b": 5}, progress)
+        assert (facts.settled["a"], facts.lasting_capacity("a")) == (lowest, capacity)
+    facts = facts.after(progress, Progress("web", "shop", stable="b"))
+    assert (facts.settled, facts.peak) == (facts.ready, 5)

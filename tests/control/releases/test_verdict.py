@@ -53,3 +53,8 @@ def test_hanging_calls_fail_unless_they_are_usual():
     calls = Sample(10, hanging=5)
     assert calls.beside(Sample(100)) == Sample(15, 5)
     assert calls.beside(Sample(100, hanging=5)) == Sample(10)
+
+
+def test_a_sum_has_the_durations_and_hanging_calls_of_all_samples():
+    total = Sample(1, durations=(1, 0)) + Sample(1, durations=(0, 1)) + Sample(hanging=1)
+    assert total == Sample(2, durations=(1, 1), hanging=1)

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshd.control.replicas.state import Encryption, StateFiles
+from meshd.control.replicas.state import Encryption, StateFiles, is_shared_name
 from meshd.errors import ConfigError
 
 FIRST, SECOND = (b64encode(bytes([number]) * 32).decode() for number in (1, 2))
@@ -56,3 +56,7 @@ def test_a_file_that_the_disk_has_rejected_is_no_local_removal(tmp_path, monkeyp
             with pytest.raises(OSError, match="full"):
                 step()
     assert (folder.differences(), (tmp_path / "tokens/a.used").exists()) == ({}, True)
+
+
+def test_a_hidden_file_is_never_shared():
+    assert [is_shared_name(f"bans/{each}") for each in ("a.json", ".a.json")] == [True, False]

@@ -13,10 +13,18 @@ import pytest
 
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import apply_source_set, combine_sources
+from meshd.config.documents.removals import find_removals
 from meshd.config.documents.source import SourceLost, SourceSet, read_entries
 from meshd.config.model.findings import LAST_GOOD_IN_FORCE
 from meshd.config.yaml.loader import Loader
-from meshd.control.sources.last_valid import INDEX, RECORD, LastValidResourceStore, _check_digest
+from meshd.control.sources.last_valid import (
+    INDEX,
+    RECORD,
+    LastValidResourceStore,
+    ReaderRecord,
+    _check_digest,
+    _may_lose_versions,
+)
 from meshd.control.sources.reader import FileReader
 from tests.support.builders.resources import resource
 
@@ -386,3 +394,22 @@ def test_another_definition_takes_over_although_a_third_file_is_invalid(root):
 def test_a_path_with_the_length_of_a_digest_is_refused():
     with pytest.raises(ValueError, match="not a digest"):
         _check_digest("../" + "a" * 61)
+
+
+def test_a_resource_that_has_moved_is_no_removal():
+    old, new = (read_entries(Loader(), policy(), each) for each in ("a.yaml", "b.yaml"))
+    assert not find_removals({}, old, new, SourceSet("", new), defects=(), recent=frozenset()).removed
+
+
+def test_a_reading_that_keeps_other_resources_may_lose_versions():
+    (entry,) = read_entries(Loader(), policy(), "a.yaml")
+    assert _may_lose_versions(SourceSet("", ()), SourceSet("", (), kept={(entry.key, "a.yaml"): ""}))
+
+
+def test_a_record_is_saved_without_a_change_of_the_index(root):
+    write(root, policy())
+    (life := Life(root)).read()
+    (root / "state" / RECORD).unlink()
+    life.memory.record = ReaderRecord()
+    assert life.memory.save()
+    assert (root / "state" / RECORD).exists()

@@ -34,3 +34,7 @@ def test_a_replaced_directory(old, new, file, present, is_lost):
 )
 def test_a_missing_directory(old, present, is_lost):
     assert bool(find_losses({"/meshd-test/empty": old, STORE: old}, {}, Tree(), IN_FORCE, present)) == is_lost
+
+
+def test_a_volume_without_resources_is_never_lost():
+    assert not find_losses({STORE: MOUNTED}, {}, Tree(), [("a", "/meshd-test/other.yaml")], [])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -10,9 +11,12 @@ from unittest.mock import AsyncMock
 import attrs
 import pytest
 
+from meshd.config.documents.source import Entry, read_entries
+from meshd.config.documents.version import object_digests, version_of
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key
+from meshd.config.yaml.loader import Loader
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Refusal
 from meshd.control.sources.files import inline
@@ -26,7 +30,7 @@ from meshd.control.store.apply import (
 )
 from meshd.control.store.changes import Change, ConfigurationHistory
 from meshd.control.store.history import History, VersionHistory
-from meshd.control.store.plan import ChangeNotPossible, NotWritable, Plan, StoreContent, StoreView
+from meshd.control.store.plan import ChangeNotPossible, NotWritable, Plan, StoreContent, StoreView, place_of, plan_texts
 from meshd.protocol.messages.operator import SentText
 from tests.support.builders.resources import resource
 
@@ -154,3 +158,73 @@ async def test_a_rollback_must_reach_its_version_unless_another_source_has_chang
     await changer.rollback(2, options)
     texts, options = restore.call_args.args
     assert (options.version == "1", "copy" in texts) == (is_checked, is_writable)
+
+
+OPTIONS = ChangeOptions(Operator("anna", Role.EDITOR), "apply")
+
+
+def document_of(name, file):
+    (entry,) = read_entries(Loader(), ROUTE.replace("reviews", name), file)
+    return entry.document
+
+
+def changer_of_files(directory, **dependencies):
+    """Its files are in /store, and cannot be read."""
+    changer = changer_for(FakeKeeper(), directory, [])
+    defaults = {"writable": FakeKeeper(), "validating": None, "name_of": lambda file: file.removeprefix("/store/")}
+    changer.deps = attrs.evolve(changer.deps, **defaults | dependencies)
+    return changer
+
+
+@pytest.mark.parametrize("whole", [False, True])
+async def test_a_plan_knows_where_each_resource_comes_from(tmp_path, whole):
+    written, overridden = document_of("a", "/store/a.yaml"), document_of("a", "/store/b.yaml")
+    registered = attrs.evolve(document_of("b", "a sidecar"), marks=None)
+    content = StoreContent((Entry(written.key, written),))
+    documents = written, registered, attrs.evolve(written, derived=True)
+    changer = changer_of_files(
+        tmp_path, documents=lambda: documents, definitions=lambda: (overridden,), content=lambda: content
+    )
+    present = await changer._present([] if whole else [written.key, registered.key], whole=whole)
+    assert (len(present.content.entries), len(present.in_force["a.yaml"])) == (1, 1)
+    assert present.last_valid.keys() == {"a.yaml", "b.yaml"}
+    assert [bool(present.registered(each.key)) for each in (written, registered)] == [False, True]
+
+
+async def test_a_deletion_is_known_from_its_resource_or_from_its_text(tmp_path):
+    a, b, c = keys = [document_of(each, "").key for each in "abc"]
+    changer = changer_of_files(tmp_path)
+    texts = {place_of(b): ("1", ""), place_of(c): ("", "1")}
+    change = Change("1", 0.0, objects=(("deleted", str(a)), ("created", str(c))), texts=texts)
+    changer.history.recorded = ConfigurationHistory(changes=(change,))
+    present = await changer._present(keys, whole=False)
+    assert [present.was_deleted(each) for each in keys] == [True, True, False]
+
+
+async def test_a_change_reads_the_latest_edits_and_needs_its_version_and_a_writable_store(tmp_path, monkeypatch):
+    monkeypatch.setattr(ConfigurationChanger, "read_edits", read_edits := AsyncMock())
+    changer = changer_of_files(tmp_path, writable=None, read_only_reason="use Git")
+    for since, message in (("2", "the current version is 1"), ("1", "use Git")):
+        with pytest.raises(ChangeNotPossible, match=message):
+            await changer.apply([SentText("sent.yaml", ROUTE)], "default", attrs.evolve(OPTIONS, since=since))
+    assert read_edits.await_count == 2
+
+
+async def test_an_invalid_resource_is_not_written(tmp_path):
+    with pytest.raises(ChangeRefused):
+        await changer_of_files(tmp_path).restore({"a.yaml": ROUTE.replace("200", "1").encode()}, OPTIONS)
+
+
+async def test_a_rollback_must_result_in_its_version_unless_it_is_forced(tmp_path):
+    # The second resource is unchanged, and another source overrides it.
+    same = ROUTE.replace("reviews", "same").encode()
+    content = StoreContent(read_entries(Loader(), same, "same.yaml"))
+    present = StoreView(content, str, str, {"same.yaml": same}.get)
+    plan = plan_texts({"a.yaml": ROUTE.encode(), "same.yaml": same}, present)
+    verify = partial(changer_of_files(tmp_path)._verify, plan, present)
+    version = version_of(object_digests([document_of("reviews", "a.yaml")]))
+    assert (
+        verify(attrs.evolve(OPTIONS, version=version)) == verify(attrs.evolve(OPTIONS, version="2", force=True)) == ()
+    )
+    with pytest.raises(ChangeNotPossible):
+        verify(attrs.evolve(OPTIONS, version="2"))

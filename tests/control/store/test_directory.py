@@ -283,3 +283,73 @@ def test_an_interrupted_change_is_completed_after_another_was_undone(folder):
         (folder.state / module.JOURNAL).write_text(json.dumps([attrs.asdict(move)]))
         with folder.unchanging():
             assert file.exists() == is_given_up
+
+
+def test_dangling_links_are_found_once_and_behind_links_but_not_if_hidden(folder, tmp_path):
+    for directory in (tmp_path / "outside", folder.root / ".git"):
+        directory.mkdir()
+        for name in ("a.yaml", ".b.yaml"):
+            (directory / name).symlink_to("missing")
+    (folder.root / "team").symlink_to(tmp_path / "outside")
+    for name in ("loop", "other loop"):
+        (tmp_path / "outside" / name).symlink_to(".")
+    assert list(folder.dangling_links()) == [Path("team/a.yaml")]
+
+
+async def test_a_file_whose_mode_cannot_be_kept_is_not_replaced(folder, monkeypatch):
+    (file := folder.root / "a.yaml").write_bytes(b"a")
+    monkeypatch.setattr(Path, "chmod", Mock(side_effect=OSError(errno.EIO, "input/output error")))
+    with pytest.raises(OSError, match="input/output"):
+        module._write(file, b"b")
+
+
+def test_a_link_is_saved_as_a_link_without_hard_links(folder, monkeypatch):
+    (link := folder.root / "a.yaml").symlink_to("missing")
+    monkeypatch.setattr(Path, "hardlink_to", Mock(side_effect=OSError))
+    assert module._save(link).readlink() == Path("missing")
+
+
+async def test_nothing_is_written_below_a_lost_directory_and_the_reader_learns_of_the_rest(folder):
+    folder._reader = reader = Mock(lost_directories=[str(folder.root / "team")])
+    with pytest.raises(NotWritable, match="gone or unmounted"):
+        await folder.replace({"a.yaml": b"a", "team/b.yaml": b"b"}, {})
+    await folder.replace({"a.yaml": b"a"}, {})
+    reader.note_written.assert_called_once_with({str(folder.root / "a.yaml"): digest_of(b"a")})
+
+
+async def test_a_new_directory_must_not_be_read_under_the_name_of_a_link(folder):
+    (folder.root / "alias").symlink_to("team")
+    with pytest.raises(NotWritable, match="would be read as alias/a"):
+        await folder.replace({"team/a.yaml": b"a"}, {})
+    for texts in ({"team/a.yaml": None}, {"other/a.yaml": b"a"}, {"team/a.yaml": b"a", "alias/a.yaml": b"a"}):
+        folder._check_new_directories(texts)
+
+
+async def test_nothing_is_staged_if_an_expected_file_has_changed(folder, monkeypatch):
+    monkeypatch.setattr(module, "_stage", None)
+    with pytest.raises(ConcurrentChange):
+        await folder.replace({"a.yaml": b"a"}, {"b.yaml": digest_of(b"b")})
+
+
+async def test_a_link_is_deleted_before_its_target_and_the_end_is_flushed(folder, monkeypatch):
+    (folder.root / "a.yaml").write_bytes(b"a")
+    (folder.root / "b.yaml").symlink_to("a.yaml")
+    flushed, names = {}, ("a.yaml", "b.yaml")
+    monkeypatch.setattr(certs_files, "flush_directory", lambda path: flushed.update({path: [*path.iterdir()]}))
+    await folder.replace(dict.fromkeys(names), dict.fromkeys(names, digest_of(b"a")))
+    assert list(folder.root.iterdir()) == flushed[folder.state] == []
+
+
+def test_a_loop_of_links_has_a_depth(folder):
+    (link := folder.root / "a.yaml").symlink_to("a.yaml")
+    assert module._link_depth(link) == module.MAX_LINK_DEPTH
+
+
+async def test_a_file_without_a_saved_copy_is_not_changed(folder, monkeypatch):
+    (file := folder.root / "a.yaml").write_bytes(b"a")
+    with pytest.raises(FileNotFoundError):
+        module._apply_move(module.Move(str(file), "", digest_of(b"a"), saved=str(folder.root / ".missing")))
+    monkeypatch.setattr(module, "_save", Mock(side_effect=OSError(errno.ENOSPC, "no space")))
+    with pytest.raises(NotWritable):
+        await folder.replace({"a.yaml": b"b"}, {"a.yaml": digest_of(b"a")})
+    assert files(folder) == {"a.yaml": b"a"}

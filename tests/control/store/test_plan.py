@@ -12,12 +12,14 @@ from meshd.config.kinds.registry import NETWORKING
 from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.last_valid import LastValidResourceStore
-from meshd.control.store.outcome import version_after
+from meshd.control.store.outcome import deviations, outcome_of, version_after
 from meshd.control.store.plan import (
     ABSENT_DIGEST,
     Action,
     ChangeNotPossible,
+    Plan,
     RecordingMemory,
+    Step,
     StoreContent,
     StoreView,
     digest_of,
@@ -283,3 +285,36 @@ def test_the_version_after_a_deletion_has_the_other_resources() -> None:
     assert version_after(object_digests([deleted, other]), present, {deleted.key: None}) == version_of(
         object_digests([other])
     )
+
+
+@pytest.mark.parametrize("is_invalid", [False, True])
+def test_another_definition_that_stays_in_force_is_a_deviation(is_invalid) -> None:
+    present = with_last_valid(a="a: [", own=VALID) if is_invalid else store(a=VALID, own=VALID)
+    (changed,) = wanted(VALID.replace("200", "201"))
+    key = changed.key
+    ignored = Step(key, Action.UNCHANGED, "other"), Step(key, Action.DELETED, OWN, problem="by hand")
+    for step in (Step(key, Action.DELETED, OWN), Step(key, Action.UNCHANGED, "other", after=changed)):
+        plan = Plan((*ignored, step), {OWN: None})
+        assert [each.origin.file for each in deviations(plan, outcome_of(plan, present))] == ["a.yaml"]
+
+
+def test_a_file_with_an_unreadable_part_is_not_overwritten() -> None:
+    with pytest.raises(ChangeNotPossible, match="would be lost"):
+        plan_apply(wanted(VALID), store(own="a: ["))
+    (step,) = plan_apply(
+        wanted(VALID.replace("200", "201")), store(a=f"{VALID}---\nkind: 1\napiVersion: v1\n"), dry_run=True
+    ).steps
+    assert step.problem
+
+
+@pytest.mark.parametrize("end", ["", "\n", "\n\n\n"])
+def test_the_line_ends_of_a_final_block_scalar_are_stored(end) -> None:
+    (sent,) = wanted(f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: a}}\ndata:\n  a: |+\n    text{end}")
+    (text,) = plan_apply([sent], store()).texts.values()
+    assert wanted(text.decode())[0].stamp == sent.stamp
+
+
+def test_a_change_depends_on_each_file_that_may_be_a_link_to_its_own() -> None:
+    present = store(a=VALID, link=VALID)
+    present.content = attrs.evolve(present.content, digests={"link.yaml": digest_of(VALID.encode())})
+    assert "link.yaml" in present.expected_for(["a.yaml", "new.yaml"])

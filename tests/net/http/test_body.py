@@ -218,3 +218,9 @@ def test_no_byte_is_sent_twice_or_belongs_to_another_message(decoder) -> None:
     assert decoder.rest == b"next\r\n\r\n"
     with pytest.raises(ValueError, match="longer than declared"):
         LengthEncoder(1).count_spliced(1)
+
+
+def test_only_a_request_is_refused_before_the_end_of_its_invalid_trailers() -> None:
+    assert ChunkedDecoder(LIMITS, is_request=False).feed(b"0\r\na: \x01") == b""
+    with pytest.raises(ProtocolError):
+        ChunkedDecoder(LIMITS, is_request=True).feed(b"0\r\na: \x01")

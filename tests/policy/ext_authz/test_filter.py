@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -11,7 +12,13 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.http.headers import RequestHead
 from meshd.policy.context import FilterContext
-from meshd.policy.ext_authz.filter import ConnectionAuthorizer, CustomMatcher, CustomRules, _EarlyMatches
+from meshd.policy.ext_authz.filter import (
+    ConnectionAuthorizer,
+    CustomMatcher,
+    CustomRules,
+    ExternalAuthorizer,
+    _EarlyMatches,
+)
 from meshd.protocol.snapshot.filters import (
     CustomMatch,
 )
@@ -19,6 +26,7 @@ from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
 from meshd.protocol.snapshot.root import AccessLog
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.http.request import ProxyExchange
+from tests.support.builders import exchanges
 from tests.support.builders.exchanges import connection, exchange
 from tests.support.builders.snapshots import forward, inbound, route
 from tests.support.fakes.backends import answer, hang, read_answer, reset
@@ -290,3 +298,19 @@ async def test_the_copy_of_a_body_is_reserved_and_released(nursery, autojump_clo
     at = await with_service(nursery, ext_authz(max_body_size=10, partial_body=True))
     await at.call("POST", body=bytes(20))
     assert sizes[-2:] == [10, -10]
+
+
+async def test_the_path_is_remembered_before_an_authorizer_can_change_it(nursery, autojump_clock, monkeypatch) -> None:
+    monkeypatch.setattr("meshd.policy.ext_authz.filter.remember_url", remember := Mock())
+    at = await with_service(nursery, ext_authz(upstream_headers=(StringMatch(MatchKind.EXACT, "x-user"),)))
+    await at.call(headers=[(b"x_user", b"forged")])
+    remember.assert_called_once()
+    assert b"x_user" not in at.app.requests[0].headers
+
+
+async def test_the_data_of_a_tunnel_is_no_body_for_the_authorizer() -> None:
+    head = RequestHead(b"GET", b"/", length=None, upgrade=b"websocket")
+    request = AsyncMock(request=head, connection=exchanges.connection())
+    await ExternalAuthorizer(ext_authz(max_body_size=10), FilterContext(None))._check(request)
+    request.hold_body.assert_not_called()
+    assert request.send_subrequest.call_args.args[0].head.has_length

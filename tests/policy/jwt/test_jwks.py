@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from meshd.certs.jwt.keys import Key
+from meshd.certs.jwt.keys import Key, read_keys
 from meshd.net.clients.http import ServiceClient
 from meshd.policy.copies import SavedCopy
 from meshd.policy.jwt.jwks import MAX_AGE, KeySource, matching_keys
@@ -211,3 +211,7 @@ async def test_the_server_of_keys_is_external_and_its_query_is_not_logged(nurser
     await ask(proxy, SIGNER)
     service = create.call_args.args[0]
     assert (service.external, "secret" in service.name) == (True, False)
+
+
+def test_an_unusable_key_is_left_out():
+    assert read_keys({"keys": [{"kty": "unknown"}]}) == ()

@@ -20,7 +20,7 @@ from tests.support.builders.resources import authorization_policy
 from tests.support.builders.tls import FakeSecret
 from tests.support.fakes.backends import answer
 from tests.support.fakes.connections import receive_until_closed
-from tests.support.mesh.nginx import SETTING, config_map, ingress
+from tests.support.mesh.nginx import SETTING, config_map, ingress, secret
 from tests.support.mesh.proxies import CLIENT, GATEWAY, SERVICES, start_proxy
 
 LOGIN = {"auth-url": "http://login.default.svc/"}
@@ -89,6 +89,11 @@ CASES = {
         location("rewrite ^/a /b last; location /b { allow all; }", **{"force-ssl-redirect": "true"}),
         {"GET /a": 308, "GET /b": 404},
     ),
+    "slashes are joined before dots": (
+        ingress() + ingress({"whitelist-source-range": "192.0.2.1"}, "/b", name="b"),
+        {"GET /a//../b": 403},
+    ),
+    "break": (location("break; return 410;"), {"GET /": 200}),
     "invalid codes": (ingress(), {"GET /%00": 400, "GET /%z": 400, "GET /?%z": 200}),
     "inside an internal location": (
         ingress({"server-snippet": "location /a { internal; location /a/b { return 204; } }"}),
@@ -99,6 +104,10 @@ OF_OLDER_CONTROL_PLANES = {
     "limit_except": (location("limit_except GET { deny all; }"), {"GET /": 200, "PUT /": 403}),
     "allowed client": (location(f"limit_except GET {{ allow {CLIENT}; deny all; }}"), {"PUT /": 200}),
     "all allowed": (location("limit_except GET { allow all; }"), {"PUT /": 200}),
+    "two levels": (
+        ingress({"server-snippet": "location /a { location /a/b { return 403; } return 204; }"}),
+        {"GET /a/b": 403, "GET /a": 204},
+    ),
     "inner location": (location("location /a { deny all; }"), {"GET /a": 403, "GET /b": 200}),
     "login": (ingress({"auth-signin": "https://b.test/", **LOGIN}), {"GET /": 302}),
     "body": (ingress({"proxy-body-size": "1"}), {"POST /": 413}),
@@ -182,3 +191,18 @@ async def test_the_client_gets_the_cookie_of_the_login(nursery, autojump_clock) 
     proxy.login.default = answer(200, headers=[(b"set-cookie", b"a=b")])
     response = await proxy.client.request(proxy.address(80), "GET", "/", host="a.test")
     assert response.headers.get(b"set-cookie") == b"a=b"
+
+
+@pytest.mark.parametrize(("mode", "status", "challenges"), [("all", 401, 1), ("any", 200, 0)])
+async def test_a_missing_password_beside_a_login(nursery, autojump_clock, mode, status, challenges) -> None:
+    annotations = {"auth-type": "basic", "auth-secret": "users", "satisfy": mode, **LOGIN}
+    text = SETTING + secret("users", {"auth": "ann:x"}) + ingress(annotations)
+    proxy = await start_proxy(nursery, text, GATEWAY, secret=lambda _: "ann:x")
+    response = await proxy.client.request(proxy.address(80), "GET", "/", host="a.test")
+    assert (response.status, len(response.headers.get_all(b"www-authenticate"))) == (status, challenges)
+    assert len(proxy.login.requests) == (mode == "any")
+
+
+async def test_an_inner_location_has_its_own_groups(nursery, autojump_clock) -> None:
+    proxy = await start_proxy(nursery, SETTING + location("location ~ ^/a/(.) { return 202 $1; }"), GATEWAY)
+    assert (await proxy.client.request(proxy.address(80), "GET", "/a/x", host="a.test")).body == b"x"

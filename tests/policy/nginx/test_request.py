@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import random
+
+import attrs
 import pytest
 
+from meshd.net.address import Address
 from meshd.net.http.h1.parser import parse_request_with_h11
-from meshd.policy.nginx.request import leaves_root
+from meshd.policy.context import FilterContext
+from meshd.policy.nginx.request import NginxRequest, leaves_root
+from meshd.protocol.snapshot.nginx import NginxLocation
+from tests.support.builders.exchanges import exchange
 from tests.support.mesh.nginx import (
     SETTING,
     config_map,
@@ -121,3 +128,22 @@ def test_no_upgrade_opens_a_tunnel_for_unchecked_requests(protocol: bytes) -> No
 
 def test_a_dot_is_no_directory_that_a_path_could_leave():
     assert [leaves_root(each) for each in (b"/./../a", b"//../a", b"/b/../a")] == [True, True, False]
+
+
+def request_of(**options):
+    return NginxRequest(exchange(**options), NginxLocation("a"), FilterContext(random.Random(0)))
+
+
+def test_a_snippet_replaces_the_client_s_header_and_not_that_of_the_gateway():
+    request = request_of(headers=(("x-request-id", "gateway"),))
+    request.replace_header(b"x-request-id", b" snippet")
+    assert (request.header(b"x-request-id"), request.headers.get(b"x-request-id")) == (b" snippet", b"gateway")
+
+
+def test_the_client_that_the_mesh_has_found_has_priority_over_the_proxy_protocol():
+    request = request_of()
+    found = request.exchange
+    found.connection = attrs.evolve(found.connection, direct=Address("192.0.2.1", 1))
+    found.remote_host = "192.0.2.2"
+    request.find_client((), lambda _: False, recursive=False)
+    assert request.address == "192.0.2.2"

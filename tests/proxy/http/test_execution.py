@@ -85,3 +85,8 @@ async def test_the_request_of_a_filter_on_a_closed_connection(nursery, autojump_
     config, subrequest = proxy.engine.config, Subrequest("c", RequestHead(method, b"/", b"a"), idempotent=idempotent)
     result = await config.send_subrequest(config, exchanges.connection(), subrequest)
     assert (len(backend.requests) - 1, bool(result.failure)) == (attempts, attempts == 1)
+
+
+def test_a_sidecar_reports_an_unreachable_grpc_server_with_status_200():
+    head = ResponseHead(200, Headers.of([(b"grpc-status", b"14"), (b"x-meshd-reason", b"UF")]))
+    assert is_unexecuted(AttemptFacts(outcome=head, is_sent=True, is_proxy_response=True))

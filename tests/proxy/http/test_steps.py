@@ -11,7 +11,7 @@ from meshd.errors import NoResponseError, ResponseFlag, no_healthy_upstream_erro
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.snapshot.route import RetryPolicy
 from meshd.proxy.http.retries import RetryPlan
-from meshd.proxy.http.steps import MAX_REPEATS, Facts, Step, next_step
+from meshd.proxy.http.steps import MAX_REPEATS, Decision, Facts, Step, counts_for_host, next_step
 
 DEFAULT, ON_5XX = RetryPlan.of(RetryPolicy()), RetryPlan.of(RetryPolicy(attempts=2, on=("5xx",)))
 ERROR = Facts(ResponseHead(500), b"POST")
@@ -36,6 +36,7 @@ def unavailable(flag):
         (CLOSED, {}, DEFAULT, "REPEAT counted"),
         (CLOSED, {}, ON_5XX, "RETRY counted"),
         (CLOSED, {}, RetryPlan.of(RetryPolicy(attempts=0)), "REPEAT"),
+        (CLOSED, {}, RetryPlan.of(RetryPolicy(on=(), read_timeout=60)), "REPEAT"),
         (CLOSED, {"retries": 2}, DEFAULT, "FAIL URX"),
         (CLOSED, {"repeats": MAX_REPEATS}, None, "FAIL"),
         (CLOSED, {"caller_retries": True}, None, "FAIL"),
@@ -80,3 +81,10 @@ def test_nothing_is_sent_again_without_the_whole_body():
         changes = {name: rng.random() < 0.5 for name in names} | {"can_resend": False}
         facts = attrs.evolve(rng.choice((ERROR, REFUSED, EMPTY, CLOSED)), **changes)
         assert next_step(facts, rng.choice((None, DEFAULT, ON_5XX))).step in {Step.RESPOND, Step.FAIL}
+
+
+def test_probes_repetitions_and_awaited_hosts_do_not_count_for_outlier_detection():
+    assert counts_for_host(REFUSED, Decision(Step.FAIL))
+    assert not counts_for_host(REFUSED, Decision(Step.WAIT, is_probe=True))
+    assert not counts_for_host(CLOSED, Decision(Step.REPEAT))
+    assert not counts_for_host(attrs.evolve(REFUSED, is_host_awaited=True), Decision(Step.FAIL))

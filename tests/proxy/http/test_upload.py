@@ -20,6 +20,7 @@ from meshd.policy import chain
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
+from meshd.proxy.http.headers import WAIT_HEADER, WAITING_UPLOAD
 from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE, hold_body
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.slow_clients import UploadMonitor
@@ -294,6 +295,7 @@ async def test_a_filter_cannot_send_the_rest_of_a_body_as_another_request(exchan
     assert await hold_body(exchange, 99, part=True) is None
     with pytest.raises(Denied):
         await start_upload(exchange, FakeServer(), exchange.request, list)
+    assert isinstance(exchange.failure, Denied)
 
 
 @pytest.mark.parametrize(("error", "aborts"), [(DeadlineExceeded(""), True), (ProtocolError(""), False)])
@@ -415,3 +417,16 @@ async def test_a_body_that_is_being_sent_is_not_measured(exchange, nursery, auto
     await trio.sleep(2)
     await measure_body(exchange, SpoolSpace(0))
     assert exchange.request.length is None
+
+
+@pytest.mark.parametrize("is_own_head", [False, True])
+async def test_only_the_proxy_s_own_header_makes_an_upload_wait(
+    exchange, nursery, autojump_clock, monkeypatch, is_own_head
+):
+    monkeypatch.setattr(type(exchange.config.overload), "spend", spend := Mock())
+    body = give_body(exchange, nursery, SlowBody(b"abc"), keep=9)
+    exchange.request.headers.add(WAIT_HEADER, WAITING_UPLOAD)
+    await start_upload(exchange, FakeServer(), RequestHead(b"POST", b"/") if is_own_head else exchange.request, list)
+    assert body.sender.confirmed is None
+    await trio.sleep(2)
+    spend.assert_any_call(3)

@@ -6,6 +6,7 @@ import base64
 import hashlib
 import ssl
 from functools import partial
+from unittest.mock import AsyncMock
 
 import attrs
 import pytest
@@ -25,6 +26,7 @@ from meshd.net.tls.connection import TlsConnection
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE
+from meshd.proxy.tls import handshakes
 from meshd.proxy.tls.handshakes import accept, check_server_settings
 from tests.support.builders.pki import RATINGS, REVIEWS, make_crl
 from tests.support.builders.tls import (
@@ -318,3 +320,22 @@ def test_secrets_without_roots_give_no_roots() -> None:
     assert keys.trust(DownstreamTls(validation="gone,web,a")).roots == CA.root_pem
     with pytest.raises(MeshdError, match="no CA certificates"):
         keys.trust(DownstreamTls(validation="a,b"))
+
+
+@pytest.mark.parametrize(
+    ("settings", "has_tls13"),
+    [
+        ({}, True),
+        ({"maximum_version": "TLSv1_2"}, False),
+        ({"validation": "ca", "ecdh_curves": ("P-256",)}, True),
+        ({"validation": "ca"}, None),
+        ({"trust_anyone": True}, None),
+    ],
+)
+async def test_the_curves_of_clients_with_certificates_are_restricted_only_by_a_setting(
+    monkeypatch, settings, has_tls13
+):
+    monkeypatch.setattr(handshakes, "inspect", AsyncMock())
+    monkeypatch.setattr(handshakes, "curves_for_client", lambda *_, has_tls13: has_tls13)
+    found = await handshakes._curves(None, attrs.evolve(DownstreamTls("web", ""), **settings))
+    assert found == (() if has_tls13 is None else has_tls13)

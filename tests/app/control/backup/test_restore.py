@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import gzip
 import io
 import os
 import tarfile
 from contextlib import contextmanager
 from functools import cache, partial
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -540,3 +542,9 @@ def test_no_setting_is_written_before_a_conflict_is_known(tmp_path, monkeypatch,
     with pytest.raises(StartError, match="nothing was restored"):
         restore(saved, installation)
     write.assert_not_called()
+
+
+def test_an_unreadable_directory_is_not_reported_as_a_loop(tmp_path, monkeypatch):
+    monkeypatch.setattr(Path, "iterdir", Mock(side_effect=OSError(errno.EIO, "input/output error")))
+    with pytest.raises((OSError, MeshdError), match="input/output"):
+        read_directory(tmp_path, lambda _path: True)

@@ -14,7 +14,9 @@ from meshd.config.compiler.policies.authz import (
     policies_for,
     string_match,
 )
+from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule, Condition, Operation, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from tests.support.builders.documents import documents
@@ -373,3 +375,9 @@ MESH = ("new-td", "old-td", "some")
 )
 def test_names(principal: str, expected: tuple[str, ...]) -> None:
     assert expand_principals(principal, MESH) == expected
+
+
+def test_a_header_may_have_the_name_of_a_gateway_as_its_value():
+    rule = {"when": [{"key": "request.headers[x-from]", "values": ["istio-ingressgateway"]}]}
+    text = resource("AuthorizationPolicy", "a", {"action": "DENY", "rules": [rule]})
+    assert "x-from" in repr(compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(app_ports=(80,))))

@@ -61,6 +61,7 @@ def protects(*texts: str) -> list[bool]:
         ("server", "client_max_body_size 0; proxy_read_timeout 1h;", []),
         ("server", "gzip on; gzip_vary on; gzip_types text/css; gzip_min_length 1k;", []),
         ("server", "location / { return 403; }", [True]),
+        ("server", "location /a { location /a/b { return 403; } return 204; }", []),
         ("server", "error_page 404 @a; location @a { internal; return 200; }", []),
     ],
     ids=lambda value: str(value)[:30],

@@ -320,3 +320,12 @@ def test_a_root_that_is_forgotten_in_time_ends_no_join_token(tmp_path: Path, clo
     clock.now += 2 * DAY
     assert steps.forget()
     assert (tmp_path / JOIN_FILE).exists()
+
+
+def test_a_root_that_replaces_a_deleted_one_is_cross_signed(tmp_path: Path, clock: ManualClock) -> None:
+    authority = open_at(state := tmp_path / "state", clock)
+    old = load_certificates(authority.make_identity(Subject(REVIEWS)).bundle_pem)
+    (state / "ca").rename(tmp_path / "old")
+    authority.source.ensure()
+    assert authority.reload()
+    assert verify_path(load_certificates(authority.make_identity(Subject(REVIEWS)).chain_pem), old) == old[0]
