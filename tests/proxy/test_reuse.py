@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from contextlib import ExitStack, closing
 from functools import cache, partial
 from random import Random
@@ -21,7 +20,7 @@ from meshd.errors import ConnectionLost
 from meshd.net.address import Address, is_loopback
 from meshd.net.memory import MemoryNetwork
 from meshd.net.tcp import socket_of
-from meshd.protocol.snapshot.cluster import RemoteNetwork
+from meshd.protocol.snapshot.cluster import RemoteNetwork, Tunnel
 from meshd.protocol.snapshot.listener import FilterChainMatch
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.downstream import reuse as downstream
@@ -447,19 +446,21 @@ async def test_a_kept_connection_is_refused_when_no_chain_matches_any_more(sidec
     assert sidecars.reused == 0
 
 
-async def test_a_kept_connection_serves_only_its_host_and_its_settings(sidecars, autojump_clock, monkeypatch):
+async def test_a_kept_connection_serves_only_its_host_and_its_settings(sidecars, autojump_clock):
     await sidecars.call()
     await trio.sleep(1)
     pool = next(iter(sidecars.proxies["web"].engine.upstreams.values())).connector.tcp_pool
     (kept,) = pool._idle
-    cluster, host, other = kept.cluster, kept.host, copy.copy(kept.host)
+    cluster, host = kept.cluster, kept.host
+    other = next(
+        each for upstream in sidecars.proxies["db"].engine.upstreams.values() for each in upstream.hosts.values()
+    )
     assert pool._take(cluster, other) is None
-    other.dial = object()
-    assert not _allows_reuse(cluster, other)
-    assert not _allows_reuse(attrs.evolve(cluster, tunnel=object()), host)
-    monkeypatch.setattr("meshd.proxy.upstream.reuse.MAX_IDLE_PER_HOST", 1)
-    assert not pool._should_keep(kept)
     assert pool._take(attrs.evolve(cluster, tls=None), host) is None
+    assert not pool._idle
+    assert not _allows_reuse(attrs.evolve(cluster, tunnel=Tunnel("db:1")), host)
+    host.dial = list
+    assert not _allows_reuse(cluster, host)
     assert pool._should_keep(kept)
     host.retired = True
     assert not pool._should_keep(kept)
