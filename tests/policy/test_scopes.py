@@ -19,6 +19,7 @@ from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, AuthorizationRule
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.spellings import canonical_path, has_all_spellings, with_all_spellings
 from meshd.request.exchange import Exchange, NamedFilter
+from tests.support.builders import exchanges
 from tests.support.builders.compiled import compiled
 from tests.support.builders.exchanges import connection, exchange
 from tests.support.builders.scopes import USERS, resource, to
@@ -32,7 +33,7 @@ def selectors(field, value):
     rules = compile_scope(rule, "", 0), compile_rule(with_all_spellings(rule), "", 0, http=True, denies=True)
 
     def decide(text):
-        request = Exchange(None, RequestHead(b"GET", text.encode(), text.encode()), 0.0)
+        request = Exchange(exchanges.connection(), RequestHead(b"GET", text.encode(), text.encode()), 0.0)
         return [bool(each.test(request)) for each in rules]
 
     return decide
@@ -89,7 +90,10 @@ def test_the_expressions_select_at_least_the_same_paths(pieces):
 def test_the_expressions_select_a_path_with_a_final_space():
     rule = with_all_spellings(AuthorizationRule(operations=(Operation(paths=(path_match("/a", lax=True),)),)))
     test = compile_rule(rule, "", 0, http=True, denies=True).test
-    assert all(test(Exchange(None, RequestHead(b"GET", each, b"a"), 0.0)) for each in (b"/a\xa0", b"/a/b/..\x85"))
+    assert all(
+        test(Exchange(exchanges.connection(), RequestHead(b"GET", each, b"a"), 0.0))
+        for each in (b"/a\xa0", b"/a/b/..\x85")
+    )
 
 
 def test_a_long_path_is_not_decoded():

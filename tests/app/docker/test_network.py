@@ -36,10 +36,12 @@ from meshd.control.sources.sidecars import workloads
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.network import open_socket_network
+from meshd.net.timers import Timers
 from meshd.net.tls.connection import wrap_server
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.messages.proxy import ContainerPort, Registration
 from meshd.proxy.upstream.instances import DirectAddress
+from meshd.proxy.upstream.reuse import TcpPool
 from tests.support.builders.documents import documents
 from tests.support.builders.packed import Sender
 from tests.support.builders.resources import mesh_config
@@ -656,9 +658,10 @@ async def test_an_outsider_with_the_address_of_a_replaced_container_is_not_await
 
 async def test_no_kept_connection_is_reused_after_the_containers_have_changed(caller, autojump_clock):
     caller.register(text=mesh_config("tcpConnectionReuse: true"))
-    next(iter(caller.harness.engine.upstreams.values())).connector.tcp_pool = pool = Mock()
+    pool = TcpPool(AsyncMock(), proxy_tls(IdentityHolder(WEB_IDENTITY)), Timers())
+    next(iter(caller.harness.engine.upstreams.values())).connector.tcp_pool = pool
     caller.see(web_peer(FIRST))
-    pool.renew.assert_called()
+    assert pool._generation == 1
 
 
 def test_a_container_without_a_tunnel_is_registered_with_its_own_port():

@@ -12,6 +12,7 @@ import trio
 import trio.testing
 
 from meshd.errors import ConnectionLost, DeadlineExceeded, Denied, ProtocolError
+from meshd.net.abc import TlsInfo
 from meshd.net.grpc.wire import frame
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.relay import MIN_SPLICE_SIZE
@@ -20,6 +21,7 @@ from meshd.policy import chain
 from meshd.protocol.snapshot.filters import HeaderEdit
 from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import Mirror, RetryPolicy, Session
+from meshd.proxy.confirmation import CONFIRMATION_ALPN
 from meshd.proxy.http.headers import WAIT_HEADER, WAITING_UPLOAD
 from meshd.proxy.http.reading import MAX_FIRST_PIECE_SIZE, hold_body
 from meshd.proxy.http.request import ProxyExchange
@@ -358,11 +360,10 @@ async def test_a_held_body_is_counted_once_and_its_client_is_checked(exchange, n
 
 
 @pytest.mark.parametrize("is_confirmed", [True, False])
-async def test_an_upload_pauses_at_its_limit_until_it_is_confirmed(
-    exchange, nursery, autojump_clock, monkeypatch, is_confirmed
-):
-    monkeypatch.setattr("meshd.proxy.http.upload._confirmation_timeout", lambda *_: 20)
+async def test_an_upload_pauses_at_its_limit_until_it_is_confirmed(exchange, nursery, autojump_clock, is_confirmed):
     body, server = give_body(exchange, nursery, SlowBody(b"bb", b"c"), b"a", keep=2), FakeServer()
+    exchange.config = attrs.evolve(exchange.config, limits=attrs.evolve(exchange.config.limits, endpoint_wait=20))
+    server.connection = SimpleNamespace(tls=TlsInfo("", "", CONFIRMATION_ALPN, "", "", b""))
     exchange.stream.check_client = check = Mock()
     await start_upload(exchange, server, exchange.request, list)
     body.sender.confirmed = trio.Event()
