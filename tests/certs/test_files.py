@@ -11,6 +11,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from meshd.certs import files
 from meshd.certs import files as certs_files
 from meshd.errors import ConfigError
 from tests.support.fakes.disk import disk_full, record_flushes
@@ -210,3 +211,8 @@ def test_a_pod_makes_only_its_own_files_private(tmp_path, monkeypatch):
 def test_another_process_may_create_a_parent_first(tmp_path, monkeypatch):
     monkeypatch.setattr(Path, "exists", lambda path, **_: path != tmp_path)
     assert certs_files.ensure_directory(tmp_path / "a").is_dir()
+
+
+def test_touch_sets_the_time(tmp_path):
+    files.touch(tmp_path, 5)
+    assert tmp_path.stat().st_mtime == 5

@@ -8,12 +8,14 @@ import logging
 import os
 import stat
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 
 from meshd.certs import files
 from meshd.certs.spiffe.svid import SecretMaterial
-from meshd.certs.storage import Keystore, saved_identity
+from meshd.certs.storage import Keystore, SavedOrigin, saved_identity
 from meshd.errors import ConfigError
 from meshd.net.handover import TransferableResources
 from tests.support.builders.pki import REVIEWS, make_ca
@@ -206,3 +208,41 @@ def test_a_renewal_writes_a_part_of_many_secrets(store: Keystore) -> None:
     assert (len(stamps() - before), store.load_secrets()) == (1, many)
     store.save_secrets(few)
     assert (len(stamps()), store.load_secrets()) == (1, few)
+
+
+def test_a_stamp_that_cannot_be_replaced_is_removed(store: Keystore, monkeypatch) -> None:
+    store.save_origin(SavedOrigin(stamp="old"))
+    monkeypatch.setattr("meshd.certs.files.write", Mock(side_effect=OSError("full")))
+    store.save_origin(SavedOrigin(stamp="new"))
+    assert store.load_origin() == SavedOrigin()
+
+
+@pytest.mark.parametrize(("is_idle", "runs"), [((False, True), True), ((True, False), True), ((True, True), False)])
+async def test_a_write_that_may_be_incomplete_has_failed(store: Keystore, monkeypatch, is_idle, runs) -> None:
+    writes = Mock(wait_idle=AsyncMock(side_effect=is_idle), submit=lambda _, run: runs and run())
+    monkeypatch.setattr("meshd.certs.storage.STATE_WRITES", writes)
+    assert not await store.write(list)
+    assert bool(store.problem) == runs
+
+
+async def test_a_cancellation_and_a_close_wait_for_the_write(store: Keystore, monkeypatch) -> None:
+    async def wait_idle(_seconds):
+        await trio.lowlevel.checkpoint()
+        return True
+
+    monkeypatch.setattr("meshd.certs.storage.STATE_WRITES", writes := Mock(wait_idle=wait_idle))
+    with trio.CancelScope() as scope:
+        scope.cancel()
+        await store.write(list)
+    store.close()
+    assert [name for name, *_ in writes.method_calls] == ["submit", "join"]
+
+
+def test_a_manifest_is_saved_only_after_its_parts_and_secrets(store: Keystore, monkeypatch) -> None:
+    digest, secrets = hashlib.sha256(b"part").hexdigest(), {"a": SecretMaterial("a", "1")}
+    with monkeypatch.context() as patch:
+        patch.setattr("meshd.certs.files.write", write := Mock(side_effect=OSError("full")))
+        store.save_configuration({}, secrets, b"manifest")
+        write.assert_called_once()
+    store.save_configuration({digest: b"part"}, secrets, b"manifest")
+    assert (store.load_part(digest), store.load_secrets(), store.load_manifest()) == (b"part", secrets, b"manifest")

@@ -19,11 +19,15 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address, is_loopback
 from meshd.net.memory import MemoryNetwork
+from meshd.net.sniffing import SniffResult
 from meshd.net.tcp import socket_of
 from meshd.protocol.snapshot.cluster import RemoteNetwork, Tunnel
-from meshd.protocol.snapshot.listener import FilterChainMatch
+from meshd.protocol.snapshot.listener import Direction, DownstreamTls, FilterChainMatch
+from meshd.protocol.snapshot.names import REUSE_ALPN
 from meshd.proxy.addresses import Binding, Bindings
+from meshd.proxy.downstream import dispatch
 from meshd.proxy.downstream import reuse as downstream
+from meshd.proxy.downstream.inspector import ListenerConnection
 from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
@@ -464,3 +468,24 @@ async def test_a_kept_connection_serves_only_its_host_and_its_settings(sidecars,
     assert pool._should_keep(kept)
     host.retired = True
     assert not pool._should_keep(kept)
+
+
+async def test_a_server_offers_reuse_only_for_plain_tcp_chains_of_the_mesh(sidecars, autojump_clock):
+    connection, _ = await sidecars.open()
+    config = sidecars.proxies["db"].engine.config
+    inbound = config.listeners["virtualInbound"]
+    usual = next(each for each in inbound.listener.chains if each.tls and each.match.destination_port == PORT)
+
+    def allows(chain=usual, offer=(REUSE_ALPN,), **changes):
+        listener = attrs.evolve(inbound, listener=attrs.evolve(inbound.listener, **changes))
+        accepted = dispatch.NewConnection(connection, "virtualInbound", connection.local)
+        matched = ListenerConnection(listener, PORT, inspects=True)
+        return dispatch._allows_reuse(accepted, config, matched, SniffResult(None, offer), chain)
+
+    assert allows()
+    assert not allows(offer=())
+    assert not allows(direction=Direction.GATEWAY)
+    assert not allows(proxy_protocol=True)
+    assert not allows(attrs.evolve(usual, tcp=None))
+    for tls in (None, DownstreamTls("web"), attrs.evolve(usual.tls, revocations="lists")):
+        assert not allows(attrs.evolve(usual, tls=tls))

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from meshd.certs.jwt.keys import read_keys
 from meshd.certs.jwt.tokens import read_token
-from meshd.control.ca.jwt import JwtAuthority, replace_keys
+from meshd.control.ca.jwt import RETRY_INTERVAL, JwtAuthority, replace_keys
 from meshd.errors import IdentityError
 from meshd.units import DAYS
 from tests.support.builders.pki import key_to_pem
@@ -88,3 +88,19 @@ def test_replaced_keys_are_used_after_a_reload(tmp_path):
     replace_keys(tmp_path / "jwt")
     authority.reload()
     assert authority.jwks != before
+
+
+@pytest.mark.parametrize("is_repaired", [True, False])
+def test_an_unreadable_key_is_tried_again_while_it_is_needed(tmp_path, is_repaired):
+    clock = ManualClock(10 * DAYS)
+    authority = JwtAuthority(tmp_path / "jwt", "cluster.local", clock)
+    (tmp_path / "jwt/9.pem").write_text("damaged")
+    assert authority.jwks
+    assert authority.time_to_rotation == RETRY_INTERVAL
+    if is_repaired:
+        (tmp_path / "jwt/9.pem").unlink()
+    else:
+        clock.now += DAYS
+    authority.reload()
+    assert authority.jwks
+    assert authority.time_to_rotation == DAYS

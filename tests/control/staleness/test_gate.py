@@ -3,11 +3,12 @@ from __future__ import annotations
 from functools import partial
 from unittest.mock import AsyncMock
 
+import attrs
 import pytest
 import trio
 
 from meshd.certs.spiffe.id import SpiffeId
-from meshd.control.api.proxy.handlers import known_versions
+from meshd.control.api.proxy.handlers import known_versions, preferred_wait
 from meshd.control.api.requests import Caller, Refusal, Request, Response
 from meshd.control.staleness.copies import Copy
 from meshd.control.staleness.gate import CONFIRM_TIMEOUT, StaleGate
@@ -128,3 +129,43 @@ async def test_new_bans_come_with_their_stamp_and_keep_that_of_the_store(autojum
 
 async def test_a_failed_read_confirms_nothing(autojump_clock, nursery):
     assert await poll(start_gate(nursery, AsyncMock(side_effect=OSError)), (THEIRS, THEIRS)) == NOTHING
+
+
+async def test_a_client_that_returns_with_newer_data_is_no_longer_confirmed(autojump_clock, nursery):
+    gate = start_gate(nursery)
+    assert await poll(gate, (OURS, OURS)) == EVERYTHING
+    assert await poll(gate, (THEIRS, OURS)) == ONLY_BANS
+    assert await poll(gate, (OURS, THEIRS), bundle=OURS) == NOTHING
+
+
+async def test_an_older_client_with_this_bundle_gets_its_successor(autojump_clock, nursery):
+    gate = start_gate(nursery)
+    gate.store.version = str
+    assert await poll(gate, bundle=OURS) == NOTHING
+    gate.bundle_version = lambda: "next"
+    assert await poll(gate, bundle=OURS) == ONLY_BANS
+
+
+async def test_a_known_failure_is_not_awaited(autojump_clock, nursery):
+    assert await poll(start_gate(nursery, problem=lambda: "down")) == NOTHING
+    assert trio.current_time() == 0
+
+
+@pytest.mark.parametrize(
+    ("bundle", "problem", "wait"), [(OURS, "", 20), (THEIRS, "", 0), ("", "", 20), (OURS, "down", 10)]
+)
+async def test_how_long_a_confirmed_poll_waits(autojump_clock, nursery, bundle, problem, wait):
+    headers = Headers.of([(b"prefer", b"wait=20"), (b"meshd-stamp", write_stamps([Stamp(hash_version(OURS), 0)] * 2))])
+    if bundle:
+        headers.add(b"meshd-bundle", bundle.encode())
+    handler = AsyncMock(side_effect=respond)
+    await start_gate(nursery, problem=lambda: problem).poll(
+        handler, Request(b"GET", "/v1/config", headers, b"", CALLER)
+    )
+    assert preferred_wait(handler.call_args.args[0].headers) == wait
+
+
+async def test_a_caller_without_an_identity_causes_no_read(autojump_clock, nursery):
+    request = Request(b"GET", "/v1/config", Headers(), b"", attrs.evolve(CALLER, spiffe=None))
+    await start_gate(nursery, catch_up := AsyncMock()).poll(respond, request)
+    catch_up.assert_not_called()

@@ -64,3 +64,11 @@ def test_the_version_of_a_store_depends_only_on_its_content():
     expected = version_after("ax", "bz")
     assert version_after("bq", "cq", "ax", "ax", "bz", ("c", None)) == expected
     assert expected not in (version_after("ax"), version_after("az", "bx"))
+
+
+def test_a_version_keeps_its_first_time():
+    seen = SeenVersions()
+    assert not seen.covers(Stamp("a", 0))
+    for now in (1, 2):
+        seen.add("a", now)
+    assert seen.current == Stamp("a", 1000)

@@ -94,6 +94,7 @@ CASES = {
         {"GET /a//../b": 403},
     ),
     "break": (location("break; return 410;"), {"GET /": 200}),
+    "no script after a refusal": (location("limit_except GET { deny all; } set $a b;"), {"PUT /": 403}),
     "invalid codes": (ingress(), {"GET /%00": 400, "GET /%z": 400, "GET /?%z": 200}),
     "inside an internal location": (
         ingress({"server-snippet": "location /a { internal; location /a/b { return 204; } }"}),

@@ -147,3 +147,7 @@ def test_the_client_that_the_mesh_has_found_has_priority_over_the_proxy_protocol
     found.remote_host = "192.0.2.2"
     request.find_client((), lambda _: False, recursive=False)
     assert request.address == "192.0.2.2"
+
+
+def test_encoded_dots_also_leave_the_root():
+    assert leaves_root(b"/%2e%2e/a")

@@ -172,3 +172,8 @@ def test_which_labels_can_get_https(first, second, is_own, problem):
     sites, other = PublishedSites(allow_all, has_acme=True), container("wiki", second)
     sites.entries([container("shop", first), other if is_own else attrs.evolve(other, namespace="wiki")])
     assert [problem in str(line.details) for line in sites.check()] == [True] * bool(problem)
+
+
+def test_only_the_owner_of_a_host_can_ask_for_its_redirect():
+    sites = PublishedSites(allow_all, has_acme=True)
+    assert servers(sites, container("blog", "a.com"), redirected())["https"] == ("a.com",)
