@@ -269,6 +269,7 @@ def test_accept_refuses_what_is_not_ours() -> None:
         accept(mine.key_pem, mine.chain_pem + fake.pem, other.pem)
 
 
+@pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("signer", KEY_MAKERS)
 @pytest.mark.parametrize("now", [NOW, 2_600_000_000.0], ids=["2027", "2052"])
 def test_every_type_of_authority_signs_every_type_of_key(signer: str, now: float) -> None:

@@ -11,6 +11,7 @@ from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.mesh.config import MeshConfig, TLSConfig
 from meshd.config.kinds.mesh.config import TLSProtocol as LeastVersion
 from meshd.config.kinds.networking.proxies import ServerTLSmode, ServerTLSSettings, TLSCertificate, TLSProtocol
+from meshd.config.model.mesh import Mesh
 from meshd.config.model.secrets import version
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode
 from meshd.protocol.snapshot.listener import DownstreamTls
@@ -325,3 +326,9 @@ def test_simple_tls_ignores_the_settings_for_clients() -> None:
 def test_the_settings_of_a_client(settings, expected) -> None:
     tls = web(client_rule(settings)).tls
     assert {name: getattr(tls, name) for name in expected} == expected
+
+
+def test_a_secret_without_a_list_does_not_require_one():
+    secret = "{apiVersion: v1, kind: Secret, metadata: {name: ca}, stringData: {ca.crt: a}}"
+    tls = DownstreamTls("web", "kubernetes://ca")
+    assert with_revocation_lists(tls, Mesh.of(documents(secret)).secrets, "default") == tls

@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -739,3 +740,8 @@ async def test_the_right_to_read_a_secret_is_checked_for_each_request(
     gateway = await registered_client(control, "gateway", "n1")
     assert (await gateway.ask("GET", "/v1/secrets/web", meshd_node="n1")).code == "denied"
     assert (await gateway.ask("POST", "/v1/secrets", {"names": ["web"]}, meshd_node="n1")).code == "denied"
+
+
+async def test_a_stale_control_plane_marks_its_roots_as_unconfirmed(control: RunningControl) -> None:
+    control.api.gate = SimpleNamespace(confirms_roots=lambda _: False, stale_source=bytes)
+    assert (await Client(control).ask("GET", "/v1/bundle")).json.get("unconfirmed") is not None

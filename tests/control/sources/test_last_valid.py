@@ -8,6 +8,7 @@ import json
 import os
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -413,3 +414,14 @@ def test_a_record_is_saved_without_a_change_of_the_index(root):
     life.memory.record = ReaderRecord()
     assert life.memory.save()
     assert (root / "state" / RECORD).exists()
+
+
+def test_a_failed_save_is_repeated_without_another_change(root, monkeypatch):
+    write(root, policy())
+    (life := Life(root)).read()
+    write(root, policy(path="/other"))
+    life.read(save=False)
+    with monkeypatch.context() as patch:
+        patch.setattr("meshd.certs.files.write_all", Mock(side_effect=OSError("full")))
+        assert not life.memory.save()
+    assert life.memory.save()

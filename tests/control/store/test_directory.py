@@ -291,6 +291,7 @@ def test_dangling_links_are_found_once_and_behind_links_but_not_if_hidden(folder
         for name in ("a.yaml", ".b.yaml"):
             (directory / name).symlink_to("missing")
     (folder.root / "team").symlink_to(tmp_path / "outside")
+    (folder.root / "present.yaml").touch()
     for name in ("loop", "other loop"):
         (tmp_path / "outside" / name).symlink_to(".")
     assert list(folder.dangling_links()) == [Path("team/a.yaml")]

@@ -159,6 +159,7 @@ async def test_of_two_at_once_one_wins_and_the_other_is_told(clock, server):
             await eventually(lambda reader=reader: len(reader.names) == 10 - len(reported))  # type: ignore[misc]
 
 
+@pytest.mark.fast_sample(3)
 @pytest.mark.parametrize("seed", range(6))
 async def test_exactly_the_confirmed_changes_survive_late_and_lost_responses(clock, monkeypatch, seed):
     rng, confirmed = Random(seed), []

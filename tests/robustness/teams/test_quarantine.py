@@ -86,6 +86,7 @@ def rejected(compiler, text, scope, substitute=strictest_substitute):
     return names
 
 
+@pytest.mark.fast_sample(4)
 @pytest.mark.parametrize("product", PRODUCTS)
 @pytest.mark.parametrize(
     "limit", [(usage, "LIMITS", usage.UsageLimits(300)), (encoder, "MAX_TOTAL_SIZE", 50_000)], ids=["items", "bytes"]
