@@ -41,7 +41,8 @@ def command(line: str, *output: str) -> str:
 
 def reloaded() -> str:
     """A pause in which the proxies read their files, for changes that the next response does not show."""
-    return command("sleep 3")
+    # The removal of a policy alone waits for three seconds.
+    return command("sleep 6")
 
 
 def rules(text: str = "") -> str:

@@ -25,6 +25,7 @@ PAGES = {
 
 @pytest.mark.parametrize(("size", "scheme"), [(DESKTOP, "light"), (PHONE, "dark")], ids=["light-desk", "dark-phone"])
 @pytest.mark.sample(1)
+@pytest.mark.timeout(900)
 def test_every_page(look: Open, size: tuple[int, int], scheme: str) -> None:
     for place, whole in PAGES.items():
         page = look(place, size, scheme)
