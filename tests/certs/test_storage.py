@@ -246,3 +246,12 @@ def test_a_manifest_is_saved_only_after_its_parts_and_secrets(store: Keystore, m
         write.assert_called_once()
     store.save_configuration({digest: b"part"}, secrets, b"manifest")
     assert (store.load_part(digest), store.load_secrets(), store.load_manifest()) == (b"part", secrets, b"manifest")
+
+
+def test_secrets_stay_if_their_new_files_cannot_be_written(store: Keystore, monkeypatch) -> None:
+    secrets = {"a": SecretMaterial("a", "1", "c", "k")}
+    store.save_secrets(secrets)
+    monkeypatch.setattr("meshd.certs.storage.MAX_SECRETS_IN_ONE_FILE", 0)
+    monkeypatch.setattr(files, "write", disk_full)
+    store.save_secrets(secrets)
+    assert store.load_secrets() == secrets

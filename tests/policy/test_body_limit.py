@@ -46,3 +46,9 @@ async def test_the_data_of_a_tunnel_is_no_body(method, upgrade, is_held) -> None
     exchange = AsyncMock(request=Mock(length=None, method=method, upgrade=upgrade), set_state=Mock())
     await BodyLimiter(BodyLimit("web", 10, hold=True))(exchange, AsyncMock())
     assert exchange.hold_body.called == is_held
+
+
+async def test_later_filters_learn_the_limit_of_a_held_body() -> None:
+    exchange = AsyncMock(request=Mock(length=1, upgrade=b""), set_state=Mock())
+    await BodyLimiter(BodyLimit("web", 10, hold=True))(exchange, AsyncMock())
+    assert exchange.set_state.call_args.args[0].max_size == 10

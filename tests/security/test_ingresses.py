@@ -5,10 +5,13 @@ from __future__ import annotations
 import pytest
 import trio
 
+from meshd.analysis.explain.request import Call
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.policy.nginx.request import MAX_ADDRESSES
 from meshd.protocol.snapshot.cluster import TlsMode
+from meshd.protocol.snapshot.matches import Direction
+from tests.support.builders.compiled import compile_for, is_refused
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import mesh_config
 from tests.support.builders.tls import CA, OTHER_CA, issue, needs_messages, secret_of, tls_client
@@ -353,3 +356,44 @@ def test_a_depth_of_zero_allows_one_intermediate() -> None:
         + ingress({"auth-tls-secret": "default/site", "auth-tls-verify-depth": "0"}, tls=TLS)
     )
     assert "max_intermediates=1" in repr(compile_snapshot(Mesh.of(documents(text)), GATEWAY))
+
+
+async def start_with_certificates(nursery, annotations, more=""):
+    protected = ingress({"auth-tls-secret": "default/site", **annotations}, tls=TLS)
+    text = SETTING + certificate("site", "a.test") + protected + more
+    return await start_proxy(nursery, text, GATEWAY, Secrets(site=SITE_SECRET))
+
+
+async def test_no_error_page_of_the_server_replaces_the_refusal_of_a_certificate(nursery, autojump_clock):
+    proxy = await start_with_certificates(
+        nursery, {"server-snippet": "error_page 400 = @a; location @a { return 204; }"}
+    )
+    assert await proxy.status(port=443, context=tls_client(), server_name="a.test") == 400
+
+
+@pytest.mark.parametrize(
+    "annotations",
+    [
+        {"server-snippet": "rewrite ^/a(.) /b;", "auth-tls-match-cn": "CN=(ann)"},
+        {"server-snippet": "location ~ ^/a(.) { error_page 410 = /b; return 410; }"},
+    ],
+    ids=["rewrite", "error page"],
+)
+async def test_the_second_check_of_a_certificate_keeps_the_groups(nursery, autojump_clock, annotations):
+    proxy = await start_with_certificates(
+        nursery, {"configuration-snippet": "proxy_set_header x-group $1;", **annotations}
+    )
+    await proxy.status("/ax", port=443, context=ANN, server_name="a.test")
+    assert proxy.received("x-group") == "x"
+
+
+async def test_only_an_acme_challenge_needs_no_certificate(nursery, autojump_clock):
+    challenge = "/.well-known/acme-challenge/a"
+    proxy = await start_with_certificates(nursery, {"ssl-redirect": "false"}, ingress({}, challenge, name="b"))
+    assert [await proxy.status(each) for each in ("/", challenge)] == [400, 200]
+
+
+def test_an_explanation_has_no_certificate_to_check():
+    protected = ingress({"auth-tls-secret": "default/site", "ssl-redirect": "false"}, tls=TLS)
+    snapshot = compile_for(GATEWAY, SETTING + certificate("site", "a.test") + protected, SERVICES)
+    assert not is_refused(snapshot, Direction.GATEWAY, Call.of("GET", "http://a.test/"))

@@ -260,9 +260,12 @@ WITH_SIDECAR = workload_entry("a", "10.0.0.3", "app: front", "a")
 FOREIGN_POD = "{apiVersion: v1, kind: Endpoints, metadata: {name: front}, subsets: [{ports: [{name: http, port: 8080}], addresses: [{ip: 10.0.0.3, targetRef: {kind: Pod, namespace: b, name: a}}]}]}"
 HIDDEN_ENTRY = "---\n{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: hidden, namespace: b}, spec: {hosts: [api.test], exportTo: [.], ports: [{number: 80, name: http, protocol: HTTP}]}}\n---\n"
 OWN_ENTRY = HIDDEN_ENTRY.replace("hidden, namespace: b", "own, labels: {istio.io/use-waypoint: waypoint}")
+HIDDEN_SERVICE = VERSION.replace("name: v1", "name: v1, namespace: b, annotations: {networking.istio.io/exportTo: .}")
+IN_B = "v1.b.svc.cluster.local"
 UNCHECKED_CASES = {
     "only a hidden entry": (GUARDED + HIDDEN_ENTRY + rules(forward("api.test")), "routes"),
     "own entry beside a hidden one": (GUARDED + HIDDEN_ENTRY + OWN_ENTRY + policy("ServiceEntry/own") + rules(forward("api.test"), hosts=["api.test"]), "lacks_sidecars"),
+    "own entry beside a hidden Service": (GUARDED + HIDDEN_SERVICE + OWN_ENTRY.replace("api.test", IN_B) + policy("ServiceEntry/own") + rules(forward(IN_B), hosts=[IN_B]), "lacks_sidecars routes"),
     "own pods": (GUARDED + WITH_SIDECAR + VERSION + rules(forward("front", "v1")), ""),
     "no policy": (FRONT + rules(forward("reviews")), ""),
     "pod without a sidecar": (GUARDED + WITH_SIDECAR + workload_entry("b", "10.0.0.4", "app: front"), "lacks_sidecars"),

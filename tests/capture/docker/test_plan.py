@@ -83,7 +83,11 @@ def test_an_agent_leaves_the_project_of_another_agent_alone():
 def test_only_a_hook_gets_the_identity_of_its_service_and_it_serves_nothing(labels, volumes_from, is_member):
     web = container("web", {**WEB, **LABELLED, SERVICE_ACCOUNT: "front", HOST: "a.test"}, pid=0)
     hook = container("hook", labels, volumes_from=volumes_from, exposed=("80/tcp",))
-    found = make_plan(state_of(web, container("db", pid=0), hook)).sidecars.values()
+    state = state_of(web, container("db", pid=0), hook)
+    state.summaries[-1]["NetworkSettings"]["Networks"]["default"]["IPAddress"] = "10.0.0.9"
+    wanted = make_plan(state)
+    assert ("10.0.0.9" in wanted.bridges["default"].outsiders) != is_member
+    found = wanted.sidecars.values()
     assert [(each.service_account, each.ports, each.sites) for each in found] == [("front", (), ())] * is_member
 
 

@@ -291,6 +291,7 @@ SIDECARS = {
     "invalid Sidecar below a root Sidecar": (invalid_sidecar("default") + guard(NETWORKING, "Sidecar", ALL_HOSTS, namespace="istio-system"), "unknown"),
     "invalid Sidecar, second": (invalid_sidecar("default") + guard(NETWORKING, "Sidecar", ALL_HOSTS), "unknown"),
     "invalid Sidecar, overridden": (invalid_sidecar("default") + guard(NETWORKING, "Sidecar", ALL_HOSTS | ONLY_REVIEWS), ""),
+    "invalid Sidecar, empty selector": (invalid_sidecar("default") + guard(NETWORKING, "Sidecar", ALL_HOSTS | {"workloadSelector": {}}), "unknown"),
     "opa": (SIDECAR_CASES["opa"][0], ALL_HTTP),
     "old tokens": (old_policy(origins=ORIGINS), ALL_INBOUND),
     "old tokens elsewhere": (old_policy(namespace="other", origins=ORIGINS), ""),

@@ -169,3 +169,18 @@ async def test_a_caller_without_an_identity_causes_no_read(autojump_clock, nurse
     request = Request(b"GET", "/v1/config", Headers(), b"", attrs.evolve(CALLER, spiffe=None))
     await start_gate(nursery, catch_up := AsyncMock()).poll(respond, request)
     catch_up.assert_not_called()
+
+
+async def test_a_replaced_control_plane_refuses_even_its_current_clients(autojump_clock, nursery, monkeypatch):
+    gate = start_gate(nursery)
+    monkeypatch.setattr(StaleGate, "unready_reason", lambda _: "replaced")
+    assert await poll(gate, (OURS, OURS)) == NOTHING
+
+
+@pytest.mark.parametrize("has_polled", [False, True])
+async def test_a_client_that_names_no_bundle_has_that_of_its_last_response(autojump_clock, nursery, has_polled):
+    gate = start_gate(nursery)
+    if has_polled:
+        await poll(gate, (OURS, OURS))
+    await gate.poll(respond, Request(b"GET", "/v1/config", Headers(), b"", CALLER))
+    assert gate.confirms_roots(CALLER) == has_polled

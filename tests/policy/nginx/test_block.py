@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ssl
+from itertools import product
 
 import attrs
 import pytest
@@ -11,8 +12,10 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.gateway_api.annotations import CREDENTIAL
 from meshd.config.model.mesh import Mesh
 from meshd.net.tls.connection import wrap_client
+from meshd.policy.nginx.request import MAX_ADDRESSES
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
+from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.route import RouteTable
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_ca
@@ -28,6 +31,15 @@ LOGIN = {"auth-url": "http://login.default.svc/"}
 
 def location(text: str, **more: str) -> str:
     return ingress({"configuration-snippet": text, **more})
+
+
+async def start_with_format(nursery, text: str, reader: int):
+    proxy = await start_proxy(nursery, "", GATEWAY)
+    snapshot = compile_snapshot(Mesh.of((*SERVICES, *documents(SETTING + text))), GATEWAY)
+    codec = Codecs(reader, features=SNAPSHOT_FEATURES).of(RouteTable)
+    tables = tuple(codec.read(codec.write(each), "") for each in snapshot.route_tables)
+    proxy.running.apply(attrs.evolve(snapshot, route_tables=tables))
+    return proxy
 
 
 async def send(proxy, target: str, lines: str = "", body: str = "") -> int:
@@ -101,6 +113,32 @@ CASES = {
         {"GET /a/b": 404},
     ),
 }
+ORDER_OF_CHECKS = {
+    "internal location": (
+        ingress({"server-snippet": "location /a { internal; return 204; } location /b { rewrite ^ /a last; }"}),
+        {"GET /a": 404, "GET /b": 204},
+    ),
+    "internal location with a page": (
+        ingress({"server-snippet": "location /a { internal; error_page 404 https://b.test/; }"}),
+        {"GET /a": 302},
+    ),
+    "size before the script": (location("return 204;", **{"proxy-body-size": "1"}), {"POST /": 413}),
+    "limit_except without addresses": (location("deny all; limit_except GET { }"), {"PUT /": 403}),
+    "rate before the login": (
+        ingress({"limit-rpm": "1", "limit-burst-multiplier": "1", **LOGIN}),
+        {"GET /1": 401, "GET /2": 401, "GET /3": 503},
+    ),
+    "address before the login": (location("deny all;", **LOGIN), {"GET /": 403}),
+    "rewrite before the addresses": (
+        ingress({"server-snippet": "location /a { deny all; rewrite ^ /b last; }"}),
+        {"GET /a": 200},
+    ),
+    "one run of the script": (location("if ($uri = /b) { return 410; } rewrite ^ /b break;"), {"GET /a": 200}),
+    "page for an invalid request": (
+        ingress({"server-snippet": "error_page 400 = /b; location /b { return 204; }"}),
+        {"GET /%z": 204},
+    ),
+}
 OF_OLDER_CONTROL_PLANES = {
     "limit_except": (location("limit_except GET { deny all; }"), {"GET /": 200, "PUT /": 403}),
     "allowed client": (location(f"limit_except GET {{ allow {CLIENT}; deny all; }}"), {"PUT /": 200}),
@@ -120,15 +158,12 @@ OF_OLDER_CONTROL_PLANES = {
 
 
 @pytest.mark.parametrize(
-    ("case", "reader"), [*((each, 7) for each in CASES), *((each, 6) for each in OF_OLDER_CONTROL_PLANES)]
+    ("case", "reader"),
+    [*product(ORDER_OF_CHECKS, [FORMAT]), *product(CASES, [7]), *product(OF_OLDER_CONTROL_PLANES, [6])],
 )
 async def test_statuses(nursery, autojump_clock, case: str, reader: int) -> None:
-    text, expected = (CASES | OF_OLDER_CONTROL_PLANES)[case]
-    proxy = await start_proxy(nursery, "", GATEWAY)
-    snapshot = compile_snapshot(Mesh.of((*SERVICES, *documents(SETTING + text))), GATEWAY)
-    codec = Codecs(reader, features=SNAPSHOT_FEATURES).of(RouteTable)
-    tables = tuple(codec.read(codec.write(each), "") for each in snapshot.route_tables)
-    proxy.running.apply(attrs.evolve(snapshot, route_tables=tables))
+    text, expected = (CASES | ORDER_OF_CHECKS | OF_OLDER_CONTROL_PLANES)[case]
+    proxy = await start_with_format(nursery, text, reader)
     proxy.login.default = answer(401)
     for request, status in expected.items():
         method, target = request.split()
@@ -207,3 +242,25 @@ async def test_a_missing_password_beside_a_login(nursery, autojump_clock, mode, 
 async def test_an_inner_location_has_its_own_groups(nursery, autojump_clock) -> None:
     proxy = await start_proxy(nursery, SETTING + location("location ~ ^/a/(.) { return 202 $1; }"), GATEWAY)
     assert (await proxy.client.request(proxy.address(80), "GET", "/a/x", host="a.test")).body == b"x"
+
+
+@pytest.mark.parametrize(("rule", "challenges"), [("allow", []), ("deny", [b"Bearer"])])
+async def test_an_allowed_address_needs_no_login(nursery, autojump_clock, rule, challenges) -> None:
+    proxy = await start_proxy(nursery, SETTING + location(f"satisfy any; {rule} all;", **LOGIN), GATEWAY)
+    proxy.login.default = answer(401, headers=[(b"www-authenticate", b"Bearer")])
+    response = await proxy.client.request(proxy.address(80), "GET", "/", host="a.test")
+    assert list(response.headers.get_all(b"www-authenticate")) == challenges
+    assert len(proxy.login.requests) == len(challenges)
+
+
+async def test_a_location_refuses_a_client_behind_too_many_of_its_proxies(nursery, autojump_clock) -> None:
+    server = {"server-snippet": f"set_real_ip_from {CLIENT}; real_ip_recursive on;"}
+    proxy = await start_proxy(nursery, SETTING + location("real_ip_header x-forwarded-for;", **server), GATEWAY)
+    assert await proxy.status() == 200
+    assert await proxy.status("/", {"x-forwarded-for": "192.0.2.66" + f",{CLIENT}" * MAX_ADDRESSES}) == 403
+
+
+async def test_with_an_older_control_plane_the_login_gets_the_path_of_the_client(nursery, autojump_clock) -> None:
+    proxy = await start_with_format(nursery, ingress({"auth-request-redirect": "$uri", **LOGIN}), 6)
+    await proxy.status("/a")
+    assert proxy.login.requests[0].headers.get(b"x-auth-request-redirect") == b"/a"

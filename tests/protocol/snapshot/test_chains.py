@@ -224,3 +224,8 @@ def test_the_owner_of_a_whole_port(name, server_names, owner):
 def test_a_chain_for_all_ports_is_protected_by_a_scope_for_one(port, is_protected):
     scoped = Scoped((), AuthorizationRule(operations=(Operation(ports=(80,)),)), Authorization())
     assert protects_only_requests(HttpManager("a", filters=(scoped,)), port) == is_protected
+
+
+def test_the_listener_of_a_service_takes_no_other_address() -> None:
+    of_service = Listener("db_82", 82, Direction.OUTBOUND, (), service="db")
+    assert select_listener((of_service, *LISTENERS), "3.3.3.3", 82).name == "virtualOutbound"

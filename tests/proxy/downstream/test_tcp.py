@@ -14,14 +14,17 @@ import trio.testing
 
 from meshd.config.compiler.clusters import connection_limits
 from meshd.errors import ConnectionLost
-from meshd.net.memory import MemoryNetwork
+from meshd.net.memory import MemoryConnection, MemoryNetwork
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, WatchedPolicy
+from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import H2_OFFER, TCP_OFFER
 from meshd.protocol.snapshot.root import AccessLog
 from meshd.proxy.downstream.tcp import CHUNK
 from tests.support.builders.documents import documents
-from tests.support.builders.snapshots import A, cluster, tcp, with_access_log
+from tests.support.builders.snapshots import A, assemble, cluster, tcp, with_access_log
+from tests.support.builders.tls import openssl_hello
 from tests.support.fakes.backends import upper_case
 from tests.support.fakes.connections import receive_all
 from tests.support.fakes.telemetry import samples
@@ -300,3 +303,34 @@ async def test_a_receiver_that_pauses_after_its_half_close_has_the_idle_timeout(
     with pytest.raises(ConnectionLost):
         await connection.receive()
     assert trio.current_time() == 600
+
+
+async def test_the_observers_know_the_open_connections(nursery, autojump_clock):
+    proxy, _, connection = await started(nursery)
+    await trio.sleep(1)
+    assert len(proxy.engine.config.observers.running) == 1
+    connection.close()
+    await trio.sleep(1)
+    assert not proxy.engine.config.observers.running
+
+
+async def test_a_gateway_resets_the_requests_of_a_proxy_when_their_server_is_gone(nursery, autojump_clock, monkeypatch):
+    monkeypatch.setattr(MemoryConnection, "unresponsive", lambda _: True)
+    chain = FilterChain("a", FilterChainMatch(server_names=("a",)), tcp=TcpProxy((("c", 1),)))
+    listener = Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,))
+    proxy = await RunningProxy.start(nursery, assemble((listener,), (), ["c"], {"c": [A]}))
+    await proxy.raw_upstream(A, upper_case())
+    connections = [await proxy.connect(openssl_hello("a", offer)) for offer in (H2_OFFER, TCP_OFFER)]
+    await trio.sleep(10)
+    assert [each.peer_closed() for each in connections] == [True, False]
+
+
+async def test_a_timeout_does_not_destroy_a_complete_response(nursery, autojump_clock):
+    async def respond(connection, _):
+        await connection.send(b"all")
+        await connection.send_eof()
+        await trio.sleep_forever()
+
+    _, _, connection = await started(nursery, respond, idle_timeout=1.0)
+    await trio.sleep(2)
+    assert await receive_all(connection) == b"all"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import socket
 import tracemalloc
 from contextlib import asynccontextmanager, closing
@@ -13,7 +14,8 @@ import trio.testing
 from meshd.errors import ConnectionLost
 from meshd.net.linger import wait_delivered
 from meshd.net.network import SocketNetwork
-from meshd.net.tcp import CHUNK, Pipes, relay_until_end, socket_of
+from meshd.net.tcp import CHUNK, Pipes, relay_small_pieces, relay_until_end, socket_of
+from meshd.proxy.downstream.inspector import sends_within
 from tests.support.builders.snapshots import tcp
 from tests.support.fakes.connections import LOOPBACK, connected_pair, open_sockets, receive_exactly
 from tests.support.mesh.sidecars import LoopbackMesh
@@ -211,3 +213,29 @@ async def test_a_late_response_to_a_half_closed_client(nursery, is_killed):
             else:
                 await server.send_eof()
                 assert await client.receive() == b""
+
+
+@pytest.mark.skipif(not inspect.isfunction(relay_small_pieces), reason="the relay is compiled")
+async def test_a_failure_of_a_small_piece_becomes_a_reset(nursery, monkeypatch):
+    async def lose_piece(up, down):
+        await relay_small_pieces(up, down)
+        down.has_ended, down.error = False, ConnectionLost("a piece is lost")
+
+    monkeypatch.setattr("meshd.proxy.downstream.tcp.relay_small_pieces", lose_piece)
+    async with open_stream(nursery, "tcp") as (_, client, server):
+        await server.send_eof()
+        with pytest.raises(ConnectionLost):
+            await client.receive()
+
+
+async def test_the_wait_for_the_first_data_does_not_lose_it(nursery, monkeypatch):
+    client, accepted = await connected_pair(await open_sockets(nursery))
+    with closing(client), closing(accepted), monkeypatch.context() as patches:
+        await client.send(b"first")
+        await client.send_eof()
+        accepted.unread(await accepted.receive())
+        # As in a real process.
+        patches.setattr(accepted.poller, "sleeps_in_clock", True)
+        assert await sends_within(accepted, 1.0)
+        patches.undo()
+        assert await accepted.receive() == b"first"

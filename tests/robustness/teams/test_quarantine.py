@@ -263,3 +263,9 @@ def test_only_a_substitute_that_refuses_requests_stays():
     for text, stays in ((GATEWAY_API, True), (unsupported, True), (routes("a.test", 1), False)):
         substitute = attrs.evolve(*documents(text), stands_in=True)
         assert (substitute_of(substitute) is substitute) == stays
+
+
+def test_a_protection_stays_if_its_substitute_is_invalid(monkeypatch):
+    monkeypatch.setattr("meshd.config.documents.substitute._load_substitute", lambda *_: (None, set()))
+    (declared,) = documents(team_a("PeerAuthentication", {"mtls": {"mode": "STRICT"}}))
+    assert substitute_of(declared) == declared
