@@ -44,6 +44,7 @@ pytest_plugins = [
     "tests.support.builders.corpus",
     "tests.support.bugs",
     "tests.support.budget",
+    "tests.support.groups",
     "tests.support.mesh.networks",
     "tests.support.overhead",
     "tests.support.reports",
@@ -170,39 +171,6 @@ def pytest_collection(session: pytest.Session) -> None:
             compiled.parent.mkdir(exist_ok=True)
             digest, code = rewrite._rewrite_test(path, session.config)
             rewrite._write_pyc(state, code, digest, compiled)
-
-
-@functools.cache
-def with_shared_programs(module: str) -> str:
-    """The module or folder whose tests share a fixture, such as programs that every other worker would start again."""
-    path = TESTS.parent / module
-    if 'scope="module"' in path.read_text("utf-8"):
-        return module
-    for folder in path.parents:
-        fixtures = folder / "conftest.py"
-        if folder == TESTS or not folder.is_relative_to(TESTS):
-            return ""
-        if fixtures.exists():
-            text = fixtures.read_text("utf-8")
-            if 'scope="package"' in text:
-                return str(folder)
-            if 'scope="module"' in text:
-                return module
-    return ""
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
-    """For `--dist loadgroup`. The groups of pytest-xdist 3.8 have no effect with pytest 9.2."""
-    if config.getoption("dist") != "loadgroup":
-        return None
-    from xdist.scheduler import LoadScopeScheduling
-
-    class Scheduling(LoadScopeScheduling):
-        def _split_scope(self, nodeid: str) -> str:
-            return with_shared_programs(nodeid.partition("::")[0]) or nodeid
-
-    return Scheduling(config, log)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

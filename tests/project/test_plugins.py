@@ -115,3 +115,9 @@ def test_a_fast_sample_has_each_value_and_the_other_cases_are_slow(tmp_path):
 
 def test_parameters_and_logs_arrive_with_less_overhead(tmp_path):
     assert "2 passed" in run_pytest(tmp_path, "-ptests.support.overhead", tests=PARAMETERS).stdout
+
+
+def test_the_tests_of_a_shared_fixture_run_in_one_worker(tmp_path):
+    done = run_pytest(tmp_path, "-ptests.support.groups", "--dist=loadgroup", "-n2", "-vv", tests=STEPS)
+    first, second = re.findall(r"\[(gw\d)\] \[", done.stdout)
+    assert first == second

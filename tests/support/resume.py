@@ -4,6 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.groups import group_of
+
 ON_MACHINES = ("tests/docker/", "tests/kubernetes/")
 _HAS_PASSED = pytest.StashKey[bool]()
 
@@ -19,8 +21,7 @@ def pytest_configure(config):
 
 def unit_of(item):
     """The test or module that runs as a whole. Tests that share an engine or node continue with the same containers."""
-    shares_machine = item.nodeid.startswith(ON_MACHINES) and 'scope="module"' in item.path.read_text("utf-8")
-    return item.path if shares_machine else item.nodeid
+    return group_of(item.config, item.nodeid) if item.nodeid.startswith(ON_MACHINES) else item.nodeid
 
 
 def read_passed(path):
