@@ -163,3 +163,17 @@ async def test_a_certificate_from_the_future_is_refused(control, network, clock)
     early = make_agent(network, lambda: start, trust_bundle=control.authority.bundle.pem).agent
     with pytest.raises(MeshdError, match="not valid at this time"):
         await early._enrolment.join(fake_channel(control))
+
+
+async def test_a_renewal_by_an_unknown_root_brings_its_bundle(control, agent, ca):
+    roots = ca.root_pem + control.authority.bundle.pem
+    await agent._enrolment._renew(fake_channel(control, bundle=roots))
+    assert agent.identity.current.bundle_pem == roots
+
+
+async def test_an_unconfirmed_root_is_not_trusted(control, agent, ca):
+    own = control.authority.bundle.pem
+    await agent._enrolment.refresh_bundle(
+        fake_channel(control, bundle=own + ca.root_pem, unconfirmed=ca.root_pem), "new"
+    )
+    assert agent.identity.current.bundle_pem == own

@@ -16,7 +16,7 @@ from meshd.certs.tls.contexts import mesh_context
 from meshd.certs.x509.ca_keys import MAX_CSR_SIZE, MIN_BACKDATE, CaMaterial, make_root, request_pin
 from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe, key_to_pem, load_certificates, make_key_and_request
 from meshd.errors import IdentityError
-from tests.support.builders.pki import DAY, KEY_MAKERS, REVIEWS, encrypted_key, key_usage, make_ca, to_pem
+from tests.support.builders.pki import DAY, KEY_MAKERS, REVIEWS, encrypted_key, key_usage, make_ca, make_crl, to_pem
 from tests.support.builders.tls import handshake_sync
 
 NOW = 1_800_000_000.0
@@ -295,3 +295,14 @@ def test_the_root_above_a_ca_must_be_valid(start: float, problem: str) -> None:
     signer = make_ca("signer", not_before=NOW - DAY, parent=root)
     with pytest.raises(IdentityError, match=problem):
         CertificateAuthority(CaMaterial(signer.pem, signer.key_pem, root.pem), "cluster.local", clock)
+
+
+def test_only_a_former_root_may_also_sign_a_revocation_list(root: CaMaterial, ca: CertificateAuthority) -> None:
+    former = make_ca("former")
+    CertificateAuthority(root, "cluster.local", clock, earlier=former.pem).check_lists(make_crl(former))
+    with pytest.raises(IdentityError, match="signed neither"):
+        ca.check_lists(make_crl(former))
+
+
+def test_a_root_is_not_part_of_the_chain(ca: CertificateAuthority) -> None:
+    assert len(load_certificates(ca.issue(csr(), Subject(REVIEWS)).chain_pem)) == 1

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import Mock
 
 import pytest
 
@@ -216,3 +217,10 @@ def test_another_process_may_create_a_parent_first(tmp_path, monkeypatch):
 def test_touch_sets_the_time(tmp_path):
     files.touch(tmp_path, 5)
     assert tmp_path.stat().st_mtime == 5
+
+
+def test_another_process_may_create_the_same_directory(tmp_path: Path, monkeypatch) -> None:
+    with monkeypatch.context() as patches:
+        patches.setattr(Path, "is_dir", Mock(side_effect=[False, True]))
+        certs_files.make_directory(tmp_path)
+    assert tmp_path.is_dir()

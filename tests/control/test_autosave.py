@@ -1,6 +1,6 @@
 """A change reaches its file, also after a full disk and at the end of the process."""
 
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 import trio
@@ -42,3 +42,18 @@ async def test_a_bug_and_a_change_during_the_write_cause_another_write(autojump_
     change()
     await trio.sleep(10)
     assert (writes, expected_bugs().count("saving the nodes")) == ([], 1)
+
+
+@pytest.mark.parametrize("is_bug", [False, True])
+async def test_a_failed_write_is_repeated_at_the_end(autojump_clock, monkeypatch, is_bug):
+    contained = MagicMock()
+    contained.__enter__.return_value.error = is_bug
+    contained.__exit__.return_value = False
+    monkeypatch.setattr("meshd.control.autosave.Contained", lambda *_: contained)
+    monkeypatch.setattr("meshd.control.autosave.plan_restart", lambda *_: RETRY_INTERVAL)
+    monkeypatch.setattr("meshd.control.autosave.run_write", AsyncMock(side_effect=None if is_bug else OSError("full")))
+    events, save = [trio.Event(), trio.Event()], Mock()
+    events[-1].set()
+    with trio.move_on_after(1.5 * SAVE_INTERVAL):
+        await save_on_change(events.pop, lambda: save, "nodes")
+    save.assert_called_once()

@@ -6,6 +6,7 @@ import os
 import ssl
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -28,7 +29,9 @@ from meshd.certs.tls.contexts import (
 from meshd.certs.tls.peers import _matches, verify_names, verify_spiffe
 from meshd.certs.tls.pinning import covers
 from meshd.certs.tls.servers import gateway_server
+from meshd.certs.tls.trust import read_trust
 from meshd.errors import ConfigError, IdentityError, MeshdError
+from meshd.internals.tls_chain import has_chains
 from meshd.net.memory import memory_pair
 from meshd.net.tls.connection import TlsConnection, wrap_server
 from tests.support.builders.pki import (
@@ -607,3 +610,30 @@ def test_a_context_of_the_previous_identity_stays_outdated():
 
 def test_one_name_is_enough_for_a_wildcard_host():
     assert covers(["b.test", "www.a.test"], "*.a.test")
+
+
+def test_a_client_that_verifies_nothing_needs_no_valid_roots(contexts):
+    assert contexts.web_client(roots_pem="missing", insecure_skip_verify=True).verify_mode == ssl.CERT_NONE
+
+
+def test_without_roots_a_client_asks_openssl_for_its_defaults(contexts, monkeypatch):
+    monkeypatch.setattr(ssl.SSLContext, "load_default_certs", load := Mock())
+    monkeypatch.delenv("SSL_CERT_FILE", raising=False)
+    contexts.web_client()
+    load.assert_called_once_with(ssl.Purpose.SERVER_AUTH)
+
+
+def test_the_clock_of_the_proxy_decides_about_peers_of_the_mesh(ca, clock):
+    context = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=clock).mesh_server()
+    assert bool(context.verify_flags & NO_CHECK_TIME) == has_chains()
+
+
+def test_an_expired_root_is_not_loaded_beside_a_valid_one(ca, clock, contexts):
+    expired = ca.issue(dns=["old"], not_after=clock.now + 10)
+    clock.now += 11
+    assert contexts.web_client(roots_pem=ca.root_pem + expired.chain_pem).cert_store_stats()["x509"] == 1
+
+
+def test_a_block_without_a_certificate_is_no_root():
+    with pytest.raises(IdentityError, match="not PEM certificates"):
+        read_trust(ssl.DER_cert_to_PEM_cert(b"\x30\x03\x02\x01\x01"))

@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.compiler.http import ConnectionSettings
-from meshd.config.compiler.tls import OWN_CERTIFICATE, credential, downstream_tls, secret_refs, with_revocation_lists
+from meshd.config.compiler.tls import (
+    OWN_CERTIFICATE,
+    credential,
+    downstream_tls,
+    secret_names_of_listeners,
+    secret_refs,
+    with_revocation_lists,
+)
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.mesh.config import MeshConfig, TLSConfig
@@ -14,7 +21,8 @@ from meshd.config.kinds.networking.proxies import ServerTLSmode, ServerTLSSettin
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.secrets import version
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode
-from meshd.protocol.snapshot.listener import DownstreamTls
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import SecretRef
 from tests.support.builders.compiled import GATEWAY, cluster, compiled
 from tests.support.builders.documents import documents
@@ -332,3 +340,8 @@ def test_a_secret_without_a_list_does_not_require_one():
     secret = "{apiVersion: v1, kind: Secret, metadata: {name: ca}, stringData: {ca.crt: a}}"
     tls = DownstreamTls("web", "kubernetes://ca")
     assert with_revocation_lists(tls, Mesh.of(documents(secret)).secrets, "default") == tls
+
+
+def test_a_listener_needs_the_secrets_of_its_chains():
+    chains = (FilterChain("plain"), FilterChain("tls", tls=DownstreamTls("site", "clients")))
+    assert secret_names_of_listeners([Listener("a", 443, Direction.GATEWAY, chains)]) >= {"site", "clients"}

@@ -7,7 +7,7 @@ import pytest
 
 from meshd.analysis.explain.routing import first_filter_reply
 from meshd.capture.docker.containers import HOST, PASSWORD, Container, workload_of
-from meshd.control.sources.sidecars.claims import updated_claims
+from meshd.control.sources.sidecars.claims import Claim, parse_sites, updated_claims
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
@@ -111,3 +111,20 @@ def test_an_invalid_label_is_refused(label):
 
 def test_a_host_with_an_invalid_password_is_not_published():
     assert PublishedSites(lambda *_: True).entries([protected("a.test", "ann"), protected("a.test/{a}")]) == ()
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_only_a_running_copy_of_a_project_protects_the_site_of_the_original(is_running):
+    (site,) = parse_sites(["a.test"])
+    claims = [Claim("default", "shop", site, 1.0, 1.0), Claim("copy", "shop", site, 2.0, 2.0, passwords=(ENTRY,))]
+    copies = [attrs.evolve(protected("a.test"), namespace="copy")] * is_running
+    entries = PublishedSites(lambda *_: True, claims=claims).entries([container("shop", "a.test"), *copies])
+    assert any(each.document.kind == "Password" for each in entries) == is_running
+
+
+@pytest.mark.parametrize(("scheme", "exceptions"), [("http", ("a.shop.com",)), ("https", ())])
+def test_the_password_of_a_wildcard_has_exceptions_only_without_https(scheme, exceptions):
+    workloads = [protected(f"{scheme}://*.shop.com"), container("other", "a.shop.com")]
+    entries = PublishedSites(lambda *_: True, has_acme=True).entries(workloads)
+    (password,) = (each.document.resource for each in entries if each.document.kind == "Password")
+    assert password.to[0].operation.notHosts == exceptions

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -17,18 +19,23 @@ from meshd.agent.settings import AgentLimits
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.bundle import SpiffeBundle, read_bundle
 from meshd.certs.spiffe.federation import FederatedTrust
+from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.x509.ca_keys import MAX_CSR_SIZE
 from meshd.certs.x509.crypto import describe
 from meshd.control.api.context import ApiLimits
 from meshd.control.api.listener import ServingLimits
+from meshd.control.api.operator.pages import RESULTS_PATH
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.requests import Caller, Refusal
-from meshd.control.api.server import bearer_credential
+from meshd.control.api.server import RESOURCE_PATHS, ControlApi, _cost_of, bearer_credential, read_body
+from meshd.control.ca.acceptance import certificate_refusal
 from meshd.control.ca.authority import open_authority
+from meshd.control.ca.bans import Ban
 from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.issuer import IssueRates
 from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.registry.proxies import NodeLimits
+from meshd.control.staleness.gate import UNCONFIRMED
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
 from meshd.net.backoff import Backoff
@@ -39,7 +46,7 @@ from meshd.net.timers import Timers
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.evaluation import TrafficRequest
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE, SentText
-from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, CertificateRequest, SecretResponse, write
+from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, STALE_HEADER, CertificateRequest, SecretResponse, write
 from meshd.protocol.snapshot.root import SecretRef
 from tests.support.builders.pki import make_ca
 from tests.support.mesh.control import LOCAL_SECRET, OPERATORS, RunningControl, WallClock, snapshot
@@ -745,3 +752,83 @@ async def test_the_right_to_read_a_secret_is_checked_for_each_request(
 async def test_a_stale_control_plane_marks_its_roots_as_unconfirmed(control: RunningControl) -> None:
     control.api.gate = SimpleNamespace(confirms_roots=lambda _: False, stale_source=bytes)
     assert (await Client(control).ask("GET", "/v1/bundle")).json.get("unconfirmed") is not None
+
+
+async def test_the_gate_decides_about_polls(proxy: Client, control: RunningControl) -> None:
+    refuse = AsyncMock(side_effect=Refusal(503, UNCONFIRMED, "stale"))
+    control.api.gate = SimpleNamespace(poll=refuse, stale_source=lambda: b"store")
+    assert (await proxy.ask("GET", "/v1/config")).code == UNCONFIRMED
+    registered = await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="n1")
+    assert registered.headers.get(STALE_HEADER) == b"store"
+
+
+async def test_a_refusal_closes_the_connection_only_if_a_new_one_can_help(
+    proxy: Client, control: RunningControl
+) -> None:
+    for code, closes in ((UNCONFIRMED, True), ("certificate_expired", True), ("banned", False)):
+        control.api.gate = SimpleNamespace(poll=AsyncMock(side_effect=Refusal(403, code, "no")), stale_source=bytes)
+        await proxy.ask("GET", "/v1/config")
+        connection = proxy.channel._client
+        await proxy.ask("GET", "/v1/unknown")
+        assert (proxy.channel._client is not connection) == closes, code
+
+
+@pytest.mark.parametrize("wait", ["body", "agreement"])
+async def test_a_ban_during_a_wait_refuses_the_request(control: RunningControl, monkeypatch, wait) -> None:
+    identity = identity_of(control)
+
+    def after_ban(function):
+        async def call(*arguments, **options):
+            control.authority.bans.add(
+                Ban("serial", identity.serial, 1.0, serials={identity.serial: identity.not_after})
+            )
+            return await function(*arguments, **options)
+
+        return call
+
+    if wait == "body":
+        monkeypatch.setattr("meshd.control.api.server.read_body", after_ban(read_body))
+        sent = "PUT", "/v1/registration", REGISTRATION
+    else:
+        monkeypatch.setattr(control.authority.agreement, "settle", after_ban(control.authority.agreement.settle))
+        sent = "POST", "/v1/certificates", request()
+    assert (await Client(control, identity).ask(*sent, meshd_node="n1")).code == "banned"
+
+
+async def test_only_resources_and_awaited_results_may_be_large(control: RunningControl) -> None:
+    control.api.pages = SimpleNamespace(awaits=lambda _: True)
+    owner = Caller(Address("/socket", 0))
+    paths = "/v1/registration", RESULTS_PATH, min(RESOURCE_PATHS)
+    assert [control.api._limits_for(each, owner).max_body > ApiLimits().max_body for each in paths] == [
+        False,
+        True,
+        True,
+    ]
+
+
+@pytest.mark.parametrize(("registered", "path"), [(True, "/v1/config"), (False, "/v1/registration")])
+def test_polls_and_anonymous_registrations_have_the_full_cost(registered, path) -> None:
+    assert _cost_of(Caller(Address("10.0.0.1", 1), registered=registered), path) == 1.0
+
+
+async def test_a_replica_gets_its_leases_from_the_whole_mesh(control: RunningControl) -> None:
+    mesh = Mock(routes={})
+    _, handler = ControlApi(control.api._context, mesh)._find(b"POST", "/v1/leases")
+    assert handler.__self__.lend is mesh.lend
+
+
+async def test_a_certificate_of_another_trust_domain_is_refused(control: RunningControl) -> None:
+    caller = Caller(Address("10.0.0.1", 1), SpiffeId.parse("spiffe://other/ns/a/sa/b"), math.inf, chain=(b"root",))
+    assert certificate_refusal(control.authority, caller).code == "other_mesh"
+
+
+async def test_a_join_token_is_marked_outside_the_event_loop(
+    stranger: Client, control: RunningControl, monkeypatch
+) -> None:
+    monkeypatch.setattr(
+        control.authority.agreement, "settle", settle := AsyncMock(wraps=control.authority.agreement.settle)
+    )
+    assert (
+        await stranger.ask("POST", "/v1/certificates", request(), authorization=f"Bearer {control.token()}")
+    ).status == 200
+    assert settle.call_args_list[0].kwargs == {"only_files": True}

@@ -8,6 +8,7 @@ import stat
 import time
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -15,6 +16,7 @@ import trio
 from trio.testing import MockClock
 
 from meshd.certs.authority import CertificateAuthority, Lifetimes, Subject, verify_mtls_handshake
+from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import CaMaterial, make_root
 from meshd.certs.x509.crypto import describe, key_to_pem
@@ -348,3 +350,40 @@ def test_only_the_key_of_an_intermediate_is_kept_and_only_while_a_new_root_waits
     authority.activate()
     authority.offer(signer_of(CA, ROOT))
     assert not kept.exists()
+
+
+def test_lists_are_read_again_after_a_read_error(tmp_path: Path, monkeypatch) -> None:
+    authority = open_with(tmp_path, None)
+    (tmp_path / "ca-crl.pem").write_text(make_crl(CA, SOMEBODY))
+    with monkeypatch.context() as patches:
+        patches.setattr(RevocationLists, "_read", Mock(side_effect=PermissionError))
+        authority.reload()
+    assert authority.changed()
+    authority.reload()
+    assert authority.bundle.revocations
+
+
+def test_roots_are_read_again_after_a_read_error(tmp_path: Path, monkeypatch) -> None:
+    authority = open_at(tmp_path)
+    assert not authority.changed()
+    monkeypatch.setattr(type(authority._roots), "has_errors", True)
+    assert authority.changed()
+
+
+def test_a_root_that_is_trusted_anyway_is_no_extra_root(tmp_path: Path, ca) -> None:
+    authority, other = open_with(tmp_path, None), make_ca("other")
+    for path in (tmp_path / "state/roots").glob("*.pem"):
+        path.unlink()
+    (tmp_path / "state/roots/saved.pem").write_text(ca.root_pem)
+    authority.set_federated_trust(FederatedTrust(roots=(ROOT.pem, ca.root_pem, other.pem)))
+    assert authority.bundle.extra == other.pem
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+def test_only_the_own_ca_ends_the_lists_of_a_removed_root(tmp_path: Path, is_own) -> None:
+    path = tmp_path / "ca-crl.pem"
+    authority = open_at(tmp_path / "s", lists=RevocationLists(path, time.time)) if is_own else open_with(tmp_path, None)
+    authority._lists._text = make_crl(CA, SOMEBODY)
+    path.touch()
+    authority.reload()
+    assert bool(authority.bundle.revocations) != is_own

@@ -275,3 +275,31 @@ def test_the_ban_of_an_identity_revokes_only_its_certificates(tmp_path: Path) ->
 def test_the_names_of_a_node() -> None:
     assert node_names("vm7", "spiffe://cluster.local/ns/ns/sa/web") == ("vm7", "vm7.ns")
     assert node_names("vm7", "spiffe://cluster.local/node/vm7") == ("vm7",)
+
+
+def test_a_ban_ends_when_its_unreadable_file_is_removed(tmp_path: Path) -> None:
+    bans = Bans(tmp_path, time.time)
+    bans.add(Ban(IDENTITY, REVIEWS, 1.0))
+    assert bans.all
+    (path,) = tmp_path.glob("*.json")
+    path.unlink()
+    path.write_text("{")
+    assert bans.all
+    path.unlink()
+    assert not bans.all
+
+
+def test_an_unreadable_directory_is_an_error(tmp_path: Path) -> None:
+    (tmp_path / "bans").touch()
+    bans = Bans(tmp_path / "bans", time.time)
+    assert not bans.all
+    assert bans.error is not None
+
+
+def test_an_unwritten_ban_counts_until_it_is_lifted(tmp_path: Path) -> None:
+    Bans(tmp_path, time.time).add(ban := Ban(IDENTITY, REVIEWS, 1.0))
+    (path,) = tmp_path.glob("*.json")
+    bans = Bans(tmp_path / "full", time.time)
+    for unwritten in ({path.name: path.read_bytes()}, {path.name: b"{"}, {}):
+        bans.unwritten = unwritten.copy
+        assert bans.all == (ban,) * len(unwritten)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -196,3 +197,15 @@ async def test_a_join_token_gives_one_key_its_identity(control: RunningControl) 
 def test_a_token_for_one_node_works_only_there(ca: Ca) -> None:
     proxy = attrs.evolve(STRANGER, bearer=ca.tokens.create("shop", "web", node="one")[1])
     assert [ca.issue(attrs.evolve(proxy, node=each)) for each in ("", "two", "one")] == [403, 403, WEB]
+
+
+@pytest.mark.parametrize("reason", ["_requests", "_failures", "shared state"])
+async def test_a_token_stays_unused_if_its_certificate_may_not_follow(tmp_path: Path, nursery, reason) -> None:
+    control = await start_control(tmp_path, nursery)
+    if reason == "shared state":
+        control.authority.agreement = Mock(settle=control.authority.agreement.settle)
+    else:
+        setattr(control.issuer, reason, Mock(wait_for=lambda *_: 1.0))
+    caller = Caller(Address("10.0.0.1", 1), bearer=control.token())
+    await control.issuer.redeem_early(caller, CertificateRequest(request()["csr"]), 0.0)
+    assert not control.tokens.list()[0].used

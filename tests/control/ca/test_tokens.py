@@ -12,7 +12,7 @@ import pytest
 from meshd.certs import files
 from meshd.control.audit import AuditWriteError
 from meshd.control.ca.tokens import DEFAULT_TTL, USED_TOKEN_RETENTION, TokenStore
-from meshd.errors import ConfigError, IdentityError
+from meshd.errors import ConfigError, IdentityError, MeshdError
 from tests.support.fakes.disk import disk_full
 from tests.support.fakes.process import ManualClock
 
@@ -230,3 +230,22 @@ def test_a_revocation_removes_no_other_file(store: TokenStore, tmp_path: Path) -
 def test_half_of_an_identity_does_not_make_a_token_for_a_machine(store: TokenStore, names: tuple[str, str]) -> None:
     with pytest.raises(ConfigError, match="is not a valid"):
         store.create(*names, node="one")
+
+
+def test_a_token_keeps_its_machine(store: TokenStore) -> None:
+    _, text = store.create("default", "reviews", machine="one")
+    assert store.redeem(text, PIN).machine == "one"
+
+
+def test_a_token_with_an_unknown_restriction_is_refused(store: TokenStore) -> None:
+    token, text = store.create("default", "reviews")
+    path = store._record_path(token.id)
+    path.write_text(path.read_text().replace("{", '{"network": "a", ', 1))
+    with pytest.raises(MeshdError):
+        store.redeem(text, PIN)
+
+
+def test_a_mark_without_its_token_is_an_unknown_token(store: TokenStore, text: str) -> None:
+    store._record_path(store.redeem(text, PIN).id).unlink()
+    with pytest.raises(IdentityError):
+        store.redeem(text, PIN)

@@ -3,6 +3,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.documents.source import read_entries
+from meshd.config.yaml.document import CLUSTER_PREFIX
 from meshd.config.yaml.loader import Loader
 from meshd.control.staleness.stamps import (
     MAX_VERSIONS,
@@ -72,3 +73,10 @@ def test_a_version_keeps_its_first_time():
     for now in (1, 2):
         seen.add("a", now)
     assert seen.current == Stamp("a", 1000)
+
+
+def test_the_endpoints_of_a_cluster_are_no_part_of_the_version():
+    (entry,) = read_entries(Loader(), "{apiVersion: v1, kind: Endpoints, metadata: {name: a}}", f"{CLUSTER_PREFIX}a")
+    version = StoreVersion()
+    version.update({entry.key: [entry.document]})
+    assert version.value == StoreVersion().value

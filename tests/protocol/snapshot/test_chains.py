@@ -6,6 +6,7 @@ import pytest
 
 from meshd.protocol.snapshot.chains import (
     ConnectionProperties,
+    chains_for_server_name,
     is_any_address,
     needs_inspection,
     other_owner,
@@ -16,6 +17,7 @@ from meshd.protocol.snapshot.chains import (
     whole_port_owner,
 )
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationRule, Operation, Scoped
+from meshd.protocol.snapshot.instances import instance_server_name
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, Step
 
@@ -229,3 +231,10 @@ def test_a_chain_for_all_ports_is_protected_by_a_scope_for_one(port, is_protecte
 def test_the_listener_of_a_service_takes_no_other_address() -> None:
     of_service = Listener("db_82", 82, Direction.OUTBOUND, (), service="db")
     assert select_listener((of_service, *LISTENERS), "3.3.3.3", 82).name == "virtualOutbound"
+
+
+def test_the_name_of_an_instance_selects_the_chain_of_its_service() -> None:
+    service = "outbound_.80_._.shop"
+    chains = (chain("shop", server_names=(service,)),)
+    assert needs_inspection(Listener("a", 80, Direction.GATEWAY, chains), 80)
+    assert chains_for_server_name(chains, instance_server_name("10.0.0.1", 80, service)) == chains

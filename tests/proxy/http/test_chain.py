@@ -211,3 +211,19 @@ async def test_a_client_that_leaves_during_a_delay(nursery, autojump_clock):
     assert (line["response_code"], backend.requests) == (0, [])
     assert "DC" in str(line["response_flags"])
     assert trio.current_time() == 5
+
+
+async def test_a_filter_that_may_wait_can_be_cancelled(autojump_clock):
+    class Waiting:
+        def may_wait(self, exchange):
+            return True
+
+        async def __call__(self, exchange, next):
+            await trio.sleep(1)
+            return await next(exchange)
+
+    left = exchange()
+    left.failure = ConnectionLost("bye")
+    with pytest.raises(ConnectionLost):
+        await compile_chain([Waiting()], last([]))(left)
+    assert trio.current_time() == 0

@@ -328,3 +328,19 @@ def test_a_forwarded_address_can_have_a_port(http, entry, expected):
 @pytest.mark.parametrize("entry", [b"[10.0.0.12", b"210.0.0.1]"])
 def test_an_address_with_one_bracket_is_invalid(entry):
     assert _host_before(entry + b"," + entry, 1) == ""
+
+
+@pytest.mark.parametrize("is_edge", [False, True])
+def test_the_count_of_attempts_shows_that_the_client_is_a_proxy(is_edge):
+    forwarding = ForwardingHeaders(
+        HttpManager(use_remote_address=is_edge), PEER, None, request_id=lambda: b"a", identifies_caller=True
+    )
+    info = ConnectionInfo(Direction.GATEWAY, PEER, PEER, 80)
+    for headers in ([], [(b"x-envoy-attempt-count", b"1")]):
+        *_, overrides = forwarding.apply(Exchange(info, RequestHead(b"GET", b"/", b"x", Headers.of(headers)), 0.0))
+        assert (forwarding.has_seen_proxy, overrides) == (bool(headers), False)
+
+
+def test_by_default_the_application_does_not_learn_the_caller():
+    tls = attrs.evolve(TlsInfo("", "", "", "", "", b"DER"), peer_uri="spiffe://a/b")
+    assert b"x-meshd-caller" not in introduce(INBOUND, tls=tls).headers

@@ -6,8 +6,10 @@ import attrs
 import pytest
 
 from meshd.errors import ConnectionLost, NoResponseError, ResponseFlag, UpstreamError
+from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.proxy.http.body import RequestBody
 from meshd.proxy.http.replies import TryTimeout
 from meshd.proxy.http.retries import IDEMPOTENT, RetryPlan
 
@@ -147,3 +149,15 @@ def test_nginx_s_policy_does_not_repeat_a_request_for_an_invalid_response(read_t
     assert retries.wants_failure(BROKEN, method=b"GET", unexecuted=False)
     assert retries.wants_failure(invalid, method=b"GET", unexecuted=False) == (not read_timeout)
     assert not plan("reset-before-request").wants_failure(invalid, method=b"GET", unexecuted=True)
+
+
+def test_retriable_headers_need_the_head_of_each_response():
+    assert RetryPlan.of(RetryPolicy(on=("retriable-headers",)), [b"x-retry"]).reads_heads
+
+
+async def test_a_closed_body_has_no_sender(nursery):
+    body = RequestBody()
+    body.open(EMPTY_BODY, nursery)
+    sender = body.start_sender(0)
+    body.close()
+    assert (body.is_wanted(), sender.scope.cancel_called) == (False, True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import attrs
 import pytest
@@ -17,7 +18,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE, revocation_list_file, root_file
 from meshd.proxy.tls import handshakes
-from meshd.proxy.tls.handshakes import check_client_settings, check_server_settings, connect
+from meshd.proxy.tls.handshakes import _mesh_context, check_client_settings, check_server_settings, connect
 from tests.support.builders.pki import RATINGS, REVIEWS, make_crl
 from tests.support.builders.snapshots import endpoint
 from tests.support.builders.tls import (
@@ -128,6 +129,7 @@ def test_faults_of_client_settings(mode: TlsMode, settings: dict[str, Any], reas
         (DownstreamTls(WORKLOAD), False),
         (DownstreamTls(f"{ACME_CERTIFICATE}ordered", ""), False),
         (DownstreamTls(f"{ACME_CERTIFICATE}broken", ""), True),
+        (DownstreamTls(WORKLOAD, MESH_ROOTS, revocations="gone"), True),
         (DownstreamTls("own", "gone"), True),
         (DownstreamTls("own", "gone", trust_anyone=True), False),
     ],
@@ -184,3 +186,9 @@ async def test_policies_get_the_requested_server_name(anyone: bool) -> None:
         lambda: handshakes.accept(KEYS, far, tls, "a.test"),
     )
     assert served.tls.server_name == "a.test"
+
+
+def test_a_chain_without_alpn_does_not_agree_to_http() -> None:
+    keys = Mock()
+    _mesh_context(keys, DownstreamTls(WORKLOAD, MESH_ROOTS, alpn=()))
+    assert keys.contexts.mesh_server.call_args.kwargs["alpn"] == ()

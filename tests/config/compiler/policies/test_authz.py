@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from meshd.config.compiler.policies.authn import rules_for
@@ -381,3 +382,13 @@ def test_a_header_may_have_the_name_of_a_gateway_as_its_value():
     rule = {"when": [{"key": "request.headers[x-from]", "values": ["istio-ingressgateway"]}]}
     text = resource("AuthorizationPolicy", "a", {"action": "DENY", "rules": [rule]})
     assert "x-from" in repr(compile_snapshot(Mesh.of(documents(text)), ProxyAttributes(app_ports=(80,))))
+
+
+@pytest.mark.parametrize(
+    ("action", "tcp", "challenge"), [("DENY", False, "Bearer"), ("DENY", True, ""), ("ALLOW", False, "")]
+)
+def test_only_a_denied_request_gets_a_challenge(action, tcp, challenge) -> None:
+    (declared,) = documents(authorization_policy(f"{{action: {action}, rules: [{{}}]}}"))
+    mesh = Mesh.of([attrs.evolve(declared, annotations={"meshd.dev/www-authenticate": "Bearer"})])
+    found = compile_authorization(policies_for(mesh.authorization_policies, *WEB), ("a",), tcp=tcp, tokens=False)
+    assert [each.challenge for each in found.deny or found.allow] == [challenge]

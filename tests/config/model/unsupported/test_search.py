@@ -73,6 +73,7 @@ PROTECTING = {
     **{f"unknown {part}": envoy_filter(patch(part, "INSERT_FIRST", {"name": "a"}, "ANY")) for part in ("NETWORK_FILTER", "LISTENER_FILTER")},
     "adapter of a service": security("Adapter", {**FOR_SERVICE, "file": "a.py"}, "meshd.dev/v1"),
     "invalid installation": guard("install.istio.io/v1alpha1", "IstioOperator", {"meshConfig": REGISTRY_ONLY}, labels=1),
+    "policy for the old label of a Gateway": PLAIN + security("AuthorizationPolicy", {"selector": {"matchLabels": {"istio.io/gateway-name": "site"}}}),
     "installation": installation(meshConfig=REGISTRY_ONLY),
     "installation in another root namespace": installation(meshConfig=REGISTRY_ONLY).replace("istio-system", "root") + mesh_config("rootNamespace: root"),
     "values of an installation": installation(values={"meshConfig": REGISTRY_ONLY}),

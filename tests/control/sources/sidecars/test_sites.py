@@ -9,6 +9,7 @@ import pytest
 import yaml
 
 from meshd.config.documents.text import as_object, to_yaml
+from meshd.control.sources.sidecars.claims import Claim, parse_sites
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import documents
 from meshd.protocol.messages.proxy import ContainerPort
@@ -177,3 +178,47 @@ def test_which_labels_can_get_https(first, second, is_own, problem):
 def test_only_the_owner_of_a_host_can_ask_for_its_redirect():
     sites = PublishedSites(allow_all, has_acme=True)
     assert servers(sites, container("blog", "a.com"), redirected())["https"] == ("a.com",)
+
+
+def test_a_refused_host_gets_no_redirect():
+    shop = redirected()
+    shop = attrs.evolve(shop, registration=attrs.evolve(shop.registration, sites=("https://a.com",)))
+    assert PublishedSites(allow_all).entries([shop]) == ()
+
+
+def test_the_first_claim_of_a_service_counts():
+    (site,) = parse_sites(["a.test"])
+    claims = [Claim("default", name, site, since, 1.0) for name, since in (("b", 1.0), ("a", 2.0), ("b", 3.0))]
+    entries = PublishedSites(allow_all, claims=claims).entries([container("a", "a.test"), container("b", "a.test")])
+    assert plain_receiver(entries, "a.test", "/") == "b"
+
+
+def test_the_route_of_a_stopped_owner_leads_to_no_other_service():
+    sites = PublishedSites(allow_all)
+    sites.entries([container("a", "a.test")])
+    sites.claims = [Claim("default", "b", *parse_sites(["a.test"]))]
+    assert plain_receiver(sites.entries([container("a")]), "a.test", "/") is None
+
+
+@pytest.mark.parametrize(
+    ("published", "refused"),
+    [("http://*.b.test", "https://a.com"), ("http://a.com", "https://a.com/a")],
+    ids=["other wildcard", "invalid path"],
+)
+def test_only_a_valid_path_of_a_published_host_is_closed(published, refused, monkeypatch):
+    find_problem = PublishedSites._find_problem
+    monkeypatch.setattr(PublishedSites, "_find_problem", lambda self, site: site.path or find_problem(self, site))
+    sites = PublishedSites(allow_all)
+    before = sites.entries([container("shop", published)])
+    assert sites.entries([container("shop", published, refused)]) is before
+
+
+def test_a_host_with_https_needs_no_closed_path(monkeypatch):
+    monkeypatch.setattr(PublishedSites, "_find_problem", lambda _, site: site.path if site.https else "")
+    sites = PublishedSites(allow_all, has_acme=True)
+    assert "http" not in servers(sites, container("shop", "https://a.com", "https://a.com/a"))
+
+
+def test_the_label_of_a_running_service_replaces_its_claim():
+    sites = PublishedSites(allow_all, claims=[Claim("default", "shop", *parse_sites(["http://a.com"]))])
+    assert sites.entries([container("shop", "https://a.com")]) == ()
