@@ -177,15 +177,11 @@ class PortReservations:
         wanted = listening.address
         assert wanted is not None
         host = wanted.host or HOST
-        if wanted.port == 0:
-            try:
-                with open_listener(Address(host, 0), 1) as free:
-                    return Address(host, free.getsockname()[1])
-            except OSError as error:
-                raise StartError(f"--port {wanted}: {bind_problem(error, 0)}") from error
-        tries = 1 if listening.explicit else MAX_PORT_ATTEMPTS
+        # An outgoing connection could take a port that the kernel has chosen before the gateway listens on it.
+        first = wanted.port or PORT_RANGE.start
+        tries = 1 if listening.explicit and wanted.port else MAX_PORT_ATTEMPTS
         reason = ""
-        for port in range(wanted.port, min(wanted.port + tries, 65536)):
+        for port in range(first, min(first + tries, 65536)):
             reason = _bind_problem(Address(host, port)) or ("" if self._claim(port) else _CLAIMED)
             if not reason:
                 return Address(host, port)

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 import trio
 
-from meshd.app.demo.processes import PortReservations
+from meshd.app.demo.processes import PORT_RANGE, PortReservations
 from meshd.app.demo.service import Service, demo_client
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.settings import ListenAddress
@@ -91,3 +91,12 @@ async def test_two_demos_choose_different_ports(deps: ProcessDependencies) -> No
 def test_an_address_of_another_machine(port: int) -> None:
     with closing(PortReservations()) as ports, pytest.raises(StartError, match=r"; use an IP address of this machine$"):
         ports.gateway_address(ListenAddress(Address("192.0.2.1", port), explicit=True))
+
+
+@needs_linux
+def test_no_outgoing_connection_or_other_demo_can_take_the_free_port() -> None:
+    any_port = ListenAddress(Address("127.0.0.1", 0), explicit=True)
+    with closing(PortReservations()) as one, closing(PortReservations()) as other:
+        ports = {each.gateway_address(any_port).port for each in (one, other)}
+    assert len(ports) == 2
+    assert all(port in PORT_RANGE for port in ports)
