@@ -299,3 +299,8 @@ async def test_a_scope_covers_each_value_of_a_repeated_header(proxy):
 async def test_a_rewrite_does_not_widen_the_methods_of_a_scope(proxy):
     proxy.load(REWRITES["route"] + password(to("paths: [/a], methods: [DELETE]")))
     assert [await proxy.status("/v1/a", method=each) for each in ("GET", "DELETE")] == [200, 401]
+
+
+async def test_a_scope_covers_each_value_in_a_list(proxy):
+    proxy.load(routes() + password("when: [{key: 'request.headers[role]', values: [admin]}]"))
+    assert await proxy.status("/", {"role": "guest, admin"}) == 401

@@ -623,8 +623,8 @@ def test_without_roots_a_client_asks_openssl_for_its_defaults(contexts, monkeypa
     load.assert_called_once_with(ssl.Purpose.SERVER_AUTH)
 
 
-def test_the_clock_of_the_proxy_decides_about_peers_of_the_mesh(ca, clock):
-    context = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=clock).mesh_server()
+def test_openssl_leaves_the_times_of_a_mesh_to_meshd(ca):
+    context = TlsContexts(IdentityHolder(ca.issue(REVIEWS)), wall_clock=time.time).mesh_server()
     assert bool(context.verify_flags & NO_CHECK_TIME) == has_chains()
 
 

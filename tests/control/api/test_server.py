@@ -750,6 +750,7 @@ async def test_the_right_to_read_a_secret_is_checked_for_each_request(
 
 
 async def test_a_stale_control_plane_marks_its_roots_as_unconfirmed(control: RunningControl) -> None:
+    control.authority.set_federated_trust(FederatedTrust())
     control.api.gate = SimpleNamespace(confirms_roots=lambda _: False, stale_source=bytes)
     assert (await Client(control).ask("GET", "/v1/bundle")).json.get("unconfirmed") is not None
 

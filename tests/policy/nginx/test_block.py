@@ -118,9 +118,9 @@ ORDER_OF_CHECKS = {
         ingress({"server-snippet": "location /a { internal; return 204; } location /b { rewrite ^ /a last; }"}),
         {"GET /a": 404, "GET /b": 204},
     ),
-    "internal location with a page": (
-        ingress({"server-snippet": "location /a { internal; error_page 404 https://b.test/; }"}),
-        {"GET /a": 302},
+    "internal before the size": (
+        ingress({"server-snippet": "location /a { internal; client_max_body_size 1; }"}),
+        {"POST /a": 404},
     ),
     "size before the script": (location("return 204;", **{"proxy-body-size": "1"}), {"POST /": 413}),
     "limit_except without addresses": (location("deny all; limit_except GET { }"), {"PUT /": 403}),

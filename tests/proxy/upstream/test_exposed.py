@@ -56,14 +56,14 @@ async def test_a_removed_instance_is_awaited_once(nursery, autojump_clock):
 
 
 async def test_a_connection_for_an_instance_reaches_no_other_one(nursery, autojump_clock):
-    snapshot = tcp((SHOP, 1), endpoints={SHOP: ["10.0.1.1:80", "10.0.1.2:80"]})
+    snapshot = tcp((SHOP, 1), endpoints={SHOP: ["10.0.1.1:8080", "10.0.1.2:8080"]})
     chain = FilterChain("shop", FilterChainMatch(server_names=(f"*.{SHOP}",)), tcp=TcpProxy(((SHOP, 1),)))
     listeners = (Listener("0.0.0.0_80", 80, Direction.GATEWAY, (chain,)),)
     proxy = await RunningProxy.start(
         nursery, attrs.evolve(snapshot, listeners=listeners), limits=ProxyLimits(endpoint_wait=4.0)
     )
-    await proxy.raw_upstream("10.0.1.1:80", upper_case())
-    running, stopped = (openssl_hello(instance_server_name(each, 80, SHOP)) for each in ("10.0.1.1", "10.0.1.2"))
+    await proxy.raw_upstream("10.0.1.1:8080", upper_case())
+    running, stopped = (openssl_hello(instance_server_name(each, 8080, SHOP)) for each in ("10.0.1.1", "10.0.1.2"))
     assert await (await proxy.connect(running)).receive() == running.upper()
     with pytest.raises(ConnectionLost):
         await (await proxy.connect(stopped)).receive()
