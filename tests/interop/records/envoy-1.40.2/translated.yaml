@@ -209,9 +209,9 @@ a copy of a gRPC call:
   lines: ['2 x 200/0 [-] via_upstream tries=1 a#1 host=a-copy-of-a-grpc-call.test x-envoy-internal=None x-envoy-expected-rq-timeout-ms=None copy#1 host=a-copy-of-a-grpc-call.test x-envoy-internal=true x-envoy-expected-rq-timeout-ms=None']
   places: {a: '127.0.0.1:40317', copy: '127.0.0.1:33127'}
 a copy of a rewritten call:
-  input: 6da591d63d307030
+  input: 127155b327627340
   lines: ['1 x 200 [-] via_upstream tries=1 a#1 host=shop x-envoy-original-path=/old/x copy#1 host=shop x-envoy-original-path=/old/x']
-  places: {a: '127.0.0.1:45421', copy: '127.0.0.1:44507'}
+  places: {a: '127.0.0.1:33231', copy: '127.0.0.1:36365'}
 a copy of half the calls:
   input: c111e64e37e26bd8
   lines: ['some x 200 [-] via_upstream tries=1 any#1; some x 200 [-] via_upstream tries=1 any#1 any#1']
