@@ -18,6 +18,7 @@ from meshd.config.documents.version import changes_only_endpoints, pause_after_m
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.yaml.document import Origin
+from meshd.control.sources.last_valid import may_lose_versions
 from meshd.incremental.persistent import difference
 from meshd.internals.watcher import INTERNAL, Notifications
 from meshd.net.abc import Work
@@ -296,6 +297,7 @@ class FileSource:
             while True:
                 requested, self._requested, self._idle = self._requested, False, False
                 last, latest = await self._read_or_warn(last, publish)
+                await self._save_replaced(last, latest)
                 has_waited, pending = self.pending is not None, latest.pending
                 self.pending = pending
                 if pending is not None and pending.is_first:
@@ -317,6 +319,15 @@ class FileSource:
             watcher.close()
             with trio.move_on_after(MAX_FOLLOW_UP_DELAY, shield=True):
                 await self._run_follow_up()
+
+    async def _save_replaced(self, last: SourceSet | None, latest: SourceSet) -> None:
+        """Do the follow-up work now if a version stays in force that the store no longer has. A crash would lose it."""
+        if last is None or self._follow_up_at == math.inf:
+            return
+        is_held = latest.pending is not None and latest.pending.is_held
+        was_held = last.pending is not None and last.pending.is_held
+        if (is_held and not was_held) or may_lose_versions(last, latest):
+            await self._run_follow_up()
 
     async def _wait_next_read(self, watcher: Watcher) -> bool:
         """Return whether a change was reported."""

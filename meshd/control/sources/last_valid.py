@@ -177,7 +177,7 @@ class LastValidResourceStore:
             loader: Parses texts.
         """
         # Versions that were valid in between also count, even if they were not written.
-        if self._pending is not None and _may_lose_versions(self._pending[0], found):
+        if self._pending is not None and may_lose_versions(self._pending[0], found):
             self._update_index()
         self._pending = (found, texts)
         if self._index is not None:
@@ -297,7 +297,7 @@ class LastValidResourceStore:
             self._is_writable = True
 
 
-def _may_lose_versions(before: SourceSet, after: SourceSet) -> bool:
+def may_lose_versions(before: SourceSet, after: SourceSet) -> bool:
     """Whether a version that only the first set has may stay in force after the second one."""
     removed, added = difference(before.entries, after.entries)
     if before.uncertain != after.uncertain or before.kept != after.kept:

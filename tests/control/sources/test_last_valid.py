@@ -11,6 +11,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+import trio
 
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import apply_source_set, combine_sources
@@ -18,13 +19,14 @@ from meshd.config.documents.removals import find_removals
 from meshd.config.documents.source import SourceLost, SourceSet, read_entries
 from meshd.config.model.findings import LAST_GOOD_IN_FORCE
 from meshd.config.yaml.loader import Loader
+from meshd.control.sources.files import FileSource, ManualWatcher, inline, wait_until
 from meshd.control.sources.last_valid import (
     INDEX,
     RECORD,
     LastValidResourceStore,
     ReaderRecord,
     _check_digest,
-    _may_lose_versions,
+    may_lose_versions,
 )
 from meshd.control.sources.reader import FileReader
 from tests.support.builders.resources import resource
@@ -75,6 +77,32 @@ def root(tmp_path: Path) -> Path:
 
 def write(root: Path, *texts: str, name: str = "f.yaml") -> None:
     (root / "store" / name).write_text("---".join(texts))
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        pytest.param(lambda root: write(root, broken()), id="invalid"),
+        pytest.param(lambda root: write(root, "a: ["), id="not YAML"),
+        pytest.param(lambda root: write(root, policy().replace("metadata", "metadat")), id="without a name"),
+        pytest.param(lambda root: (root / "store").rename(root / "away"), id="lost"),
+    ],
+)
+async def test_a_new_version_survives_a_crash_right_after_its_file_is_damaged(root, damage, nursery, autojump_clock):
+    write(root, policy())
+    memory, watcher, published = LastValidResourceStore(root / "state"), ManualWatcher(), []
+    store = DirectoryStore([root / "store"], Loader(), wall_clock=lambda: 0.0)
+    reader = FileReader(store, trio.current_time, memory=memory)
+    source = FileSource(reader, lambda: watcher, run_sync=inline, after=memory.save)
+    nursery.start_soon(source.run, published.append)
+    await trio.sleep(10)
+    write(root, policy(path="/new"))
+    watcher.changed()
+    await wait_until(lambda: len(published) == 2)
+    damage(root)
+    watcher.changed()
+    await wait_until(lambda: len(published) == 3 or (source.pending and source.pending.is_held))
+    assert Life(root).read(save=False) == {"p": "/new"}
 
 
 def read_after_loss(root):
@@ -404,7 +432,7 @@ def test_a_resource_that_has_moved_is_no_removal():
 
 def test_a_reading_that_keeps_other_resources_may_lose_versions():
     (entry,) = read_entries(Loader(), policy(), "a.yaml")
-    assert _may_lose_versions(SourceSet("", ()), SourceSet("", (), kept={(entry.key, "a.yaml"): ""}))
+    assert may_lose_versions(SourceSet("", ()), SourceSet("", (), kept={(entry.key, "a.yaml"): ""}))
 
 
 def test_a_record_is_saved_without_a_change_of_the_index(root):
