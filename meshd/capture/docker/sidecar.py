@@ -369,8 +369,8 @@ class CapturedContainer:
 
     async def _wait_exit(self) -> None:
         """The engine reports the end only after its cleanup, and Compose removes the network right after that."""
-        # Linux before 5.3 lacks this call.
-        with suppress(OSError), ExitStack() as files:
+        # Linux before 5.3 lacks this call, and so does the Python of conda.
+        with suppress(OSError, AttributeError), ExitStack() as files:
             process = os.pidfd_open(self.container.pid)  # type: ignore[attr-defined, unused-ignore]
             files.callback(os.close, process)
             await trio.lowlevel.wait_readable(process)

@@ -6,6 +6,7 @@ This module imports no large modules, because commands that only send files to a
 from __future__ import annotations
 
 import re
+import stat
 from pathlib import Path
 
 from meshd.config.yaml.parser import DEFAULT_LIMITS
@@ -64,9 +65,12 @@ def skipped_reason(path: Path | str) -> str:
 def _looks_like_resources(file: Path) -> bool:
     """A script or a text that only quotes a resource does not begin like YAML or JSON."""
     try:
-        if not file.is_file():
+        # Since Python 3.14, ``is_file`` hides all errors.
+        if not stat.S_ISREG(file.stat().st_mode):
             return False
         start = peek(file).lstrip(_BYTE_ORDER_MARKS)
+    except FileNotFoundError:
+        return False
     except OSError:
         return any(suffix in SUFFIXES for suffix in map(str.lower, file.suffixes))
     first = _FIRST_LINE.search(start)

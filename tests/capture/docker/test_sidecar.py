@@ -83,6 +83,15 @@ def running_container(stderr):
         yield container("db", id=":/", pid=process.pid)
 
 
+async def test_without_pidfd_only_the_engine_reports_the_end(monkeypatch):
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    db = container("db")
+    captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None)
+    await captured._wait_exit()
+    assert not captured.has_exited
+
+
+@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="needs a Python with pidfd_open")
 async def test_the_gateway_leaves_the_network_before_the_engine_reports_the_end(nursery):
     gateway, changed = DockerGateway("gateway", "", CONTEXT, DockerSettings(), lambda: None), trio.Event()
     with running_container(None) as db:

@@ -48,6 +48,10 @@ def test_a_pipe_is_not_opened(tmp_path):
     assert not skipped_reason(tmp_path / "pipe")
 
 
+def test_a_file_that_is_gone_has_no_warning(tmp_path):
+    assert not skipped_reason(tmp_path / "a.yaml.off")
+
+
 def test_an_unreadable_file_is_judged_by_its_name(tmp_path):
     name = "too long" * 50
     assert [bool(skipped_reason(tmp_path / f"{name}.{each}")) for each in ("YAML.off", "off")] == [True, False]
