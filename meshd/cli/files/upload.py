@@ -5,6 +5,8 @@ The files are sent as text, so this module does not load the configuration langu
 
 from __future__ import annotations
 
+import os
+import stat
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -44,14 +46,36 @@ def _read_path(path: Path) -> Iterator[SentText]:
 
 
 def config_files(directory: Path) -> Iterator[Path]:
-    """The files that a store would read. Print a warning for each other file that looks like configuration."""
-    for file in sorted(directory.rglob("*")):
-        if any(part.startswith(".") for part in file.parent.relative_to(directory).parts):
+    """The configuration files below a directory. Print a warning for whatever else may have configuration."""
+    for file in sorted(_list_files(directory)):
+        if not is_config_name(file.name):
+            if reason := skipped_reason(file):
+                _warn(file, reason)
             continue
-        if is_config_name(file.name) and file.is_file() and not _is_other_file(file):
+        try:
+            if stat.S_ISREG(file.stat().st_mode) and not _is_other_file(file):
+                yield file
+        except PermissionError:
+            # Reading it gives the error.
             yield file
-        elif warning := skipped_reason(file):
-            print_message(f"warning: {file}: {warning}")
+        except OSError as error:
+            _warn_unreadable(error)
+
+
+def _list_files(directory: Path) -> Iterator[Path]:
+    for parent, directories, names in os.walk(directory, onerror=_warn_unreadable):
+        directories[:] = sorted(name for name in directories if not name.startswith("."))
+        for link in filter(os.path.islink, (Path(parent, name) for name in directories)):
+            _warn(link, "this link to a directory is not followed: name it in the command to include its files")
+        yield from (Path(parent, name) for name in names)
+
+
+def _warn_unreadable(error: OSError) -> None:
+    _warn(error.filename, f"this is left out, because it cannot be read: {read_problem(error.filename, error)}")
+
+
+def _warn(path: Path | str, text: str) -> None:
+    print_message(f"warning: {path}: {text}")
 
 
 def _is_other_file(file: Path) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -23,6 +25,27 @@ def test_of_a_directory_what_can_be_meant(tmp_path: Path) -> None:
         ConfigError, match=f"the file has {2 * MAX_INPUT_SIZE + 3} bytes, but the limit is {MAX_INPUT_SIZE}"
     ):
         read_texts([tmp_path / "data.json"])
+
+
+def test_whatever_is_left_out_of_a_directory_has_a_warning(tmp_path, monkeypatch, capsys):
+    for name in ("mesh/open", "mesh/closed", "mesh/.git", "other"):
+        (tmp_path / name).mkdir(parents=True)
+        (tmp_path / name / "a.yaml").write_text("apiVersion: v1\n")
+    mesh = tmp_path / "mesh"
+    (mesh / "linked").symlink_to("../other")
+    (mesh / "broken.yaml").symlink_to("missing")
+    scandir = os.scandir
+
+    def refuse_closed(path):
+        if path == str(mesh / "closed"):
+            raise PermissionError(errno.EACCES, "Permission denied", path)
+        return scandir(path)
+
+    monkeypatch.setattr(os, "scandir", refuse_closed)
+    assert [each.name for each in read_texts([mesh])] == [str(mesh / "open/a.yaml")]
+    warned = [Path(line.split(": ")[1]).name for line in capsys.readouterr().err.splitlines()]
+    assert warned == ["linked", "closed", "broken.yaml"]
+    assert len(read_texts([mesh / "linked"])) == 1
 
 
 def test_a_url_is_no_file() -> None:
