@@ -19,7 +19,7 @@ GIT = "git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=fa
 WRITERS = {
     "pull": "git -C store pull -q --ff-only",
     "rsync": "rsync -ac --delete --exclude .git origin/ store/",
-    "reset": "git -C store fetch -q && git -C store reset -q --hard @{u}",
+    "reset": "git -C store fetch -q ../origin && git -C store reset -q --hard FETCH_HEAD",
     "copy": "rm -rf store && sleep 0.5 && cp -a origin store",
     "tar": "rm -r store/team* && tar -C origin --exclude .git -cf - . | tar -C store -xf -",
     "move": "cp -a origin new && mv store old && mv new store && rm -rf old",

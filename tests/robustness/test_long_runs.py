@@ -32,6 +32,7 @@ SPARE_OBJECTS = 60
 SPARE_BLOCKS = 1000
 LIMITS = (
     "meshd.control.ca.issuer.MAX_RECORDED_USES",
+    "meshd.control.staleness.stamps.MAX_VERSIONS",
     "meshd.control.store.changes.MAX_CHANGES",
     "meshd.net.timers.MAX_RECENT_TIMERS",
     "meshd.net.timers.SWEEP_THRESHOLD",

@@ -184,8 +184,15 @@ class _Side:
         await stream.respond(ResponseHead(status, headers, length=len(body)), body, end=True)
 
     async def send(self, site: Site, request: Request) -> Result:
+        # The proxy may have closed the connection after its last response, and a crashing nginx may get one more.
+        for _ in range(3):
+            result = await self._send_once(site, request)
+            if result.status or result.calls:
+                break
+        return result
+
+    async def _send_once(self, site: Site, request: Request) -> Result:
         key = (request.source, request.tls and site.host, request.certificate)
-        is_reused = key in self._connections
         if (connection := self._connections.pop(key, None)) is None:
             try:
                 connection = await self._connect(site, request)
@@ -201,8 +208,7 @@ class _Side:
                 self._connections[key] = connection
                 return result
         connection.close()
-        # The proxy may have closed the connection after its last response.
-        return await self.send(site, request) if is_reused and not (result.status or result.calls) else result
+        return result
 
     async def _connect(self, site: Site, request: Request):
         connect = partial(self._network.connect, self.listeners[request.tls], source=request.source)

@@ -239,6 +239,9 @@ def disturb_page(part: LastPart, terminals: Sequence[Terminal], steps: Sequence[
 
     if not part.begin() or not terminals:
         return
+    # A page can end with a saved file that the proxies do not have yet.
+    for control in (each for each in terminals if each.arguments[:1] == ("control",)):
+        control.run_meshd("wait")
     requests = [step for step in dict.fromkeys(steps) if is_request(step[0])]
     # A later command may have changed the result, or the request itself uses up a limit.
     checks = [partial(has_output, *step) for step in requests[-MAX_COMMANDS:]]
