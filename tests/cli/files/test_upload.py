@@ -43,7 +43,7 @@ def test_whatever_is_left_out_of_a_directory_has_a_warning(tmp_path, monkeypatch
 
     monkeypatch.setattr(os, "scandir", refuse_closed)
     assert [each.name for each in read_texts([mesh])] == [str(mesh / "open/a.yaml")]
-    warned = [Path(line.split(": ")[1]).name for line in capsys.readouterr().err.splitlines()]
+    warned = [Path(line.split(": ")[2]).name for line in capsys.readouterr().err.splitlines()]
     assert warned == ["linked", "closed", "broken.yaml"]
     assert len(read_texts([mesh / "linked"])) == 1
 
