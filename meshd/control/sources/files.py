@@ -13,6 +13,7 @@ from typing import NoReturn, Protocol, TypeVar
 import attrs
 import trio
 
+from meshd.config.documents.removals import is_policy
 from meshd.config.documents.source import Pending, SourceSet
 from meshd.config.documents.version import changes_only_endpoints, pause_after_move
 from meshd.config.kinds.problems import Level
@@ -220,7 +221,8 @@ class FileSource:
         watch: Creates the watcher for changes, for every ``run``.
         run_sync: Runs a read: in a thread, or ``inline``.
         rescan: Seconds after which to read without a reported change.
-        after: The follow-up work some time after a set was published.
+        after: The follow-up work some time after a set was published, which saves it.
+            It also runs before a set with a changed policy or a new error is published.
             It returns whether it succeeded, otherwise it is repeated.
         expect: Tells the store that the next read must check only some paths (``DirectoryStore.expect``).
         accept_loss: ``FileReader.accept_loss``.
@@ -297,7 +299,8 @@ class FileSource:
             while True:
                 requested, self._requested, self._idle = self._requested, False, False
                 last, latest = await self._read_or_warn(last, publish)
-                await self._save_replaced(last, latest)
+                if self._after is not None and _must_save_first(last, latest):
+                    await self._run_sync(self._after)
                 has_waited, pending = self.pending is not None, latest.pending
                 self.pending = pending
                 if pending is not None and pending.is_first:
@@ -319,15 +322,6 @@ class FileSource:
             watcher.close()
             with trio.move_on_after(MAX_FOLLOW_UP_DELAY, shield=True):
                 await self._run_follow_up()
-
-    async def _save_replaced(self, last: SourceSet | None, latest: SourceSet) -> None:
-        """Do the follow-up work now if a version stays in force that the store no longer has. A crash would lose it."""
-        if last is None or self._follow_up_at == math.inf:
-            return
-        is_held = latest.pending is not None and latest.pending.is_held
-        was_held = last.pending is not None and last.pending.is_held
-        if (is_held and not was_held) or may_lose_versions(last, latest):
-            await self._run_follow_up()
 
     async def _wait_next_read(self, watcher: Watcher) -> bool:
         """Return whether a change was reported."""
@@ -400,6 +394,17 @@ class FileSource:
         if self._after is not None and self._follow_up_at < math.inf:
             done = await self._run_sync(self._after)
             self._follow_up_at, self._only_moves = math.inf if done else trio.current_time() + MAX_FOLLOW_UP_DELAY, done
+
+
+def _must_save_first(last: SourceSet | None, latest: SourceSet) -> bool:
+    """Whether a crash could otherwise lose a published policy, or a version that the store no longer has."""
+    if last is None:
+        return False
+    old, new = (
+        {each.key: each.document.resource for each in entries if each.document and is_policy(each.document.key)}
+        for entries in difference(last.entries, latest.entries)
+    )
+    return old != new or may_lose_versions(last, latest)
 
 
 def _differs(last: SourceSet, latest: SourceSet) -> bool:

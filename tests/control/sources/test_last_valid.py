@@ -82,27 +82,35 @@ def write(root: Path, *texts: str, name: str = "f.yaml") -> None:
 @pytest.mark.parametrize(
     "damage",
     [
-        pytest.param(lambda root: write(root, broken()), id="invalid"),
-        pytest.param(lambda root: write(root, "a: ["), id="not YAML"),
-        pytest.param(lambda root: write(root, policy().replace("metadata", "metadat")), id="without a name"),
-        pytest.param(lambda root: (root / "store").rename(root / "away"), id="lost"),
+        pytest.param(lambda root, text: write(root, text.replace("spec", "spek")), id="invalid"),
+        pytest.param(lambda root, _: write(root, "a: ["), id="not YAML"),
+        pytest.param(lambda root, text: write(root, text.replace("metadata", "metadat")), id="without a name"),
+        pytest.param(lambda root, _: (root / "store").rename(root / "away"), id="lost"),
     ],
 )
-async def test_a_new_version_survives_a_crash_right_after_its_file_is_damaged(root, damage, nursery, autojump_clock):
-    write(root, policy())
+@pytest.mark.parametrize(
+    "text", [policy(), resource("ServiceEntry", "s", "{hosts: [a.test]}")], ids=["policy", "other"]
+)
+async def test_a_new_resource_survives_a_crash_and_a_damaged_file(root, text, damage, nursery, autojump_clock):
+    write(root, policy("other"), name="other.yaml")
     memory, watcher, published = LastValidResourceStore(root / "state"), ManualWatcher(), []
     store = DirectoryStore([root / "store"], Loader(), wall_clock=lambda: 0.0)
     reader = FileReader(store, trio.current_time, memory=memory)
-    source = FileSource(reader, lambda: watcher, run_sync=inline, after=memory.save)
-    nursery.start_soon(source.run, published.append)
+    nursery.start_soon(FileSource(reader, lambda: watcher, run_sync=inline, after=memory.save).run, published.append)
     await trio.sleep(10)
-    write(root, policy(path="/new"))
+    write(root, text)
     watcher.changed()
     await wait_until(lambda: len(published) == 2)
-    damage(root)
-    watcher.changed()
-    await wait_until(lambda: len(published) == 3 or (source.pending and source.pending.is_held))
-    assert Life(root).read(save=False) == {"p": "/new"}
+    damage(root, text)
+    if text != policy():
+        # Other kinds are saved later, but before their error is published.
+        assert len(json.loads((root / "state" / INDEX).read_text())) == 1
+        watcher.changed()
+        await wait_until(lambda: len(published) == 3)
+    restarted = Life(root).reader
+    while (sources := restarted.read()).pending:
+        pass
+    assert "f.yaml" in [Path(each.file).name for each in sources.remembered]
 
 
 def read_after_loss(root):
