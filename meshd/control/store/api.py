@@ -260,6 +260,13 @@ class ChangeApi:
         index = _find_version(history, request.version) if request.version else 1
         if index >= len(history.changes):
             raise ChangeNotPossible("no_version", ["there is no version before this one"])
+        if not (request.version or request.force) and (names := self.changer.invalid_edits()):
+            reason = (
+                f"the latest edit of {', '.join(names[:MAX_LISTED_ERRORS])} has an error and is not in force, "
+                "so a rollback would also undo the valid change before it: correct the error, "
+                f"or undo both with `meshd rollback {history.changes[index].version}`"
+            )
+            raise ChangeNotPossible("conflict", [reason])
         options = attrs.evolve(options, how=f"rollback to {history.changes[index].version}")
         return await self._change_response(await self.changer.rollback(index, options), options)
 

@@ -357,6 +357,18 @@ class ConfigurationChanger:
             then = {name: history.digests.get(name, "") for name in edited} | then
         return {name: self._stored_text(name, digest) for name, digest in then.items()}
 
+    def invalid_edits(self) -> list[str]:
+        """Return the names of the texts that have an error, and were edited after the present version."""
+        if self.deps.writable is None:
+            return []
+        content, recorded = self.deps.content(), self.history.recorded.digests
+        invalid = {
+            self.deps.name_of(entry.file)
+            for entry in content.entries
+            if entry.document is None and any(each.level is Level.ERROR for each in entry.findings)
+        }
+        return sorted(name for name in invalid if content.digests.get(name) != recorded.get(name))
+
     def steps_of(self, change: Change) -> tuple[Step, ...]:
         """Return the effect of a change in the history on each resource. Slow. Raises as ``texts_after``."""
         before = {name: self._stored_text(name, digests[0]) for name, digests in change.texts.items()}

@@ -462,6 +462,23 @@ def test_rollbacks_follow_renamed_linked_and_broken_files(store):
     assert store.model == {}
 
 
+@pytest.mark.parametrize("mistake", ["  a: [", "  unknown: 1\n"])
+def test_a_rollback_after_a_rejected_edit_needs_a_version(store, mistake):
+    def roll_back(**options):
+        return store.control.call(store.control.send, "rollback", RollbackRequest(**options))
+
+    store.edit("a.yaml", {"a": "x"})
+    store.apply({"b": "x"})
+    store.append(0, mistake)
+    assert roll_back() is None
+    assert roll_back(force=True, dry_run=True)
+    assert store.read() == {"a": "x", "b": "x"}
+    # Now the error is older than the latest version.
+    store.apply({"b": "y"})
+    assert roll_back()
+    assert store.read() == {"a": "x", "b": "x"}
+
+
 def test_a_command_fails_if_a_broken_file_keeps_another_definition_in_force(store):
     store.apply({"a": "x"})
     store.edit("z.yaml", {"a": "y"})
