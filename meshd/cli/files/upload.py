@@ -9,6 +9,7 @@ import os
 import stat
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import NoReturn
 
 from meshd.cli.output import print_message
 from meshd.config.documents.files import (
@@ -33,7 +34,13 @@ def read_texts(paths: Sequence[Path]) -> tuple[SentText, ...]:
         ConfigError: a file cannot be read.
         StartError: standard input cannot be read.
     """
-    return tuple(each for path in paths for each in _read_path(path))
+    texts: dict[str, SentText] = {}
+    for text in (each for path in paths for each in _read_path(path)):
+        # A link or a second path can lead to the same file.
+        real_path = os.path.realpath(text.name)
+        if real_path not in texts or (text.named and not texts[real_path].named):
+            texts[real_path] = text
+    return tuple(texts.values())
 
 
 def _read_path(path: Path) -> Iterator[SentText]:
@@ -46,35 +53,39 @@ def _read_path(path: Path) -> Iterator[SentText]:
 
 
 def config_files(directory: Path) -> Iterator[Path]:
-    """The configuration files below a directory. Print a warning for whatever else may have configuration."""
+    """The configuration files below a directory. Print a warning for whatever else may have configuration.
+
+    Raises:
+        ConfigError: a directory, or a file with the name of a configuration file, cannot be read.
+    """
     for file in sorted(_list_files(directory)):
-        if not is_config_name(file.name):
-            if reason := skipped_reason(file):
-                _warn(file, reason)
-            continue
-        try:
-            if stat.S_ISREG(file.stat().st_mode) and not _is_other_file(file):
-                yield file
-        except PermissionError:
-            # Reading it gives the error.
-            yield file
-        except OSError as error:
-            _warn_unreadable(error)
+        if is_config_name(file.name):
+            try:
+                if stat.S_ISREG(file.stat().st_mode) and not _is_other_file(file):
+                    yield file
+            except OSError as error:
+                _refuse_unreadable(error)
+        elif reason := skipped_reason(file):
+            _warn(file, reason)
+        elif not file.name.startswith(".") and not os.path.exists(file):  # noqa: PTH110 - never raises
+            _warn(
+                file, "this is left out, because it cannot be reached: restore its target or permissions, or remove it"
+            )
 
 
 def _list_files(directory: Path) -> Iterator[Path]:
-    for parent, directories, names in os.walk(directory, onerror=_warn_unreadable):
+    for parent, directories, names in os.walk(directory, onerror=_refuse_unreadable):
         directories[:] = sorted(name for name in directories if not name.startswith("."))
         for link in filter(os.path.islink, (Path(parent, name) for name in directories)):
-            _warn(link, "this link to a directory is not followed: name it in the command to include its files")
+            _warn(link, "this is a link to a directory, so its files are included only if the command names it, too")
         yield from (Path(parent, name) for name in names)
 
 
-def _warn_unreadable(error: OSError) -> None:
-    _warn(error.filename, f"this is left out, because it cannot be read: {read_problem(error.filename, error)}")
+def _refuse_unreadable(error: OSError) -> NoReturn:
+    raise ConfigError(f"cannot be read: {read_problem(error.filename, error)}", origin=str(error.filename)) from error
 
 
-def _warn(path: Path | str, text: str) -> None:
+def _warn(path: Path, text: str) -> None:
     print_message(f"warning: {path}: {text}")
 
 

@@ -27,25 +27,48 @@ def test_of_a_directory_what_can_be_meant(tmp_path: Path) -> None:
         read_texts([tmp_path / "data.json"])
 
 
-def test_whatever_is_left_out_of_a_directory_has_a_warning(tmp_path, monkeypatch, capsys):
-    for name in ("mesh/open", "mesh/closed", "mesh/.git", "other"):
+@pytest.fixture
+def folder(tmp_path):
+    for name in ("mesh/team", "mesh/.git", "other"):
         (tmp_path / name).mkdir(parents=True)
         (tmp_path / name / "a.yaml").write_text("apiVersion: v1\n")
-    mesh = tmp_path / "mesh"
-    (mesh / "linked").symlink_to("../other")
-    (mesh / "broken.yaml").symlink_to("missing")
+    return tmp_path / "mesh"
+
+
+@pytest.mark.parametrize("target", ["../other", "missing"])
+def test_a_link_that_is_left_out_has_a_warning(folder, capsys, target):
+    (folder / "linked").symlink_to(target)
+    (folder / ".#lock.yaml").symlink_to("editor")
+    assert [each.name for each in read_texts([folder])] == [str(folder / "team/a.yaml")]
+    (line,) = capsys.readouterr().err.splitlines()
+    assert f"warning: {folder}/linked: " in line
+
+
+def test_a_link_to_a_missing_file_is_an_error(folder):
+    (folder / "b.yaml").symlink_to("missing")
+    with pytest.raises(ConfigError, match="no such file") as raised:
+        read_texts([folder])
+    assert raised.value.origin == str(folder / "b.yaml")
+
+
+def test_an_unreadable_directory_is_an_error(folder, monkeypatch):
     scandir = os.scandir
 
-    def refuse_closed(path):
-        if path == str(mesh / "closed"):
+    def refuse_team(path):
+        if path == str(folder / "team"):
             raise PermissionError(errno.EACCES, "Permission denied", path)
         return scandir(path)
 
-    monkeypatch.setattr(os, "scandir", refuse_closed)
-    assert [each.name for each in read_texts([mesh])] == [str(mesh / "open/a.yaml")]
-    warned = [Path(line.split(": ")[2]).name for line in capsys.readouterr().err.splitlines()]
-    assert warned == ["linked", "closed", "broken.yaml"]
-    assert len(read_texts([mesh / "linked"])) == 1
+    monkeypatch.setattr(os, "scandir", refuse_team)
+    with pytest.raises(ConfigError, match="permission denied"):
+        read_texts([folder])
+
+
+def test_each_file_is_sent_once(folder):
+    (folder / "current.yaml").symlink_to("team/a.yaml")
+    (folder / "linked").symlink_to("../other")
+    paths = [folder, folder / "team/a.yaml", folder / "team", folder / "linked"]
+    assert [each.named for each in read_texts(paths)] == [True, False]
 
 
 def test_a_url_is_no_file() -> None:
