@@ -71,7 +71,7 @@ def server(request, tmp_path):
 
 @pytest.fixture
 def clock(request):
-    return None if request.node.get_closest_marker("slow") else trio.testing.MockClock(autojump_threshold=0)
+    return None if request.node.name.endswith("[real]") else trio.testing.MockClock(autojump_threshold=0)
 
 
 @asynccontextmanager
