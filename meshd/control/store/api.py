@@ -263,8 +263,8 @@ class ChangeApi:
         if not (request.version or request.force) and (names := self.changer.invalid_edits()):
             reason = (
                 f"the latest edit of {', '.join(names[:MAX_LISTED_ERRORS])} has an error and is not in force, "
-                "so a rollback would also undo the valid change before it: correct the error, "
-                f"or undo both with `meshd rollback {history.changes[index].version}`"
+                "so a rollback would undo the valid change before it: correct the error, "
+                f"or confirm this with `meshd rollback {history.changes[index].version}`"
             )
             raise ChangeNotPossible("conflict", [reason])
         options = attrs.evolve(options, how=f"rollback to {history.changes[index].version}")

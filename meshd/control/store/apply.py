@@ -363,11 +363,16 @@ class ConfigurationChanger:
             return []
         content, recorded = self.deps.content(), self.history.recorded.digests
         invalid = {
-            self.deps.name_of(entry.file)
+            entry.file
             for entry in content.entries
             if entry.document is None and any(each.level is Level.ERROR for each in entry.findings)
         }
-        return sorted(name for name in invalid if content.digests.get(name) != recorded.get(name))
+        # A typo in the API group is no error, but leaves the last valid version in force, too.
+        valid = {(entry.key, entry.file) for entry in content.entries if entry.document is not None}
+        defined = {(each.key, each.origin.file) for each in self.deps.definitions() if not each.derived}
+        invalid.update(file for _, file in defined - valid)
+        names = sorted(map(self.deps.name_of, invalid))
+        return [name for name in names if name in content.digests and content.digests[name] != recorded.get(name)]
 
     def steps_of(self, change: Change) -> tuple[Step, ...]:
         """Return the effect of a change in the history on each resource. Slow. Raises as ``texts_after``."""

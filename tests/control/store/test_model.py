@@ -44,6 +44,7 @@ from meshd.net.clients.service import ServiceError
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.messages.operator import ChangeRequest, ObjectName, RollbackRequest, SentText
 from meshd.protocol.messages.proxy import write
+from tests.support.builders.resources import authorization_policy
 from tests.support.servers.etcd import Etcd, needs_etcd
 from tests.support.servers.kubernetes import kubernetes, needs_kubernetes
 
@@ -462,14 +463,18 @@ def test_rollbacks_follow_renamed_linked_and_broken_files(store):
     assert store.model == {}
 
 
-@pytest.mark.parametrize("mistake", ["  a: [", "  unknown: 1\n"])
+@pytest.mark.parametrize("mistake", [("spec:", "spec: ["), ("action", "acton"), ("istio.io", "isito.io")])
 def test_a_rollback_after_a_rejected_edit_needs_a_version(store, mistake):
     def roll_back(**options):
         return store.control.call(store.control.send, "rollback", RollbackRequest(**options))
 
+    file = store.path("policy.yaml")
+    file.write_text(authorization_policy("{action: ALLOW}"))
     store.edit("a.yaml", {"a": "x"})
     store.apply({"b": "x"})
-    store.append(0, mistake)
+    file.write_text(file.read_text() + "# A comment is no mistake.\n")
+    assert roll_back(dry_run=True)
+    file.write_text(file.read_text().replace(*mistake))
     assert roll_back() is None
     assert roll_back(force=True, dry_run=True)
     assert store.read() == {"a": "x", "b": "x"}
