@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import NoReturn, Protocol, TypeVar
@@ -52,6 +53,8 @@ IDLE_DELAY = 0.5
 MAX_FOLLOW_UP_DELAY = 5.0
 """Seconds after which the follow-up work starts despite further changes. It is also its time limit when the process
 ends."""
+MAX_SAVE_WAIT = 1.0
+"""Seconds after which a changed policy is published although it is not saved yet."""
 
 
 class Watcher(Protocol):
@@ -299,22 +302,22 @@ class FileSource:
             while True:
                 requested, self._requested, self._idle = self._requested, False, False
                 last, latest = await self._read_or_warn(last, publish)
-                if self._after is not None and _must_save_first(last, latest):
-                    await self._run_sync(self._after)
                 has_waited, pending = self.pending is not None, latest.pending
-                self.pending = pending
                 if pending is not None and pending.is_first:
+                    self.pending = pending
                     await self._wait_change(watcher, pending.delay)
                     continue
                 # A requested read also retries resources that could not be used before.
                 changed = requested or last is None or _differs(last, latest)
-                if changed:
-                    publish(attrs.evolve(latest, debounced=notified or has_waited))
-                    self._schedule(last, latest)
-                is_awaited = (requested or is_awaited) and pending is not None and not pending.is_held
-                last, self._idle = latest, not is_awaited
-                if pending is None:
-                    self._finished_waits += 1
+                async with self._saving(last, latest):
+                    self.pending = pending
+                    if changed:
+                        publish(attrs.evolve(latest, debounced=notified or has_waited))
+                        self._schedule(last, latest)
+                    is_awaited = (requested or is_awaited) and pending is not None and not pending.is_held
+                    last, self._idle = latest, not is_awaited
+                    if pending is None:
+                        self._finished_waits += 1
                 if trio.current_time() >= self._follow_up_at or not (changed or pending or self._only_moves):
                     await self._run_follow_up()
                 notified = await self._wait_next_read(watcher) and watcher.gathers
@@ -322,6 +325,24 @@ class FileSource:
             watcher.close()
             with trio.move_on_after(MAX_FOLLOW_UP_DELAY, shield=True):
                 await self._run_follow_up()
+
+    @asynccontextmanager
+    async def _saving(self, last: SourceSet | None, latest: SourceSet) -> AsyncIterator[None]:
+        """Save a set before the block publishes it, if necessary. A slow disk finishes after the block."""
+        if self._after is None or not _must_save_first(last, latest):
+            yield
+            return
+        saved = trio.Event()
+
+        async def save(write: Callable[[], bool]) -> None:
+            await self._run_sync(write)
+            saved.set()
+
+        async with trio.open_nursery() as save_nursery:
+            save_nursery.start_soon(save, self._after)
+            with trio.move_on_after(MAX_SAVE_WAIT):
+                await saved.wait()
+            yield
 
     async def _wait_next_read(self, watcher: Watcher) -> bool:
         """Return whether a change was reported."""
@@ -398,8 +419,7 @@ class FileSource:
 
 def _must_save_first(last: SourceSet | None, latest: SourceSet) -> bool:
     """Whether a crash could otherwise lose a published policy, or a version that the store no longer has."""
-    if last is None:
-        return False
+    last = last or SourceSet(latest.name)
     old, new = (
         {each.key: each.document.resource for each in entries if each.document and is_policy(each.document.key)}
         for entries in difference(last.entries, latest.entries)

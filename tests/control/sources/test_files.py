@@ -20,6 +20,7 @@ from meshd.control.sources import files
 from meshd.control.sources.files import FileSource, ManualWatcher, NativeWatcher, PollingWatcher, inline, make_watcher
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.reader import FileReader
+from tests.support.builders.resources import authorization_policy
 
 
 def namespace(name: str, comment: str = "") -> str:
@@ -154,6 +155,20 @@ async def test_what_is_left_to_do_is_done_before_the_end(tmp_path: Path, autojum
     with trio.move_on_after(0.1):
         await source.run(lambda _: seen.append("published"))
     assert seen == ["published", "after"]
+
+
+@pytest.mark.parametrize(("seconds", "published_at"), [(0.5, 0.5), (60, files.MAX_SAVE_WAIT)])
+async def test_a_slow_disk_delays_a_policy_only_briefly(tmp_path, autojump_clock, seconds, published_at):
+    async def run_sync(function):
+        await trio.sleep(seconds if function is bool else 0)
+        return function()
+
+    (tmp_path / "a.yaml").write_text(authorization_policy("{}"))
+    store, times = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: 1e12), []
+    source = FileSource(store, ManualWatcher, run_sync=run_sync, after=bool)
+    with trio.move_on_after(10):
+        await source.run(lambda _: times.append(trio.current_time()))
+    assert times == [published_at]
 
 
 async def test_an_unchanged_set_is_not_published_again(tmp_path: Path, autojump_clock: MockClock) -> None:

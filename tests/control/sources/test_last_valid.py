@@ -97,6 +97,8 @@ async def test_a_new_resource_survives_a_crash_and_a_damaged_file(root, text, da
     store = DirectoryStore([root / "store"], Loader(), wall_clock=lambda: 0.0)
     reader = FileReader(store, trio.current_time, memory=memory)
     nursery.start_soon(FileSource(reader, lambda: watcher, run_sync=inline, after=memory.save).run, published.append)
+    await wait_until(lambda: published)
+    assert "other.yaml" in (root / "state" / INDEX).read_text()
     await trio.sleep(10)
     write(root, text)
     watcher.changed()
