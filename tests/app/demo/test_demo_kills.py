@@ -64,8 +64,9 @@ def name_of(command: str) -> str:
         return "gateway"
     service = re.search(r"(?:--service|demo\.service) (\S+)", command)
     version = re.search(r"--version (\S+)", command)
-    assert service is not None
-    assert version is not None
+    if service is None or version is None:
+        # A new process has the command line of the demo until it runs its own program.
+        return "starting"
     return f"{service[1]}-{version[1]}" + (".sidecar" if " sidecar " in command else "")
 
 
