@@ -53,9 +53,12 @@ def bypasses(home, servers, recipe, proxy, step=1, feature=Feature()):
         config += service_entry("login.internal", authorizer.server_port, 4180)
         with gateway(home, config + policies if is_enforced else config, *proxy_flags(proxy), *feature.flags) as port:
             if not is_enforced:
+                # If the policies have a rewrite, the page is not served before the change either.
+                get_page = partial(send, port, recipe.checks[0].allowed, "nginx")
+                before = get_page()
                 # At its start, the gateway would exit instead.
                 replace_file(home / "mesh.yaml", config + policies)
-                until(lambda: "served" not in send(port, recipe.checks[0].allowed, "nginx"))
+                until(lambda: (page := get_page()) != before and "served" not in page)
             for check in recipe.checks:
                 for server in SERVERS:
                     body = send(port, attrs.evolve(check.allowed, http2=server == "nginx"), server)
