@@ -335,12 +335,15 @@ class FileSource:
         saved = trio.Event()
 
         async def save(write: Callable[[], bool]) -> None:
-            await self._run_sync(write)
-            saved.set()
+            try:
+                await self._run_sync(write)
+            finally:
+                saved.set()
 
         async with trio.open_nursery() as save_nursery:
             save_nursery.start_soon(save, self._after)
-            with trio.move_on_after(MAX_SAVE_WAIT):
+            # The set must be published in any case: only the first one has the last valid versions of the last process.
+            with trio.move_on_after(MAX_SAVE_WAIT, shield=True):
                 await saved.wait()
             yield
 

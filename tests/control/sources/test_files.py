@@ -171,6 +171,21 @@ async def test_a_slow_disk_delays_a_policy_only_briefly(tmp_path, autojump_clock
     assert times == [published_at]
 
 
+@pytest.mark.parametrize("has_bug", [False, True])
+async def test_a_set_is_published_although_its_save_is_interrupted(tmp_path, autojump_clock, has_bug):
+    async def run_sync(function):
+        if function is bool and not published:
+            await trio.sleep(0.1 if has_bug else 60)
+            raise ValueError
+        return function()
+
+    (tmp_path / "a.yaml").write_text(authorization_policy("{}"))
+    store, published = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: 1e12), []
+    with pytest.RaisesGroup(ValueError) if has_bug else trio.move_on_after(0.5):
+        await FileSource(store, ManualWatcher, run_sync=run_sync, after=bool).run(published.append)
+    assert len(published) == 1
+
+
 async def test_an_unchanged_set_is_not_published_again(tmp_path: Path, autojump_clock: MockClock) -> None:
     (tmp_path / "a.yaml").write_text(namespace("a"))
     published: list[SourceSet] = []
