@@ -144,7 +144,7 @@ class Headers:
 
     def has(self, name: bytes) -> bool:
         """The same as ``in``, which takes longer in compiled modules."""
-        for other in self.names:  # noqa: SIM110 - faster than a generator
+        for other in self.names:  # A loop is faster than a generator.
             if other == name:
                 return True
         return False
@@ -154,7 +154,7 @@ class Headers:
 
     def has_any(self, groups: NameGroups) -> bool:
         """Whether any name matches."""
-        for name in self.names:  # noqa: SIM110 - faster than a generator
+        for name in self.names:  # A loop is faster than a generator.
             if groups.group(name):
                 return True
         return False

@@ -436,7 +436,7 @@ def compile_any(matches: Iterable[StringMatch]) -> Predicate:
     def one_holds(value: bytes) -> bool:
         if value in exact_set:
             return True
-        for holds in others:  # noqa: SIM110
+        for holds in others:
             if holds(value):
                 return True
         return False
