@@ -7,6 +7,7 @@ from typing import Final
 import attrs
 
 from meshd.envoy.context import EnvoySockets
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.endpoints import (
     MTLS_MATCH,
     UNKNOWN_IDENTITY_MATCH,
@@ -17,7 +18,7 @@ from meshd.envoy.endpoints import (
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.tls import mesh_client_socket, web_client_socket
 from meshd.envoy.unsupported import check_cluster
-from meshd.envoy.values import Json, ReportOmission, any_match, duration, extension, non_empty, typed
+from meshd.envoy.values import Json, any_match, duration, extension, non_empty, typed
 from meshd.protocol.snapshot.cluster import (
     THRESHOLDS,
     BackendUtilization,
@@ -120,18 +121,18 @@ def cluster(
     cluster: Cluster,
     group: EndpointGroup | None,
     sockets: EnvoySockets,
-    omit: ReportOmission,
+    report: ReportDifference,
     peers: AcceptedIdentities = AcceptedIdentities(),
 ) -> Json:
     """A ``Cluster``. With ``uses_eds``, Envoy loads the endpoints in ``group`` separately."""
-    check_cluster(cluster, omit)
+    check_cluster(cluster, report)
     limits = cluster.limits
     result: Json = {
         "name": cluster.name,
         # Dots separate the parts of statistics' names. "cluster_name" is the part before ";" (Istio).
         "alt_stat_name": f"{cluster.name};",
         "connect_timeout": duration(limits.connect_timeout),
-        **_discovery(cluster, group, sockets, omit),
+        **_discovery(cluster, group, sockets, report),
         "circuit_breakers": {"thresholds": [_thresholds(cluster)]},
         "typed_extension_protocol_options": {HTTP_OPTIONS: protocol_options(cluster)},
         "upstream_connection_options": {"tcp_keepalive": _keepalive(cluster)},
@@ -139,7 +140,11 @@ def cluster(
     }
     if cluster.original_source:
         # The filter `original_src` needs the capability NET_ADMIN.
-        omit("the interception mode TPROXY: the application sees all callers as 127.0.0.6")
+        report(
+            Difference(
+                "Envoy does not support the interception mode TPROXY: the application sees all callers as 127.0.0.6"
+            )
+        )
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return result | {"lb_policy": "CLUSTER_PROVIDED"}
     if cluster.source_address:
@@ -148,7 +153,11 @@ def cluster(
     if detection is not None:
         result["outlier_detection"] = _outlier_detection(detection)
     if cluster.utilization is not None and cluster.headless:
-        omit("backendUtilization for a headless service: the endpoints get equal shares")
+        report(
+            Difference(
+                "Envoy does not support backendUtilization for a headless service: the endpoints get equal shares"
+            )
+        )
     return (
         result | _balancer(cluster, group) | subsets(cluster) | {"common_lb_config": _common_balancing(cluster, group)}
     )
@@ -162,7 +171,7 @@ def uses_eds(cluster: Cluster, group: EndpointGroup | None) -> bool:
 # The source of endpoints.
 
 
-def _discovery(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySockets, omit: ReportOmission) -> Json:
+def _discovery(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySockets, report: ReportDifference) -> Json:
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return _forward_proxy(cluster) if cluster.dynamic_dns else _original_destination(cluster)
     if uses_eds(cluster, group):
@@ -172,7 +181,9 @@ def _discovery(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySock
         return {"type": "STATIC", "load_assignment": assignment}
     single = cluster.logical_dns and group is not None and len(group.endpoints) == 1
     if cluster.logical_dns and not single:
-        omit("logical DNS for several names: each of their addresses is an endpoint")
+        report(
+            Difference("Envoy does not support logical DNS for several names: each of their addresses is an endpoint")
+        )
     kind = "envoy.extensions.clusters.dns.v3.DnsCluster"
     refresh = cluster.dns_refresh or DNS_INTERVAL
     settings = {

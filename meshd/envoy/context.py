@@ -12,9 +12,10 @@ from typing import Final
 
 import attrs
 
+from meshd.envoy.differences import ReportDifference
 from meshd.envoy.routes.servers import ServerNames
 from meshd.envoy.sans import AcceptedIdentities
-from meshd.envoy.values import Json, ReportOmission
+from meshd.envoy.values import Json
 from meshd.protocol.snapshot.cluster import Cluster, Hashing, Peer
 from meshd.protocol.snapshot.listener import HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -101,11 +102,11 @@ class EnvoyLimits:
 class TranslationContext:
     """The parameters for one snapshot.
 
-    ``omit`` is called with each unsupported feature that does not affect security.
+    ``report`` is called with each setting that has another effect with Envoy.
     """
 
     sockets: EnvoySockets
-    omit: ReportOmission
+    report: ReportDifference
     tables: Mapping[str, RouteTable] = attrs.field(factory=dict)
     listeners: tuple[Listener, ...] = ()
     clusters: Mapping[str, Cluster] = attrs.field(factory=dict)

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from meshd.envoy.differences import Difference
 from meshd.protocol.snapshot.chains import ConnectionProperties, request_filters, select_chain
 from meshd.protocol.snapshot.envoy import MANAGER, EnvoyPatch, current_name
 from meshd.protocol.snapshot.filters import AccessLists, FilterSpec, HeaderPolicies
@@ -21,9 +22,9 @@ from meshd.protocol.snapshot.matches import Direction, HeaderOperations
 from meshd.protocol.snapshot.names import HTTP1_OFFER
 from meshd.protocol.snapshot.tracing import Tracing
 
-ONLY_HTTP: Final = (
-    "protocols other than HTTP on a port without a declared protocol, if a policy checks its requests: "
-    "declare such a port as tcp"
+ONLY_HTTP: Final = Difference(
+    "Envoy accepts only HTTP on a port without a declared protocol, if a policy checks its requests",
+    "declare the protocol of the port",
 )
 _REQUEST_PARTS: Final = ("HTTP_FILTER", "ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
 

@@ -10,7 +10,8 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from meshd.envoy.values import METADATA_NAMESPACE, Json, ReportOmission, extension, header_option, non_empty
+from meshd.envoy.differences import Difference, ReportDifference
+from meshd.envoy.values import METADATA_NAMESPACE, Json, extension, header_option, non_empty
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import underscored_pattern
 from meshd.protocol.snapshot.matches import HeaderOperations
@@ -51,13 +52,13 @@ def value_format(text: str) -> str:
     return OPERATOR.sub(_without_extension, text)
 
 
-def log_format(text: str, omit: ReportOmission) -> str:
+def log_format(text: str, report: ReportDifference) -> str:
     """The format of an access log, which also needs the ``formatters`` of the result."""
 
     def translate(match: re.Match[str]) -> str:
         similar = _SIMILAR_OPERATORS.get(match[1] or "")
         if similar is not None:
-            omit(f"%{match[1]}% in access logs, for which Envoy uses %{similar}%")
+            report(Difference(f"Envoy does not support %{match[1]}% in access logs, for which Envoy uses %{similar}%"))
         return _rename_operator(match)
 
     return OPERATOR.sub(translate, text)

@@ -276,7 +276,7 @@ _IGNORED_UPGRADES: Final = [{"prefix": name, "ignore_case": True} for name in ("
 
 def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, context: TranslationContext) -> Json:
     """The last filter of a chain for HTTP."""
-    check_manager(manager, context.omit)
+    check_manager(manager, context.report)
     tables = _tables(manager, context)
     opens_tunnels = manager.route_by_port and context.limits.connect
     upgrades = [*manager.upgrades, *(["CONNECT"] if opens_tunnels else [])]
@@ -286,7 +286,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         "rds": {"config_source": context.sockets.source("rds", routes), "route_config_name": routes},
         "http_filters": [
             *([restore_application_headers()] if outbound else []),
-            *http_filters(manager.filters, tables, context.omit, origin=chain.origin, by_table=True),
+            *http_filters(manager.filters, tables, context.report, origin=chain.origin, by_table=True),
             *([] if chain.direction is Direction.INBOUND else route_authorizer_filters()),
             *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
             *session_filters(tables),
@@ -319,9 +319,9 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
     }
     settings |= non_empty(
         tracing=tracing(
-            manager.filters, context.omit, node=context.node, node_id=context.node_id, environment=context.environment
+            manager.filters, context.report, node=context.node, node_id=context.node_id, environment=context.environment
         ),
-        local_reply_config=local_reply_config(manager.filters, context.omit),
+        local_reply_config=local_reply_config(manager.filters, context.report),
     )
     settings["access_log"] = [*context.request_logs.get(chain.direction, ())]
     return extension("envoy.filters.network.http_connection_manager", KIND, **settings)

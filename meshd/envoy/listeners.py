@@ -213,7 +213,7 @@ def tcp_filters(
     settings: Json = {
         "stat_prefix": chain_context.name,
         "max_connect_attempts": MAX_CONNECT_ATTEMPTS,
-        **upstream_connect_options(guards, context.omit),
+        **upstream_connect_options(guards, context.report),
     }
     weighted = [(cluster, weight) for cluster, weight in tcp.clusters if weight]
     if len(weighted) == 1:
@@ -260,10 +260,10 @@ def listener(spec: Listener, host: str, port: int, context: TranslationContext) 
     Raises:
         ConfigError: Envoy does not support a security feature of the listener.
     """
-    check_listener(spec, context.omit)
+    check_listener(spec, context.report)
     matched = matched_chains(spec, port, context.clusters)
     if any(each.replaces_tcp for each in matched):
-        context.omit(ONLY_HTTP)
+        context.report(ONLY_HTTP)
     result: Json = {
         "name": spec.name,
         "address": address(host or spec.host, port or spec.port, ipv6=context.ipv6),

@@ -11,10 +11,11 @@ from typing import Final
 
 import attrs
 
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.formats import formatters, log_format
 from meshd.envoy.grpc import grpc_service
 from meshd.envoy.unsupported import check_log
-from meshd.envoy.values import Json, ReportOmission, extension, non_empty
+from meshd.envoy.values import Json, extension, non_empty
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import LogCollector, LogForm, LogTarget, Telemetry
 from meshd.telemetry.logs.formatter import json_shape
@@ -34,29 +35,29 @@ class LogOutput:
     json_format: Mapping[str, str]
 
 
-def access_loggers(telemetry: Telemetry, defaults: LogOutput, omit: ReportOmission) -> dict[Direction, list[Json]]:
+def access_loggers(telemetry: Telemetry, defaults: LogOutput, report: ReportDifference) -> dict[Direction, list[Json]]:
     """The access loggers of each direction's listeners.
 
     Raises:
         ConfigError: A JSON format is invalid.
     """
     if telemetry.mixer is not None:
-        omit("the metrics, log lines and reports of rules of Istio 1.4's Mixer")
+        report(Difference("Envoy does not support the metrics, log lines and reports of rules of Istio 1.4's Mixer"))
     if not telemetry.access_log.enabled:
         return {}
     targets = telemetry.access_logs
     if targets is None:
-        default = [*_logger(LogTarget(), telemetry, defaults, omit)]
+        default = [*_logger(LogTarget(), telemetry, defaults, report)]
         return dict.fromkeys(Direction, default)
-    client = [result for each in targets.client for result in _logger(each, telemetry, defaults, omit)]
-    server = [result for each in targets.server for result in _logger(each, telemetry, defaults, omit)]
+    client = [result for each in targets.client for result in _logger(each, telemetry, defaults, report)]
+    server = [result for each in targets.server for result in _logger(each, telemetry, defaults, report)]
     return {Direction.INBOUND: server, Direction.OUTBOUND: client, Direction.GATEWAY: client}
 
 
-def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogOutput, omit: ReportOmission) -> Iterator[Json]:
-    check_log(target, omit)
+def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogOutput, report: ReportDifference) -> Iterator[Json]:
+    check_log(target, report)
     if target.collector is not None:
-        result = _collector_logger(target.collector, target.layout, omit)
+        result = _collector_logger(target.collector, target.layout, report)
     else:
         path = target.path or defaults.path
         if not path:
@@ -64,7 +65,7 @@ def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogOutput, omit: 
         default = telemetry.access_log
         encoding = target.encoding or default.encoding
         layout = target.layout if target.encoding else default.layout or default.format
-        form = _format(encoding, layout, defaults, omit) | {"omit_empty_values": target.omit_empty}
+        form = _format(encoding, layout, defaults, report) | {"omit_empty_values": target.omit_empty}
         if path in {"-", "/dev/stdout"}:
             result = extension("envoy.access_loggers.stdout", f"{KINDS}.stream.v3.StdoutAccessLog", log_format=form)
         else:
@@ -78,9 +79,9 @@ def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogOutput, omit: 
     yield result
 
 
-def _format(encoding: str, layout: str, defaults: LogOutput, omit: ReportOmission) -> Json:
+def _format(encoding: str, layout: str, defaults: LogOutput, report: ReportDifference) -> Json:
     """A ``SubstitutionFormatString``."""
-    layout = log_format(layout, omit)
+    layout = log_format(layout, report)
     result: Json
     if encoding == "JSON":
         result = {"json_format": json_shape(layout) if layout else dict(defaults.json_format)}
@@ -90,12 +91,15 @@ def _format(encoding: str, layout: str, defaults: LogOutput, omit: ReportOmissio
     return result | non_empty(formatters=formatters(layout))
 
 
-def _collector_logger(collector: LogCollector, layout: str, omit: ReportOmission) -> Json:
+def _collector_logger(collector: LogCollector, layout: str, report: ReportDifference) -> Json:
     service = grpc_service(collector.cluster, collector.host, COLLECTOR_TIMEOUT)
     common = {"log_name": collector.log_name, "grpc_service": service, "transport_api_version": "V3"}
     if collector.form is LogForm.OTLP:
         kind = f"{KINDS}.open_telemetry.v3.OpenTelemetryAccessLogConfig"
-        body, labels = log_format(layout, omit), [(name, log_format(value, omit)) for name, value in collector.labels]
+        body, labels = (
+            log_format(layout, report),
+            [(name, log_format(value, report)) for name, value in collector.labels],
+        )
         attributes = [{"key": name, "value": {"string_value": value}} for name, value in labels]
         settings: Json = {"common_config": common, "attributes": {"values": attributes}}
         settings |= non_empty(

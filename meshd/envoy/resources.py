@@ -11,12 +11,14 @@ import attrs
 
 from meshd.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
 from meshd.envoy.context import TranslationContext
+from meshd.envoy.differences import Difference
 from meshd.envoy.endpoints import encode_load_assignment, load_assignment
 from meshd.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
 from meshd.envoy.grpc import extra_clusters
 from meshd.envoy.http import identity_header_options
 from meshd.envoy.listeners import address, addressed_listeners, listener
 from meshd.envoy.networks import gateway_cluster, network_listener
+from meshd.envoy.references import secret_references
 from meshd.envoy.routes.tables import Routing, routing
 from meshd.envoy.stats import add_endpoint_identities
 from meshd.envoy.values import Json, typed
@@ -60,6 +62,8 @@ class Resources:
     clusters: Mapping[str, bytes]
     """The clusters by name. While a new configuration replaces an old one, both are included."""
     others: Mapping[Key, Resource]
+    secrets: frozenset[str] = frozenset()
+    """The secrets that these resources refer to, without the generations in their names."""
 
 
 def discovery_response(kind: str, resources: Iterable[bytes]) -> Resource:
@@ -82,6 +86,14 @@ class EndpointIdentity:
     peer: Peer
     mutual: bool
     """Whether the proxy uses the mesh's mutual TLS for it."""
+
+
+@attrs.frozen
+class _TranslatedCluster:
+    body: bytes
+    dns_cache: Json | None
+    secrets: frozenset[str]
+    differences: tuple[Difference, ...]
 
 
 class Translator:
@@ -111,11 +123,16 @@ class Translator:
         clusters: dict[str, bytes] = {}
         others: dict[Key, Resource] = {}
         dns_caches: dict[str, Json] = {}
+        secrets: set[str] = set()
         self._update_networks(snapshot)
         for each, group in (*all_clusters(snapshot), *map(gateway_cluster, self._networks)):
-            clusters[each.name], dns_cache = self._cluster(each, group, context)
-            if dns_cache is not None:
-                dns_caches[each.name] = dns_cache
+            translated = self._cluster(each, group, context)
+            clusters[each.name] = translated.body
+            secrets |= translated.secrets
+            for difference in translated.differences:
+                context.report(difference)
+            if translated.dns_cache is not None:
+                dns_caches[each.name] = translated.dns_cache
             if group is not None and uses_eds(each, group):
                 others["endpoints", each.name] = self._endpoints(each, group)
         context = attrs.evolve(context, caches=dns_caches)
@@ -125,12 +142,13 @@ class Translator:
             listeners = [each | additional if each["name"] == VIRTUAL_OUTBOUND else each for each in listeners]
         listeners += map(network_listener, self._networks)
         others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in listeners))
+        secrets |= secret_references(others[LISTENERS].body)
         chains = _chains_by_table(snapshot) if context.peers.withdrawals else {}
         for name, routes in _routings(snapshot, addresses, context).items():
             configuration = with_refusals(routes.make(context), chains.get(routes.http.route_table, ()), context.peers)
             others["routes", name] = discovery_response("routes", [encode_resource("routes", configuration)])
         self._previous = self._current
-        return Resources(snapshot.version, clusters, others)
+        return Resources(snapshot.version, clusters, others, context.peers.without_generations(secrets))
 
     def _update_networks(self, snapshot: Snapshot) -> None:
         """The latest unused networks stay, because the removal of their listeners would end open connections."""
@@ -139,17 +157,17 @@ class Translator:
         unused = [each for each in self._networks if each not in used]
         self._networks = [*used, *unused[:MAX_UNUSED_NETWORKS]]
 
-    def _cluster(
-        self, spec: Cluster, group: EndpointGroup | None, context: TranslationContext
-    ) -> tuple[bytes, Json | None]:
-        def make() -> tuple[bytes, Json | None]:
-            result = cluster(spec, group, context.sockets, context.omit, context.peers)
+    def _cluster(self, spec: Cluster, group: EndpointGroup | None, context: TranslationContext) -> _TranslatedCluster:
+        def make() -> _TranslatedCluster:
+            differences: list[Difference] = []
+            result = cluster(spec, group, context.sockets, differences.append, context.peers)
             result["typed_extension_protocol_options"][HTTP_OPTIONS] |= identity_header_options(
                 spec, group, context.node
             )
             if "load_assignment" in result and group is not None:
                 result["load_assignment"] = self._with_identities(result["load_assignment"], spec, group)
-            return encode_resource("clusters", result), dns_cache_settings(result)
+            body = encode_resource("clusters", result)
+            return _TranslatedCluster(body, dns_cache_settings(result), secret_references(body), tuple(differences))
 
         return self._cached(("clusters", spec.name), (spec, group, context.peers, context.node), make)
 

@@ -58,6 +58,11 @@ class AcceptedIdentities:
         withdrawal = self.withdrawals.get(name)
         return name if withdrawal is None else f"{name}#{withdrawal.generation}"
 
+    def without_generations(self, names: Iterable[str]) -> frozenset[str]:
+        """The secrets for which ``secret_name`` gives these names."""
+        plain_names = {self.secret_name(name): name for name in self.withdrawals}
+        return frozenset(plain_names.get(name, name) for name in names)
+
 
 def revoked_certificate_filters(peers: AcceptedIdentities) -> list[Json]:
     """Network filters before all others of a chain with mesh TLS: they close connections with revoked certificates.

@@ -109,18 +109,6 @@ def names_of_mesh(snapshot: Snapshot) -> tuple[str, ...]:
     return tuple(dict.fromkeys((snapshot.trust_domain, *domains)))
 
 
-def secrets_of(snapshot: Snapshot) -> frozenset[str]:
-    """Every secret that Envoy needs for a snapshot."""
-    names = {WORKLOAD, MESH_ROOTS}
-    for cluster in snapshot.clusters:
-        if cluster.tls is not None:
-            names |= {certificate_of_client(cluster.tls), roots_of_servers(cluster.tls)}
-    for tls in (chain.tls for listener in snapshot.listeners for chain in listener.every_chain):
-        if tls is not None:
-            names |= {tls.certificate, *tls.certificates, roots_of_clients(tls)}
-    return frozenset(names - {""})
-
-
 # The content of secrets.
 
 
@@ -132,7 +120,7 @@ def secret(
     trust_domains: Iterable[str] = (),
     system_trust: Callable[[], TrustMaterial] = TrustMaterial,
 ) -> Json | None:
-    """One secret of ``secrets_of``; None if it is not available yet.
+    """One secret of ``Resources.secrets``; None if it is not available yet.
 
     Envoy then opens no connection that needs it.
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.formats import escape_format, value_format
 from meshd.envoy.grpc import grpc_service
-from meshd.envoy.values import Json, ReportOmission, duration, extension, header_option, non_empty
+from meshd.envoy.values import Json, duration, extension, header_option, non_empty
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.filters import FilterSpec
@@ -22,7 +23,7 @@ _PATHS: Final = {Form.OTLP_HTTP: encoding.OTLP_PATH, Form.ZIPKIN: encoding.ZIPKI
 
 def tracing(
     filters: Iterable[FilterSpec],
-    omit: ReportOmission,
+    report: ReportDifference,
     *,
     node: Peer = Peer(),
     node_id: str = "",
@@ -39,14 +40,16 @@ def tracing(
         "random_sampling": {"value": percent},
         "overall_sampling": {"value": 100.0},
         "max_path_tag_length": spec.longest_path,
-        "custom_tags": sorted(_tags(spec, omit, node, node_id), key=lambda each: each["tag"]),
+        "custom_tags": sorted(_tags(spec, report, node, node_id), key=lambda each: each["tag"]),
         "spawn_upstream_span": spec.tries,
-        "provider": _provider(spec, omit, resource_of(spec, node, environment, node_id), environment),
+        "provider": _provider(spec, report, resource_of(spec, node, environment, node_id), environment),
     }
     return result | non_empty(operation=escape_format(spec.operation), no_context_propagation=not spec.propagates)
 
 
-def _provider(spec: Tracing, omit: ReportOmission, resource: dict[str, str], environment: Mapping[str, str]) -> Json:
+def _provider(
+    spec: Tracing, report: ReportDifference, resource: dict[str, str], environment: Mapping[str, str]
+) -> Json:
     collector = spec.collector
     name = resource.pop("service.name")
     from_environment = (
@@ -55,7 +58,7 @@ def _provider(spec: Tracing, omit: ReportOmission, resource: dict[str, str], env
     headers = {header: value for header, value in (*collector.headers, *from_environment) if value}
     if collector.form is Form.ZIPKIN:
         if spec.service or spec.naming is not Naming.APP_AND_NAMESPACE:
-            omit("a tracingServiceName for Zipkin other than APP_AND_NAMESPACE")
+            report(Difference("Envoy does not support a tracingServiceName for Zipkin other than APP_AND_NAMESPACE"))
         both = spec.propagation is Propagation.B3_AND_W3C
         return extension(
             "envoy.tracers.zipkin",
@@ -70,7 +73,11 @@ def _provider(spec: Tracing, omit: ReportOmission, resource: dict[str, str], env
     if collector.form is Form.OTLP_GRPC:
         service = grpc_service(collector.cluster, collector.host, collector.timeout or TIMEOUT)
         if any("%" in value for value in headers.values()):
-            omit("% in the headers for a trace collector with gRPC: use OTLP over HTTP")
+            report(
+                Difference(
+                    "Envoy does not support % in the headers for a trace collector with gRPC: use OTLP over HTTP"
+                )
+            )
         service["initial_metadata"] = [{"key": key, "value": value} for key, value in headers.items()]
         settings["grpc_service"] = service
     else:
@@ -88,7 +95,7 @@ def _http_service(collector: Collector, headers: Mapping[str, str]) -> Json:
     return non_empty(http_uri=http_uri, request_headers_to_add=edits)
 
 
-def _tags(spec: Tracing, omit: ReportOmission, node: Peer, node_id: str) -> Iterator[Json]:
+def _tags(spec: Tracing, report: ReportDifference, node: Peer, node_id: str) -> Iterator[Json]:
     """Istio's tags, and those of users."""
     if node_id and all(each.name != "node_id" for each in spec.tags):
         # Envoy's own ID is set at its start, when the address and the tracing settings may still change.
@@ -104,7 +111,7 @@ def _tags(spec: Tracing, omit: ReportOmission, node: Peer, node_id: str) -> Iter
             try:
                 yield _tag(each)
             except ConfigError as error:
-                omit(f"the trace tag {each.name}: {error}")
+                report(Difference(f"Envoy does not support the trace tag {each.name}: {error}"))
 
 
 def _tag(tag: Tag) -> Json:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshd.envoy.values import ReportOmission
+from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import ExternalAuthorization, TokenRule
@@ -18,8 +18,11 @@ from meshd.protocol.snapshot.listener import HttpManager, Listener
 from meshd.protocol.snapshot.root import LogTarget
 from meshd.protocol.snapshot.route import Forward, Route
 
-_PATCHES: Final = "settings of EnvoyFilters in a configuration that was compiled for a proxy without Envoy"
-_NGINX: Final = "settings of ingress-nginx"
+_PATCHES: Final = Difference(
+    "Envoy ignores settings of EnvoyFilters in a configuration that was compiled for a proxy without Envoy",
+    "connect this proxy to its control plane",
+)
+_NGINX: Final = Difference("Envoy ignores the settings of ingress-nginx")
 
 
 def foreign_setting_error(what: str, origin: str) -> ConfigError:
@@ -31,7 +34,7 @@ def foreign_setting_error(what: str, origin: str) -> ConfigError:
     )
 
 
-def check_listener(listener: Listener, omit: ReportOmission) -> None:
+def check_listener(listener: Listener, report: ReportDifference) -> None:
     """Report the fields of a listener.
 
     Raises:
@@ -41,18 +44,18 @@ def check_listener(listener: Listener, omit: ReportOmission) -> None:
     if any(each.http is not None and each.http.shares_hosts and each.match.server_names for each in listener.chains):
         raise ConfigError("Envoy does not support the Ingresses of ingress-nginx: start this gateway without --envoy")
     if listener.keepalive is not None or listener.proxy_protocol_optional:
-        omit(_PATCHES)
+        report(_PATCHES)
 
 
-def check_manager(manager: HttpManager, omit: ReportOmission) -> None:
+def check_manager(manager: HttpManager, report: ReportDifference) -> None:
     """Report the fields of a chain for HTTP."""
     if manager.buffer_limit or manager.keeps_request_id or manager.sets_server:
-        omit(_PATCHES)
+        report(_PATCHES)
     if manager.records_headers or manager.shares_hosts or manager.body_timeout:
-        omit(_NGINX)
+        report(_NGINX)
 
 
-def check_route(route: Route, omit: ReportOmission) -> None:
+def check_route(route: Route, report: ReportDifference) -> None:
     """Report the fields of a route.
 
     Raises:
@@ -66,31 +69,48 @@ def check_route(route: Route, omit: ReportOmission) -> None:
             origin=route.origin.resource,
         )
     if route.upgrades or route.operation or route.sampling:
-        omit(_PATCHES)
+        report(_PATCHES)
     forward = route.action
     if not isinstance(forward, Forward):
         return
     if route.any_upgrade or forward.fallback is not None or (forward.retry is not None and forward.retry.read_timeout):
-        omit(_NGINX)
+        report(_NGINX)
     if forward.retry is not None and forward.retry.min_interval:
-        omit("a minimum pause before retries: Envoy uses the backoff of an HTTPRoute as the first maximum")
+        report(
+            Difference(
+                "Envoy may retry sooner than the backoff of an HTTPRoute",
+                f"remove backoff, or {WITHOUT_ENVOY}",
+                route.origin.resource,
+            )
+        )
     session = forward.session
     if session is not None and session.cookie and session.lifetime and not session.permanent:
-        omit("a session cookie with a lifetime that ends with the browser: the browser keeps it for its lifetime")
+        report(
+            Difference(
+                "Envoy's session cookie stays for its lifetime, even if the browser is closed",
+                "remove absoluteTimeout, or set lifetimeType to Permanent",
+                route.origin.resource,
+            )
+        )
 
 
-def check_cluster(cluster: Cluster, omit: ReportOmission) -> None:
+def check_cluster(cluster: Cluster, report: ReportDifference) -> None:
     """Report the fields of a cluster."""
     if cluster.proxy_header_in_mtls or cluster.max_response_head:
-        omit(_NGINX)
+        report(_NGINX)
 
 
-def check_log(target: LogTarget, omit: ReportOmission) -> None:
+def check_log(target: LogTarget, report: ReportDifference) -> None:
     """Report the fields of an access log."""
     if target.chains:
-        omit(_PATCHES)
+        report(_PATCHES)
     if target.collector is not None and target.collector.own_ports:
-        omit("a log collector that does not get the log of its own requests: disable the access log of its workload")
+        report(
+            Difference(
+                "Envoy sends a log collector the log of its own requests, which causes more requests",
+                "disable the access log of the collector's workload",
+            )
+        )
 
 
 def check_authorizer(spec: ExternalAuthorization) -> None:

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Any, Final
 
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, Percent, StringMatch
 
 Json = dict[str, Any]
-ReportOmission = Callable[[str], None]
-"""Called with the name of an unsupported feature that does not affect security: "statistics of single routes"."""
 
 _PLAIN: Final = {MatchKind.EXACT: "exact", MatchKind.PREFIX: "prefix", MatchKind.SUFFIX: "suffix"}
 

@@ -206,10 +206,10 @@ def outcome(snapshot):
         addresses = {each.name: Address(HOST, 8080) for each in snapshot.listeners if each.bound}
         result = translator.translate(snapshot, addresses, None)
         if snapshot.envoy is not None:
-            result = apply_patches(result, snapshot, translator.log_unsupported, {}, {})
+            result = apply_patches(result, snapshot, translator.report, {}, {})
     except Exception as error:  # noqa: BLE001 - a generated value may be one that the compiler never writes
         return error
-    return result, translator._unsupported
+    return result, translator.differences
 
 
 def members(hint):

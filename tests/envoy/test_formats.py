@@ -36,10 +36,10 @@ def test_the_query_of_another_header_is_refused() -> None:
 
 
 def test_logs() -> None:
-    left: list[str] = []
+    left = []
     made = log_format('{"a": "%MESHD_REASON:9%", "b": "%REQ_WITHOUT_QUERY(referer)% %VIRTUAL_HOST_NAME%"}', left.append)
     assert made == f'{{"a": "%RESPONSE_CODE_DETAILS:9%", "b": "%REQ_WITHOUT_QUERY(referer)% {HOST}"}}'
-    assert left == ["%MESHD_REASON% in access logs, for which Envoy uses %RESPONSE_CODE_DETAILS%"]
+    assert ["%MESHD_REASON%" in difference.problem for difference in left] == [True]
     assert [each["name"] for each in formatters(made, "%CEL(request.path)%")] == [
         "envoy.formatter.req_without_query",
         "envoy.formatter.cel",

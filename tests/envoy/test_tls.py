@@ -20,7 +20,6 @@ from meshd.envoy.tls import (
     mesh_client_socket,
     names_of_mesh,
     secret,
-    secrets_of,
     trust_source,
     web_client_socket,
 )
@@ -31,6 +30,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.envoy import access, policy
 from tests.support.builders.pki import REVIEWS, make_ca, make_crl
+from tests.support.servers.envoy import translated
 
 CA = make_ca()
 IDENTITY = CA.issue(REVIEWS)
@@ -49,13 +49,14 @@ def test_every_secret_that_is_named_is_known() -> None:
     clients = DownstreamTls("kubernetes://web", "kubernetes://web-cacert", revocations="kubernetes://web-cacert")
     chains = (FilterChain("a", tls=clients), FilterChain("b", tls=DownstreamTls("kubernetes://web", "", False)))
     snapshot = Snapshot(
-        listeners=(Listener("a", 80, Direction.GATEWAY, chains),),
+        listeners=tuple(Listener(chain.name, 80, Direction.GATEWAY, (chain,)) for chain in chains),
         clusters=(
+            Cluster("mesh", tls=UpstreamTls(TlsMode.ISTIO_MUTUAL)),
             Cluster("a", tls=UpstreamTls(TlsMode.MUTUAL, client_certificate="/c", private_key="/k", revocations="/l")),
             Cluster("b", tls=UpstreamTls(TlsMode.SIMPLE, validation="kubernetes://web-cacert")),
         ),
     )
-    names = secrets_of(snapshot)
+    names = translated(snapshot, "/run").secrets
     found = {name: secret(name, IDENTITY, HELD, system_trust=lambda: TrustMaterial(SYSTEM_ROOT)) for name in names}
     shown = {name: each["tls_certificate"] for name, each in found.items() if each and "tls_certificate" in each}
     judged = {name: each["validation_context"] for name, each in found.items() if each and "validation_context" in each}
@@ -119,7 +120,7 @@ def test_a_gateway_with_a_certificate_of_its_own_takes_the_mesh_s_clients() -> N
     snapshot = Snapshot(
         listeners=(Listener("a", 80, Direction.GATEWAY, (FilterChain("a", tls=DownstreamTls("kubernetes://web")),)),)
     )
-    (name,) = secrets_of(snapshot) - {"default", "ROOTCA", "kubernetes://web"}
+    (name,) = translated(snapshot, "/run").secrets - {"default", "ROOTCA", "kubernetes://web"}
     made = secret(name, attrs.evolve(IDENTITY, foreign_pem="# spiffe://other.example\nX"), HELD)
     assert made is not None
     assert made["validation_context"] == {"trusted_ca": {"inline_string": ROOT}}, "and nobody else's"
@@ -253,10 +254,10 @@ def test_the_list_of_a_parent_is_never_ignored():
 
 def test_only_tls_that_verifies_needs_roots():
     servers = (DownstreamTls("a", "", False, trust_domains=("b",)), DownstreamTls("a", "ca", False, trust_anyone=True))
-    listener = Listener("a", 80, Direction.GATEWAY, tuple(FilterChain("a", tls=each) for each in (*servers, None)))
+    listeners = tuple(Listener("a", 80, Direction.GATEWAY, (FilterChain("a", tls=tls),)) for tls in (*servers, None))
     clusters = (Cluster("a"), Cluster("b", tls=UpstreamTls(TlsMode.DISABLE, trust_domains=("a",))))
-    snapshot = Snapshot(listeners=(listener,), clusters=clusters)
-    assert (secrets_of(snapshot), names_of_mesh(snapshot)[1:]) == ({"a", "default", "ROOTCA"}, ("a", "b"))
+    snapshot = Snapshot(listeners=listeners, clusters=clusters)
+    assert (translated(snapshot, "/run").secrets, names_of_mesh(snapshot)[1:]) == ({"a"}, ("a", "b"))
     assert ["validation_context" in repr(downstream_socket(each, SOCKETS)) for each in servers] == [False, True]
 
 

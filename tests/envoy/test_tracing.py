@@ -11,7 +11,7 @@ from meshd.envoy.tracing import tracing
 from meshd.envoy.values import Json
 from meshd.protocol.snapshot.cluster import Cluster, Peer
 from meshd.protocol.snapshot.tracing import Collector, Form, Naming, Propagation, Tag, TagKind, Tracing
-from tests.support.servers.envoy import fail_if_omitted
+from tests.support.servers.envoy import fail_on_difference
 
 NODE = Peer("web-1", "shop", "web", canonical_service="web")
 
@@ -20,13 +20,13 @@ def made(form: Form, environment: dict[str, str] | None = None, **more: Any) -> 
     collector = Collector(
         form, "c", "tell.me:80", headers=(("x-a", "1"),), headers_from_environment=(("x-key", "KEY"),)
     )
-    found = tracing((Tracing("p", collector, **more),), fail_if_omitted, node=NODE, environment=environment or {})
+    found = tracing((Tracing("p", collector, **more),), fail_on_difference, node=NODE, environment=environment or {})
     assert found is not None
     return found
 
 
 def test_who_does_not_trace_has_nothing() -> None:
-    assert tracing((), fail_if_omitted) is None
+    assert tracing((), fail_on_difference) is None
 
 
 @pytest.mark.parametrize(("form", "path"), [(Form.ZIPKIN, "/api/v2/spans"), (Form.OTLP_HTTP, "/v1/traces")])
@@ -39,7 +39,7 @@ def test_collectors_are_told_by_http(form: Form, path: str) -> None:
 
 def test_collectors_are_told_by_grpc() -> None:
     specification = Tracing("p", Collector(Form.OTLP_GRPC, "c", "tell.me"))
-    found = tracing((specification,), fail_if_omitted, node=NODE)
+    found = tracing((specification,), fail_on_difference, node=NODE)
     assert found is not None
     settings = found["provider"]["typed_config"]
     [(cluster, _)] = extra_clusters((specification,), {"c": Cluster("c")}, {})
@@ -63,7 +63,7 @@ def test_tags() -> None:
 
 
 def test_zipkin_goes_by_what_the_proxy_is_called() -> None:
-    omitted: list[str] = []
+    omitted = []
     specification = Tracing("p", Collector(Form.ZIPKIN, "c", "z"), naming=Naming.CANONICAL, propagation=Propagation.B3)
     assert tracing((specification,), omitted.append, node=NODE)
     assert len(omitted) == 1

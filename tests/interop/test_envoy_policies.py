@@ -35,7 +35,7 @@ from tests.support.builders.envoy import (
 from tests.support.builders.exchanges import connection
 from tests.support.builders.pki import TestCa, load_identity
 from tests.support.builders.resources import resource
-from tests.support.servers.envoy import fail_if_omitted, read_response, real_envoy
+from tests.support.servers.envoy import fail_on_difference, read_response, real_envoy
 
 pytestmark = pytest.mark.slow
 
@@ -177,7 +177,7 @@ def test_requests_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[Clie
     made = [authorization(rng, tcp=False) for _ in range(100)]
     listeners = []
     for number, (_, each) in enumerate(made):
-        filters = [*http_filters((each,), (), fail_if_omitted, origin=ConnectionOrigin(port=PORT)), ROUTER]
+        filters = [*http_filters((each,), (), fail_on_difference, origin=ConnectionOrigin(port=PORT)), ROUTER]
         listeners.append(secured(http_listener(str(number), ANSWER, http_filters=filters), ca))
     verdicts = set()
     with real_envoy(tmp_path, {"listeners": listeners}) as ports:

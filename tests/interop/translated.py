@@ -19,7 +19,7 @@ from meshd.envoy.clusters import cluster, uses_eds
 from meshd.envoy.context import EnvoySockets
 from meshd.envoy.endpoints import load_assignment, request_filters, workload_metadata_match
 from meshd.envoy.sans import revoked_certificate_filters
-from meshd.envoy.tls import accepted_identities, downstream_socket, opaque_alpn, secret, secrets_of
+from meshd.envoy.tls import accepted_identities, downstream_socket, opaque_alpn, secret
 from meshd.envoy.values import Json, typed
 from meshd.errors import IdentityError
 from meshd.protocol.snapshot.cluster import Cluster
@@ -27,7 +27,7 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listene
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.envoy import ROUTER, http_listener, tcp_listener
-from tests.support.servers.envoy import real_envoy
+from tests.support.servers.envoy import real_envoy, translated
 
 
 class Files(EnvoySockets):
@@ -53,7 +53,7 @@ def clusters_of(
 ) -> list[Json]:
     """Every cluster of a snapshot, with its secrets written."""
     places, groups = Files(str(folder)), {each.cluster: each for each in snapshot.endpoints}
-    for name in secrets_of(snapshot):
+    for name in translated(snapshot, str(folder)).secrets:
         try:
             found = secret(name, identity, FileSecrets(held or {}), system_trust=system_trust)
         except IdentityError:
@@ -101,8 +101,8 @@ def serving(
     held: Mapping[str, SecretMaterial] | None = None,
 ) -> Iterator[dict[str, int]]:
     """An Envoy that ends TLS in several ways, each at a port of its name, and leads to the first cluster."""
-    chains = tuple(FilterChain(name, tls=tls) for name, tls in ways.items())
-    snapshot = attrs.evolve(snapshot, listeners=(Listener("all", 0, Direction.INBOUND, chains),))
+    servers = tuple(Listener(name, 0, Direction.INBOUND, (FilterChain(name, tls=tls),)) for name, tls in ways.items())
+    snapshot = attrs.evolve(snapshot, listeners=servers)
     made = clusters_of(snapshot, folder, identity, held)
     listeners: list[dict[str, Any]] = []
     peers = accepted_identities(identity)

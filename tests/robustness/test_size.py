@@ -74,8 +74,8 @@ async def lines_of_a_start(nursery, name, count):
         snapshot = decode(sent.manifest, sent.parts.__getitem__)
         proxy.apply(snapshot)
         translator = SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "")
-        translator.translate(snapshot, proxy.engine.addresses, None, isolate=True)
-        SecretTranslator().translate(snapshot, None, {})
+        resources = translator.translate(snapshot, proxy.engine.addresses, None, isolate=True)
+        SecretTranslator().translate(resources.secrets, None, {})
     assert not (translator.isolation.errors and name.startswith("certificates-")), "Envoy supports these kinds"
     assert snapshot.listeners
     return lines

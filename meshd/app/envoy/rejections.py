@@ -77,7 +77,7 @@ class RejectionSearch:
 
     async def _judge_routes(self, routes: Sequence[Route]) -> str:
         table = RouteTable("routes", (VirtualHost("all", ("*",), tuple(routes)),))
-        configuration = route_configuration(table, self.context.omit, hashing=self.context.hashing)
+        configuration = route_configuration(table, self.context.report, hashing=self.context.hashing)
         manager = extension("manager", _MANAGER, stat_prefix="routes", route_config=configuration)
         return await self._validate([], [{"filter_chains": [{"filters": [manager]}]}])
 

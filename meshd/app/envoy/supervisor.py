@@ -51,6 +51,7 @@ from meshd.envoy.runtime.modules import load
 from meshd.envoy.runtime.patches import EnvoyPatcher
 from meshd.envoy.runtime.process import EnvoyManager
 from meshd.envoy.runtime.serving import EnvoyServing
+from meshd.envoy.tls import names_of_mesh
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.net.address import Address
 from meshd.net.http.limits import HttpLimits
@@ -120,7 +121,7 @@ class EnvoyDataPlane:
         self._patcher = EnvoyPatcher(
             Path(self._sockets.folder),
             lambda module: load(module, client_context(deps)),
-            self._translator.log_unsupported,
+            self._translator.report,
             engine.deps.on_problem,
         )
         self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.translator.known)
@@ -180,7 +181,13 @@ class EnvoyDataPlane:
         assert snapshot is not None
         assert resources is not None
         running = self._isolation.apply(snapshot)
-        secrets = self._secrets.translate(running, self._identity, self._engine.deps.tls.secrets, trio.current_time())
+        secrets = self._secrets.translate(
+            resources.secrets,
+            self._identity,
+            self._engine.deps.tls.secrets,
+            domains=names_of_mesh(running),
+            now=trio.current_time(),
+        )
         if self._translator.withdrawals != self._secrets.withdrawals:
             self._translator.withdrawals = self._secrets.withdrawals
             resources = self._unpatched = self._translate(snapshot, self._engine.addresses)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cache
 
 import attrs
@@ -15,6 +15,7 @@ from meshd.certs.tls.system import system_trust
 from meshd.certs.tls.trust import TrustMaterial
 from meshd.certs.x509.parser import decode_certificates, read_certificate
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
+from meshd.envoy.differences import Difference
 from meshd.envoy.filters.chain import table_filters
 from meshd.envoy.grpc import extra_clusters
 from meshd.envoy.listeners import listener
@@ -31,7 +32,7 @@ from meshd.envoy.routes.tables import route_configuration
 from meshd.envoy.runtime.binary import DRAIN_TIME
 from meshd.envoy.sans import AcceptedIdentities, Withdrawal
 from meshd.envoy.stats import connection_logger, request_logger
-from meshd.envoy.tls import accepted_identities, names_of_mesh, secret, secrets_of, trust_source
+from meshd.envoy.tls import accepted_identities, secret, trust_source
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address, is_ip_literal, is_wildcard_host
@@ -108,7 +109,7 @@ class SnapshotTranslator:
     isolation: Isolation = attrs.field(factory=Isolation, init=False)
     _rejected: dict[Part, str] = attrs.field(factory=dict, init=False)
     _peers: AcceptedIdentities = attrs.field(default=AcceptedIdentities(), init=False)
-    _unsupported: set[str] = attrs.field(factory=set, init=False)
+    differences: set[Difference] = attrs.field(factory=set, init=False)
     _last: tuple[tuple[object, ...], Resources] | None = attrs.field(default=None, init=False)
 
     def translate(
@@ -153,7 +154,7 @@ class SnapshotTranslator:
 
         def check_host(host: VirtualHost) -> None:
             check_rejected(*host.routes)
-            route_configuration(RouteTable("", (host,)), self.log_unsupported)
+            route_configuration(RouteTable("", (host,)), self.report)
 
         def check_cluster(cluster: Cluster) -> None:
             check_rejected((cluster, groups.get(cluster.name)))
@@ -190,10 +191,10 @@ class SnapshotTranslator:
 
     def context(self, snapshot: Snapshot) -> TranslationContext:
         """The parameters for the translation of a snapshot."""
-        logs = access_loggers(snapshot.telemetry, LogOutput(self.log, TEXT_FORMAT, JSON_FORMAT), self.log_unsupported)
+        logs = access_loggers(snapshot.telemetry, LogOutput(self.log, TEXT_FORMAT, JSON_FORMAT), self.report)
         return TranslationContext(
             sockets=self.sockets,
-            omit=self.log_unsupported,
+            report=self.report,
             tables={each.name: each for each in snapshot.route_tables},
             listeners=snapshot.listeners,
             clusters={each.name: each for each in snapshot.clusters},
@@ -213,7 +214,7 @@ class SnapshotTranslator:
         """The access loggers of each direction, with the logger that counts for the metrics."""
         counted = set(Direction) if telemetry.metrics else set()
         if telemetry.measures is not None:
-            self.log_unsupported("changes of metric tags by a Telemetry, and single disabled metrics")
+            self.report(Difference("Envoy ignores changes of metric tags by a Telemetry, and single disabled metrics"))
             counted -= {Direction.INBOUND} if telemetry.measures.server.disabled else set()
             counted -= {Direction.OUTBOUND, Direction.GATEWAY} if telemetry.measures.client.disabled else set()
         return {each: [*logs.get(each, ()), *([counter_of(each)] if each in counted else [])] for each in Direction}
@@ -222,16 +223,16 @@ class SnapshotTranslator:
         """The same object as long as its content does not change, because other caches depend on it."""
         accepted = attrs.evolve(accepted_identities(identity), withdrawals=self.withdrawals)
         if accepted.serials:
-            self.log_unsupported("bans of single certificates of servers: you can ban their identities instead")
+            self.report(Difference("Envoy still accepts servers with a banned certificate", "ban their identities too"))
         if accepted != self._peers:
             self._peers = accepted
         return self._peers
 
-    def log_unsupported(self, feature: str) -> None:
-        """Log a feature that is left out, once."""
-        if feature not in self._unsupported:
-            self._unsupported.add(feature)
-            logger.info("Envoy does not support: %s", feature)
+    def report(self, difference: Difference) -> None:
+        """Record a setting that has another effect with Envoy."""
+        if difference not in self.differences:
+            self.differences.add(difference)
+            logger.info("%s", difference)
 
 
 @attrs.define(eq=False)
@@ -253,13 +254,18 @@ class SecretTranslator:
         return any(materials.get(name) != material for name, material in self._files.items())
 
     def translate(
-        self, snapshot: Snapshot, identity: Identity | None, materials: Mapping[str, SecretMaterial], now: float = 0.0
+        self,
+        names: Collection[str],
+        identity: Identity | None,
+        materials: Mapping[str, SecretMaterial],
+        *,
+        domains: tuple[str, ...] = (),
+        now: float = 0.0,
     ) -> dict[Key, Resource]:
-        """The secrets of a snapshot, if they are available."""
+        """Those of these secrets that are available. ``domains``: the names of the mesh's own trust domain."""
         resources: dict[Key, Resource] = {}
-        domains, before, self._certificates = names_of_mesh(snapshot), self._certificates, {}
+        before, self._certificates = self._certificates, {}
         self._files = {}
-        names = secrets_of(snapshot)
         self._follow_trust(names, materials, now)
         peers = AcceptedIdentities(withdrawals=self.withdrawals)
         for name in names:

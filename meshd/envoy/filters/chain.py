@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters import aliases, ext_authz, jwt, rate_limits, rbac, scopes
 from meshd.envoy.filters.compressor import compressors
 from meshd.envoy.filters.rbac import ConnectionOrigin
@@ -21,7 +22,6 @@ from meshd.envoy.formats import header_mutations, request_mutations
 from meshd.envoy.values import (
     HEADER_MUTATION,
     Json,
-    ReportOmission,
     duration,
     extension,
     fraction,
@@ -265,7 +265,7 @@ NETWORK_WRITERS: Final[Mapping[type, Writer]] = {
 def http_filters(
     filters: Sequence[FilterSpec],
     tables: Sequence[RouteTable],
-    omit: ReportOmission,
+    report: ReportDifference,
     *,
     origin: ConnectionOrigin = ConnectionOrigin(),
     by_table: bool = False,
@@ -275,7 +275,7 @@ def http_filters(
     Args:
         filters: The chain's own filters.
         tables: The route tables of its requests. Every filter that any route configures must be in the chain.
-        omit: Called with each unsupported feature that does not affect security.
+        report: Called with each setting that has another effect with Envoy.
         origin: The known properties of its connections.
         by_table: Whether their route configuration contains the result of ``table_filters``.
 
@@ -283,11 +283,13 @@ def http_filters(
         ConfigError: Envoy does not support a security filter.
     """
     result = _translate(HTTP_WRITERS, filters, origin)
-    scopes.report_closed_scopes(filters, omit)
+    scopes.report_closed_scopes(filters, report)
     if any(isinstance(each, RateLimits) for each in filters):
-        omit(
-            "one common counter of RateLimits for requests on several "
-            f"ports{'' if by_table else ', or with and without TLS'}"
+        report(
+            Difference(
+                "Envoy does not support one common counter of RateLimits for requests on several "
+                f"ports{'' if by_table else ', or with and without TLS'}"
+            )
         )
         if by_table:
             result = [
@@ -307,7 +309,7 @@ def http_filters(
     return result + [each.without_settings for kind, each in PER_ROUTE_FILTERS.items() if kind in route_types]
 
 
-def route_filters(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
+def route_filters(filters: Sequence[FilterSpec], report: ReportDifference) -> Json:
     """The settings of a route's own filters in its ``typed_per_filter_config``, in addition to those for its sessions.
 
     Raises:
@@ -328,7 +330,11 @@ def route_filters(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
         if per_route is None or per_route.name in result:
             raise ConfigError(f"Envoy does not support {type(spec).__name__} for single routes")
         if isinstance(spec, Cors) and spec.allow_credentials and "*" in spec.expose_headers:
-            omit('exposeHeaders: ["*"] with allowCredentials: browsers need the names of the headers')
+            report(
+                Difference(
+                    'Envoy does not support exposeHeaders: ["*"] with allowCredentials: browsers need the names of the headers'
+                )
+            )
         result[per_route.name] = per_route.settings(spec)
     return result
 
@@ -354,7 +360,7 @@ def network_filters(filters: Sequence[FilterSpec], *, origin: ConnectionOrigin =
     return _translate(NETWORK_WRITERS, filters, attrs.evolve(origin, http=False, rewrites=False))
 
 
-def upstream_connect_options(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
+def upstream_connect_options(filters: Sequence[FilterSpec], report: ReportDifference) -> Json:
     """Fields of the ``tcp_proxy`` after ``network_filters``.
 
     Envoy checks policies when the client's first byte arrives. By then, a server that sends first would already have
@@ -362,7 +368,7 @@ def upstream_connect_options(filters: Sequence[FilterSpec], omit: ReportOmission
     """
     if not any(isinstance(each, ExternalAuthorization | AccessLists | Scoped) or _can_refuse(each) for each in filters):
         return {}
-    omit("connections to servers that send first, if a policy applies to them")
+    report(Difference("Envoy does not support connections to servers that send first, if a policy applies to them"))
     return {"upstream_connect_mode": "ON_DOWNSTREAM_DATA", "max_early_data_bytes": MAX_EARLY_DATA_SIZE}
 
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters.rbac import challenge_mappers
 from meshd.envoy.formats import escape_format
-from meshd.envoy.values import Json, ReportOmission, non_empty
+from meshd.envoy.values import Json, non_empty
 from meshd.protocol.snapshot.filters import Authorization, ErrorPage, FilterSpec, HeaderPolicies
 
 
-def local_reply_config(filters: Sequence[FilterSpec], omit: ReportOmission) -> Json:
+def local_reply_config(filters: Sequence[FilterSpec], report: ReportDifference) -> Json:
     """The ``local_reply_config`` of an HTTP connection manager; {} without such changes."""
     pages = [
         rule.error_page
@@ -20,8 +21,10 @@ def local_reply_config(filters: Sequence[FilterSpec], omit: ReportOmission) -> J
         if rule.error_page is not None
     ]
     if pages:
-        omit(
-            "errorPage of a HeaderPolicy for errors of other proxies, such as the sidecar of a service; and fixed responses with their own HTML"
+        report(
+            Difference(
+                "Envoy does not support errorPage of a HeaderPolicy for errors of other proxies, such as the sidecar of a service; and fixed responses with their own HTML"
+            )
         )
     challenges = (mapper for each in filters if isinstance(each, Authorization) for mapper in challenge_mappers(each))
     # Envoy uses the first mapper that matches, and the last rule applies.

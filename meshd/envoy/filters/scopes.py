@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters import rbac
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.rbac_matchers import ANY, PERMISSIONS, PRINCIPALS
-from meshd.envoy.values import Json, ReportOmission
+from meshd.envoy.values import Json
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.filters import AccessLists, FilterSpec, Scoped
 from meshd.protocol.snapshot.spellings import with_all_spellings
@@ -32,11 +33,13 @@ def scoped_filters(spec: Scoped, origin: ConnectionOrigin) -> list[Json]:
     return [rbac.rbac_filter(origin, rules={"action": "DENY", "policies": policies})]
 
 
-def report_closed_scopes(filters: Iterable[FilterSpec], omit: ReportOmission) -> None:
+def report_closed_scopes(filters: Iterable[FilterSpec], report: ReportDifference) -> None:
     """Name the resources whose traffic Envoy denies."""
     for each in filters:
         if isinstance(each, Scoped) and _list_filters(each, ConnectionOrigin()) is None:
-            omit(f"{', '.join(each.resources)} (all traffic in its scope is denied)")
+            for resource in each.resources:
+                problem = "Envoy cannot enforce it, and denies all traffic in its scope"
+                report(Difference(problem, resource=resource, refuses=True))
 
 
 def _list_filters(spec: Scoped, origin: ConnectionOrigin) -> list[Json] | None:

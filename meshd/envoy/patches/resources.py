@@ -10,6 +10,7 @@ from typing import Final
 import attrs
 
 from meshd.envoy.detection import ONLY_HTTP, detected_chain, patches_check_requests
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.listeners import MatchedFilterChain, addressed_listeners, matched_chains
 from meshd.envoy.patches import listeners, routes
 from meshd.envoy.patches.attempt import PatchAttempt
@@ -19,7 +20,7 @@ from meshd.envoy.patches.merge import get, messages
 from meshd.envoy.patches.places import TablePlace, chain_place, listener_place, ports_in_name
 from meshd.envoy.patches.upgrades import restrict_chain_upgrades, restrict_route_upgrades
 from meshd.envoy.resources import LISTENERS, Resource, Resources, discovery_response, encode_resource
-from meshd.envoy.values import Json, ReportOmission
+from meshd.envoy.values import Json
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -44,7 +45,7 @@ class PatchResult:
 def apply_patches(
     resources: Resources,
     snapshot: Snapshot,
-    omit: ReportOmission,
+    report: ReportDifference,
     downloads: Mapping[WasmModule, Download],
     rejected: Mapping[str, str],
 ) -> PatchResult:
@@ -53,7 +54,7 @@ def apply_patches(
     Args:
         resources: The translation of the snapshot.
         snapshot: The snapshot.
-        omit: Called for each patch without effect that does not affect security.
+        report: Called for each patch without effect that does not affect security.
         downloads: The Wasm modules.
         rejected: The resources whose patches Envoy has rejected, with the reasons.
     """
@@ -62,14 +63,15 @@ def apply_patches(
         patches, new_problems = complete_patches(snapshot.envoy.patches if snapshot.envoy else (), downloads, problems)
         if new_problems.keys() <= problems.keys():
             attempt = PatchAttempt(patches, problems)
-            result = _apply(resources, snapshot, attempt, omit)
+            result = _apply(resources, snapshot, attempt, report)
             for patch, anchor in attempt.without_anchor():
                 if patch.protects:
                     new_problems[patch.resource] = (
                         f"{patch.path} needs {anchor}, which does not exist: correct its match"
                     )
                 else:
-                    omit(f"{patch.path} of {patch.resource}: it needs {anchor}, which does not exist")
+                    problem = f"{patch.path} has no effect in Envoy, because it needs {anchor}, which does not exist"
+                    report(Difference(problem, "correct its match", patch.resource))
             if new_problems.keys() <= problems.keys():
                 return PatchResult(result, problems)
         # Other patches may need those that have failed.
@@ -81,7 +83,7 @@ def _content(resource: Resource) -> list[Json]:
     return resources
 
 
-def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit: ReportOmission) -> Resources:
+def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, report: ReportDifference) -> Resources:
     clusters = {each.name: each for each in snapshot.clusters}
     tables: dict[str, tuple[TablePlace, bool]] = {}
     result: list[Json] = []
@@ -95,7 +97,7 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
     for spec, listener in zip(translated, unpatched[: len(translated)], strict=True):
         place = listener_place(spec, translated)
         port = listener["address"]["socket_address"]["port_value"] if listener.get("bind_to_port", True) else 0
-        specs = _close_bypasses(listener, spec, matched_chains(spec, port, clusters), attempt, omit)
+        specs = _close_bypasses(listener, spec, matched_chains(spec, port, clusters), attempt, report)
         specs += [(spec.default_chain, 0)] if spec.default_chain is not None else []
         chains = []
         for chain, (chain_spec, policy_port) in zip(_chains(listener), specs, strict=True):
@@ -112,7 +114,7 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
     result += unpatched[len(translated) :]
     result += attempt.added("LISTENER", outbound)
     for chain in (chain for listener in result for chain in _chains(listener)):
-        restrict_chain_upgrades(chain, omit)
+        restrict_chain_upgrades(chain, report)
     others = {key: each for key, each in resources.others.items() if key[0] != "routes"}
     others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in result))
     # Envoy never requests the routes of a removed filter chain, so it would never confirm them.
@@ -121,16 +123,20 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, omit
         if name in used:
             (table,) = _content(resources.others["routes", name])
             routes.patch_table(table, table_place, attempt, explicit=explicit)
-            restrict_route_upgrades(table, omit)
+            restrict_route_upgrades(table, report)
             if explicit:
-                routes.close_bypasses(table, attempt, omit)
+                routes.close_bypasses(table, attempt, report)
             others["routes", name] = discovery_response("routes", [encode_resource("routes", table | {"name": name})])
     patched = patch_clusters(resources.clusters, snapshot.telemetry.served, outbound, attempt)
-    return Resources(resources.version, patched, others)
+    return attrs.evolve(resources, clusters=patched, others=others)
 
 
 def _close_bypasses(
-    listener: Json, spec: Listener, matched: Sequence[MatchedFilterChain], attempt: PatchAttempt, omit: ReportOmission
+    listener: Json,
+    spec: Listener,
+    matched: Sequence[MatchedFilterChain],
+    attempt: PatchAttempt,
+    report: ReportDifference,
 ) -> list[tuple[FilterChain, int]]:
     """Give the filters for HTTP to each TCP chain at which requests could avoid a patch. Returns the chains with their ports."""
     specs, chains = [(each.chain, each.port) for each in matched], messages(listener, "filter_chains")
@@ -140,7 +146,7 @@ def _close_bypasses(
             source = chains[specs.index((http, each.port))]
             chains[index] |= {"name": source["name"], "filters": copy.deepcopy(source["filters"])}
             specs[index] = http, each.port
-            omit(ONLY_HTTP)
+            report(ONLY_HTTP)
     return specs
 
 

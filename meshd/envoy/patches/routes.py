@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.patches import listeners
 from meshd.envoy.patches.attempt import (
     INSERTIONS,
@@ -21,7 +22,7 @@ from meshd.envoy.patches.merge import get, has_destination, merge, messages
 from meshd.envoy.patches.places import TablePlace, ports_in_name
 from meshd.envoy.routes.actions import GRPC_TIMEOUT, NO_TIMEOUT
 from meshd.envoy.routes.hosts import TLS_REDIRECT, domains_of, route_match, without_domains
-from meshd.envoy.values import Json, ReportOmission
+from meshd.envoy.values import Json
 from meshd.protocol.snapshot.envoy import TCP_PROXY, EnvoyPatch, RouteCondition, current_name
 from meshd.protocol.snapshot.matches import Direction
 
@@ -182,7 +183,7 @@ def _paths(match: object) -> Json | None:
     return {"prefix": path, "case_sensitive": False} if isinstance(path, str) else None
 
 
-def close_bypasses(table: Json, attempt: PatchAttempt, omit: ReportOmission) -> None:
+def close_bypasses(table: Json, attempt: PatchAttempt, report: ReportDifference) -> None:
     """Refuse the requests of an explicit proxy that would bypass a patch for the listener or table of one port."""
     for patch in attempt.protecting((*listeners.APPLY_TO, "ROUTE_CONFIGURATION"), Direction.OUTBOUND):
         condition = patch.listener
@@ -198,4 +199,5 @@ def close_bypasses(table: Json, attempt: PatchAttempt, omit: ReportOmission) -> 
                 routes[:] = (
                     [each for each in routes if each.get("name") != _TUNNEL] if opaque else [_refusal_route(patch)]
                 )
-                omit(f"{patch.resource} for clients that use HTTP_PROXY: their requests to its port are refused")
+                problem = "Envoy refuses requests to its port from clients that use HTTP_PROXY"
+                report(Difference(problem, "use --bind or transparent capture for them", patch.resource))

@@ -2,28 +2,29 @@
 
 from __future__ import annotations
 
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.patches.merge import get, key_of, messages
-from meshd.envoy.values import Json, ReportOmission
+from meshd.envoy.values import Json
 from meshd.net.http.validation import may_upgrade
 
 
-def restrict_chain_upgrades(chain: Json, omit: ReportOmission) -> None:
+def restrict_chain_upgrades(chain: Json, report: ReportDifference) -> None:
     """Change the connection manager of a filter chain."""
     for manager in (get(each, "typed_config") for each in messages(chain, "filters")):
-        for upgrade in _restrict(manager, omit):
+        for upgrade in _restrict(manager, report):
             if filters := get(upgrade, "filters"):
                 # In Envoy, they replace the filters of the chain, which include the policies. Both end with the router.
                 upgrade["filters"] = [*messages(manager, "http_filters")[:-1], *filters]
 
 
-def restrict_route_upgrades(table: Json, omit: ReportOmission) -> None:
+def restrict_route_upgrades(table: Json, report: ReportDifference) -> None:
     """Change the routes of a route configuration."""
     for host in messages(table, "virtual_hosts"):
         for route in messages(host, "routes"):
-            _restrict(get(route, "route"), omit)
+            _restrict(get(route, "route"), report)
 
 
-def _restrict(settings: Json | None, omit: ReportOmission) -> list[Json]:
+def _restrict(settings: Json | None, report: ReportDifference) -> list[Json]:
     """Keep the last entry of each protocol, because Envoy rejects a second one, and remove those for HTTP and TLS."""
     if (
         settings is None
@@ -37,6 +38,7 @@ def _restrict(settings: Json | None, omit: ReportOmission) -> list[Json]:
         if may_upgrade(protocol.encode()):
             kept[protocol] = each
         elif get(each, "enabled") is not False:
-            omit(f"the upgrade to {protocol!r}: a tunnel for HTTP or TLS would bypass the policies")
+            problem = f"Envoy does not get the upgrade to {protocol!r}, because its tunnel would bypass the policies"
+            report(Difference(problem, "remove it from the upgrade_configs of the EnvoyFilter"))
     settings[key_of(settings, "upgrade_configs")] = upgrades = list(kept.values())
     return upgrades

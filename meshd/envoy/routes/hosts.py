@@ -14,6 +14,7 @@ from typing import Final
 
 import attrs
 
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters.aliases import new_path_settings, route_metadata
 from meshd.envoy.filters.chain import SESSION_FILTER, route_filters, route_session
 from meshd.envoy.filters.rbac_matchers import claim_principal
@@ -28,7 +29,7 @@ from meshd.envoy.routes.actions import (
     split_header_operations,
 )
 from meshd.envoy.unsupported import check_route
-from meshd.envoy.values import METADATA_NAMESPACE, Json, ReportOmission, header_matcher, non_empty, string_matcher
+from meshd.envoy.values import METADATA_NAMESPACE, Json, header_matcher, non_empty, string_matcher
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.cluster import Hashing
@@ -236,7 +237,7 @@ _MAX_DIRECT_BODY_SIZE: Final = 4096
 class RouteContext:
     """The parameters for the translation of a route."""
 
-    omit: ReportOmission
+    report: ReportDifference
     hashing: Mapping[str, Hashing] = NO_HASHING
     """The hash settings of clusters, by their names. In Envoy, they belong to routes."""
     port: int = 0
@@ -296,7 +297,7 @@ def without_domains(hosts: Iterable[Json], taken: Container[str]) -> Iterator[Js
 
 
 def _routes(route: Route, context: RouteContext) -> list[Json]:
-    check_route(route, context.omit)
+    check_route(route, context.report)
     result = _route(route, context)
     return split_by_timeout(result, route.action) if isinstance(route.action, Forward) else [result]
 
@@ -339,9 +340,13 @@ def _route(route: Route, context: RouteContext) -> Json:
 
 
 def _filters(route: Route, context: RouteContext) -> Json:
-    result = route_filters(route.filters, context.omit)
+    result = route_filters(route.filters, context.report)
     if isinstance(route.action, Forward) and route.action.session is not None:
         if route.action.session.header and len(route.action.clusters) > 1:
-            context.omit("sessions by a header that stay with one of several destinations: use a cookie instead")
+            context.report(
+                Difference(
+                    "Envoy does not support sessions by a header that stay with one of several destinations: use a cookie instead"
+                )
+            )
         result[SESSION_FILTER] = route_session(route.action.session, tls=context.scheme == "https")
     return result

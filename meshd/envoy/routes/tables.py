@@ -28,6 +28,7 @@ from typing import Final, TypeVar
 import attrs
 
 from meshd.envoy.context import TranslationContext
+from meshd.envoy.differences import ReportDifference
 from meshd.envoy.filters.chain import table_filters
 from meshd.envoy.filters.forward_proxy import (
     CLUSTER_SUFFIX,
@@ -45,7 +46,7 @@ from meshd.envoy.routes.hosts import (
 )
 from meshd.envoy.routes.servers import ServerNames
 from meshd.envoy.tls import has_mesh_tls, tunnel_alpn
-from meshd.envoy.values import Json, ReportOmission, duration, non_empty
+from meshd.envoy.values import Json, duration, non_empty
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import ConnectionProperties, is_any_address, select_chain
 from meshd.protocol.snapshot.cluster import Hashing
@@ -182,7 +183,7 @@ class _Table:
 
 def explicit_proxy(
     tables: Sequence[RouteTable],
-    omit: ReportOmission,
+    report: ReportDifference,
     *,
     hashing: Mapping[str, Hashing] = NO_HASHING,
     listeners: Sequence[Listener] = (),
@@ -194,7 +195,7 @@ def explicit_proxy(
     Args:
         tables: All tables of a snapshot. Those with a port as their name are used, and ``http_proxy`` for other
             ports.
-        omit: Called with each feature that is left out.
+        report: Called with each feature that is left out.
         hashing: The hash settings of the snapshot's clusters, by their names.
         listeners: The listeners of the snapshot, which are the destinations of tunnels (CONNECT).
         mesh_clusters: The names of the clusters with the mesh's mutual TLS.
@@ -224,7 +225,7 @@ def explicit_proxy(
         if first
         else other_ports.default
     )
-    return configuration(NAME, _virtual_hosts(hosts, targets, mesh_clusters, RouteContext(omit, hashing)))
+    return configuration(NAME, _virtual_hosts(hosts, targets, mesh_clusters, RouteContext(report, hashing)))
 
 
 def _host_finder(by_domain: Mapping[str, Found]) -> Callable[[str], Found | None]:
@@ -295,14 +296,14 @@ _PORT: Final = re.compile(r"(?:^|https?\.|\||:)(\d+)(?:$|[.|])")
 
 
 def route_configuration(
-    table: RouteTable, omit: ReportOmission, *, hashing: Mapping[str, Hashing] = NO_HASHING
+    table: RouteTable, report: ReportDifference, *, hashing: Mapping[str, Hashing] = NO_HASHING
 ) -> Json:
     """A route table, with its own name.
 
     Raises:
         ConfigError: Envoy does not support a setting that changes the result of requests.
     """
-    context = _route_context(table, omit, hashing)
+    context = _route_context(table, report, hashing)
     taken: set[str] = set()
     hosts = []
     for host in table.virtual_hosts:
@@ -316,7 +317,7 @@ def route_configuration(
 
 
 def single_virtual_host_configuration(
-    table: RouteTable, virtual_host_name: str, omit: ReportOmission, *, hashing: Mapping[str, Hashing] = NO_HASHING
+    table: RouteTable, virtual_host_name: str, report: ReportDifference, *, hashing: Mapping[str, Hashing] = NO_HASHING
 ) -> Json:
     """One virtual host for requests with any host (``HttpManager.virtual_host``), named ``TABLE/VIRTUAL HOST``.
 
@@ -326,12 +327,12 @@ def single_virtual_host_configuration(
     host = next((each for each in table.virtual_hosts if each.name == virtual_host_name), None)
     if host is None:
         raise ConfigError(f"route table {table.name} has no virtual host {virtual_host_name!r}")
-    context = _route_context(table, omit, hashing)
+    context = _route_context(table, report, hashing)
     return configuration(f"{table.name}/{host.name}", [virtual_host(host, ["*"], context)])
 
 
-def _route_context(table: RouteTable, omit: ReportOmission, hashing: Mapping[str, Hashing]) -> RouteContext:
-    return RouteContext(omit, hashing, port_of(table), "https" if table.name.startswith("https.") else "http")
+def _route_context(table: RouteTable, report: ReportDifference, hashing: Mapping[str, Hashing]) -> RouteContext:
+    return RouteContext(report, hashing, port_of(table), "https" if table.name.startswith("https.") else "http")
 
 
 def port_of(table: RouteTable) -> int:
@@ -372,7 +373,7 @@ class Routing:
             listeners = context.listeners if context.limits.connect else ()
             result = explicit_proxy(
                 tuple(context.tables.values()),
-                context.omit,
+                context.report,
                 hashing=hashing,
                 listeners=listeners,
                 mesh_clusters={name for name, each in context.clusters.items() if has_mesh_tls(each)},
@@ -392,10 +393,10 @@ class Routing:
             raise ConfigError(f"there is no route table {http.route_table!r}")
         elif http.virtual_host:
             result = single_virtual_host_configuration(
-                context.route_table(http), http.virtual_host, context.omit, hashing=hashing
+                context.route_table(http), http.virtual_host, context.report, hashing=hashing
             )
         else:
-            result = route_configuration(context.tables[http.route_table], context.omit, hashing=hashing)
+            result = route_configuration(context.tables[http.route_table], context.report, hashing=hashing)
         if self.server is not None:
             listener, chain = self.server
             result["virtual_hosts"] = [*_hosts_of_server(result["virtual_hosts"], context.servers[listener], chain)]

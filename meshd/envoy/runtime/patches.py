@@ -20,10 +20,10 @@ import trio
 
 from meshd.certs import files
 from meshd.children import restart_delay
+from meshd.envoy.differences import ReportDifference
 from meshd.envoy.patches.extensions import Download, WasmModule, modules_of
 from meshd.envoy.patches.resources import APPLY_TO, apply_patches
 from meshd.envoy.resources import Resources
-from meshd.envoy.values import ReportOmission
 from meshd.errors import MeshdError
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.protocol.snapshot.envoy import EnvoyPatch, EnvoyPatches
@@ -47,7 +47,7 @@ class EnvoyPatcher:
 
     folder: Path
     load: Callable[[WasmModule], Awaitable[bytes]]
-    omit: ReportOmission
+    report: ReportDifference
     on_problem: Callable[[str, str, str], None]
     _modules: set[WasmModule] = attrs.field(factory=set, init=False)
     _downloads: dict[WasmModule, Download] = attrs.field(factory=dict, init=False)
@@ -77,18 +77,18 @@ class EnvoyPatcher:
             self._rejected_before, self._rejected, self._attempts = self._rejected, {}, {}
             self._patches, self._parts = patches, parts
         if not patches:
-            self._report({})
+            self._report_problems({})
             return resources
         snapshot = attrs.evolve(snapshot, envoy=EnvoyPatches(patches))
         while True:
             try:
-                patched = apply_patches(resources, snapshot, self.omit, self._downloads, self._rejected)
+                patched = apply_patches(resources, snapshot, self.report, self._downloads, self._rejected)
             except (TypeError, AttributeError, KeyError) as error:
                 # Only Envoy has the schema, so a value may have any type.
                 if not self.reject("", f"a value has the wrong type ({error})"):
                     raise
             else:
-                self._report(patched.problems)
+                self._report_problems(patched.problems)
                 return patched.resources
 
     def _with_loaded_modules(self, patches: tuple[EnvoyPatch, ...]) -> tuple[EnvoyPatch, ...]:
@@ -138,7 +138,7 @@ class EnvoyPatcher:
         attempts = [*both, without(of_kind), without(all_resources if of_kind else ())]
         return [each for index, each in enumerate(attempts) if each != self._rejected and each not in attempts[:index]]
 
-    def _report(self, problems: Mapping[str, str]) -> None:
+    def _report_problems(self, problems: Mapping[str, str]) -> None:
         protecting = {each.resource for each in self._patches if each.protects}
         for resource in sorted(problems.keys() | self._problems.keys()):
             problem = problems.get(resource, "")

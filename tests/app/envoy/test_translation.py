@@ -22,11 +22,11 @@ def material(name):
 
 def test_only_a_changed_certificate_is_translated():
     translator, materials = SecretTranslator(), {name: material(name) for name in "ab"}
-    before = translator.translate(SNAPSHOT, None, materials)
-    after = translator.translate(SNAPSHOT, None, materials | {"b": material("b")})
+    before = translator.translate({"a", "b"}, None, materials)
+    after = translator.translate({"a", "b"}, None, materials | {"b": material("b")})
     assert after["secrets", "a"] is before["secrets", "a"]
     assert after["secrets", "b"] != before["secrets", "b"]
-    assert translator.translate(SNAPSHOT, None, {}) == {}
+    assert translator.translate({"a", "b"}, None, {}) == {}
 
 
 def test_listeners_and_routes_do_not_depend_on_secrets():

@@ -27,9 +27,8 @@ from meshd.envoy.withdrawals import MAX_ISSUERS_LENGTH, MAX_SERIALS, client_stat
 from meshd.errors import IdentityError
 from meshd.net.clients.service import Trust
 from meshd.net.tls.connection import TlsConnection
-from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
-from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.root import Snapshot, revocation_list_file, root_file
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager
+from meshd.protocol.snapshot.root import revocation_list_file, root_file
 from tests.support.builders.pki import make_ca, make_crl
 from tests.support.builders.tls import (
     CA,
@@ -131,7 +130,7 @@ def test_an_intermediate_among_the_roots_can_be_revoked():
 
 def test_envoy_gets_a_new_secret_only_if_trust_is_withdrawn():
     chain = FilterChain("a", tls=DownstreamTls("web", "ca"))
-    snapshot, translator = Snapshot(listeners=(Listener("a", 443, Direction.GATEWAY, (chain,)),)), SecretTranslator()
+    names, translator = {roots_of_clients(chain.tls)}, SecretTranslator()
     for text, expected in (
         (CA.pem, ["ca|clients"]),
         (CA.pem + OTHER_CA.pem + EMPTY_LIST, ["ca|clients"]),
@@ -141,7 +140,7 @@ def test_envoy_gets_a_new_secret_only_if_trust_is_withdrawn():
         ("", []),
         (CA.pem, ["ca|clients#3"]),
     ):
-        resources = translator.translate(snapshot, None, {"ca": SecretMaterial("ca", "", ca_pem=text)})
+        resources = translator.translate(names, None, {"ca": SecretMaterial("ca", "", ca_pem=text)})
         assert [name for _, name in resources] == expected
 
 
@@ -152,9 +151,9 @@ def test_envoy_gets_a_new_secret_only_if_trust_is_withdrawn():
 )
 def test_envoy_s_routes_refuse_the_former_clients(later, refused):
     chain = FilterChain("a", tls=DownstreamTls("web", "ca"))
-    snapshot, translator = Snapshot(listeners=(Listener("a", 443, Direction.GATEWAY, (chain,)),)), SecretTranslator()
+    names, translator = {roots_of_clients(chain.tls)}, SecretTranslator()
     for text in (CA.pem + OTHER_CA.pem, later):
-        translator.translate(snapshot, None, {"ca": SecretMaterial("ca", "", ca_pem=text)})
+        translator.translate(names, None, {"ca": SecretMaterial("ca", "", ca_pem=text)})
     peers = AcceptedIdentities(withdrawals=translator.withdrawals)
     (route,) = with_refusals({"virtual_hosts": [{}]}, [chain], peers)["virtual_hosts"][0]["routes"]
 

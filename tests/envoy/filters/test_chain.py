@@ -44,7 +44,7 @@ from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.matches import HeaderOperations, Percent
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
 from tests.support.builders.snapshots import exact, policy
-from tests.support.servers.envoy import fail_if_omitted
+from tests.support.servers.envoy import fail_on_difference
 
 HALF = Percent(500_000)
 BLOCKED = AccessList("AccessList default/blocked", entries=("10.0.0.0/8",))
@@ -70,21 +70,21 @@ def test_a_filter_without_a_translation_is_refused() -> None:
     class Teapot:
         resource: str
 
-    for translate in (partial(http_filters, tables=(), omit=print), network_filters):
+    for translate in (partial(http_filters, tables=(), report=print), network_filters):
         with pytest.raises(ConfigError, match="Envoy does not support the filter Teapot") as caught:
             translate([Teapot("Teapot default/a")])
         assert caught.value.origin == "Teapot default/a"
 
 
 def test_what_routes_have_settings_for_comes_last() -> None:
-    made = http_filters((GrpcWeb(), Authorization(allow=())), (table(Cors(), ABORT), table(Cors())), fail_if_omitted)
+    made = http_filters((GrpcWeb(), Authorization(allow=())), (table(Cors(), ABORT), table(Cors())), fail_on_difference)
     assert [each["name"].rpartition(".")[2] for each in made] == ["rbac", "grpc_web", "fault", "cors"]
     assert made[2]["typed_config"].keys() == {"@type"}
-    assert http_filters((), (table(),), fail_if_omitted) == []
+    assert http_filters((), (table(),), fail_on_difference) == []
 
 
 def test_faults_and_origins_of_routes() -> None:
-    made = route_filters((Fault(FaultDelay(1.5, HALF)), Cors(exact("https://a.ex"), max_age="60")), fail_if_omitted)
+    made = route_filters((Fault(FaultDelay(1.5, HALF)), Cors(exact("https://a.ex"), max_age="60")), fail_on_difference)
     assert made["envoy.filters.http.fault"]["delay"]["fixed_delay"] == "1.5s"
     cors = made["envoy.filters.http.cors"]
     assert cors["allow_origin_string_match"] == [{"exact": "https://a.ex"}]
@@ -92,16 +92,16 @@ def test_faults_and_origins_of_routes() -> None:
 
 
 def test_caches_keep_the_responses_for_origins_apart() -> None:
-    omitted: list[str] = []
+    omitted = []
     policy = Cors(exact("https://a.ex"), expose_headers="*", allow_credentials=True)
     [host] = route_configuration(table(policy), omitted.append)["virtual_hosts"]
     [change] = host["routes"][0]["response_headers_to_add"]
     assert change["header"] == {"key": "vary", "value": "origin"}
-    assert "browsers need the names" in omitted[0]
+    assert "browsers need the names" in omitted[0].problem
 
 
 def test_routes_have_them() -> None:
-    [host] = route_configuration(table(ABORT), fail_if_omitted)["virtual_hosts"]
+    [host] = route_configuration(table(ABORT), fail_on_difference)["virtual_hosts"]
     assert [*host["routes"][0]["typed_per_filter_config"]] == ["envoy.filters.http.fault"]
 
 
@@ -118,7 +118,7 @@ def test_routes_have_them() -> None:
 )
 def test_what_envoy_cannot_do_is_refused_by_its_name(specification: FilterSpec, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
-        http_filters((specification,), (), fail_if_omitted)
+        http_filters((specification,), (), fail_on_difference)
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_what_envoy_cannot_do_is_refused_by_its_name(specification: FilterSpec, 
 )
 def test_what_routes_cannot_do_is_refused(fault: FilterSpec) -> None:
     with pytest.raises(ConfigError, match="Envoy"):
-        route_filters((fault,), fail_if_omitted)
+        route_filters((fault,), fail_on_difference)
 
 
 def rules_of(filters: list[Json]) -> list[Json]:
@@ -136,7 +136,7 @@ def rules_of(filters: list[Json]) -> list[Json]:
 def test_what_is_denied_comes_before_what_is_allowed() -> None:
     tried = WatchedPolicy("ALLOW", policy(AuthorizationRule()))
     audited = WatchedPolicy("AUDIT", policy(AuthorizationRule()))
-    made = http_filters((Authorization((policy(AuthorizationRule()),), (), (tried, audited)),), (), fail_if_omitted)
+    made = http_filters((Authorization((policy(AuthorizationRule()),), (), (tried, audited)),), (), fail_on_difference)
     assert [each["action"] for each in rules_of(made)] == ["LOG", "DENY", "ALLOW"]
     assert list(made[1]["typed_config"]["rules"]["policies"]) == ["ns[default]-policy[p]-rule[0]"]
     assert made[2]["typed_config"]["rules"]["policies"] == {}, "nobody is let in"
@@ -161,26 +161,28 @@ def test_bytes_have_no_requests() -> None:
 def test_a_port_that_is_known_is_compared_here() -> None:
     chosen = Authorization((policy(AuthorizationRule(operations=(Operation(ports=(80,)),))),))
     for port, permission in ((80, {"any": True}), (81, {"not_rule": {"any": True}}), (0, {"destination_port": 80})):
-        [made] = rules_of(http_filters((chosen,), (), fail_if_omitted, origin=ConnectionOrigin(port=port)))
+        [made] = rules_of(http_filters((chosen,), (), fail_on_difference, origin=ConnectionOrigin(port=port)))
         assert made["policies"]["ns[default]-policy[p]-rule[0]"]["permissions"] == [permission]
 
 
 def test_nobody_is_anybody_where_nobody_vouches() -> None:
     chosen = Authorization((policy(AuthorizationRule(sources=(Source(not_principals=exact("td/a")),))),))
-    [made] = rules_of(http_filters((chosen,), (), fail_if_omitted, origin=ConnectionOrigin(verified=False)))
+    [made] = rules_of(http_filters((chosen,), (), fail_on_difference, origin=ConnectionOrigin(verified=False)))
     principals = made["policies"]["ns[default]-policy[p]-rule[0]"]["principals"]
     assert principals == [{"not_id": {"not_id": {"any": True}}}]
 
 
 def test_only_what_guards_a_server_makes_it_wait_for_its_client() -> None:
     tried = Authorization(watched=(WatchedPolicy("DENY", policy(AuthorizationRule())),))
-    assert upstream_connect_options((tried,), fail_if_omitted) == upstream_connect_options((), fail_if_omitted) == {}
-    omitted: list[str] = []
+    assert (
+        upstream_connect_options((tried,), fail_on_difference) == upstream_connect_options((), fail_on_difference) == {}
+    )
+    omitted = []
     assert (
         upstream_connect_options((Authorization(allow=()),), omitted.append)["upstream_connect_mode"]
         == "ON_DOWNSTREAM_DATA"
     )
-    assert omitted == ["connections to servers that send first, if a policy applies to them"]
+    assert "servers that send first" in omitted[0].problem
 
 
 def test_lists_of_callers_are_policies() -> None:
@@ -188,7 +190,7 @@ def test_lists_of_callers_are_policies() -> None:
         "AccessList default/named", allows=True, by="source.principal", entries=("spiffe://td/a", "td/b*")
     )
     keys = AccessList("AccessList default/keys", by="request.headers[x-key]", entries=("old",))
-    deny, allow = rules_of(http_filters((AccessLists((BLOCKED, named, keys)),), (), fail_if_omitted))
+    deny, allow = rules_of(http_filters((AccessLists((BLOCKED, named, keys)),), (), fail_on_difference))
     assert [*deny["policies"]] == ["AccessList default/blocked-rule[0]", "AccessList default/keys-rule[0]"]
     [principal] = allow["policies"]["AccessList default/named-rule[0]"]["principals"]
     names = [each["authenticated"]["principal_name"] for each in principal["or_ids"]["ids"]]
@@ -199,7 +201,7 @@ def test_lists_of_callers_are_policies() -> None:
 
 
 def test_headers_of_every_request_are_edited_before_anybody_looks() -> None:
-    made, _ = http_filters((Authorization(allow=()), HeaderPolicies((EDITED, EDITED))), (), fail_if_omitted)
+    made, _ = http_filters((Authorization(allow=()), HeaderPolicies((EDITED, EDITED))), (), fail_on_difference)
     edits = made["typed_config"]["mutations"]["request_mutations"]
     assert [*edits[0], *edits[1], *edits[2]] == ["remove_on_match", "remove", "append"]
     assert len(edits) == 6

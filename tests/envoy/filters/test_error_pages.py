@@ -7,7 +7,7 @@ from meshd.protocol.snapshot.filters import ErrorPage, GrpcWeb, HeaderPolicies, 
 
 
 def test_the_last_page_comes_first() -> None:
-    omitted: list[str] = []
+    omitted = []
     pages = (ErrorPage("<p>100%</p>"), ErrorPage("last", (503,)))
     rules = tuple(HeaderRule("HeaderPolicy a/b", at, error_page=page) for at, page in enumerate(pages))
     last, first = local_reply_config((GrpcWeb(), HeaderPolicies(rules)), omitted.append)["mappers"]
@@ -16,7 +16,7 @@ def test_the_last_page_comes_first() -> None:
     [_, statuses] = first["filter"]["and_filter"]["filters"]
     values = [each["status_code_filter"]["comparison"]["value"] for each in statuses["or_filter"]["filters"]]
     assert [each["default_value"] for each in values] == [502, 503, 504]
-    assert "errors of other proxies" in omitted[0]
+    assert "errors of other proxies" in omitted[0].problem
     assert local_reply_config((HeaderPolicies(()),), omitted.append) == {}
 
 

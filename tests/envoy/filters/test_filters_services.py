@@ -24,7 +24,7 @@ from meshd.protocol.snapshot.filters import (
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, RouteMatch, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteTable, VirtualHost
 from tests.support.builders.snapshots import exact
-from tests.support.servers.envoy import fail_if_omitted
+from tests.support.servers.envoy import fail_on_difference
 
 FETCHED = TokenRule("https://me.ex", keys_url="https://me.ex/keys", timeout=2)
 ADMIN = AuthorizationRule(operations=(Operation(paths=(StringMatch(MatchKind.PREFIX, "/admin"),)),))
@@ -39,7 +39,7 @@ GUARD = ExternalAuthorization(
 
 
 def test_an_issuers_keys_have_a_cluster_of_their_own() -> None:
-    [made] = http_filters((TokenRules((FETCHED, TokenRule("b", keys='{"keys":[]}'))),), (), fail_if_omitted)
+    [made] = http_filters((TokenRules((FETCHED, TokenRule("b", keys='{"keys":[]}'))),), (), fail_on_difference)
     remote = made["typed_config"]["providers"]["rule-0-0"]["remote_jwks"]
     assert remote["http_uri"] == {"uri": FETCHED.keys_url, "cluster": "keys|https|443|me.ex", "timeout": "2s"}
     [(cluster, group)] = extra_clusters((TokenRules((FETCHED, FETCHED)),), {}, {})
@@ -70,7 +70,7 @@ def test_nobody_but_the_proxy_speaks_by_its_headers() -> None:
     rule = TokenRule(
         "a", keys='{"keys":[]}', payload_header="x_payload", claim_headers=(("X-User", "sub"), ("user", "sub"))
     )
-    first, _ = http_filters((TokenRules((rule,)),), (), fail_if_omitted)
+    first, _ = http_filters((TokenRules((rule,)),), (), fail_on_difference)
     [removal] = first["typed_config"]["mutations"]["request_mutations"]
     assert removal == {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": "x[-_]user|x[-_]payload"}}}}
 
@@ -81,14 +81,14 @@ def test_who_is_asked_by_grpc_is_spoken_to_by_http2() -> None:
     [(cluster, endpoints)] = extra_clusters((GUARD, GUARD), {service.name: service}, {service.name: group})
     assert cluster == attrs.evolve(service, name=f"{service.name}-by-grpc", http2=True)
     assert endpoints == attrs.evolve(group, cluster=cluster.name)
-    chooser, asks = http_filters((GUARD,), (), fail_if_omitted, origin=ConnectionOrigin(port=80))
+    chooser, asks = http_filters((GUARD,), (), fail_on_difference, origin=ConnectionOrigin(port=80))
     assert asks["typed_config"]["grpc_service"]["envoy_grpc"] == {"cluster_name": cluster.name, "authority": "guard"}
     names = [*chooser["typed_config"]["shadow_rules"]["policies"]]
     assert names == ["istio-ext-authz-guard-ns[a]-policy[p]-rule[0]"]
 
 
 def test_an_authorizer_is_not_asked_about_questions() -> None:
-    assert http_filters((GUARD,), (), fail_if_omitted, origin=ConnectionOrigin(port=9000)) == []
+    assert http_filters((GUARD,), (), fail_on_difference, origin=ConnectionOrigin(port=9000)) == []
     chooser, _ = network_filters((GUARD,))
     [policy] = chooser["typed_config"]["shadow_rules"]["policies"].values()
     assert policy["permissions"] == [
@@ -97,7 +97,7 @@ def test_an_authorizer_is_not_asked_about_questions() -> None:
 
 
 def test_an_authorizer_that_cannot_be_asked_lets_nobody_in() -> None:
-    [made] = http_filters((attrs.evolve(GUARD, problem="there is none"),), (), fail_if_omitted)
+    [made] = http_filters((attrs.evolve(GUARD, problem="there is none"),), (), fail_on_difference)
     assert made["typed_config"]["rules"]["action"] == "DENY"
 
 
@@ -106,13 +106,13 @@ def test_a_route_that_a_token_gives_is_no_way_past_an_authorizer() -> None:
     routes = [Route("r", RouteMatch(claims=claims), DirectResponse(200)) for claims in ((), (claim,))]
     plain, late = (RouteTable("80", (VirtualHost("all", ("*",), (route,)),)) for route in routes)
     asked = attrs.evolve(GUARD, unrouted=True)
-    assert http_filters((asked,), (plain,), fail_if_omitted)
+    assert http_filters((asked,), (plain,), fail_on_difference)
     with pytest.raises(ConfigError, match="whose route depends on a token"):
-        http_filters((asked,), (plain, late), fail_if_omitted)
+        http_filters((asked,), (plain, late), fail_on_difference)
 
 
 def settings_of(spec):
-    return http_filters((spec,), (), fail_if_omitted)[-1]["typed_config"]
+    return http_filters((spec,), (), fail_on_difference)[-1]["typed_config"]
 
 
 def test_a_provider_has_the_settings_of_its_rule():

@@ -35,7 +35,7 @@ def names(*filters: FilterSpec, port: int = 0) -> list[str]:
 
 
 def test_a_limit_is_a_bucket() -> None:
-    omitted: list[str] = []
+    omitted = []
     [made] = http_filters((RateLimits((LIMIT,)),), (), omitted.append)
     [descriptor] = made["typed_config"]["descriptors"]
     assert descriptor["token_bucket"] == {"max_tokens": 5, "tokens_per_fill": 60, "fill_interval": "60s"}

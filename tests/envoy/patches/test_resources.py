@@ -81,7 +81,7 @@ class Result:
         snapshot = AddressLeases().adapt(snapshot) if dns else snapshot
         addresses = {each.name: Address("127.0.0.1", 20000 + each.port) for each in snapshot.listeners if each.bound}
         plain = SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "").translate(snapshot, addresses, None)
-        self.omitted: list[str] = []
+        self.omitted = []
         downloads = {WasmModule("file:///a.wasm"): Download("/run/a.wasm")}
         patched = apply_patches(plain, snapshot, self.omitted.append, downloads, dict.fromkeys(rejected, "no"))
         others = patched.resources.others
@@ -184,7 +184,7 @@ def test_a_missing_anchor_closes_the_traffic_and_no_patch_of_the_resource_is_app
     assert result.filters(90)
 
     accepted = Result(envoy_filter(beside(f"{HTTP}jwt_authn"), annotations=ACCEPTED))
-    assert (CLOSED in accepted.http(), "jwt_authn" in accepted.omitted[0]) == (False, True)
+    assert (CLOSED in accepted.http(), "jwt_authn" in accepted.omitted[0].problem) == (False, True)
 
 
 def test_merges_come_after_insertions_and_filters_get_their_extension_config():

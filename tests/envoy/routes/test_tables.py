@@ -37,11 +37,11 @@ from meshd.protocol.snapshot.route import (
 )
 from tests.support.builders.routes import exact, route, table
 from tests.support.builders.snapshots import service_cluster
-from tests.support.servers.envoy import fail_if_omitted
+from tests.support.servers.envoy import fail_on_difference
 
 
 def routes(*listed: Route, hashing: Mapping[str, Hashing] | None = None) -> list[Json]:
-    made = route_configuration(table(*listed, name="http.80"), fail_if_omitted, hashing=hashing or {})
+    made = route_configuration(table(*listed, name="http.80"), fail_on_difference, hashing=hashing or {})
     (host,) = made["virtual_hosts"]
     found: list[Json] = host["routes"]
     return found
@@ -56,19 +56,19 @@ def action(**values: Any) -> Json:
 
 def test_a_domain_is_the_first_virtual_host_s_that_has_it() -> None:
     hosts = (VirtualHost("a", ("A.shop", "b"), ()), VirtualHost("b", ("b", "*"), ()), VirtualHost("c", ("a.shop",), ()))
-    made = route_configuration(RouteTable("80", hosts), fail_if_omitted)
+    made = route_configuration(RouteTable("80", hosts), fail_on_difference)
     assert [(each["name"], each["domains"]) for each in made["virtual_hosts"]] == [("a", ["a.shop", "b"]), ("b", ["*"])]
     assert made["ignore_port_in_host_matching"]
 
 
 def test_a_pinned_virtual_host_takes_every_host() -> None:
     made = single_virtual_host_configuration(
-        RouteTable("80", (VirtualHost("a", ("a",), ()), VirtualHost("b", ("b",), ()))), "b", fail_if_omitted
+        RouteTable("80", (VirtualHost("a", ("a",), ()), VirtualHost("b", ("b",), ()))), "b", fail_on_difference
     )
     assert made["name"] == "80/b"
     assert [(each["name"], each["domains"]) for each in made["virtual_hosts"]] == [("b", ["*"])]
     with pytest.raises(ConfigError, match="no virtual host 'c'"):
-        single_virtual_host_configuration(RouteTable("80", ()), "c", fail_if_omitted)
+        single_virtual_host_configuration(RouteTable("80", ()), "c", fail_on_difference)
 
 
 def test_an_explicit_proxy_says_ports_in_domains() -> None:
@@ -78,14 +78,14 @@ def test_an_explicit_proxy_says_ports_in_domains() -> None:
         RouteTable("9080", (VirtualHost("a:9080", ("a", "b"), ()), rest)),
         RouteTable("http_proxy", (rest,)),
     ]
-    made = explicit_proxy(tables, fail_if_omitted)
+    made = explicit_proxy(tables, fail_on_difference)
     assert {each["name"]: set(each["domains"]) for each in made["virtual_hosts"]} == {
         "a:80": {"a:80", "a"},
         "a:9080": {"a:9080", "b:9080", "b"},
         "rest": {"*:80", "*:9080", "*"},
     }
     with pytest.raises(ConfigError, match="the ports of a"):
-        explicit_proxy([RouteTable("80", (VirtualHost("a", ("a.*",), ()),))], fail_if_omitted)
+        explicit_proxy([RouteTable("80", (VirtualHost("a", ("a.*",), ()),))], fail_on_difference)
 
 
 def test_a_tunnel_leads_to_the_named_one_of_several_databases() -> None:
@@ -94,7 +94,7 @@ def test_a_tunnel_leads_to_the_named_one_of_several_databases() -> None:
     first = FilterChain("first", tcp=TcpProxy(((names["orders"], 1),)))
     listener = Listener("0.0.0.0_3306", 3306, Direction.OUTBOUND, (first,), bound=False)
     snapshot = with_service_listeners(Snapshot(clusters=clusters, listeners=(listener,)))
-    made = explicit_proxy((), fail_if_omitted, listeners=snapshot.listeners, namespace="shop")
+    made = explicit_proxy((), fail_on_difference, listeners=snapshot.listeners, namespace="shop")
     found = {
         domain: each["routes"][0]["route"]
         for each in made["virtual_hosts"]
@@ -111,7 +111,7 @@ def test_a_tunnel_offers_tcp_only_with_the_tls_of_the_mesh(mode, others) -> None
     chain = FilterChain("tcp", tcp=TcpProxy((("c", 1), *others)))
     context = TranslationContext(
         EnvoySockets("/run"),
-        fail_if_omitted,
+        fail_on_difference,
         listeners=(Listener("0.0.0.0_3306", 3306, Direction.OUTBOUND, (chain,), bound=False),),
         clusters={"c": Cluster("c", tls=UpstreamTls(mode)), "plain": Cluster("plain")},
     )
@@ -231,10 +231,10 @@ def test_sessions() -> None:
 def test_what_is_given_by_tls_comes_back_by_tls() -> None:
     forward = Forward((WeightedCluster("a"), WeightedCluster("b")), session=Session("stay", guarded=True))
     assert "Secure" not in json.dumps(
-        route_configuration(table(route("r", action=forward), name="http.80"), fail_if_omitted)
+        route_configuration(table(route("r", action=forward), name="http.80"), fail_on_difference)
     )
     made = json.dumps(
-        route_configuration(table(route("r", action=forward), name="https.443.web.gw.shop"), fail_if_omitted)
+        route_configuration(table(route("r", action=forward), name="https.443.web.gw.shop"), fail_on_difference)
     )
     # Two destinations with a route each, and a third one that draws: their own cookies, and two that it tells.
     assert made.count("Secure") == 5
@@ -269,7 +269,7 @@ def test_redirects_write_no_port_that_goes_without_saying() -> None:
 
 @pytest.mark.parametrize("body", [{"body": "é" * 3000}, {"binary_body": "////" * 1500}])
 def test_a_long_body_is_allowed_for(body) -> None:
-    made = route_configuration(table(route("r", action=DirectResponse(200, **body))), fail_if_omitted)
+    made = route_configuration(table(route("r", action=DirectResponse(200, **body))), fail_on_difference)
     assert made["max_direct_response_body_size_bytes"] == 6000
 
 

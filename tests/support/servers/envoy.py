@@ -117,7 +117,7 @@ def translated(
     addresses: Mapping[str, tuple[str, int]] | None = None,
 ) -> Resources:
     """All resources of a snapshot. ``addresses``: see ``Translator.translate``."""
-    left: list[str] = []
+    left = []
     logs = access_loggers(snapshot.telemetry, LogOutput(log, TEXT_FORMAT, JSON_FORMAT), left.append)
     terms = TranslationContext(
         EnvoySockets(folder),
@@ -163,8 +163,8 @@ def without_type(resource: dict[str, Any]) -> dict[str, Any]:
     return {key: each for key, each in resource.items() if key != "@type"}
 
 
-def fail_if_omitted(what: str) -> None:
-    raise AssertionError(f"{what} was left out")
+def fail_on_difference(difference) -> None:
+    raise AssertionError(f"unexpected difference: {difference}")
 
 
 def merged_resources(snapshots: Iterable[Snapshot], log: Path) -> dict[str, Any]:
