@@ -2,6 +2,9 @@
 
 A ``WorkerHandle`` exists longer than its process. When the process ends, ``run_once`` can be called again. It starts a
 successor and sends it all data again.
+
+The handle alone decides which sockets, secrets and parts a process has (``_SentState``). A worker keeps each until it is
+told to remove it. For packs, both sides follow the manifest, and a worker asks for those that it cannot read.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Protocol
 
 import attrs
@@ -130,6 +133,7 @@ class WorkerHandle:
         self.applied_serial = -1
         """The serial number of its configuration."""
         self._orders: list[Order] = []
+        self._missing_packs: frozenset[str] = frozenset()
         self._wakeup = trio.Event()
         self._responses: dict[int, _PendingResponse] = {}
         self._drained = trio.Event()
@@ -216,6 +220,7 @@ class WorkerHandle:
                     await channel.send(messages.encode(self._orders.pop(0)))
                     continue
                 await self._bring_up_to_date(channel, sent)
+                await self._send_missing_packs(channel)
                 if not self._orders:
                     await self._wakeup.wait()
         except ConnectionLost:
@@ -229,29 +234,46 @@ class WorkerHandle:
         await self._send_sockets(channel, sent)
         for credentials in _changed_credentials(sent, wanted):
             await channel.send(messages.encode(credentials))
-        sent.identity, sent.secrets = wanted.identity, wanted.secrets
         if wanted.manifest:
             await _send_parts(channel, [part for name, part in wanted.parts.items() if name not in sent.parts])
             sent.packs = await _send_packs(channel, wanted.catalog, sent.packs)
             await channel.send(messages.encode(messages.Configuration(wanted.version, wanted.slots), wanted.manifest))
-            sent.parts = frozenset(wanted.parts)
+        # The worker serves between two messages, so the old configuration needs its secrets until here.
+        for removal in _removals(sent, wanted):
+            await channel.send(messages.encode(removal))
         await channel.send(messages.encode(messages.Confirm(wanted.serial)))
+        sent.identity, sent.secrets = wanted.identity, wanted.secrets
+        sent.parts = frozenset(wanted.parts)
         sent.serial = wanted.serial
 
     async def _send_sockets(self, channel: Channel, sent: _SentState) -> None:
         listeners = self._supervisor.listeners
-        sent.sockets &= set(listeners)
-        for listener in listeners:
-            if listener in sent.sockets:
-                continue
-            bound = listener.socket_of(self.position.index)
-            # The listener may close while this task waits.
-            descriptor = os.dup(bound.sock.fileno())
-            try:
-                await channel.send(messages.encode(messages.Sockets((bound.address,))), (descriptor,))
-            finally:
-                os.close(descriptor)
-            sent.sockets.add(listener)
+        closed = tuple(listener.address for listener in sent.sockets.difference(listeners))
+        with ExitStack() as copies:
+            # A newer configuration may close a listener while this task waits, so all sockets are copied first.
+            added = []
+            for listener in listeners:
+                if listener not in sent.sockets:
+                    descriptor = os.dup(listener.socket_of(self.position.index).sock.fileno())
+                    copies.callback(os.close, descriptor)
+                    added.append((listener.address, descriptor))
+            if closed:
+                await channel.send(messages.encode(messages.ClosedSockets(closed)))
+            for address, descriptor in added:
+                await channel.send(messages.encode(messages.Sockets((address,))), (descriptor,))
+        sent.sockets = set(listeners)
+
+    async def _send_missing_packs(self, channel: Channel) -> None:
+        missing, self._missing_packs = self._missing_packs, frozenset()
+        catalog = self._supervisor.wanted.catalog
+        if catalog is None or not missing:
+            return
+        for pack in catalog.places:
+            if pack is not None and pack.digest in missing:
+                # If this copy is damaged too, reading it makes the poller fetch it. The worker keeps asking.
+                with suppress(ConfigError):
+                    pack.read()
+                    await channel.send(messages.encode(messages.Pack(catalog.directory), pack.compressed()))
 
     # Receiving.
 
@@ -288,6 +310,9 @@ class WorkerHandle:
                 if response is not None:
                     response.body = payload
                     response.received.set()
+            case messages.MissingPacks(digests):
+                self._missing_packs = frozenset(digests)
+                self.wake()
             case messages.Drained():
                 self._drained.set()
             case _:
@@ -320,12 +345,20 @@ class WorkerHandle:
 
 def _changed_credentials(sent: _SentState, wanted: DesiredConfiguration) -> Iterator[Credentials]:
     """The messages that bring a process up to date. They have a limited size, as those with parts."""
-    before, removed = sent.secrets, tuple(sent.secrets.keys() - wanted.secrets.keys())
+    before = sent.secrets
     changed = [each for name, each in wanted.secrets.items() if (old := before.get(name)) is not each and old != each]
     for batch in split_by_size(changed, _size_of, MAX_BATCH_SIZE):
         yield Credentials(wanted.identity, tuple(batch))
-    if removed or wanted.identity != sent.identity:
-        yield Credentials(wanted.identity, (), removed)
+    if wanted.identity != sent.identity:
+        yield Credentials(wanted.identity, ())
+
+
+def _removals(sent: _SentState, wanted: DesiredConfiguration) -> Iterator[Order]:
+    """The messages that remove what only the previous configuration needed."""
+    if secrets := sent.secrets.keys() - wanted.secrets.keys():
+        yield Credentials(wanted.identity, (), tuple(secrets))
+    for digests in split_by_size(list(sent.parts.difference(wanted.parts)), len, MAX_BATCH_SIZE):
+        yield messages.RemovedParts(tuple(digests))
 
 
 def _size_of(secret: SecretMaterial) -> int:

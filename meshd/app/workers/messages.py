@@ -61,6 +61,13 @@ class Sockets:
 
 
 @attrs.frozen
+class ClosedSockets:
+    """To a worker: the supervisor has closed these sockets. A listener that uses one ends with the next configuration."""
+
+    addresses: tuple[Address, ...]
+
+
+@attrs.frozen
 class Credentials:
     """To a worker: its identity from now on, and the new, changed and removed secrets of the configuration."""
 
@@ -72,6 +79,13 @@ class Credentials:
 @attrs.frozen
 class Parts:
     """To a worker: parts of the configuration that it does not have yet, one per line (after the message)."""
+
+
+@attrs.frozen
+class RemovedParts:
+    """To a worker: forget these parts. It keeps all others, because the supervisor sends each part only once."""
+
+    digests: tuple[str, ...]
 
 
 @attrs.frozen
@@ -190,6 +204,13 @@ class Done:
 
 
 @attrs.frozen
+class MissingPacks:
+    """From a worker: its configuration lists these packs, but they have not arrived or have become unreadable."""
+
+    digests: tuple[str, ...]
+
+
+@attrs.frozen
 class Page:
     """From a worker: the response to a request. The content follows the message."""
 
@@ -251,11 +272,12 @@ class Drained:
 
 Order = (
     Start | Sockets | Credentials | Parts | Pack | Configuration | Confirm | AdminRequest | Eject | Level | Open | Ending | DrainNow
-    | StopInbound | LeaseResponse | CountCalls
+    | StopInbound | LeaseResponse | CountCalls | ClosedSockets | RemovedParts
 )  # fmt: skip
 Report = (
     Done | Page | Counts | Lines | Ejected | EjectionEnded | ResourceProblem | Drained | LeaseRequest | TakeoverFailed
-)
+    | MissingPacks
+)  # fmt: skip
 
 
 def encode(message: Order | Report, payload: bytes = b"") -> bytes:

@@ -44,7 +44,7 @@ from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.internals.clock import make_clock
 from meshd.net.abc import Connection, Listener, Network
-from meshd.net.address import Address, is_wildcard_host
+from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, Channel
 from meshd.net.owners import process_problems, run_job
 from meshd.net.writes import limit_writes
@@ -199,22 +199,6 @@ class Worker:
         self, order: Order, payload: bytes, descriptors: Sequence[int], worker_nursery: trio.Nursery
     ) -> None:
         match order:
-            case messages.Sockets(addresses):
-                for address, descriptor in zip(addresses, descriptors, strict=True):
-                    self._resources.receive([BoundSocket(address, socket.socket(fileno=descriptor))])
-                    self._unused_addresses.add(address)
-            case messages.Credentials(identity, secrets, removed):
-                self._identity.current = identity
-                for name in removed:
-                    del self._secrets[name]
-                self._secrets.update((secret.name, secret) for secret in secrets)
-                self._engine.deps.tls.close_revoked()
-            case messages.Parts():
-                self._parts.update((merkle.digest(part), part) for part in payload.split(b"\n"))
-            case messages.Pack(directory):
-                # ``_configure`` accepts a missing pack, and the calls that need it are refused and reported.
-                with suppress(ConfigError):
-                    self._open_spool(directory).add(payload)
             case messages.Configuration():
                 self._configure(order, payload)
             case messages.Confirm(serial):
@@ -240,6 +224,33 @@ class Worker:
                 self._ending = True
             case messages.DrainNow(succeeded):
                 worker_nursery.start_soon(self._drain, self._engine.hand_over if succeeded else self._engine.drain)
+            case _:
+                self._update_data(order, payload, descriptors)
+
+    def _update_data(self, order: Order, payload: bytes, descriptors: Sequence[int]) -> None:
+        """Add or remove what configurations refer to."""
+        match order:
+            case messages.Sockets(addresses):
+                for address, descriptor in zip(addresses, descriptors, strict=True):
+                    self._resources.receive([BoundSocket(address, socket.socket(fileno=descriptor))])
+                    self._unused_addresses.add(address)
+            case messages.Credentials(identity, secrets, removed):
+                self._identity.current = identity
+                for name in removed:
+                    del self._secrets[name]
+                self._secrets.update((secret.name, secret) for secret in secrets)
+                self._engine.deps.tls.close_revoked()
+            case messages.Parts():
+                self._parts.update((merkle.digest(part), part) for part in payload.split(b"\n"))
+            case messages.Pack(directory):
+                # ``_configure`` accepts a missing pack, and the calls that need it are refused and reported.
+                with suppress(ConfigError):
+                    self._open_spool(directory).add(payload)
+            case messages.ClosedSockets(addresses):
+                self._close_unused_sockets(addresses)
+            case messages.RemovedParts(digests):
+                for digest in digests:
+                    del self._parts[digest]
             case Start():
                 raise ConfigError("a worker is started once")
 
@@ -268,14 +279,8 @@ class Worker:
         return self._spool
 
     def _configure(self, message: Configuration, manifest: bytes) -> None:
-        used: dict[str, bytes] = {}
-
-        def get_part(digest: str) -> bytes:
-            used[digest] = self._parts[digest]
-            return used[digest]
-
         try:
-            snapshot = decoder.decode(manifest, get_part, self._memo)
+            snapshot = decoder.decode(manifest, self._parts.__getitem__, self._memo)
             snapshot = self._open_spool().attach(snapshot) if snapshot.packs else snapshot
             snapshot = attrs.evolve(snapshot, version=message.version)
             # The supervisor has already replaced the parts that fail.
@@ -291,24 +296,15 @@ class Worker:
             if each.name.startswith((FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
                 # A worker can continue with the last valid files only if it has read them.
                 self._engine.deps.tls.secrets.get(each.name)
-        # Decoded values are kept. Only the tree above them is decoded again next time.
-        self._parts = used
         if self._spool is not None:
             self._spool.keep(digest for _, listed in snapshot.packs for digest in listed)
-        self._close_reserved_sockets()
 
-    def _close_reserved_sockets(self) -> None:
-        """Close each unused socket on loopback whose port is now open on all addresses.
-
-        A sidecar reserves its inbound port on loopback until it joins a mesh. The kernel prefers this socket for
-        clients on the same machine, so they would wait without end.
-        """
-        for address in self._engine.addresses.values():
-            local = Address("127.0.0.1", address.port)
-            if is_wildcard_host(address.host) and local in self._unused_addresses:
-                self._unused_addresses.discard(local)
-                while (sock := self._resources.take(local)) is not None:
-                    sock.close()
+    def _close_unused_sockets(self, addresses: Sequence[Address]) -> None:
+        """Their clients would wait without end, and the supervisor could not bind the address again."""
+        for address in self._unused_addresses.intersection(addresses):
+            self._unused_addresses.discard(address)
+            if (sock := self._resources.take(address)) is not None:
+                sock.close()
 
     def _on_ejection(self, cluster: str, host: str, ejection: Ejection | None) -> None:
         """Tell the other workers, unless so many endpoints fail at once that they notice it themselves."""
@@ -371,6 +367,8 @@ class Worker:
             while True:
                 await trio.sleep(REPORT_INTERVAL)
                 await self._report()
+                if self._spool is not None and (missing := self._spool.missing(self._spool.packs)):
+                    await self._send(messages.MissingPacks(tuple(missing)))
                 if trio.current_time() >= swept_at + SWEEP_INTERVAL:
                     swept_at = trio.current_time()
                     await self._send_counts(self._metrics.sweep())
