@@ -43,6 +43,8 @@ MAX_JOB_FAILURES: Final = 3
 """With this number of consecutive failures, a job is an error of ``meshd check``."""
 BUG_FILE_VARIABLE: Final = "PYTEST_MESHD_BUG_FILE"
 """For meshd's own tests: every process appends its tracebacks to this file."""
+RESTART_FILE_VARIABLE: Final = "PYTEST_MESHD_RESTART_FILE"
+"""The same for each worker, Envoy or filter process that has failed."""
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
@@ -154,8 +156,18 @@ def report_bug(error: BaseException, owner: Owner = Owner.REQUEST, name: str = "
     if count <= MAX_TRACEBACKS or count.bit_count() == 1:
         _log.error("a bug in meshd ended a %s", subject, exc_info=error, extra={**fields, "count": count})
     if path := os.environ.get(BUG_FILE_VARIABLE):
-        with suppress(OSError), os.fdopen(os.open(path, os.O_WRONLY | os.O_APPEND), "w", errors="replace") as file:
-            file.write(f"process {os.getpid()}, {subject}: {''.join(traceback.format_exception(error))}")
+        _append_for_tests(path, f"{subject}: {''.join(traceback.format_exception(error))}")
+
+
+def record_restart(child: str, reason: str) -> None:
+    """Tell meshd's own tests that a child process has failed. Its replacement would hide this from them."""
+    if path := os.environ.get(RESTART_FILE_VARIABLE):
+        _append_for_tests(path, f"{child}: {reason}\n")
+
+
+def _append_for_tests(path: str, text: str) -> None:
+    with suppress(OSError), os.fdopen(os.open(path, os.O_WRONLY | os.O_APPEND), "w", errors="replace") as file:
+        file.write(f"process {os.getpid()}, {text}")
 
 
 def report_resource_bug(error: Exception, name: str) -> None:

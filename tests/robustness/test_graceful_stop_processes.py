@@ -242,6 +242,7 @@ def test_meshd_run_stops_while_the_callers_get_no_new_endpoints(tmp_path, stack,
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("expected_restarts")
 def test_a_killed_worker_loses_only_its_running_requests(tmp_path, stack):
     mesh = Mesh(tmp_path, stack)
     second = mesh.start_application()

@@ -25,6 +25,7 @@ def fail_tasks(gateway, pid, kinds):
 
 
 @pytest.mark.parametrize("mode", [pytest.param("workers", marks=pytest.mark.long), "envoy"])
+@pytest.mark.usefixtures("expected_restarts")
 def test_a_supervisor_survives_a_bug_in_each_task(tmp_path, mode, expected_bugs):
     config = tmp_path / "ingress.yaml"
     config.write_text(answering(8080, "before"))

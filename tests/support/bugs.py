@@ -1,4 +1,7 @@
-"""A plugin: a bug that meshd survives still fails the test, also in a process that inherits the environment."""
+"""A plugin: a bug that meshd survives still fails the test, and so does a restart of a worker, Envoy or filter process.
+
+Each process that inherits the environment appends these events to a file.
+"""
 
 import os
 import tempfile
@@ -6,23 +9,33 @@ from pathlib import Path
 
 import pytest
 
-from meshd.net.owners import BUG_FILE_VARIABLE
+from meshd.net.owners import BUG_FILE_VARIABLE, RESTART_FILE_VARIABLE
 
-_FILE = pytest.StashKey[Path]()
+_FILES = pytest.StashKey[dict[str, Path]]()
+_GUARDS = {
+    BUG_FILE_VARIABLE: ("meshd reported a bug", "expected_bugs"),
+    RESTART_FILE_VARIABLE: ("meshd restarted a process", "expected_restarts"),
+}
+"""The problem, and the fixture that allows it."""
 
 
 def pytest_configure(config):
+    config.stash[_FILES] = {variable: _create_file(config, variable) for variable in _GUARDS}
+
+
+def _create_file(config, variable):
     descriptor, name = tempfile.mkstemp(prefix="meshd-bugs-")
     # Some tests start programs as another user.
     os.fchmod(descriptor, 0o622)
     os.close(descriptor)
-    path = config.stash[_FILE] = Path(name)
-    os.environ[BUG_FILE_VARIABLE] = name
+    path = Path(name)
+    os.environ[variable] = name
     config.add_cleanup(lambda: path.unlink(missing_ok=True))
+    return path
 
 
-def _take(config):
-    path = config.stash[_FILE]
+def _take(config, variable):
+    path = config.stash[_FILES][variable]
     if not path.stat().st_size:
         return ""
     text = path.read_text(errors="replace")
@@ -33,11 +46,22 @@ def _take(config):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item):
     yield
-    if (text := _take(item.config)) and "expected_bugs" not in getattr(item, "fixturenames", ()):
-        pytest.fail(f"meshd reported a bug (if this is intended, use `expected_bugs`):\n{text[:20_000]}", pytrace=False)
+    problems = []
+    for variable, (problem, fixture) in _GUARDS.items():
+        text = _take(item.config, variable)
+        if text and fixture not in getattr(item, "fixturenames", ()):
+            problems.append(f"{problem} (if this is intended, use `{fixture}`):\n{text[:20_000]}")
+    if problems:
+        pytest.fail("\n".join(problems), pytrace=False)
 
 
 @pytest.fixture
 def expected_bugs(request):
     """Allows bugs. It is a function that returns the tracebacks since its last call."""
-    return lambda: _take(request.config)
+    return lambda: _take(request.config, BUG_FILE_VARIABLE)
+
+
+@pytest.fixture
+def expected_restarts(request):
+    """Allows restarts. It is a function that returns a line for each one since its last call."""
+    return lambda: _take(request.config, RESTART_FILE_VARIABLE).splitlines()

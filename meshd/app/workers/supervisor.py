@@ -42,7 +42,7 @@ from meshd.children import MIN_UPTIME, RestartBackoff
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.handover import TransferableResources
 from meshd.net.linux import require_linux
-from meshd.net.owners import Contained, Owner, run_job
+from meshd.net.owners import Contained, Owner, record_restart, run_job
 from meshd.policy.limits.leases.ledger import NoLeaseStore
 from meshd.protocol.messages.problems import OWN_PROCESS
 from meshd.protocol.messages.proxy import write
@@ -293,6 +293,7 @@ class WorkerSupervisor:
             self._totals.forget(worker.position.index)
             clear(self.shared_memory, worker.position)
             self._restarted.inc()
+            record_restart(f"worker {worker.position.index + 1}", exit_reason)
             delay = backoff.record_exit(trio.current_time() - started)
             if backoff.early_exits >= CRASH_LOOP_THRESHOLD:
                 self._crash_loops[worker.position.index] = trio.current_time() + delay + MIN_UPTIME

@@ -24,7 +24,7 @@ from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.envoy.runtime.xds import XdsServer
 from meshd.errors import StartError, describe_os_error
 from meshd.net.http.abc import ServerStream
-from meshd.net.owners import Contained, Owner
+from meshd.net.owners import Contained, Owner, record_restart
 from meshd.units import KIB, SECONDS
 
 logger = logging.getLogger(__name__)
@@ -223,6 +223,7 @@ class EnvoyManager:
             if self.ending:
                 return
             on_restart()
+            record_restart("Envoy", exit_reason)
             delay = backoff.record_exit(trio.current_time() - started)
             if backoff.exhausted and not self._has_served:
                 raise StartError(

@@ -15,7 +15,7 @@ import trio
 
 from meshd.children import MAX_RESTART_DELAY, RestartBackoff, restart_delay
 from meshd.errors import ConfigError
-from meshd.net.owners import BUG_TTL, process_problems
+from meshd.net.owners import BUG_TTL, process_problems, record_restart
 from meshd.net.virtual_time import is_virtual
 from meshd.policy.adapters.code import LOAD_TIMEOUT
 from meshd.policy.adapters.imports import ImportedFiles
@@ -256,6 +256,7 @@ class AdapterSupervisor:
 
     def _report_failure(self, problem: str) -> None:
         log.error("the process of an adapter is replaced", extra={"file": self._file.origin, "error": problem})
+        record_restart(f"the filter process of {self._resource}", problem)
         now = trio.current_time()
         if now < self._failed_at + BUG_TTL:
             self._problems.set(REPLACED_ADAPTER, self._resource, f"{self._resource} ({problem})", ttl=BUG_TTL)

@@ -40,6 +40,7 @@ def carriers(program: Program) -> list[int]:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("expected_restarts")
 def test_a_gateway_whose_traffic_an_envoy_carries(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     with envoy_gateway(tmp_path, "--access-log", str(log)) as (program, address, admin):
@@ -67,6 +68,7 @@ def test_a_gateway_whose_traffic_an_envoy_carries(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("expected_restarts")
 def test_one_that_never_starts_ends_the_proxy(tmp_path: Path) -> None:
     broken = tmp_path / "envoy"
     version = "echo 'envoy  version: 9e55/1.40.0/Clean/RELEASE/BoringSSL'"

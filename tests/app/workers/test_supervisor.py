@@ -79,6 +79,7 @@ async def test_how_a_process_ends(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("expected_restarts")
 async def test_workers_that_never_start_end_the_proxy(
     deps: ProcessDependencies, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,6 +140,7 @@ async def test_a_supervisor_is_ready_when_all_serve(deps: ProcessDependencies) -
     ("code", "problem"),
     [("import time; time.sleep(600)", "worker 1 hangs"), ("raise SystemExit(3)", "worker 1 keeps crashing")],
 )
+@pytest.mark.usefixtures("expected_restarts")
 async def test_a_worker_that_does_not_serve_is_reported(
     code: str, problem: str, mock_clock: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

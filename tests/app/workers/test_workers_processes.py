@@ -103,6 +103,7 @@ def test_the_configuration_says_how_many_there_are(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("expected_restarts")
 def test_a_killed_worker_takes_only_its_own_connections_along(tmp_path: Path) -> None:
     with gateway(tmp_path, "--access-log", "off") as (program, address, admin):
         first, second = workers_of(program)

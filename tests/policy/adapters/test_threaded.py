@@ -93,6 +93,7 @@ async def serving_pid(proxy):
     return int(proxy.received("x-pid"))
 
 
+@pytest.mark.usefixtures("expected_restarts")
 async def test_a_crash_fails_closed_and_the_last_good_version_returns(nursery, autojump_clock, start, tmp_path, caplog):
     (tmp_path / "helpers").mkdir()
     (tmp_path / "helpers/__init__.py").touch()
@@ -144,6 +145,7 @@ async def adapter(request):
 
 @pytest.mark.slow
 @needs_linux
+@pytest.mark.usefixtures("expected_restarts")
 async def test_stuck_and_growing_processes_are_replaced(nursery, autojump_clock, start, monkeypatch):
     monkeypatch.setattr("meshd.policy.adapters.health.MAX_MEMORY_GROWTH", 10 * MIB)
     proxy = await start(nursery, HOOKS, "threaded: true, timeout: 200ms")

@@ -188,6 +188,7 @@ def test_each_fault_of_certificate_files(tmp_path: Path, data_plane: str, source
 
 
 @variants("workers", in_ci=("workers", "files"))
+@pytest.mark.usefixtures("expected_restarts")
 def test_a_new_worker_lacks_the_last_valid_files(tmp_path: Path, data_plane: str, source: str) -> None:
     with open_site(tmp_path, data_plane, source) as site:
         replace_file(site.files / "site.key", issue(FILE_HOST)[1])
@@ -216,6 +217,7 @@ def test_a_taken_port_and_a_drained_gateway(tmp_path: Path, data_plane: str, sou
 
 
 @variants("workers", "envoy")
+@pytest.mark.usefixtures("expected_restarts")
 def test_processes_that_hang(tmp_path: Path, data_plane: str, source: str) -> None:
     with open_site(tmp_path, data_plane, source) as site:
         for pid in (children := site.children()):
@@ -229,6 +231,7 @@ def test_processes_that_hang(tmp_path: Path, data_plane: str, source: str) -> No
 
 
 @variants("envoy")
+@pytest.mark.usefixtures("expected_restarts")
 def test_what_only_envoy_does_not_serve(tmp_path: Path, data_plane: str, source: str) -> None:
     with open_site(tmp_path, data_plane, source) as site:
         site.put_secret(*issue(SECRET_HOST, key=ed448.Ed448PrivateKey.generate()))
