@@ -1,0 +1,130 @@
+"""A mesh of real processes in one mode. Each has its own network namespace, so all modes have the same addresses."""
+
+from __future__ import annotations
+
+import ctypes
+import itertools
+import json
+import signal
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from meshd.app.envoy.translation import SnapshotTranslator
+from meshd.envoy.context import EnvoyLimits, EnvoySockets
+from meshd.net.abc import Network
+from meshd.protocol.snapshot.codec import cached_codec
+from meshd.protocol.snapshot.root import Snapshot
+from tests.interop.modes.servers import GATEWAY, WORKLOADS, Certificates, Servers
+from tests.support.builders.resources import resource
+from tests.support.system.http import fetch, get
+from tests.support.system.programs import Program, output_of, replace_file, until
+
+PROXIES = {
+    "gateway": f"gateway --port 80={GATEWAY}:80 --port 443={GATEWAY}:443",
+    "client": "sidecar --service client --outbound 127.0.0.1:15001",
+    "shop": f"sidecar --service shop --version v1 --upstream :8080 --advertise {WORKLOADS}",
+}
+"""The commands of the proxies that each case has."""
+CONSOLE = "http://127.0.0.1:15014"
+NEW_MOUNTS = 0x20000
+"""``CLONE_NEWNS`` of ``sched.h``."""
+
+
+def use_local_resolver(home: Path) -> None:
+    """This thread and its programs ask the DNS server on loopback, until they end."""
+    if ctypes.CDLL(None, use_errno=True).unshare(NEW_MOUNTS):
+        raise OSError(ctypes.get_errno(), "unshare")
+    (home / "resolv.conf").write_text("nameserver 127.0.0.1\n")
+    output_of(["mount", "--make-rprivate", "/"])
+    output_of(["mount", "--bind", home / "resolv.conf", "/etc/resolv.conf"])
+
+
+class Mesh:
+    """The proxies keep running from one case to the next. ``home`` is their working directory."""
+
+    def __init__(self, home: Path, flags: tuple[str, ...], certificates: Certificates) -> None:
+        self.home = home
+        self.servers = Servers(certificates)
+        self.has_envoy = "--envoy" in flags
+        self.proxies: dict[str, Program] = {}
+        self.network: Network
+        self._flags = flags
+        self._commands: dict[str, str] = {}
+        self._offsets: dict[str, int] = {}
+        self._generations = itertools.count(1)
+        (home / "store").mkdir()
+        certificates.write(home)
+        self._control = Program(home, "control", "--store", "store")
+
+    def close(self) -> None:
+        for proxy in self.proxies.values():
+            proxy.signal(signal.SIGTERM)
+        try:
+            for proxy in self.proxies.values():
+                proxy.wait()
+        finally:
+            for program in (*self.proxies.values(), self._control):
+                program.kill()
+
+    def admin(self, proxy: str, path: str) -> str:
+        return fetch(f"http://127.0.0.1:{15000 + self._offsets[proxy]}{path}").text
+
+    def configure(self, resources: str, settings: str, networks: str, commands: Mapping[str, str]) -> None:
+        """Wait until exactly these proxies run this configuration."""
+        self._control.wait_for("INFO serving")
+        generation = next(self._generations)
+        # A new timeout replaces all clusters. Their connections would keep the previous case's listeners in Envoy.
+        data = {"mesh": f"connectTimeout: 30.{generation:03}s\n{settings}", "meshNetworks": networks or "networks: {}"}
+        text = resource("ConfigMap", "istio", data, namespace="istio-system") + resources
+        # Without ``--workers auto`` this has no effect, but it shows to which case a snapshot belongs.
+        text += resource("ProxyConfig", "generation", {"concurrency": generation}, namespace="istio-system")
+        replace_file(self.home / "store/mesh.yaml", text.replace("$HOME", str(self.home)))
+        self._run_proxies(commands)
+        for name in self.proxies:
+            self._wait(lambda name=name: self._snapshot(name).concurrency == generation)
+        self._wait(self._is_synced)
+        if self.has_envoy:
+            for name in self.proxies:
+                self._wait(lambda name=name: self._is_warm(name))
+
+    def _run_proxies(self, commands: Mapping[str, str]) -> None:
+        for name, command in self._commands.items():
+            if commands.get(name) != command:
+                self.proxies.pop(name).stop()
+        self._commands = dict(commands)
+        for name, command in commands.items():
+            if name not in self.proxies:
+                offset = self._offsets.setdefault(name, 100 * (len(self._offsets) + 1))
+                flags = (f"--port-offset={offset}", "--drain-timeout=0", f"--access-log={name}.log", *self._flags)
+                self.proxies[name] = Program(self.home, *command.split(), *flags)
+        for proxy in self.proxies.values():
+            proxy.wait_for("INFO ready")
+
+    def _wait(self, condition: Callable[[], bool]) -> None:
+        until(condition, f"the proxies do not run the configuration: see {self.home}")
+
+    def _snapshot(self, proxy: str) -> Snapshot:
+        dump = json.loads(self.admin(proxy, "/config_dump?resource=static_clusters"))
+        return cached_codec(Snapshot).read(dump["snapshot"], "")
+
+    def _nodes(self) -> list[Any]:
+        return json.loads(get(f"{CONSOLE}/debug/nodes"))["nodes"]
+
+    def _is_synced(self) -> bool:
+        states = [node["status"] for node in self._nodes()]
+        return len(states) == len(self.proxies) and set(states) <= {"SYNCED", "REFUSED"}
+
+    def _is_warm(self, proxy: str) -> bool:
+        page = self.admin(proxy, "/stats?filter=manager.(warming_clusters|total_listeners_warming)")
+        return page.count(": 0\n") == 2
+
+    def reports(self) -> set[str]:
+        """What the proxies cannot do as configured."""
+        reports = {node["reason"] for node in self._nodes() if node["status"] == "REFUSED"}
+        if self.has_envoy:
+            for name in self.proxies:
+                translator = SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "-")
+                translator.translate(self._snapshot(name), {}, None, isolate=True)
+                reports.update(f"{difference.resource}: {difference}" for difference in translator.differences)
+        return reports

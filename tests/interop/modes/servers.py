@@ -1,0 +1,169 @@
+"""The applications and the outside world of one mesh: DNS, web servers and TCP servers.
+
+Each name in ``OUTSIDE`` is a machine, ``NAME.example.com``. Other names in this domain lead to ``api``. Its ports:
+
+- 80: HTTP/1.1 and HTTP/2
+- 443: the same over TLS, with a certificate for its name from a CA in ``SSL_CERT_FILE``
+- 8443: the same with the CA in ``private-ca.pem``. It accepts ``client.crt``.
+- 7000: TCP, which returns all bytes in upper case, and ``BYE`` at the end
+- 7001: the same, but it sends ``HELLO`` first
+- 7002: TCP, which ends its own direction first, and then receives
+
+The applications in ``APPLICATIONS`` listen on loopback, where the three TCP ports are open too.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+
+import dns.message
+import dns.rcode
+import dns.rdatatype
+import dns.rrset
+import trio
+import trustme
+
+from meshd.net.abc import Connection, Network
+from meshd.net.address import Address
+from meshd.net.http.abc import ServerStream
+from tests.support.fakes.backends import (
+    Behaviour,
+    FakeUpstream,
+    RawUpstream,
+    Received,
+    answer,
+    grpc_answer,
+    hang,
+    reset,
+    upper_case,
+)
+
+CLIENT, GATEWAY, WORKLOADS, REMOTE = "198.51.100.7", "192.0.2.1", "192.0.2.2", "192.0.2.3"
+OUTSIDE = {
+    "api": "192.0.2.11",
+    "backup": "192.0.2.12",
+    "auth": "192.0.2.13",
+    "issuer": "192.0.2.14",
+    "collector": "192.0.2.15",
+}
+ADDRESSES = (CLIENT, GATEWAY, WORKLOADS, REMOTE, *OUTSIDE.values())
+APPLICATIONS = {"shop": 8080, "v2": 8081}
+DOMAIN = ".example.com"
+
+
+class Certificates:
+    """The same for all modes, so that their hashes are equal."""
+
+    def __init__(self) -> None:
+        self.public, self.private = trustme.CA(), trustme.CA()
+        self.site = self.public.issue_cert(f"*{DOMAIN}", "example.com")
+        self.client = self.private.issue_cert(f"client{DOMAIN}")
+
+    def write(self, home: Path) -> None:
+        self.public.cert_pem.write_to_path(home / "public-ca.pem")
+        self.private.cert_pem.write_to_path(home / "private-ca.pem")
+        for name, certificate in (("site", self.site), ("client", self.client)):
+            certificate.cert_chain_pems[0].write_to_path(home / f"{name}.crt")
+            certificate.private_key_pem.write_to_path(home / f"{name}.key")
+
+    def server_context(self, authority: trustme.CA, name: str) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        authority.issue_cert(name + DOMAIN).configure_cert(context)
+        context.set_alpn_protocols(["h2", "http/1.1"])
+        if authority is self.private:
+            authority.configure_trust(context)
+            context.verify_mode = ssl.CERT_OPTIONAL
+        return context
+
+
+async def follow_headers(stream: ServerStream, request: Received) -> None:
+    """Respond with the server's name. A request can set ``x-status``, ``x-repeat``, and headers with ``x-set-NAME``.
+
+    ``x-status`` can also be ``hang`` or ``reset``.
+    """
+    status = request.headers.get(b"x-status") or b"200"
+    headers = {b"content-type": b"text/plain", b"server": b"application"}
+    for name, value in request.headers.items():
+        if name.startswith(b"x-set-"):
+            headers[name.removeprefix(b"x-set-")] = value
+    if status == b"hang":
+        behaviour = hang()
+    elif status == b"reset":
+        behaviour = reset()
+    elif (request.headers.get(b"content-type") or b"").startswith(b"application/grpc"):
+        behaviour = grpc_answer(b"")
+    else:
+        body = request.server * int(request.headers.get(b"x-repeat") or 1)
+        behaviour = answer(int(status), body, headers.items())
+    await behaviour(stream, request)
+
+
+class Servers:
+    """``requests`` has all HTTP requests of a case, each with the properties of its TLS connection."""
+
+    def __init__(self, certificates: Certificates) -> None:
+        self.certificates = certificates
+        self.behaviours: Mapping[str, Behaviour] = {}
+        self.requests: list[tuple[Received, dict[str, object]]] = []
+        self.uploads: list[bytes] = []
+        self._last_sni: dict[bytes, str | None] = {}
+
+    async def start(self, nursery: trio.Nursery, network: Network) -> None:
+        await nursery.start(_serve_names)
+        for name, port in APPLICATIONS.items():
+            await nursery.start(FakeUpstream(name, self._respond).run, network, Address("127.0.0.1", port))
+        for name, host in OUTSIDE.items():
+            await nursery.start(FakeUpstream(name, self._respond).run, network, Address(host, 80))
+            for port, authority in ((443, self.certificates.public), (8443, self.certificates.private)):
+                server = FakeUpstream(name, self._respond, context=partial(self._tls_context, authority, name))
+                await nursery.start(server.run, network, Address(host, port))
+        for host in ("127.0.0.1", *OUTSIDE.values()):
+            for port, behaviour in ((7000, upper_case()), (7001, upper_case(b"HELLO")), (7002, self._receive_upload)):
+                await nursery.start(RawUpstream(behaviour).run, network, Address(host, port))
+
+    def _tls_context(self, authority: trustme.CA, name: str) -> ssl.SSLContext:
+        context = self.certificates.server_context(authority, name)
+        context.sni_callback = lambda _socket, sni, _context: self._last_sni.update({name.encode(): sni})
+        return context
+
+    async def _respond(self, stream: ServerStream, request: Received) -> None:
+        tls = stream.connection.tls
+        properties: dict[str, object] = {}
+        if tls is not None:
+            properties = {
+                "tls": tls.version,
+                "sni": self._last_sni[request.server],
+                "certificate": bool(tls.peer_certificate),
+            }
+        self.requests.append((request, properties))
+        await self.behaviours.get(request.server.decode(), follow_headers)(stream, request)
+
+    async def _receive_upload(self, connection: Connection, _server: RawUpstream) -> None:
+        await connection.send(b"HELLO")
+        await connection.send_eof()
+        upload = b""
+        try:
+            while data := await connection.receive():
+                upload += data
+        finally:
+            self.uploads.append(upload)
+
+
+async def _serve_names(task_status: trio.TaskStatus[None]) -> None:
+    with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as server:
+        await server.bind(("127.0.0.1", 53))
+        task_status.started()
+        while True:
+            data, client = await server.recvfrom(4096)
+            response = dns.message.make_response(dns.message.from_wire(data), recursion_available=True)
+            question = response.question[0]
+            name = question.name.to_text(omit_final_dot=True).lower()
+            if not name.endswith(DOMAIN):
+                response.set_rcode(dns.rcode.NXDOMAIN)
+            elif question.rdtype == dns.rdatatype.A:
+                address = OUTSIDE.get(name.removesuffix(DOMAIN), OUTSIDE["api"])
+                response.answer.append(dns.rrset.from_text(question.name, 60, "IN", "A", address))
+            await server.sendto(response.to_wire(), client)
