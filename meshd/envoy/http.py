@@ -286,7 +286,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         "rds": {"config_source": context.sockets.source("rds", routes), "route_config_name": routes},
         "http_filters": [
             *([restore_application_headers()] if outbound else []),
-            *http_filters(manager.filters, tables, context.report, origin=chain.origin, by_table=True),
+            *http_filters(manager.filters, tables, context.report, origin=chain.origin),
             *([] if chain.direction is Direction.INBOUND else route_authorizer_filters()),
             *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
             *session_filters(tables),

@@ -13,6 +13,7 @@ from meshd.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
 from meshd.envoy.context import TranslationContext
 from meshd.envoy.differences import Difference
 from meshd.envoy.endpoints import encode_load_assignment, load_assignment
+from meshd.envoy.filters.counters import counter_cluster, counter_listener, counter_routes, counters_of
 from meshd.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
 from meshd.envoy.grpc import extra_clusters
 from meshd.envoy.http import identity_header_options
@@ -141,6 +142,12 @@ class Translator:
             additional = {"additional_addresses": [{"address": address(*addresses[VIRTUAL_OUTBOUND_IPV6], ipv6=True)}]}
             listeners = [each | additional if each["name"] == VIRTUAL_OUTBOUND else each for each in listeners]
         listeners += map(network_listener, self._networks)
+        for name, limits in counters_of(snapshot.listeners).items():
+            clusters[name] = encode_resource("clusters", counter_cluster(name))
+            listeners.append(counter_listener(name, context.sockets.source("rds", name)))
+            others["routes", name] = discovery_response(
+                "routes", [encode_resource("routes", counter_routes(name, limits))]
+            )
         others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in listeners))
         secrets |= secret_references(others[LISTENERS].body)
         chains = _chains_by_table(snapshot) if context.peers.withdrawals else {}
@@ -236,7 +243,5 @@ def _routings(
     )
     result: dict[str, Routing] = {}
     for each in routings:
-        before = result.get(each.name, each)
-        additional = tuple(item for item in each.filters if item not in before.filters)
-        result[each.name] = attrs.evolve(before, filters=before.filters + additional) if additional else before
+        result.setdefault(each.name, each)
     return result

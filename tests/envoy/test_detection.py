@@ -49,7 +49,7 @@ def tcp_ports(text: str, *, spec=None, patch=None) -> set[int]:
     resources, omitted = translated(snapshot, "/run"), []
     if patch is not None:
         resources = apply_patches(resources, snapshot, omitted.append, {}, {}).resources
-    (listener,) = json.loads(resources.others[LISTENERS].body)["resources"]
+    listener, *_counters = json.loads(resources.others[LISTENERS].body)["resources"]
     ports = {
         chain["filter_chain_match"].get("destination_port", 0)
         for chain in listener["filter_chains"]

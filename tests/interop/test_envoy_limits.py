@@ -7,17 +7,20 @@ import random
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+import attrs
 import grpc
 import pytest
 
-from meshd.envoy.filters.chain import http_filters, table_filters
+from meshd.envoy.filters.chain import http_filters
+from meshd.envoy.filters.counters import counted_limits, counter_cluster, counter_listener, counter_routes
 from meshd.envoy.grpc import CLUSTER_SUFFIX
-from meshd.envoy.values import Json, typed
+from meshd.envoy.values import Json, extension
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.filter import RateLimiter
 from meshd.policy.limits.service import MESSAGES as M
 from meshd.policy.limits.service import METHOD
+from meshd.policy.metadata import TOKENS_NAME
 from meshd.protocol.snapshot.filters import (
     AuthorizationRule,
     Condition,
@@ -55,7 +58,10 @@ COUNTED = (
     (limit(2, only=VIP),),
     (limit(3, "remote.ip", only=POSTS),),
     (limit(2, "source.principal", "request.auth.principal"),),
-    (limit(1, dry_run=True), limit(4, rule=1)),
+    (limit(2, "request.host", "source.ip", "source.namespace", adds_headers=True),),
+    (attrs.evolve(limit(1, dry_run=True), resource="RateLimit default/trial"), limit(4)),
+    (limit(8), attrs.evolve(limit(1, rule=1, only=POSTS), requests=2)),
+    (limit(8), attrs.evolve(limit(1, only=POSTS), resource="RateLimit default/posts")),
 )
 
 
@@ -67,40 +73,69 @@ def ask(port: int, method: bytes = b"GET", target: bytes = b"/", lines: bytes = 
     return raw_request(port, target, *lines.splitlines(), host=b"h", method=method)[0]
 
 
-def test_requests_are_counted_as_by_our_own_proxy(tmp_path: Path) -> None:
+def with_counters(listeners: list[Json], limits: Sequence[RateLimit]) -> Json:
+    resources = {"listeners": [*listeners], "clusters": []}
+    for name, counted in counted_limits(limits).items():
+        listener = counter_listener(name, {})
+        manager = listener["filter_chains"][0]["filters"][0]["typed_config"]
+        del manager["rds"]
+        manager["route_config"] = counter_routes(name, counted)
+        resources["listeners"].append(listener)
+        resources["clusters"].append(counter_cluster(name))
+    return resources
+
+
+@pytest.mark.parametrize("limits", COUNTED)
+def test_two_ports_count_as_our_own_proxy(limits: tuple[RateLimit, ...], tmp_path: Path) -> None:
     rng = random.Random(3)
-    listeners = [listener_of(str(number), RateLimits(limits)) for number, limits in enumerate(COUNTED)]
-    with real_envoy(tmp_path, {"listeners": listeners}) as ports:
-        for number, limits in enumerate(COUNTED):
-            counter = RateLimiter(RateLimits(limits), FilterContext(rng))
-            statuses = []
-            for _ in range(25):
-                method, target = rng.choice((b"GET", b"POST")), rng.choice((b"/", b"/?x", b"/a"))
-                lines = rng.choice((b"", b"x-plan: vip\r\n", b"x-plan: a\r\n", b"x_plan: vip\r\n"))
-                info = connection(principal="", namespace="")
-                asked = Exchange(info, RequestHead(method, target, b"h", Headers(lines)), 0.0)
-                reply = counter.request(asked)
-                statuses.append(ask(ports[str(number)], method, target, lines))
-                assert statuses[-1] == (200 if reply is None else reply.status), (number, statuses)
-            assert set(statuses) == {200, 429}
+    counter = RateLimiter(RateLimits(limits), FilterContext(rng))
+    listeners = [listener_of(name, RateLimits(limits)) for name in "ab"]
+    statuses = []
+    with real_envoy(tmp_path, with_counters(listeners, limits)) as ports:
+        for _ in range(25):
+            method, target = rng.choice((b"GET", b"POST")), rng.choice((b"/", b"/?x", b"/a"))
+            host = rng.choice((b"h", b"H:80", b"other"))
+            lines = rng.choice((b"", b"x-plan: vip\r\n", b"x-plan: a\r\n", b"x_plan: vip\r\n"))
+            info = connection(principal="", namespace="")
+            reply = counter.request(Exchange(info, RequestHead(method, target, host, Headers(lines)), 0.0))
+            port = ports[rng.choice("ab")]
+            status, headers, _ = raw_request(port, target, *lines.splitlines(), host=host, method=method)
+            statuses.append(status)
+            assert status == (200 if reply is None else reply.status), statuses
+            assert (b"retry-after" in headers) == (b"x-envoy-ratelimited" in headers) == (status == 429)
+            assert headers.get(b"x-ratelimit-limit") == (b"2" if limits[0].adds_headers else None)
+    assert set(statuses) == {200, 429}
 
 
-def test_chains_with_one_route_configuration_count_together(tmp_path: Path) -> None:
-    limits = (RateLimits((limit(3),)),)
-    said = {"virtual_hosts": [{"name": "all", "domains": ["*"], "routes": ANSWER}], "name": "r"}
-    table = typed("envoy.config.route.v3.RouteConfiguration", typed_per_filter_config=table_filters(limits), **said)
-    (tmp_path / "r.json").write_text(json.dumps({"resources": [table]}))
-    source = {"path_config_source": {"path": str(tmp_path / "r.json")}, "resource_api_version": "V3"}
+def test_each_client_has_one_bucket(tmp_path: Path) -> None:
+    limits = (limit(1, "remote.ip"),)
+    pairs = [(b"::ffff:10.0.0.1", b"10.0.0.1"), (b"::ffff:10.0.0.2", b"10.0.0.2"), (b"2001:db8::1", b"2001:db8::2")]
+    with real_envoy(tmp_path, with_counters([listener_of("a", RateLimits(limits))], limits)) as ports:
+        for addresses in pairs:
+            assert [ask(ports["a"], lines=b"x-forwarded-for: " + address) for address in addresses] == [200, 429]
+
+
+def test_no_request_avoids_its_counter(tmp_path: Path) -> None:
+    limits = (limit(1, "request.headers[x-key]", "request.path"),)
+    forged = b"\r\nonly-tests: 1\r\nrefund: 1\r\nx-meshd-limited: true\r\ncontent-type: application/json"
+    with real_envoy(tmp_path, with_counters([listener_of("a", RateLimits(limits))], limits)) as ports:
+        for key in (b"", b"a\tb", b"\xff\xfe", b"k" * 50_000, b"%REQ(a)%", b"a" + forged):
+            assert [ask(ports["a"], lines=b"x-key: " + key) for _ in range(2)] == [200, 429], key
+
+
+def test_each_value_of_a_claim_has_one_bucket(tmp_path: Path) -> None:
+    limits = (limit(1, "request.auth.claims[https://a.example/org][id]"),)
+    values = ["a", "ü", 12345678901, 12345678902, 1.5, True, ["a"], ["b"], None, "a\r\nonly-tests: 1"]
     listeners = []
-    for name in "ab":
-        filters = [*http_filters(limits, (), lambda _: None, by_table=True), ROUTER]
-        made: Json = http_listener(
-            name, (), http_filters=filters, rds={"route_config_name": "r", "config_source": source}
-        )
-        del made["filter_chains"][0]["filters"][0]["typed_config"]["route_config"]
-        listeners.append(made)
-    with real_envoy(tmp_path, {"listeners": listeners}) as ports:
-        assert [ask(ports[name]) for name in "ababb"] == [200, 200, 200, 429, 429]
+    for value in values:
+        claims = {"metadata_namespace": TOKENS_NAME, "value": {"payload": {"https://a.example/org": {"id": value}}}}
+        token = extension("token", "envoy.extensions.filters.http.set_metadata.v3.Config", metadata=[claims])
+        filters = [token, *http_filters([RateLimits(limits)], (), pytest.fail), ROUTER]
+        listeners.append(http_listener(json.dumps(value), ANSWER, http_filters=filters))
+    with real_envoy(tmp_path, with_counters(listeners, limits)) as ports:
+        for value in values[:-1]:
+            assert [ask(ports[json.dumps(value)]) for _ in range(2)] == [200, 429], value
+        assert ask(ports[json.dumps(values[-1])]) == 403
 
 
 @pytest.fixture

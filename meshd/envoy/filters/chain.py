@@ -268,7 +268,6 @@ def http_filters(
     report: ReportDifference,
     *,
     origin: ConnectionOrigin = ConnectionOrigin(),
-    by_table: bool = False,
 ) -> list[Json]:
     """The HTTP filters of a chain, without the router.
 
@@ -277,27 +276,12 @@ def http_filters(
         tables: The route tables of its requests. Every filter that any route configures must be in the chain.
         report: Called with each setting that has another effect with Envoy.
         origin: The known properties of its connections.
-        by_table: Whether their route configuration contains the result of ``table_filters``.
 
     Raises:
         ConfigError: Envoy does not support a security filter.
     """
     result = _translate(HTTP_WRITERS, filters, origin)
     scopes.report_closed_scopes(filters, report)
-    if any(isinstance(each, RateLimits) for each in filters):
-        report(
-            Difference(
-                "Envoy does not support one common counter of RateLimits for requests on several "
-                f"ports{'' if by_table else ', or with and without TLS'}"
-            )
-        )
-        if by_table:
-            result = [
-                rate_limits.route_configured_rate_limit_filter(each)
-                if each["name"].startswith(rate_limits.COUNTER)
-                else each
-                for each in result
-            ]
     routes = [route for table in tables for host in table.virtual_hosts for route in host.routes]
     unrouted = any(isinstance(each, ExternalAuthorization) and each.unrouted for each in filters)
     if unrouted and any(route.match.claims for route in routes):
@@ -337,18 +321,6 @@ def route_filters(filters: Sequence[FilterSpec], report: ReportDifference) -> Js
             )
         result[per_route.name] = per_route.settings(spec)
     return result
-
-
-def table_filters(filters: Iterable[FilterSpec]) -> Json:
-    """The ``typed_per_filter_config`` of a route configuration for RateLimits.
-
-    It belongs to chains whose ``http_filters`` are created with ``by_table``. Chains with the same route
-    configuration then share the counters.
-    """
-    counters = (
-        counter for each in filters if isinstance(each, RateLimits) for counter in rate_limits.counting_filters(each)
-    )
-    return {each["name"]: rate_limits.route_rate_limit_config(each) for each in counters}
 
 
 def network_filters(filters: Sequence[FilterSpec], *, origin: ConnectionOrigin = ConnectionOrigin()) -> list[Json]:

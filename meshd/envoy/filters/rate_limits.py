@@ -1,25 +1,19 @@
-"""Local and global rate limits, and the request attributes that they count by. Pure.
-
-Envoy compares values exactly as the client writes them. If a client could write the same value in several ways, each
-spelling would have its own limit, so such attributes are refused.
-"""
+"""The filters of RateLimits: those that Envoy counts itself (``counters.py``), and those of a service. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
 
-from meshd.envoy.filters import rbac
-from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, request_mark_action, request_mark_filter
-from meshd.envoy.filters.rbac_matchers import PAYLOAD
+from meshd.envoy.filters import counters, rbac
+from meshd.envoy.filters.attributes import attribute_filters, cel_string, state_key
+from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, request_mark_filter
+from meshd.envoy.filters.rbac_matchers import ANY
 from meshd.envoy.grpc import grpc_service
-from meshd.envoy.values import Json, duration, extension
+from meshd.envoy.values import HEADER_MUTATION, Json, duration, extension, header_option
 from meshd.errors import ConfigError
-from meshd.policy.authz.rules import HEADER_KEY
-from meshd.policy.metadata import TOKENS_NAME
-from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.filters import (
     AuthorizationPolicy,
     AuthorizationRule,
@@ -31,195 +25,124 @@ from meshd.protocol.snapshot.filters import (
 )
 from meshd.protocol.snapshot.spellings import with_all_spellings
 
-ADDRESS: Final = "masked_remote_address"
-_STRING_CLAIMS: Final = frozenset({("iss",), ("sub",), ("jti",)})
-"""Claims that are always texts (RFC 7519, section 4.1).
-
-For others, Envoy would count numbers and lists together.
-"""
-_PRINCIPAL: Final = "connection.uri_san_peer_certificate"
-_EXPRESSIONS: Final[Mapping[str, str]] = {
-    "source.principal": f"has({_PRINCIPAL}) ? {_PRINCIPAL} : ''",
-    "request.path": "request.url_path",
-    "request.method": "request.method",
-}
-
-
-def local_rate_limit_actions(attribute: str, key: str) -> list[tuple[str, Json]]:
-    """Actions that produce a request's value ("" if it has none), and the keys of the result.
-
-    Raises:
-        ConfigError: Envoy cannot count by this attribute.
-    """
-    if attribute == "remote.ip":
-        # An IPv6 client usually has a whole network of addresses.
-        return [(ADDRESS, {ADDRESS: {"v4_prefix_mask_len": 32, "v6_prefix_mask_len": 64}})]
-    if attribute in _EXPRESSIONS:
-        return [(key, _expression_action(key, _EXPRESSIONS[attribute]))]
-    if header := HEADER_KEY.fullmatch(attribute):
-        name = header[1].lower()
-        return [(key, _expression_action(key, f"'{name}' in request.headers ? request.headers['{name}'] : ''"))]
-    paths = [("iss",), ("sub",)] if attribute == "request.auth.principal" else [_claim_path(attribute)]
-    return [(f"{key}.{path[0]}", _claim_action(f"{key}.{path[0]}", path, default_value="-")) for path in paths]
-
-
-def rate_limit_service_action(attribute: str, key: str) -> Json:
-    """An action that sends a request's value to a service. Without a value, nothing is sent.
-
-    Raises:
-        ConfigError: Envoy would send another value than meshd's own proxy.
-    """
-    if header := HEADER_KEY.fullmatch(attribute):
-        return {"request_headers": {"header_name": header[1].lower(), "descriptor_key": key}}
-    if attribute in {"request.path", "request.method"}:
-        return _expression_action(key, _EXPRESSIONS[attribute])
-    if attribute == "remote.ip" and key == "remote_address":
-        return {"remote_address": {}}
-    return _claim_action(key, _claim_path(attribute))
-
-
-def _claim_path(attribute: str) -> tuple[str, ...]:
-    path = claim_path(attribute.removeprefix("request.auth.claims"))
-    if path not in _STRING_CLAIMS:
-        raise ConfigError(
-            f"Envoy cannot count requests by {attribute}: start this proxy without --envoy, or remove the attribute"
-        )
-    return path
-
-
-def _expression_action(key: str, text: str) -> Json:
-    kind = "envoy.extensions.rate_limit_descriptors.expr.v3.Descriptor"
-    return {"extension": extension("envoy.rate_limit_descriptors.expr", kind, descriptor_key=key, text=text)}
-
-
-def _claim_action(key: str, path: tuple[str, ...], **settings: str) -> Json:
-    claim = {"key": TOKENS_NAME, "path": [{"key": each} for each in (PAYLOAD, *path)]}
-    return {"metadata": {"descriptor_key": key, "metadata_key": claim, **settings}}
-
-
-MAX_BUCKETS: Final = 10_000
-"""Maximum number of buckets of one limit with ``by``, as in ``policy/limits/buckets.py``."""
-COUNTER: Final = "envoy.filters.http.local_ratelimit"
 STATISTICS: Final = "http_local_rate_limiter"
-_UNLIMITED: Final = {"max_tokens": 2**32 - 1, "tokens_per_fill": 2**32 - 1, "fill_interval": "1s"}
 _FILTERS: Final = "envoy.extensions.filters.http"
-_RATE_LIMITED_HEADERS: Final = [{"header": {"key": "x-envoy-ratelimited", "value": "true"}}]
-"""The response header that prevents retries by the caller's proxy."""
+_WITH_CONTROL_CHARACTER: Final = {"safe_regex": {"regex": r"\C*[\x00-\x08\x0a-\x1f\x7f]\C*"}}
 
 
 def local_rate_limit_http_filters(spec: RateLimits, origin: ConnectionOrigin) -> list[Json]:
     """The HTTP filters of limits that a proxy counts itself, those in dry run last.
 
     Raises:
-        ConfigError: All proxies share a counter, or Envoy cannot count by an attribute.
+        ConfigError: All proxies share a counter.
     """
-    for each in spec.limits:
-        if each.shared:
-            raise ConfigError(
-                f"Envoy cannot share counters: start this proxy without --envoy, or remove shared from {each.resource}"
-            )
-    marks = [
-        request_mark_filter(_limit_name(each), _limit_name(each), with_all_spellings(each.only), origin)
-        for each in spec.limits
-        if each.only is not None
-    ]
-    return marks + counting_filters(spec)
+    for limit in spec.limits:
+        if limit.shared:
+            raise ConfigError("Envoy cannot share counters: remove shared", origin=limit.resource)
+    attributes = [attribute for limit in spec.limits for attribute in limit.by]
+    filters = [*attribute_filters(attributes, verified=origin.verified), *_refuse_invalid_claims(attributes, origin)]
+    if any(limit.adds_headers for limit in spec.limits):
+        mutations = [{"append": _copy_result(name)} for name in counters.REMAINING_HEADERS]
+        filters.append(extension("meshd.remaining", HEADER_MUTATION, mutations={"response_mutations": mutations}))
+    for dry_run in (False, True):
+        by_counter = counters.counted_limits(limit for limit in spec.limits if limit.dry_run is dry_run)
+        if not by_counter:
+            continue
+        for name, limits in by_counter.items():
+            filters += _scope_marks(name, limits, origin)
+        if not dry_run:
+            # A request that a later counter refuses must not count in an earlier one.
+            filters += [_call(name, limits, only_tests=True) for name, limits in list(by_counter.items())[1:]]
+        filters += [_call(name, limits, only_tests=False) for name, limits in by_counter.items()]
+        filters.append(_refusal(dry_run=dry_run))
+    return filters
 
 
-def counting_filters(spec: RateLimits) -> list[Json]:
-    """The filters that count."""
-    groups = ([each for each in spec.limits if each.dry_run is dry_run] for dry_run in (False, True))
-    return [_counting_filter(group) for group in groups if group]
+def _refuse_invalid_claims(attributes: Sequence[str], origin: ConnectionOrigin) -> list[Json]:
+    """Counters get the values as headers, so a claim with a line break would make the call fail, and avoid the limit."""
+    principals = []
+    for attribute in dict.fromkeys(attributes):
+        if attribute.startswith("request.auth."):
+            principals.append({"filter_state": {"key": state_key(attribute), "string_match": _WITH_CONTROL_CHARACTER}})
+    if not principals:
+        return []
+    policies = {"control-character-in-counted-claim": {"permissions": [ANY], "principals": principals}}
+    return [rbac.rbac_filter(origin, rules={"action": "DENY", "policies": policies})]
 
 
-def route_configured_rate_limit_filter(counter: Json) -> Json:
-    """A filter that gets its limits from the route configuration of a request."""
-    kind = counter["typed_config"]["@type"]
-    return counter | {"typed_config": {"@type": kind, "stat_prefix": STATISTICS}}
+def _scope_marks(name: str, limits: Sequence[RateLimit], origin: ConnectionOrigin) -> list[Json]:
+    """A mark for each limit with a scope, and one for the counter if all its limits have one."""
+    scopes = {limit.rule: with_all_spellings(limit.only) for limit in limits if limit.only is not None}
+    marks = [request_mark_filter(f"{name} {rule}", [scope], origin) for rule, scope in scopes.items()]
+    if len(scopes) == len(limits):
+        marks.append(request_mark_filter(name, list(scopes.values()), origin))
+    return marks
 
 
-def route_rate_limit_config(counter: Json) -> Json:
-    """The limits in a route configuration. Envoy also requires a bucket for requests without a limit."""
-    return {**counter["typed_config"], "token_bucket": _UNLIMITED, "always_consume_default_token_bucket": False}
+def _call(name: str, limits: Sequence[RateLimit], *, only_tests: bool) -> Json:
+    scopes = []
+    for limit in limits:
+        if limit.only is None:
+            scopes.append((limit, "0"))
+        else:
+            mark = rbac.mark_key(f"{name} {limit.rule}")
+            scopes.append((limit, f"%DYNAMIC_METADATA({rbac.HTTP_FILTER}:{mark})%"))
+    call = counters.counter_call(name, scopes, only_tests=only_tests)
+    if all(limit.only is not None for limit in limits):
+        is_marked = {
+            "filter": rbac.HTTP_FILTER,
+            "path": [{"key": rbac.mark_key(name)}],
+            "value": {"present_match": True},
+        }
+        call["typed_config"]["filter_enabled_metadata"] = is_marked
+    return call
 
 
-def _limit_name(limit: RateLimit) -> str:
-    return f"{limit.resource} {limit.rule}"
-
-
-def _counting_filter(limits: Sequence[RateLimit]) -> Json:
-    parts = [_limit_descriptors(each) for each in limits]
-    dry_run = limits[0].dry_run
+def _refusal(*, dry_run: bool) -> Json:
+    """An empty bucket for limited requests, which so get the response flag, gRPC status and metrics of a rate limit."""
+    verdict = counters.LIMITED_IN_DRY_RUN if dry_run else counters.LIMITED
+    metadata_key = {"key": counters.RESULT_NAMESPACE, "path": [{"key": verdict}]}
+    empty = {"max_tokens": 0, "fill_interval": "1s"}
     return extension(
-        f"{COUNTER}.tried" if dry_run else COUNTER,
-        f"{_FILTERS}.local_ratelimit.v3.LocalRateLimit",
+        "meshd.rate_limit",
+        counters.LOCAL_RATE_LIMIT,
         stat_prefix=STATISTICS,
-        filter_enabled=_runtime_fraction(enabled=True),
+        filter_enabled=counters.ALWAYS,
         filter_enforced=_runtime_fraction(enabled=not dry_run),
-        max_dynamic_descriptors=MAX_BUCKETS,
         rate_limited_as_resource_exhausted=True,
-        response_headers_to_add=_RATE_LIMITED_HEADERS,
-        rate_limits=[actions for actions, _ in parts],
-        descriptors=[descriptor for _, descriptor in parts],
+        # The first header prevents retries by the caller's proxy.
+        response_headers_to_add=[header_option("x-envoy-ratelimited", "true"), _copy_result("retry-after")],
+        rate_limits=[{"actions": [{"metadata": {"descriptor_key": "limited", "metadata_key": metadata_key}}]}],
+        descriptors=[{"entries": [{"key": "limited", "value": "true"}], "token_bucket": empty}],
     )
+
+
+def _copy_result(header: str) -> Json:
+    return header_option(header, counters.result_format(header))
 
 
 def _runtime_fraction(*, enabled: bool) -> Json:
     return {"default_value": {"numerator": 100 if enabled else 0}}
 
 
-def _limit_descriptors(limit: RateLimit) -> tuple[Json, Json]:
-    """The entries of a limit in ``rate_limits`` and in ``descriptors``."""
-    name = _limit_name(limit)
-    entries: list[Json] = [{"key": "limit", "value": name}]
-    actions = [_generic_key_action("limit", name) if limit.only is None else request_mark_action(name, "limit")]
-    for attribute in limit.by:
-        for key, action in local_rate_limit_actions(attribute, attribute):
-            # Any value. Each value has its own bucket.
-            entries.append({"key": key})
-            actions.append(action)
-    bucket = {
-        "max_tokens": limit.burst,
-        "tokens_per_fill": limit.requests,
-        "fill_interval": duration(limit.seconds),
-    }
-    described: Json = {"actions": actions, "x_ratelimit_option": "DRAFT_VERSION_03" if limit.adds_headers else "OFF"}
-    return described, {"entries": entries, "token_bucket": bucket}
-
-
-def _generic_key_action(key: str, value: str) -> Json:
-    return {"generic_key": {"descriptor_key": key, "descriptor_value": value}}
-
-
 def rate_limit_service_http_filters(spec: RateLimitService, origin: ConnectionOrigin) -> list[Json]:
-    """The HTTP filters that call a rate limit service.
-
-    Raises:
-        ConfigError: Envoy would send another value of an attribute than meshd.
-    """
+    """The HTTP filters that call a rate limit service."""
     if origin.port in spec.own_ports:
         return []
     service_ports = () if origin.port else spec.own_ports
     if spec.problem:
         return _unreachable_service(spec, service_ports, origin)
-    marks, limits = [], []
-    for index, each in enumerate(spec.descriptors):
-        name = f"{spec.resource} asks {index}"
-        actions = [_entry_action(entry) for entry in each.entries]
-        rule = _without_ports(each.only, service_ports)
+    attributes = [entry.by for descriptor in spec.descriptors for entry in descriptor.entries if entry.by]
+    filters = attribute_filters(attributes, verified=origin.verified)
+    limits = []
+    for index, descriptor in enumerate(spec.descriptors):
+        mark = ""
+        rule = _without_ports(descriptor.only, service_ports)
         if rule is not None:
-            position = next((position for position, entry in enumerate(each.entries) if not entry.by), -1)
-            if position < 0:
-                raise ConfigError(
-                    "Envoy can only select the requests of a descriptor by an entry with a value: add a value, or "
-                    "start this proxy without --envoy",
-                    origin=spec.resource,
-                )
-            chosen = each.entries[position]
-            marks.append(request_mark_filter(name, chosen.value, with_all_spellings(rule), origin))
-            actions[position] = request_mark_action(name, chosen.key)
-        limits.append({"actions": actions})
-    return [*marks, _service_filter(spec, limits)]
+            mark = f"{spec.resource} descriptor {index}"
+            filters.append(request_mark_filter(mark, [with_all_spellings(rule)], origin))
+        limits.append({"actions": [_entry_action(entry, mark) for entry in descriptor.entries]})
+    return [*filters, _service_filter(spec, limits)]
 
 
 def _without_ports(rule: AuthorizationRule | None, service_ports: tuple[int, ...]) -> AuthorizationRule | None:
@@ -232,8 +155,13 @@ def _without_ports(rule: AuthorizationRule | None, service_ports: tuple[int, ...
     )
 
 
-def _entry_action(entry: DescriptorEntry) -> Json:
-    return rate_limit_service_action(entry.by, entry.key) if entry.by else _generic_key_action(entry.key, entry.value)
+def _entry_action(entry: DescriptorEntry, mark: str) -> Json:
+    """The expression fails for a request without the attribute or the mark, and Envoy then omits the descriptor."""
+    text = f"filter_state['{state_key(entry.by)}']" if entry.by else cel_string(entry.value)
+    if mark:
+        text = f"metadata.filter_metadata['{rbac.HTTP_FILTER}'][{cel_string(rbac.mark_key(mark))}] != '' ? {text} : ''"
+    kind = "envoy.extensions.rate_limit_descriptors.expr.v3.Descriptor"
+    return {"extension": extension("envoy.rate_limit_descriptors.expr", kind, descriptor_key=entry.key, text=text)}
 
 
 def _service_filter(spec: RateLimitService, limits: Sequence[Json]) -> Json:
@@ -243,6 +171,7 @@ def _service_filter(spec: RateLimitService, limits: Sequence[Json]) -> Json:
         f"{_FILTERS}.ratelimit.v3.RateLimit",
         domain=spec.domain,
         timeout=duration(spec.timeout),
+        enable_retry_after_header=True,
         failure_mode_deny=spec.failure_deny,
         rate_limited_as_resource_exhausted=True,
         rate_limit_service={"grpc_service": service, "transport_api_version": "V3"},

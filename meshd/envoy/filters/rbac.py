@@ -285,28 +285,19 @@ def challenge_mappers(spec: Authorization) -> Iterator[Json]:
         }
 
 
-def request_mark_filter(name: str, value: str, rule: AuthorizationRule, origin: ConnectionOrigin) -> Json:
-    """The filter that sets a mark.
+def request_mark_filter(name: str, rules: Sequence[AuthorizationRule], origin: ConnectionOrigin) -> Json:
+    """The filter that sets a mark, whose value is the index of a matching rule.
 
-    Args:
-        name: The name of the mark.
-        value: The value of the mark.
-        rule: The requests that get the mark. The rule is compared like a DENY rule, so that another spelling of a
-            request cannot avoid it.
-        origin: The known properties of their connections.
+    The rules are compared like DENY rules, so that another spelling of a request cannot avoid the mark.
     """
-    policy = RuleWriter(origin, denies=True).policy(rule)
-    shadow = {"action": "DENY", "policies": {value: policy}}
+    writer = RuleWriter(origin, denies=True)
+    shadow = {"action": "DENY", "policies": {str(index): writer.policy(rule) for index, rule in enumerate(rules)}}
     return rbac_filter(origin, shadow_rules=shadow, shadow_rules_stat_prefix=f"{name} ")
 
 
-def request_mark_action(name: str, key: str) -> Json:
-    """An action of rate limits: the value of the mark under a key.
-
-    Requests without the mark have no descriptor.
-    """
-    metadata_key = {"key": HTTP_FILTER, "path": [{"key": f"{name} shadow_effective_policy_id"}]}
-    return {"metadata": {"descriptor_key": key, "metadata_key": metadata_key}}
+def mark_key(name: str) -> str:
+    """The key of a mark in the metadata of ``HTTP_FILTER``."""
+    return f"{name} shadow_effective_policy_id"
 
 
 # AccessLists with entries in their resources, as Envoy's RBAC filters.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 
+from meshd.envoy.filters.counters import COUNTER_PREFIX
 from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.patches.attempt import MERGES, PatchAttempt, value_of
 from meshd.envoy.patches.merge import get, key_of, merge, merge_extension
@@ -28,6 +29,10 @@ def patch_clusters(
     closing = {each: attempt.closing(("CLUSTER",), each) for each in directions}
     result: dict[str, bytes] = {}
     for name, body in clusters.items():
+        if name.startswith(COUNTER_PREFIX):
+            # A patch for all clusters must not disable a RateLimit.
+            result[name] = body
+            continue
         direction = Direction.INBOUND if name.lower().startswith("inbound") else outbound
         selected = [
             each

@@ -11,6 +11,7 @@ import attrs
 
 from meshd.envoy.detection import ONLY_HTTP, detected_chain, patches_check_requests
 from meshd.envoy.differences import Difference, ReportDifference
+from meshd.envoy.filters.counters import COUNTER_PREFIX
 from meshd.envoy.listeners import MatchedFilterChain, addressed_listeners, matched_chains
 from meshd.envoy.patches import listeners, routes
 from meshd.envoy.patches.attempt import PatchAttempt
@@ -110,12 +111,14 @@ def _apply(resources: Resources, snapshot: Snapshot, attempt: PatchAttempt, repo
         Direction.GATEWAY in each.directions and Direction.OUTBOUND not in each.directions for each in attempt.patches
     )
     outbound = Direction.GATEWAY if gateway else Direction.OUTBOUND
-    # Istio has no internal listeners for other networks, so no patch means them.
+    # Istio has no internal listeners for other networks or rate limits, so no patch means them.
     result += unpatched[len(translated) :]
     result += attempt.added("LISTENER", outbound)
     for chain in (chain for listener in result for chain in _chains(listener)):
         restrict_chain_upgrades(chain, report)
-    others = {key: each for key, each in resources.others.items() if key[0] != "routes"}
+    others = {
+        key: each for key, each in resources.others.items() if key[0] != "routes" or key[1].startswith(COUNTER_PREFIX)
+    }
     others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in result))
     # Envoy never requests the routes of a removed filter chain, so it would never confirm them.
     used = {name for listener in result for chain in _chains(listener) for name in _table_names(chain)}

@@ -29,7 +29,6 @@ import attrs
 
 from meshd.envoy.context import TranslationContext
 from meshd.envoy.differences import ReportDifference
-from meshd.envoy.filters.chain import table_filters
 from meshd.envoy.filters.forward_proxy import (
     CLUSTER_SUFFIX,
     loop_protection_host,
@@ -46,11 +45,10 @@ from meshd.envoy.routes.hosts import (
 )
 from meshd.envoy.routes.servers import ServerNames
 from meshd.envoy.tls import has_mesh_tls, tunnel_alpn
-from meshd.envoy.values import Json, duration, non_empty
+from meshd.envoy.values import Json, duration
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import ConnectionProperties, is_any_address, select_chain
 from meshd.protocol.snapshot.cluster import Hashing
-from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
@@ -352,11 +350,6 @@ class Routing:
 
     name: str
     http: HttpManager
-    filters: tuple[FilterSpec, ...] = ()
-    """The filters of all chains that use it.
-
-    Chains with the same configuration share their rate limit counters.
-    """
     port: int = 0
     """The port to which an explicit proxy is bound."""
     server: tuple[str, FilterChain] | None = None
@@ -400,7 +393,7 @@ class Routing:
         if self.server is not None:
             listener, chain = self.server
             result["virtual_hosts"] = [*_hosts_of_server(result["virtual_hosts"], context.servers[listener], chain)]
-        return result | {"name": self.name} | non_empty(typed_per_filter_config=table_filters(self.filters))
+        return result | {"name": self.name}
 
 
 def routing(
@@ -408,16 +401,16 @@ def routing(
 ) -> Routing:
     """The route configuration for the requests of a filter chain. ``port`` is the bound port of the listener."""
     if http.route_by_port:
-        return Routing(f"{EXPLICIT}@{listener.name}", http, http.filters, port)
+        return Routing(f"{EXPLICIT}@{listener.name}", http, port)
     name = f"{http.route_table}/{http.virtual_host}" if http.virtual_host else http.route_table
     has_other_servers = any(other is not chain and other.match != chain.match for other in listener.every_chain)
     if not (
         refuse_misdirected and listener.direction is Direction.GATEWAY and chain.tls is not None and has_other_servers
     ):
-        return Routing(name, http, http.filters)
+        return Routing(name, http)
     # The name must not depend on other chains, because Envoy drains the connections of a changed chain.
     digest = hashlib.sha256(repr((chain.name, chain.match)).encode()).hexdigest()[:12]
-    return Routing(f"{name}@{listener.name}/{digest}", http, http.filters, server=(listener.name, chain))
+    return Routing(f"{name}@{listener.name}/{digest}", http, server=(listener.name, chain))
 
 
 def _hosts_of_server(virtual_hosts: list[Json], servers: ServerNames, chain: FilterChain) -> Iterator[Json]:

@@ -11,6 +11,7 @@ from urllib.parse import urlencode
 import trio
 
 from meshd.envoy.endpoints import address_text
+from meshd.envoy.filters.counters import COUNTER_PREFIX
 from meshd.envoy.networks import NETWORK_PREFIX
 from meshd.errors import MeshdError
 from meshd.net.http.client import ClientResponse, HttpClient
@@ -43,7 +44,7 @@ Connections that are still open then are idle, and clients only keep them for la
 """
 
 TRAFFIC_STATISTICS: Final = r"^(listener|http)[.].*[.]downstream_(cx_active|rq_active|rq_total)$"
-_INTERNAL_STATISTICS: Final = re.compile(rf"^(listener|http)[.](admin[.]|{NETWORK_PREFIX})")
+_INTERNAL_STATISTICS: Final = re.compile(rf"^(listener|http)[.](admin[.]|{NETWORK_PREFIX}|{COUNTER_PREFIX})")
 """The connections that no client has opened."""
 
 

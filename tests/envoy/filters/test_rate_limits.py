@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import attrs
-import pytest
 
-from meshd.envoy.filters.chain import http_filters, table_filters
+from meshd.envoy.filters.chain import http_filters
+from meshd.envoy.filters.counters import counter_routes
 from meshd.envoy.filters.rbac import ConnectionOrigin
-from meshd.errors import ConfigError
 from meshd.protocol.snapshot.filters import (
-    AuthorizationRule,
     DescriptorEntry,
     FilterSpec,
     RateLimit,
@@ -35,31 +33,17 @@ def names(*filters: FilterSpec, port: int = 0) -> list[str]:
 
 
 def test_a_limit_is_a_bucket() -> None:
-    omitted = []
-    [made] = http_filters((RateLimits((LIMIT,)),), (), omitted.append)
-    [descriptor] = made["typed_config"]["descriptors"]
+    route = counter_routes("a", [LIMIT])["virtual_hosts"][0]["routes"][-1]
+    [descriptor] = route["typed_per_filter_config"]["buckets"]["descriptors"]
     assert descriptor["token_bucket"] == {"max_tokens": 5, "tokens_per_fill": 60, "fill_interval": "60s"}
-    assert omitted, "each filter chain counts for itself"
+    assert names(RateLimits((LIMIT,))) == ["counter", "rate_limit"]
 
 
 def test_limits_that_are_tried_refuse_nobody() -> None:
-    tried = attrs.evolve(LIMIT, rule=1, dry_run=True)
+    tried = attrs.evolve(LIMIT, resource="RateLimit default/trial", dry_run=True)
     made = http_filters((RateLimits((LIMIT, tried)),), (), lambda _: None)
-    shares = [each["typed_config"]["filter_enforced"]["default_value"]["numerator"] for each in made]
+    shares = [each["typed_config"]["filter_enforced"]["default_value"]["numerator"] for each in made[1::2]]
     assert shares == [100, 0]
-
-
-@pytest.mark.parametrize(
-    ("limit", "message"),
-    [
-        (attrs.evolve(LIMIT, shared=True), "remove shared from RateLimit default/web"),
-        (attrs.evolve(LIMIT, by=("request.host",)), "cannot count requests by request.host"),
-        (attrs.evolve(LIMIT, by=("request.auth.claims[plan]",)), "cannot count requests by"),
-    ],
-)
-def test_what_envoy_counts_otherwise_is_refused(limit: RateLimit, message: str) -> None:
-    with pytest.raises(ConfigError, match=message):
-        http_filters((RateLimits((limit,)),), (), lambda _: None)
 
 
 def test_a_service_that_counts_is_not_asked_about_questions() -> None:
@@ -73,18 +57,3 @@ def test_a_service_that_cannot_be_asked() -> None:
     assert names(unknown) == []
     assert names(attrs.evolve(unknown, failure_deny=True)) == ["rbac"]
     assert names(attrs.evolve(unknown, failure_deny=True, dry_run=True)) == []
-
-
-def test_a_descriptor_for_some_requests_needs_a_value() -> None:
-    descriptor = RateLimitDescriptor((DescriptorEntry("path", by="request.path"),), AuthorizationRule())
-    with pytest.raises(ConfigError, match="an entry with a value"):
-        names(attrs.evolve(SERVICE, descriptors=(descriptor,)))
-
-
-def test_a_route_configuration_counts_for_all_its_chains() -> None:
-    both = RateLimits((LIMIT, attrs.evolve(LIMIT, rule=1, dry_run=True)))
-    made = http_filters((both,), (), lambda _: None, by_table=True)
-    assert all("descriptors" not in each["typed_config"] for each in made)
-    values = table_filters((both, SERVICE))
-    assert [*values] == [each["name"] for each in made]
-    assert all(each["descriptors"] and each["token_bucket"] for each in values.values())

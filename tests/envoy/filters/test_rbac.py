@@ -214,10 +214,8 @@ def test_an_issuer_with_slashes(value):
 
 
 def test_a_mark_covers_all_spellings():
-    mark = request_mark_filter(
-        "a", "b", AuthorizationRule(operations=(Operation(exact("a.test")),)), ConnectionOrigin()
-    )
-    assert matches(mark["typed_config"]["shadow_rules"]["policies"]["b"]["permissions"][0], {":authority": "a.test:80"})
+    mark = request_mark_filter("a", [AuthorizationRule(operations=(Operation(exact("a.test")),))], ConnectionOrigin())
+    assert matches(mark["typed_config"]["shadow_rules"]["policies"]["0"]["permissions"][0], {":authority": "a.test:80"})
 
 
 @pytest.mark.parametrize("port", ["http", "65536"])

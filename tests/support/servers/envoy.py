@@ -20,7 +20,9 @@ import pytest
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
 from meshd.envoy.endpoints import load_assignment
+from meshd.envoy.filters.counters import COUNTER_PREFIX
 from meshd.envoy.logs import LogOutput, access_loggers
+from meshd.envoy.networks import INTERNAL_LISTENERS
 from meshd.envoy.resources import LISTENERS, Resources, Translator, all_clusters
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import Snapshot
@@ -40,6 +42,7 @@ def real_envoy(folder: Path, resources: Mapping[str, Sequence[object]], *flags: 
         "admin": {"address": {"socket_address": {"address": "127.0.0.1", "port_value": 0}}},
         "node": {"id": "test", "cluster": "test"},
         "static_resources": resources,
+        "bootstrap_extensions": [INTERNAL_LISTENERS],
         "layered_runtime": {"layers": [{"name": "test", "static_layer": RUNTIME}]},
     }
     (folder / "envoy.json").write_text(json.dumps(config))
@@ -58,7 +61,7 @@ def real_envoy(folder: Path, resources: Mapping[str, Sequence[object]], *flags: 
     command += flags
     with subprocess.Popen([*command, "--admin-address-path", str(admin)], stderr=subprocess.DEVNULL) as process:
         try:
-            yield _ports(admin, process, len(resources["listeners"]))
+            yield _ports(admin, process, sum("address" in listener for listener in resources["listeners"]))
         finally:
             process.kill()
 
@@ -69,6 +72,7 @@ def _ports(admin: Path, process: subprocess.Popen[bytes], count: int) -> dict[st
         if admin.exists() and admin.read_text():
             with urlopen(f"http://{admin.read_text()}/listeners?format=json") as answer:
                 found = json.load(answer).get("listener_statuses", [])
+            found = [status for status in found if "socket_address" in status["local_address"]]
             ports = {each["name"]: each["local_address"]["socket_address"]["port_value"] for each in found}
             # A port is in the list before it accepts connections.
             with urlopen(f"http://{admin.read_text()}/stats?filter=listener_manager.workers_started") as answer:
@@ -180,8 +184,10 @@ def static_resources(snapshot: Snapshot, log: Path) -> dict[str, Any]:
     found = translated(snapshot, str(log.parent), log=str(log), addresses=addresses)
     listeners = static_bootstrap(found, str(log.parent))["static_resources"]["listeners"]
     # The others get only connections that the kernel has redirected.
-    listeners = [each for each in listeners if each["name"] in addresses]
-    clusters = []
+    listeners = [each for each in listeners if each["name"] in addresses or each["name"].startswith(COUNTER_PREFIX)]
+    clusters = [
+        without_type(json.loads(body)) for name, body in found.clusters.items() if name.startswith(COUNTER_PREFIX)
+    ]
     for each, group in all_clusters(snapshot):
         made = without_type(json.loads(found.clusters[each.name]))
         if made.pop("eds_cluster_config", None) is not None and group is not None:
