@@ -1,31 +1,5 @@
 """How the translation says that a configured resource has another effect with Envoy. Pure."""
 
-from __future__ import annotations
+from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 
-from collections.abc import Callable
-from typing import Final
-
-import attrs
-
-WITHOUT_ENVOY: Final = "start this proxy without --envoy"
-
-
-@attrs.frozen(order=True)
-class Difference:
-    """Users get each one as a finding, so the translation reports it only if the configuration is affected."""
-
-    problem: str
-    """What happens with Envoy, as a sentence without a full stop."""
-    hint: str = WITHOUT_ENVOY
-    resource: str = ""
-    """For example ``Password default/admin``; "" if the snapshot does not name it."""
-    refuses: bool = False
-    """Whether traffic certainly fails that meshd's own proxy would serve."""
-
-    def __str__(self) -> str:
-        if not self.hint:
-            return self.problem
-        return f"{self.problem}: {self.hint}"
-
-
-ReportDifference = Callable[[Difference], None]
+__all__ = ["WITHOUT_ENVOY", "Difference", "ReportDifference"]

@@ -7,6 +7,7 @@ keeps its conditions, so that no less specific route or filter chain gets its tr
 from __future__ import annotations
 
 import logging
+import re
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final, TypeVar
@@ -26,6 +27,8 @@ _log = logging.getLogger(__name__)
 NOT_APPLIED: Final = "not applied, so its traffic is refused"
 MAX_CONFLICTS: Final = 16
 """For one listener. Each needs a search, so after this number, all newer filter chains are left out."""
+_RESOURCE: Final = re.compile(r"[A-Za-z]+ [^\s/]+/[^\s/]+")
+"""``Kind namespace/name``. Other origins are parts of a snapshot."""
 
 T = TypeVar("T")
 Check = Callable[[T], object]
@@ -81,7 +84,10 @@ class Isolation:
         def replace(chain: FilterChain) -> FilterChain:
             if (error := attempt(chain)) is None:
                 return chain
-            report(error if error.origin else ConfigError(error.message, origin=chain.name), chain)
+            if _RESOURCE.fullmatch(error.origin):
+                self.errors.append(ConfigError(error.message, origin=error.origin, path=error.path))
+            else:
+                report(error if error.origin else ConfigError(error.message, origin=chain.name), chain)
             reason = f"the proxy cannot load this filter chain: {error}"
             return next((each for each in _denying(chain, reason) if attempt(each) is None), chain.closed(reason))
 

@@ -205,11 +205,12 @@ def outcome(snapshot):
     try:
         addresses = {each.name: Address(HOST, 8080) for each in snapshot.listeners if each.bound}
         result = translator.translate(snapshot, addresses, None)
+        differences = set(translator.differences)
         if snapshot.envoy is not None:
-            result = apply_patches(result, snapshot, translator.report, {}, {})
+            result = apply_patches(result, snapshot, differences.add, {}, {})
     except Exception as error:  # noqa: BLE001 - a generated value may be one that the compiler never writes
         return error
-    return result, translator.differences
+    return result, differences
 
 
 def members(hint):

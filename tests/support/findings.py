@@ -19,7 +19,7 @@ import pytest
 
 from meshd.analysis.analyzers.delayed import DelayedAnalysis
 from meshd.analysis.analyzers.registry import analyze
-from meshd.app.control.changes import without_suppressed_findings
+from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.app.settings import Workload as Account
 from meshd.config.documents.offline import merge_entries, read_paths
 from meshd.config.documents.source import Entry

@@ -73,3 +73,9 @@ def is_suppressed_by_annotation(finding: Finding, by_annotation: Mapping[str, fr
     """Whether the resource itself suppresses a finding."""
     codes = by_annotation.get(finding.resource, frozenset())
     return "*" in codes or finding.code in codes
+
+
+def without_suppressed_findings(findings: Iterable[Finding], documents: Iterable[Document]) -> tuple[Finding, ...]:
+    """The findings without those that an annotation of the resource suppresses."""
+    by_annotation = suppressions_from_annotations(documents)
+    return tuple(each for each in findings if not is_suppressed_by_annotation(each, by_annotation))

@@ -51,7 +51,7 @@ class GatewayProxies:
 def named_gateway(config: MeshConfiguration, request: ExplainRequest) -> tuple[ProxyAttributes, str]:
     """The gateway of ``request.through``, and the assumptions about it, "" if there are none."""
     name = request.through
-    gateway = next((each for each in config.mesh.gateways if name in _gateway_names(each)), None)
+    gateway = next((each for each in config.mesh.gateways if name in gateway_names(each)), None)
     proxies = GatewayProxies((("istio", name.rpartition("/")[2]),)) if gateway is None else _proxies_of(config, gateway)
     selector, namespace = request.labels or proxies.selector, request.namespace or proxies.namespace
     workload = next(iter(config.pods.select(dict(selector), namespace or None) if selector else ()), None)
@@ -91,7 +91,7 @@ def _gateway_scope(request: ExplainRequest, proxies: GatewayProxies, workload: K
     )
 
 
-def _gateway_names(gateway: NamedResource[Gateway]) -> tuple[str, str]:
+def gateway_names(gateway: NamedResource[Gateway]) -> tuple[str, str]:
     """``name`` and ``ns/name`` of a Gateway, also of one of the Gateway API."""
     if gateway.gateway_api:
         name = gateway.annotations[GATEWAY_NAME]
@@ -150,7 +150,7 @@ def gateway_for(config: MeshConfiguration, call: Call) -> str | None:
             hosts = [host.rpartition("/")[2] for host in server.hosts]
             matches = _matches_host(hosts, call.host) or (routed and "*" in hosts)
             if server.port.number == call.port and matches:
-                return _gateway_names(gateway)[1]
+                return gateway_names(gateway)[1]
     return None
 
 

@@ -10,6 +10,7 @@ import attrs
 
 from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
+from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
 from meshd.analysis.analyzers.meshd.ingress import NO_CLASS
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, run
 from meshd.analysis.analyzers.suppression import suppressions_from_annotations
@@ -63,6 +64,7 @@ def analyse(
     now: datetime | None = None,
     registered: tuple[Document, ...] = (),
     gateways: tuple[Labels, ...] = (),
+    additional: tuple[Analyzer, ...] = (),
 ) -> Report:
     """Read, validate and analyze.
 
@@ -71,6 +73,7 @@ def analyse(
         now: The current time, to find expired certificates.
         registered: The services that proxies have registered at the control plane of these files.
         gateways: The labels of the gateways that have registered there.
+        additional: Analyzers of other packages.
     """
     loader = offline_loader(request.namespace or DEFAULT_NAMESPACE)
     if request.packages:
@@ -83,10 +86,11 @@ def analyse(
     by_annotation: dict[str, frozenset[str]] = {}
     keys: set[Key] = set()
     analyzed: set[Key] = set()
+    analyzers = (*_select_analyzers(request.analyzers), *additional)
     for variant in content.variants():
         loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
-        context = _build_context(loaded, now, registered, gateways)
-        of_analyzers: Iterable[Finding] = filter(is_user_actionable, run(context, _select_analyzers(request.analyzers)))
+        context = _build_context(loaded, now, registered, gateways, envoy=request.envoy)
+        of_analyzers: Iterable[Finding] = filter(is_user_actionable, run(context, analyzers))
         if of_repository:
             of_analyzers = downgrade_external_references(of_analyzers, context, content.skipped_words)
         all_findings = (*_validation_findings(loaded, request), *findings_of_lists(loaded.documents), *of_analyzers)
@@ -143,11 +147,18 @@ def _unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
 
 
 def _build_context(
-    loaded: LoadedConfig, now: datetime | None, registered: tuple[Document, ...], gateways: tuple[Labels, ...]
+    loaded: LoadedConfig,
+    now: datetime | None,
+    registered: tuple[Document, ...],
+    gateways: tuple[Labels, ...],
+    *,
+    envoy: bool,
 ) -> AnalyzerContext:
     documents = (
         join_groups(drop_redeclared_services((*loaded.documents, *registered))) if registered else loaded.documents
     )
+    if envoy:
+        documents = documents_for_envoy(documents)
     context = AnalyzerContext.of(
         documents,
         invalid=loaded.invalid,

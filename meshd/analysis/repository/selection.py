@@ -37,6 +37,8 @@ class Request:
     ignore_unknown: bool = False
     packages: bool = False
     render: bool = False
+    envoy: bool = False
+    """Whether to assume that all proxies run Envoy."""
 
 
 @attrs.frozen

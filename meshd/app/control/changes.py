@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
@@ -13,7 +13,6 @@ import trio
 
 from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
-from meshd.analysis.analyzers.suppression import is_suppressed_by_annotation, suppressions_from_annotations
 from meshd.app.findings import FindingLog
 from meshd.app.process import logs
 from meshd.config.documents.merge import MergeResult
@@ -129,12 +128,6 @@ def only_new_addresses(removed: Sequence[Document], added: Sequence[Document], m
     # Endpoints of a service with the same address would count as one.
     is_used = any(mesh.serving.candidates(namespace, (), address) for namespace, address in addresses)
     return not is_used and len(set(addresses)) == len(addresses)
-
-
-def without_suppressed_findings(findings: Iterable[Finding], documents: Iterable[Document]) -> tuple[Finding, ...]:
-    """The findings without those that an annotation of the resource suppresses."""
-    by_annotation = suppressions_from_annotations(documents)
-    return tuple(each for each in findings if not is_suppressed_by_annotation(each, by_annotation))
 
 
 def _is_actionable(finding: Finding) -> bool:

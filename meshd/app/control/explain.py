@@ -1,4 +1,4 @@
-"""The control plane's API for ``meshd explain``, ``meshd describe`` and the console's service pages.
+"""The control plane's API for ``meshd explain``, ``meshd describe``, ``meshd analyze --envoy`` and the console's service pages.
 
 The responses use the current resources, including registered services. The work runs in a separate thread.
 """
@@ -15,6 +15,7 @@ from typing import Any
 import attrs
 import trio
 
+from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.analysis.describe.service import service_view
 from meshd.analysis.describe.subject import describe
 from meshd.analysis.explain.config import MeshConfiguration, RunningProxy
@@ -40,6 +41,8 @@ MAX_CALLS = 1_000
 MAX_NAME_LENGTH = 512
 TIME_BUDGET = 10.0
 """Maximum seconds for the answers of one request. Clients split larger requests."""
+ENVOY_TIME_BUDGET = 60.0
+"""Maximum seconds for translating the configurations of all proxies."""
 
 
 @contextmanager
@@ -79,6 +82,8 @@ class Explainer:
     budget: float = TIME_BUDGET
     nodes: Callable[[], Awaitable[tuple[NodeStatus, ...]]] = _no_nodes
     """The proxies of all control planes in the format of ``proxy-status``."""
+    clock: Callable[[], float] = float
+    """Seconds, for time limits in a thread."""
     _config: MeshConfiguration | None = attrs.field(default=None, init=False)
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _evaluation_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
@@ -93,6 +98,8 @@ class Explainer:
         """
         value = parse_json(body, "the body is not JSON: {}")
         request = value if isinstance(value, dict) else {}
+        if request.get("analyze") == "envoy":
+            return await self.evaluate(partial(_envoy_findings, self.clock))
         if "describe" not in request:
             return await self._explain_calls(_read_calls(request))
         subject = _read_subject(request)
@@ -165,6 +172,7 @@ def create_explainer(
     documents: Callable[[], tuple[Document, ...]],
     findings: Callable[[], tuple[Finding, ...]],
     work: Work,
+    clock: Callable[[], float],
 ) -> Explainer:
     """An explainer with the proxies of a control plane and their reports."""
 
@@ -187,7 +195,17 @@ def create_explainer(
         findings,
         lambda: components.publisher.mesh,
         nodes=all_nodes,
+        clock=clock,
     )
+
+
+def _envoy_findings(clock: Callable[[], float], config: MeshConfiguration) -> bytes:
+    """The response for ``meshd analyze --envoy``."""
+    from meshd.app.envoy.preview import findings_of_switch
+
+    deadline = clock() + ENVOY_TIME_BUDGET
+    findings = without_suppressed_findings(findings_of_switch(config, lambda: clock() > deadline), config.documents)
+    return json.dumps([finding.to_json() for finding in findings]).encode()
 
 
 def _explain_call(config: MeshConfiguration, explain_request: ExplainRequest, request: ExplainApiRequest) -> bytes:

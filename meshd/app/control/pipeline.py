@@ -18,14 +18,15 @@ from typing import Any
 import attrs
 import trio
 
-from meshd.analysis.analyzers.suppression import suppressions_from_annotations
+from meshd.analysis.analyzers.differences import ProxyDifferences, reported_findings
+from meshd.analysis.analyzers.suppression import suppressions_from_annotations, without_suppressed_findings
 from meshd.app.control.changes import (
     BackgroundAnalysis,
     only_new_addresses,
-    without_suppressed_findings,
 )
 from meshd.app.control.components import Components
 from meshd.app.control.delayed import DelayedFindings
+from meshd.app.control.envoy import EnvoyWarnings
 from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics
 from meshd.app.control.mesh_flags import FlagSettings
 from meshd.app.control.rollouts import deployment_findings
@@ -114,6 +115,7 @@ class ConfigPipeline:
     _merger: SourceMerger = attrs.field(init=False)
     _sidecar_cache: SidecarMergeCache = attrs.field(init=False)
     _analysis: BackgroundAnalysis = attrs.field(init=False)
+    _envoy_warnings: EnvoyWarnings = attrs.field(init=False)
     _trust_changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def attach(self, components: Components, rollouts: Rollouts, deps: ProcessDependencies) -> None:
@@ -122,6 +124,7 @@ class ConfigPipeline:
         components.on_trust.append(self._on_trust_changed)
         self._sidecar_cache = SidecarMergeCache(components.services.sidecars)
         self._analysis = BackgroundAnalysis(self._delivery_time, self.on_loaded)
+        self._envoy_warnings = EnvoyWarnings(components, deps.wall_clock)
         self.delayed = DelayedFindings(components, self._analysis, deps.work)
         self.store.changes.history.pause = self._delivery_time
         store, others = self.store.source, (*self.registries, ProxySource(components.nodes))
@@ -362,7 +365,14 @@ class ConfigPipeline:
         origins = Origins(self._components.publisher.mesh or Mesh(), self._analysis.merged.documents)
         named = ((node.full_name, named_problems(node, origins.of_report)) for node in nodes)
         deviations = map(self._components.api_context.deviation, nodes)
-        return (*deviation_findings(deviations), *problem_findings(named), *duplicate_name_findings(nodes.duplicates))
+        reports = (ProxyDifferences(node.full_name, node.scope, node.differences.differences()) for node in nodes)
+        differences = reported_findings(reports, origins)
+        return (
+            *deviation_findings(deviations),
+            *problem_findings(named),
+            *differences,
+            *duplicate_name_findings(nodes.duplicates),
+        )
 
     def create_changer(self, settings: ControlSettings, work: Work) -> ConfigurationChanger:
         """The functions with which operators change the store."""
@@ -397,7 +407,7 @@ class ConfigPipeline:
         if mesh is not None and existing is not None and only_new_addresses(removed, added, mesh):
             changed = {str(each.key) for each in added}
             return tuple(each for each in existing if each.resource in changed)
-        return self._analysis.check_plan(before, after)
+        return (*self._analysis.check_plan(before, after), *self._envoy_warnings.of_change(before, after))
 
     def _audit(self, event: str, **fields: Any) -> None:
         self._components.audit.write(event, **fields)

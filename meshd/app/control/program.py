@@ -392,7 +392,11 @@ class ControlPlane:
             from meshd.app.control.explain import create_explainer
 
             self._explainer = create_explainer(
-                self.components, lambda: pipeline.documents, lambda: pipeline.findings, self._deps.work
+                self.components,
+                lambda: pipeline.documents,
+                lambda: pipeline.findings,
+                self._deps.work,
+                self._deps.wall_clock,
             )
         return self._explainer
 

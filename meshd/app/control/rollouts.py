@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 import attrs
 
 from meshd.analysis.analyzers.meshd.deployments import deployment_problems
-from meshd.app.control.changes import without_suppressed_findings
+from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings

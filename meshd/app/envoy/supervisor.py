@@ -60,6 +60,7 @@ from meshd.net.owners import run_job
 from meshd.net.unix import listen_unix
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.messages.problems import OWN_LISTENER, OWN_PROCESS
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
@@ -98,7 +99,14 @@ class EnvoyDataPlane:
     """A ``DataPlane`` with an Envoy."""
 
     def __init__(
-        self, engine: Engine, deps: ProcessDependencies, settings: ProxySettings, feed: Feed, max_workers: int
+        self,
+        engine: Engine,
+        deps: ProcessDependencies,
+        settings: ProxySettings,
+        feed: Feed,
+        max_workers: int,
+        *,
+        on_differences: Callable[[frozenset[Difference]], None],
     ) -> None:
         """``engine`` checks configurations and never runs. Raises StartError if there is no suitable Envoy.
 
@@ -121,7 +129,6 @@ class EnvoyDataPlane:
         self._patcher = EnvoyPatcher(
             Path(self._sockets.folder),
             lambda module: load(module, client_context(deps)),
-            self._translator.report,
             engine.deps.on_problem,
         )
         self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.translator.known)
@@ -139,6 +146,8 @@ class EnvoyDataPlane:
         self._is_standalone = settings.is_standalone
         self._isolation = Isolation()
         self._failed_parts = FailedParts(engine.deps.on_problem)
+        self._on_differences = on_differences
+        self._snapshot_differences: frozenset[Difference] = frozenset()
         self._needs_search = trio.Event()
         self._was_ready = False
         self._level = settings.logging.level
@@ -173,6 +182,7 @@ class EnvoyDataPlane:
         self._snapshot, self._identity = snapshot, self._feed.identity.current
         self._metrics.adopt(snapshot)
         self._unpatched, self._isolation = resources, self._translator.isolation
+        self._snapshot_differences = self._translator.differences
         self._failed_parts.update(self._isolation.errors)
         self._send()
 
@@ -192,6 +202,11 @@ class EnvoyDataPlane:
             self._translator.withdrawals = self._secrets.withdrawals
             resources = self._unpatched = self._translate(snapshot, self._engine.addresses)
         self._manager.want(self._patcher.apply(resources, running), secrets)
+        self._report_differences()
+
+    def _report_differences(self) -> None:
+        of_secrets = self._secrets.differences(trio.current_time())
+        self._on_differences(self._snapshot_differences.union(self._patcher.differences, of_secrets))
 
     def _retry_without_patches(self) -> None:
         kind = next((each for each in KINDS if each in self._rejections), "")
@@ -327,6 +342,7 @@ class EnvoyDataPlane:
     async def _watch_identity(self) -> None:
         while True:
             await trio.sleep(WATCH_INTERVAL)
+            self._report_differences()
             if self._secrets.has_new_files(self._engine.deps.tls.secrets):
                 self._send()
             snapshot = self._snapshot

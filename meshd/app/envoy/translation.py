@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import cache
 
 import attrs
@@ -15,7 +15,7 @@ from meshd.certs.tls.system import system_trust
 from meshd.certs.tls.trust import TrustMaterial
 from meshd.certs.x509.parser import decode_certificates, read_certificate
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
-from meshd.envoy.differences import Difference
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.grpc import extra_clusters
 from meshd.envoy.listeners import listener
 from meshd.envoy.logs import LogOutput, access_loggers
@@ -70,6 +70,10 @@ Part = Route | FilterChain | RejectedListener | tuple[Cluster, EndpointGroup | N
 """The endpoints of a DNS cluster are inside of its translation."""
 
 
+def _ignore(_difference: Difference) -> None:
+    """A part that is tried alone may have differences that the whole snapshot does not have."""
+
+
 def envoy_limits(limits: ProxyLimits, http: HttpLimits) -> EnvoyLimits:
     """The limits of a proxy that Envoy supports."""
     return EnvoyLimits(
@@ -103,12 +107,12 @@ class SnapshotTranslator:
     log: str
     withdrawals: Mapping[str, Withdrawal] = attrs.field(factory=dict, init=False)
     """Those of the ``SecretTranslator``."""
-    # Unchanged parts are reused, and each unsupported setting is reported once.
     translator: Translator = attrs.field(factory=Translator, init=False)
     isolation: Isolation = attrs.field(factory=Isolation, init=False)
+    differences: frozenset[Difference] = attrs.field(default=frozenset(), init=False)
+    """Those of the last translation."""
     _rejected: dict[Part, str] = attrs.field(factory=dict, init=False)
     _peers: AcceptedIdentities = attrs.field(default=AcceptedIdentities(), init=False)
-    differences: set[Difference] = attrs.field(factory=set, init=False)
     _last: tuple[tuple[object, ...], Resources] | None = attrs.field(default=None, init=False)
 
     def translate(
@@ -125,14 +129,17 @@ class SnapshotTranslator:
         inputs = (attrs.evolve(snapshot, version="", secrets=()), dict(addresses), self._peers_of(identity))
         if self._last is None or self._last[0] != inputs:
             isolation = self._isolate(snapshot, addresses) if self._rejected else Isolation()
+            differences: set[Difference] = set()
             try:
-                resources = self._translate(isolation.apply(snapshot), addresses, self.translator)
+                resources = self._translate(isolation.apply(snapshot), addresses, self.translator, differences.add)
             except Exception:
                 if not isolate:
                     raise
                 isolation = self._isolate(snapshot, addresses)
-                resources = self._translate(isolation.apply(snapshot), addresses, self.translator)
+                differences.clear()
+                resources = self._translate(isolation.apply(snapshot), addresses, self.translator, differences.add)
             self._last, self.isolation = (inputs, resources), isolation
+            self.differences = frozenset(differences)
         return attrs.evolve(self._last[1], version=snapshot.version)
 
     def reject(self, reasons: Mapping[Part, str]) -> bool:
@@ -153,12 +160,12 @@ class SnapshotTranslator:
 
         def check_host(host: VirtualHost) -> None:
             check_rejected(*host.routes)
-            route_configuration(RouteTable("", (host,)), self.report)
+            route_configuration(RouteTable("", (host,)), _ignore)
 
         def check_cluster(cluster: Cluster) -> None:
             check_rejected((cluster, groups.get(cluster.name)))
             endpoints = (groups[cluster.name],) if cluster.name in groups else ()
-            self._translate(Snapshot(clusters=(cluster,), endpoints=endpoints), {}, Translator())
+            self._translate(Snapshot(clusters=(cluster,), endpoints=endpoints), {}, Translator(), _ignore)
 
         isolation.check_tables(snapshot.route_tables, check_host)
         isolation.check_clusters(snapshot.clusters, check_cluster)
@@ -178,21 +185,29 @@ class SnapshotTranslator:
                 isolation.close_listener(part.listener, reason, [table.name for table in part.tables])
         return isolation
 
-    def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address], translator: Translator) -> Resources:
+    def _translate(
+        self, snapshot: Snapshot, addresses: Mapping[str, Address], translator: Translator, report: ReportDifference
+    ) -> Resources:
+        for difference in snapshot.process.envoy_differences if snapshot.process else ():
+            report(difference)
+        if self._peers.serials:
+            report(Difference("Envoy still accepts servers with a banned certificate", "ban their identities too"))
         snapshot = with_service_listeners(snapshot)
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
             # A listener of Envoy can have a second address, so it needs no copy.
             others = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)
             snapshot = attrs.evolve(snapshot, listeners=others)
         bound = {name: (_ip_literal(address.host), address.port) for name, address in addresses.items()}
-        return translator.translate(snapshot, bound, self.context(snapshot))
+        return translator.translate(snapshot, bound, self.context(snapshot, report))
 
-    def context(self, snapshot: Snapshot) -> TranslationContext:
+    def context(self, snapshot: Snapshot, report: ReportDifference = _ignore) -> TranslationContext:
         """The parameters for the translation of a snapshot."""
-        logs = access_loggers(snapshot.telemetry, LogOutput(self.log, TEXT_FORMAT, JSON_FORMAT), self.report)
+        logs = access_loggers(snapshot.telemetry, LogOutput(self.log, TEXT_FORMAT, JSON_FORMAT), report)
+        if snapshot.telemetry.measures is not None:
+            report(Difference("Envoy ignores changes of metric tags by a Telemetry, and single disabled metrics"))
         return TranslationContext(
             sockets=self.sockets,
-            report=self.report,
+            report=report,
             tables={each.name: each for each in snapshot.route_tables},
             listeners=snapshot.listeners,
             clusters={each.name: each for each in snapshot.clusters},
@@ -212,7 +227,6 @@ class SnapshotTranslator:
         """The access loggers of each direction, with the logger that counts for the metrics."""
         counted = set(Direction) if telemetry.metrics else set()
         if telemetry.measures is not None:
-            self.report(Difference("Envoy ignores changes of metric tags by a Telemetry, and single disabled metrics"))
             counted -= {Direction.INBOUND} if telemetry.measures.server.disabled else set()
             counted -= {Direction.OUTBOUND, Direction.GATEWAY} if telemetry.measures.client.disabled else set()
         return {each: [*logs.get(each, ()), *([counter_of(each)] if each in counted else [])] for each in Direction}
@@ -220,17 +234,9 @@ class SnapshotTranslator:
     def _peers_of(self, identity: Identity | None) -> AcceptedIdentities:
         """The same object as long as its content does not change, because other caches depend on it."""
         accepted = attrs.evolve(accepted_identities(identity), withdrawals=self.withdrawals)
-        if accepted.serials:
-            self.report(Difference("Envoy still accepts servers with a banned certificate", "ban their identities too"))
         if accepted != self._peers:
             self._peers = accepted
         return self._peers
-
-    def report(self, difference: Difference) -> None:
-        """Record a setting that has another effect with Envoy."""
-        if difference not in self.differences:
-            self.differences.add(difference)
-            logger.info("%s", difference)
 
 
 @attrs.define(eq=False)
@@ -240,10 +246,22 @@ class SecretTranslator:
     _certificates: dict[str, tuple[SecretMaterial, Resource | None]] = attrs.field(factory=dict, init=False)
     _files: dict[str, SecretMaterial | None] = attrs.field(factory=dict, init=False)
     _trust: dict[str, TrustMaterial | None] = attrs.field(factory=dict, init=False)
+    _unsupported: list[Difference] = attrs.field(factory=list, init=False)
     _withdrawn_at: dict[str, float] = attrs.field(factory=dict, init=False)
     _system_trust: Callable[[], TrustMaterial] = attrs.field(factory=lambda: cache(system_trust), init=False)
     withdrawals: Mapping[str, Withdrawal] = attrs.field(factory=dict, init=False)
     """See ``AcceptedIdentities.withdrawals``. After a change, listeners and clusters need a new translation."""
+
+    def differences(self, now: float) -> Iterator[Difference]:
+        """The secrets that only Envoy cannot use, and those whose former peers may still be connected."""
+        yield from self._unsupported
+        for name, withdrawn_at in self._withdrawn_at.items():
+            if now < withdrawn_at + DRAIN_TIME:
+                problem = (
+                    f"a certificate was revoked or a CA removed in {name.partition('|')[0]}, but Envoy ends running "
+                    f"streams and TCP connections only after {DRAIN_TIME:g} s"
+                )
+                yield Difference(problem, "wait, or stop and start the proxy")
 
     def has_new_files(self, materials: Mapping[str, SecretMaterial]) -> bool:
         """Whether a certificate, roots or lists in files have changed since the last translation."""
@@ -263,7 +281,7 @@ class SecretTranslator:
         """Those of these secrets that are available. ``domains``: the names of the mesh's own trust domain."""
         resources: dict[Key, Resource] = {}
         before, self._certificates = self._certificates, {}
-        self._files = {}
+        self._files, self._unsupported = {}, []
         self._follow_trust(names, materials, now)
         peers = AcceptedIdentities(withdrawals=self.withdrawals)
         for name in names:
@@ -309,11 +327,6 @@ class SecretTranslator:
                 issuers = remaining if issuers is None else issuers & remaining
         self.withdrawals = {**self.withdrawals, name: Withdrawal(last.generation + 1, serials, issuers)}
         self._withdrawn_at[name] = now
-        logger.warning(
-            "a certificate was revoked or a CA removed: Envoy ends running streams and TCP connections only after %d s",
-            DRAIN_TIME,
-            extra={"secret": name},
-        )
 
     def _translate_secret(
         self,
@@ -325,7 +338,10 @@ class SecretTranslator:
     ) -> Resource | None:
         try:
             envoy_secret = secret(name, identity, materials, trust_domains=domains, system_trust=self._system_trust)
-        except (ConfigError, IdentityError) as error:
+        except ConfigError as error:
+            self._unsupported.append(Difference(str(error), "", refuses=True))
+            return None
+        except IdentityError as error:
             logger.warning("a secret is not valid: %s", error, extra={"secret": name})
             return None
         if envoy_secret is None:

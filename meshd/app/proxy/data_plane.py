@@ -10,13 +10,14 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import ProxySettings
 from meshd.net.abc import Network
 from meshd.net.linux import require_linux
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
 from meshd.proxy.limits import Readiness
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from meshd.app.proxy.sources.abc import Feed
     from meshd.protocol.messages.calls import ComparedNames, RecordedCalls
@@ -131,6 +132,7 @@ def create_data_plane(
     *,
     network: Network,
     max_workers: int,
+    on_differences: Callable[[frozenset[Difference]], None],
 ) -> DataPlane:
     """The data plane of a proxy. It has not started yet.
 
@@ -141,6 +143,7 @@ def create_data_plane(
         feed: Has the certificates.
         network: The result of ``network_of``.
         max_workers: The maximum number of processes or threads.
+        on_differences: Gets all resources that now have another effect than in the engine.
 
     Raises:
         StartError: it is not available.
@@ -148,7 +151,7 @@ def create_data_plane(
     if settings.envoy:
         from meshd.app.envoy.supervisor import EnvoyDataPlane
 
-        return EnvoyDataPlane(engine, deps, settings, feed, max_workers)
+        return EnvoyDataPlane(engine, deps, settings, feed, max_workers, on_differences=on_differences)
     from meshd.app.workers.sockets import SharedNetwork
     from meshd.app.workers.supervisor import WorkerSupervisor
 

@@ -32,6 +32,7 @@ from meshd.net.linux import require_linux
 from meshd.net.owners import process_problems, run_job
 from meshd.protocol.messages.admin import RELAY
 from meshd.protocol.messages.problems import UNUSED_SETTING
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Bindings, ReservedNetwork
 from meshd.proxy.admin.server import (
@@ -140,6 +141,9 @@ class Proxy:
     on_ejection: Callable[[str, str, Ejection | None], None] = attrs.field(default=ignore_ejection, init=False)
     """Gets ejected endpoints. A proxy with a control plane replaces it."""
     on_problem: Callable[[str, str, str], None] = attrs.field(default=ignore_problem, init=False)
+    differences: frozenset[Difference] = attrs.field(default=frozenset(), init=False)
+    """The resources that have another effect, because Envoy is the data plane."""
+    on_differences: Callable[[], None] = attrs.field(default=lambda: None, init=False)
     reload_check: ReloadCheck | None = attrs.field(default=None, init=False)
     """Set by a feed that reads files."""
     on_end: Callable[[], Awaitable[None]] = attrs.field(default=trio.lowlevel.checkpoint, init=False)
@@ -223,7 +227,13 @@ class Proxy:
             from meshd.app.proxy.data_plane import create_data_plane
 
             self._data_plane = create_data_plane(
-                self.settings, engine, deps, feed, network=self._data_plane_network, max_workers=self._max_workers
+                self.settings,
+                engine,
+                deps,
+                feed,
+                network=self._data_plane_network,
+                max_workers=self._max_workers,
+                on_differences=self._set_differences,
             )
         self._idle_ports = self._make_idle_ports(deps, reserved, feed)
         servers = self._bind_servers(deps, engine, feed)
@@ -334,6 +344,23 @@ class Proxy:
             self._metrics.rejected()
         self._metrics.config(snapshot.version)
         self._log_worker_count(snapshot.concurrency)
+
+    def _set_differences(self, differences: frozenset[Difference]) -> None:
+        if differences == self.differences:
+            return
+        for difference in sorted(differences - self.differences):
+            logger.warning("%s", difference, extra={"resource": difference.resource} if difference.resource else {})
+        self.differences = differences
+        self.on_differences()
+
+    @property
+    def recording_problem(self) -> str:
+        """The flag because of which `meshd tap` and `meshd why` find nothing here; "" if the proxy records its requests."""
+        if self.settings.envoy:
+            return "--envoy"
+        if self.engine is not None and not self.engine.deps.limits.recorded:
+            return "--limit recorded=0"
+        return ""
 
     def _pass_on(self, snapshot: Snapshot, encoded: object) -> None:
         """Give the parts that the engine has accepted to the data plane. ``encoded``: all parts, or None."""
@@ -691,6 +718,8 @@ class Proxy:
             return await pages.page(path, query)
 
         pages = {path: Action(partial(envoy_page, path)) for path in ("/stats", "/server_info", "/secrets")}
+        if problem := self.recording_problem:
+            pages["/requests"] = Action(lambda _query: json_page({"recorded": 0, "requests": [], "problem": problem}))
         if data_plane is None:
             return pages
 

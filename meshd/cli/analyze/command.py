@@ -16,6 +16,7 @@ from meshd.errors import UNUSABLE
 from meshd.text import format_count
 
 if TYPE_CHECKING:
+    from meshd.analysis.analyzers.context import Analyzer
     from meshd.analysis.analyzers.suppression import Suppression
     from meshd.analysis.repository.selection import Report, Request
     from meshd.config.model.findings import Finding
@@ -121,6 +122,10 @@ class AnalysisFlags(NamedTuple):
         list[str] | None,
         typer.Option("--analyzer", parser=analyzer_of, metavar="NAME", help="Run only this analyzer (repeatable)."),
     ] = None
+    envoy: Annotated[
+        bool,
+        typer.Option("--envoy", help="Also show what would be different if all proxies ran with --envoy."),
+    ] = False
 
     def request(self, paths: list[Path] | None) -> Request:
         """What to analyze, from these flags."""
@@ -195,7 +200,12 @@ def _analyze_files(request: Request) -> _Analysis:
     from meshd.cli.analyze.remote import fetch_registrations
 
     registered = fetch_registrations(request.paths)
-    report = analyse(request, datetime.now(UTC), registered.documents, registered.gateways)
+    additional: tuple[Analyzer, ...] = ()
+    if request.envoy:
+        from meshd.app.envoy.preview import check_switch
+
+        additional = (check_switch,)
+    report = analyse(request, datetime.now(UTC), registered.documents, registered.gateways, additional)
     services = sum(document.kind == "Service" for document in registered.documents)
     suffix = f" and {format_count(services, 'service')} registered with the control plane" if services else ""
     return _Analysis(report, documents_text(report) + suffix)

@@ -32,6 +32,8 @@ FALLBACK_HINT = "analyze its files with `meshd analyze PATH`"
 
 SHORT_LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
 """Seconds to wait. Files can be analyzed without this response."""
+ENVOY_LIMITS = attrs.evolve(CONTROL_LIMITS, answer=120.0, total=120.0, tries=1)
+"""The control plane may translate for a minute."""
 
 _ORIGIN = re.compile(r"(.*?)(?::([1-9]\d{0,8}))?(?::([1-9]\d{0,8}))?", re.DOTALL)
 
@@ -93,6 +95,8 @@ def fetch_findings(service: Service, request: Request) -> Report:
         StartError: the control plane does not return them (exit code 69).
     """
     rows = query_control_plane(service, tuple[FindingRow, ...], "findings?wait=1", fallback_hint=FALLBACK_HINT)
+    if request.envoy:
+        rows = _with_envoy_findings(service, rows)
     try:
         findings = [finding_of(row) for row in rows]
     except ValueError as error:
@@ -101,6 +105,27 @@ def fetch_findings(service: Service, request: Request) -> Report:
     return Report(
         selected, documents=0, files=0, suppressed=suppressed, unreadable=any(is_unreadable(each) for each in findings)
     )
+
+
+def _with_envoy_findings(service: Service, present: tuple[FindingRow, ...]) -> tuple[FindingRow, ...]:
+    """Add what would be different with Envoy. Proxies that run it have already reported some of that."""
+    too_old = f"{service.name} is too old for --envoy: upgrade it, or {FALLBACK_HINT}"
+    expected = query_control_plane(
+        attrs.evolve(service, limits=ENVOY_LIMITS),
+        tuple[FindingRow, ...],
+        "explain",
+        b'{"analyze": "envoy"}',
+        fallback_hint=FALLBACK_HINT,
+        make_error=lambda _text: StartError(too_old, exit_code=UNREACHABLE),
+    )
+    return tuple({_without_proxies(row): row for row in (*present, *expected)}.values())
+
+
+def _without_proxies(row: FindingRow) -> tuple[str, ...]:
+    problem, separator, _ = row.message.rpartition(" (at ")
+    if not separator:
+        return row.origin, row.message, row.code, row.reference
+    return row.origin, problem
 
 
 def finding_of(row: FindingRow) -> RemoteFinding:

@@ -68,6 +68,8 @@ class RecordedRequests:
     """The number of all requests since the start."""
     requests: tuple[dict[str, Any], ...]
     """See ``telemetry/recorder/json.py``."""
+    problem: str = ""
+    """Why the proxy keeps no records."""
 
 
 async def find_proxies(

@@ -54,7 +54,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "analyze": {
         COMMON: "file control namespace all-namespaces output",
-        "Findings": "*-threshold suppress analyzer list-analyzers",
+        "Findings": "*-threshold suppress envoy analyzer list-analyzers",
         "Input": "recursive ignore-unknown render mesh-*",
     },
     "explain": {

@@ -20,9 +20,16 @@ from meshd.net.address import Address
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, response_error_message
 from meshd.protocol.messages.proxy import write
-from meshd.protocol.messages.recorder import MAX_TAP_PERIOD, MAX_TAP_REQUESTS, ProxyTapResult, TapRequest, TapResponse
+from meshd.protocol.messages.recorder import (
+    MAX_TAP_PERIOD,
+    MAX_TAP_REQUESTS,
+    NotRecording,
+    ProxyTapResult,
+    TapRequest,
+    TapResponse,
+)
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
-from meshd.text import format_count
+from meshd.text import first_names, format_count
 
 POLL_INTERVAL = 0.25
 """Seconds between two requests for new records."""
@@ -89,6 +96,15 @@ def report_hanging(notify: Notify) -> Callable[[int], None]:
     return lambda pid: notify(f"your proxy with process ID {pid} does not respond: it is hung or suspended")
 
 
+def report_not_recording(proxies: Iterable[NotRecording], notify: Notify) -> None:
+    """Name the proxies whose requests are missing, with one line for each reason."""
+    by_reason: dict[str, list[str]] = {}
+    for row in proxies:
+        by_reason.setdefault(row.reason, []).append(row.proxy)
+    for reason, names in by_reason.items():
+        notify(f"{first_names(sorted(names))} cannot record requests, because of {reason}: use the access log instead")
+
+
 async def watch(
     proxies: Sequence[TappedProxy],
     options: TapOptions,
@@ -131,8 +147,12 @@ async def _poll(
         if not tapped.problem:
             notify(problem)
         tapped.problem, tapped.due = problem, now + RETRY_INTERVAL
-    for tapped in responses:
-        tapped.problem = ""
+    not_recording = []
+    for tapped, response in responses.items():
+        if response.problem and response.problem != tapped.recording_problem:
+            not_recording.append(NotRecording(str(tapped.proxy), response.problem))
+        tapped.problem, tapped.recording_problem = "", response.problem
+    report_not_recording(not_recording, notify)
     records = [
         (tapped.proxy, record)
         for tapped, response in responses.items()
@@ -177,6 +197,8 @@ class TappedProxy:
     """The error of the last request, or ""."""
     due: float = 0.0
     """The next time to ask (trio's clock)."""
+    recording_problem: str = ""
+    """That of its last response."""
 
     def query(self, options: TapOptions, lookback: float) -> dict[str, str]:
         """The next query. ``lookback``: seconds to the first moment to show, while there are no records yet."""
@@ -252,6 +274,7 @@ class MeshTapOutput:
     _cursors: dict[tuple[str, str], RecordCursor] = attrs.field(factory=dict)
     _overflow_reported: bool = False
     _error: str = ""
+    _not_recording: frozenset[NotRecording] = frozenset()
 
     def show_response(self, response: TapResponse, *, first: bool, live: bool, filtered: bool) -> None:
         """Print new requests, the oldest first."""
@@ -259,6 +282,9 @@ class MeshTapOutput:
         if first:
             for line in _response_notices(response, live=live):
                 self.notify(line)
+        not_recording = frozenset(response.not_recording)
+        report_not_recording(not_recording - self._not_recording, self.notify)
+        self._not_recording = not_recording
         records = [
             (Proxy(each.workload, each.namespace, each.kind, NO_ADDRESS), record)
             for each in response.proxies

@@ -13,10 +13,10 @@ from meshd.app.process.runtime import open_dependencies
 from meshd.cli.clients.control import hot_restart_directory, query_control_plane, resolve_control_plane
 from meshd.cli.clients.proxy import Proxy, client_of, fetch_from_proxies, find_proxies
 from meshd.cli.tap.text import Hop, sort_hops
-from meshd.cli.tap.watch import Notify, report_hanging
+from meshd.cli.tap.watch import Notify, report_hanging, report_not_recording
 from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
 from meshd.net.clients.http import ServiceClient
-from meshd.protocol.messages.recorder import RecallRequest, RecallResponse
+from meshd.protocol.messages.recorder import NotRecording, RecallRequest, RecallResponse
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
 from meshd.text import format_count
 
@@ -58,6 +58,7 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
     if response.silent:
         queried = format_count(response.queried, "proxy", "proxies")
         notify(f"{response.silent} of {queried} did not respond (stopped, or running an older release)")
+    report_not_recording(response.not_recording, notify)
     return _single_request_hops(
         request,
         [
@@ -65,7 +66,7 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
             for each in response.proxies
             for record in each.requests
         ],
-        response.queried - response.silent,
+        response.queried - response.silent - len(response.not_recording),
     )
 
 
@@ -77,13 +78,17 @@ async def collect_request_hops(request: str, proxies: Mapping[Proxy, ServiceClie
         notify(problem)
     if not responses:
         raise StartError("no proxy responds", exit_code=UNREACHABLE)
+    not_recording = [NotRecording(str(proxy), page.problem) for proxy, page in responses.items() if page.problem]
+    report_not_recording(not_recording, notify)
     hops = [Hop(str(proxy), record) for proxy, response in responses.items() for record in response.requests]
-    return _single_request_hops(request, hops, len(responses))
+    return _single_request_hops(request, hops, len(responses) - len(not_recording))
 
 
 def _single_request_hops(request: str, unsorted: Sequence[Hop], responses: int) -> list[Hop]:
     """The hops in order, if they belong to one request."""
     hops = sort_hops(unsorted)
+    if not hops and responses <= 0:
+        raise StartError(f"no request {request!r}: no proxy that records requests has responded", exit_code=1)
     if not hops:
         proxies_text = format_count(responses, "proxy", "proxies")
         raise StartError(

@@ -13,12 +13,14 @@ import attrs
 
 from meshd.config.compiler.policies.authn import disables_mtls, peer_authentications_for
 from meshd.config.kinds.fields import Map
+from meshd.config.kinds.security import Action
 from meshd.config.model.discovery.kubernetes import from_pod
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, spiffe_id
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, TlsMode, UpstreamTls, by_cluster
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 
 POD_ADDRESSES_SINCE: Final = 5
@@ -28,6 +30,18 @@ POD_ADDRESSES_SINCE: Final = 5
 def knows_pod_addresses(scope: ProxyAttributes) -> bool:
     """Whether a proxy gets the addresses."""
     return scope.ambient and not scope.envoy and scope.reads >= POD_ADDRESSES_SINCE
+
+
+def pod_address_differences(mesh: Mesh, scope: ProxyAttributes) -> set[Difference]:
+    """The policies that are affected if a proxy in ambient mode does not get the addresses, because it runs Envoy."""
+    if not (scope.ambient and scope.envoy):
+        return set()
+    problem = "with Envoy, calls to a pod IP have no mutual TLS, so rules for the caller's identity do not match them"
+    differences = set()
+    for policy in mesh.authorization_policies:
+        if policy.resource.action is Action.DENY and any(rule.from_ for rule in policy.resource.rules):
+            differences.add(Difference(problem, resource=str(policy)))
+    return differences
 
 
 def pod_addresses(mesh: Mesh, cluster: str, trust_domain: str) -> EndpointGroup:

@@ -13,7 +13,12 @@ from typing import TYPE_CHECKING, NamedTuple
 import attrs
 
 from meshd.certs.acme.snapshot import with_additions
-from meshd.config.compiler.ambient import knows_pod_addresses, pod_addresses, with_pod_addresses
+from meshd.config.compiler.ambient import (
+    knows_pod_addresses,
+    pod_address_differences,
+    pod_addresses,
+    with_pod_addresses,
+)
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
 from meshd.config.compiler.gateway_updates import compiled_gateway
@@ -48,6 +53,7 @@ from meshd.config.model.routing.scope import policy_of
 from meshd.config.model.secrets import acme_grants, may_have_key
 from meshd.config.model.unsupported.parts import UNKNOWN_HOSTS, TrafficRefusal
 from meshd.protocol.snapshot.cluster import Cluster, by_cluster, by_name
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.encoder import OwnPlace, SnapshotHalf, join, merge_halves
 from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.filters import (
@@ -243,7 +249,9 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
         snapshot = _with_raw_patches(snapshot, view)
     elif view.mesh.envoy_filters:
         snapshot, patches = _patch_own_part(snapshot, view)
-    checks = () if view.mesh.waypoints is None else caller_checks(view)
+    differences = pod_address_differences(view.mesh, view.scope)
+    checks = () if view.mesh.waypoints is None else caller_checks(view, differences.add)
+    snapshot = _with_differences(snapshot, differences)
     if checks and view.is_gateway:
         # A gateway adds no listeners itself, so its clusters need no checks.
         snapshot = attrs.evolve(with_checks(snapshot, checks), clusters=snapshot.clusters)
@@ -272,6 +280,13 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
         _OutboundChanges(patches, checks, outbound),
         _cluster_of(view) if knows_pod_addresses(view.scope) else None,
     )
+
+
+def _with_differences(snapshot: Snapshot, differences: set[Difference]) -> Snapshot:
+    if not differences:
+        return snapshot
+    process = attrs.evolve(snapshot.process or ProcessSettings(), envoy_differences=tuple(sorted(differences)))
+    return attrs.evolve(snapshot, process=process)
 
 
 def _cluster_of(view: ProxyView) -> str:

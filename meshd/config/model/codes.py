@@ -54,6 +54,21 @@ def documentation_url(code: str) -> str:
     return f"{OWN_DOCUMENTATION}#{code.lower()}"
 
 
+ENVOY_DIFFERS: Final = Code(
+    "MD0253",
+    "DiffersWithEnvoy",
+    Level.WARNING,
+    "A resource has another effect at a proxy with `--envoy` than at meshd's own proxy.",
+    "Follow the message. To accept the difference, annotate the resource with "
+    "`galley.istio.io/analyze-suppress: MD0253`.",
+)
+ENVOY_REFUSES: Final = Code(
+    "MD0254",
+    "RefusedWithEnvoy",
+    Level.ERROR,
+    "A proxy with `--envoy` cannot enforce a resource and fails closed, so allowed clients are refused too.",
+    "Change the resource as the message says, or start its proxies without `--envoy`.",
+)
 NOT_SUPPORTED: Final = Code(
     "MD0002",
     "FieldNotSupported",
@@ -97,6 +112,8 @@ CONFIG_CODES: Final = (
         "Correct the line that the message names. `meshd analyze --ignore-unknown` skips files that are not "
         "configuration.",
     ),
+    ENVOY_DIFFERS,
+    ENVOY_REFUSES,
     NOT_SUPPORTED,
     NOT_ANALYZED,
     Code(

@@ -100,6 +100,7 @@ function list(refresh) {
 function rows(answer) {
   const found = flat(answer).sort((one, other) => other.record.ended - one.record.ended);
   const missing = answer.silent + answer.older;
+  const { not_recording: notRecording = [] } = answer;
   return [
     found.length
       ? table("Last minute", ["Time", "Status", "Request", "Proxy", "Direction", "#Duration"], found.map(({ proxy, record }) => [
@@ -111,6 +112,7 @@ function rows(answer) {
         ? "No request in the last minute matches the filters."
         : "No requests in the last minute. Send one through a sidecar or gateway, and it appears here.")),
     missing > 0 && h("p.hint", {}, `${missing} of ${format.count(answer.asked + answer.older, "proxy", "proxies")} did not respond.`),
+    notRecording.length > 0 && h("p.hint", {}, `${format.count(notRecording.length, "proxy", "proxies")} cannot record requests, such as ${notRecording[0].proxy} because of ${notRecording[0].reason}.`),
   ];
 }
 

@@ -19,7 +19,14 @@ from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import OUTAGES, RESTART_PERIOD
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import AbsentNode, EjectingNode, NodeStatus, PollStatus, StartingNode, StuckNode
-from meshd.protocol.messages.reports import NO_EJECTIONS, Ejections, FailedLinks, ProblemReport, one_line
+from meshd.protocol.messages.reports import (
+    NO_EJECTIONS,
+    DifferenceReport,
+    Ejections,
+    FailedLinks,
+    ProblemReport,
+    one_line,
+)
 from meshd.protocol.snapshot.sizes import REASON, Oversized
 from meshd.text import first_names
 
@@ -99,6 +106,10 @@ class Node:
     """The ejected endpoints in its last report."""
     problems: ProblemReport = ProblemReport()
     """The resources that it cannot apply completely, from its last report."""
+    differences: DifferenceReport = attrs.field(default=DifferenceReport(), kw_only=True)
+    """The resources that have another effect because it runs Envoy, from its last report."""
+    recording_problem: str = attrs.field(default="", kw_only=True)
+    """Why it records no requests, from its last report."""
     refused_callers: ProblemReport = ProblemReport()
     """The callers that STRICT refuses, by their addresses, from its last report."""
     certificates: CertificateReport = CertificateReport()

@@ -22,6 +22,7 @@ from meshd.envoy.patches.places import TablePlace, chain_place, listener_place, 
 from meshd.envoy.patches.upgrades import restrict_chain_upgrades, restrict_route_upgrades
 from meshd.envoy.resources import LISTENERS, Resource, Resources, discovery_response, encode_resource
 from meshd.envoy.values import Json
+from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -58,8 +59,24 @@ def apply_patches(
         report: Called for each patch without effect that does not affect security.
         downloads: The Wasm modules.
         rejected: The resources whose patches Envoy has rejected, with the reasons.
+
+    Raises:
+        ConfigError: A value of a patch has the wrong type.
     """
-    problems = dict(rejected)
+    try:
+        return _apply_possible(resources, snapshot, report, downloads, dict(rejected))
+    except (TypeError, AttributeError, KeyError) as error:
+        # Only Envoy has the schema, so a value may have any type.
+        raise ConfigError(f"a value has the wrong type ({error})") from error
+
+
+def _apply_possible(
+    resources: Resources,
+    snapshot: Snapshot,
+    report: ReportDifference,
+    downloads: Mapping[WasmModule, Download],
+    problems: dict[str, str],
+) -> PatchResult:
     while True:
         patches, new_problems = complete_patches(snapshot.envoy.patches if snapshot.envoy else (), downloads, problems)
         if new_problems.keys() <= problems.keys():

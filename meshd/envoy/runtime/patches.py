@@ -20,11 +20,11 @@ import trio
 
 from meshd.certs import files
 from meshd.children import restart_delay
-from meshd.envoy.differences import ReportDifference
+from meshd.envoy.differences import Difference
 from meshd.envoy.patches.extensions import Download, WasmModule, modules_of
 from meshd.envoy.patches.resources import APPLY_TO, apply_patches
 from meshd.envoy.resources import Resources
-from meshd.errors import MeshdError
+from meshd.errors import ConfigError, MeshdError
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.protocol.snapshot.envoy import EnvoyPatch, EnvoyPatches
 from meshd.protocol.snapshot.root import Snapshot
@@ -47,8 +47,9 @@ class EnvoyPatcher:
 
     folder: Path
     load: Callable[[WasmModule], Awaitable[bytes]]
-    report: ReportDifference
     on_problem: Callable[[str, str, str], None]
+    differences: set[Difference] = attrs.field(factory=set, init=False)
+    """Those of the last result of ``apply``."""
     _modules: set[WasmModule] = attrs.field(factory=set, init=False)
     _downloads: dict[WasmModule, Download] = attrs.field(factory=dict, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -76,16 +77,16 @@ class EnvoyPatcher:
             self._newest = {each.resource for each in set(patches) - set(self._patches)}
             self._rejected_before, self._rejected, self._attempts = self._rejected, {}, {}
             self._patches, self._parts = patches, parts
+        self.differences = set()
         if not patches:
             self._report_problems({})
             return resources
         snapshot = attrs.evolve(snapshot, envoy=EnvoyPatches(patches))
         while True:
             try:
-                patched = apply_patches(resources, snapshot, self.report, self._downloads, self._rejected)
-            except (TypeError, AttributeError, KeyError) as error:
-                # Only Envoy has the schema, so a value may have any type.
-                if not self.reject("", f"a value has the wrong type ({error})"):
+                patched = apply_patches(resources, snapshot, self.differences.add, self._downloads, self._rejected)
+            except ConfigError as error:
+                if not self.reject("", error.message):
                     raise
             else:
                 self._report_problems(patched.problems)

@@ -116,6 +116,14 @@ class ProxySearchResult:
 
 
 @attrs.frozen
+class NotRecording:
+    """A proxy that keeps no records of its requests."""
+
+    proxy: str
+    reason: str
+
+
+@attrs.frozen
 class RecallResponse:
     """The response to the operator.
 
@@ -125,6 +133,7 @@ class RecallResponse:
     proxies: tuple[ProxySearchResult, ...]
     queried: int = attrs.field(metadata={"key": "asked"})
     silent: int
+    not_recording: tuple[NotRecording, ...] = ()
 
 
 MAX_TAP_PROXIES: Final = 16
@@ -230,3 +239,4 @@ class TapResponse:
     silent: int
     older: int
     more: bool
+    not_recording: tuple[NotRecording, ...] = ()

@@ -7,8 +7,9 @@ module, because most proxies never need them.
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import count
 from typing import Final
 
@@ -19,7 +20,9 @@ from meshd.protocol.messages.validators import (
     line_of_at_most,
     list_of_at_most,
 )
+from meshd.protocol.snapshot.differences import Difference
 from meshd.text import mask_unprintable
+from meshd.units import KIB
 
 EJECTED_HEADER: Final = b"meshd-ejected"
 """An ``Ejections`` as JSON in ASCII; absent if no endpoint is ejected."""
@@ -89,6 +92,53 @@ class ProblemReport:
     """All problems of one proxy."""
 
     rows: tuple[ReportedProblem, ...] = attrs.field(default=(), validator=list_of_at_most(MAX_PROBLEMS, "resources"))
+
+
+DIFFERENCES_HEADER: Final = b"meshd-differences"
+"""``DifferenceReport`` as JSON in ASCII; absent when there are none. Older control planes would show problems as errors."""
+MAX_DIFFERENCES: Final = 64
+MAX_DIFFERENCES_SIZE: Final = 12 * KIB
+"""The maximum size of their texts in JSON. The head of a request may have 60 KiB."""
+
+
+@attrs.frozen
+class ReportedDifference:
+    """A ``Difference``, with its hint as a part of the problem."""
+
+    resource: str = attrs.field(validator=line_of_at_most(MAX_PROBLEM_LENGTH))
+    problem: str = attrs.field(validator=line_of_at_most(MAX_TEXT_LENGTH))
+    refuses: bool = False
+
+
+@attrs.frozen
+class DifferenceReport:
+    """The resources that have another effect at one proxy, because it runs Envoy. ``more`` are not listed."""
+
+    rows: tuple[ReportedDifference, ...] = attrs.field(
+        default=(), validator=list_of_at_most(MAX_DIFFERENCES, "differences")
+    )
+    more: int = attrs.field(default=0, validator=between(0, 2**31))
+
+    @classmethod
+    def of(cls, differences: Collection[Difference]) -> DifferenceReport:
+        """The report with as many as fit. Those that refuse traffic come first."""
+        rows: list[ReportedDifference] = []
+        size = 0
+        for difference in sorted(differences, key=lambda difference: (not difference.refuses, difference)):
+            problem = mask_unprintable(str(difference)[:MAX_TEXT_LENGTH])
+            row = ReportedDifference(one_line(difference.resource), problem, difference.refuses)
+            size += len(json.dumps(row.resource + row.problem))
+            if size > MAX_DIFFERENCES_SIZE or len(rows) == MAX_DIFFERENCES:
+                break
+            rows.append(row)
+        return cls(tuple(rows), len(differences) - len(rows))
+
+    def differences(self) -> Iterator[Difference]:
+        """The rows, and one difference that stands for the others."""
+        for row in self.rows:
+            yield Difference(row.problem, "", row.resource, row.refuses)
+        if self.more:
+            yield Difference(f"Envoy has {self.more} further differences", "`meshd analyze --envoy` lists them")
 
 
 UNREACHABLE_HEADER: Final = b"meshd-unreachable"

@@ -34,7 +34,7 @@ import attrs
 
 FIRST_FORMAT: Final = 1
 """The format of the first release. Proxies that name no format read this one."""
-FORMAT: Final = 10
+FORMAT: Final = 11
 """The format that this release reads. The first addition in a release increases it."""
 
 
@@ -210,6 +210,9 @@ FEATURES: Final[tuple[Feature, ...]] = (
     ),
     Feature(
         "passwords and filters for `GET admin` at an undeclared port", 10, "Listener.needs_first_line", protects=False
+    ),
+    Feature(
+        "findings about the compiler's differences for Envoy", 11, "ProcessSettings.envoy_differences", protects=False
     ),
 )
 

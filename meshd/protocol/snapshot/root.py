@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, Peer
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.listener import HttpOverrides, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD, single_secrets
 from meshd.protocol.snapshot.route import RouteTable
@@ -213,6 +214,8 @@ class ProcessSettings:
     """MeshConfig's ``tcpConnectionReuse``."""
     unready_reason: str = ""
     """Why the readiness probe of its pod must fail, although the proxy works. No flag replaces this."""
+    envoy_differences: tuple[Difference, ...] = ()
+    """What the compiler has left out or refused, because the proxy runs Envoy."""
 
 
 @attrs.frozen

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from meshd.analysis.analyzers.groups import document_order
 from meshd.analysis.analyzers.registry import analyze
+from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import Explanation, explain
 from meshd.analysis.explain.request import ExplainRequest
-from meshd.app.control.changes import without_suppressed_findings
 from meshd.config.model.proxy import ProxyAttributes
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import (

@@ -10,6 +10,7 @@ import trio
 
 from meshd.analysis.analyzers.admission import unsupported_findings
 from meshd.app.control.components import Components
+from meshd.app.control.envoy import EnvoyWarnings
 from meshd.app.control.kubernetes.remotes import RemoteClusters
 from meshd.app.control.kubernetes.store import own_cluster, server_for_access, server_for_url
 from meshd.app.control.settings import ControlSettings
@@ -64,11 +65,12 @@ async def serve_webhooks(
     components.on_trust.append(identity.renew)
 
     secure = make_tls_handshaker(TlsContexts(identity, wall_clock=deps.wall_clock), settings.trust_domain)
+    envoy = EnvoyWarnings(components, deps.wall_clock)
     webhooks = Webhooks(
         partial(proxy_settings, settings, components),
         deps.work,
         lambda: Controllers.of(documents(), settings.revision),
-        lambda document: unsupported_findings(document, documents()),
+        lambda document: unsupported_findings(document, documents()) + envoy.of_admission(document, documents()),
     )
 
     def loaded_settings() -> Sidecar | None:

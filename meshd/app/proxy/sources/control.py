@@ -27,7 +27,13 @@ from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.protocol.messages.graph import CALLS_HEADER
-from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OPEN_APPLICATION_HEADER, OWN_LISTENER, REFUSED_CALLER
+from meshd.protocol.messages.problems import (
+    LINK_PROBLEM_HEADER,
+    OPEN_APPLICATION_HEADER,
+    OWN_LISTENER,
+    RECORDING_PROBLEM_HEADER,
+    REFUSED_CALLER,
+)
 from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, METRICS_HEADER, Registration, read, write
 from meshd.protocol.snapshot.decoder import PACKS_HEADER
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
@@ -82,6 +88,7 @@ class ControlFeed:
         proxy = self._proxy
         proxy.on_ejection = self.report_ejection
         proxy.on_problem = self.report_problem
+        proxy.on_differences = partial(self.agent.set_report_headers, self._headers)
         proxy.on_end = self.agent.finish
         proxy.agent_status = lambda: self.agent.status
         self.agent.recall = proxy.recall
@@ -126,6 +133,7 @@ class ControlFeed:
         link = ((LINK_PROBLEM_HEADER, _header_text(link_problem)),) if link_problem else ()
         metrics = ((METRICS_HEADER, _header_text(address)),) if (address := self._proxy.metrics_address) else ()
         headers = (*ejected, *capabilities, *link, *metrics, *(() if reporter is None else reporter.headers))
+        headers += tuple(self._mode_headers())
         if self._has_open_application:
             headers += ((OPEN_APPLICATION_HEADER, b"1"),)
         problems = [
@@ -140,6 +148,15 @@ class ControlFeed:
         for name, pairs in ((PROBLEMS_HEADER, problems), (REFUSED_CALLERS_HEADER, callers)):
             headers += ((name, write(problem_report(pairs))),) if pairs else ()
         return headers
+
+    def _mode_headers(self) -> Iterator[tuple[bytes, bytes]]:
+        """What the proxy cannot do with its flags."""
+        if problem := self._proxy.recording_problem:
+            yield RECORDING_PROBLEM_HEADER, _header_text(problem)
+        if differences := self._proxy.differences:
+            from meshd.protocol.messages.reports import DIFFERENCES_HEADER, DifferenceReport
+
+            yield DIFFERENCES_HEADER, write(DifferenceReport.of(differences))
 
     def _own_problems(self) -> Iterator[tuple[str, str]]:
         """The problems of the proxy that its connection to the control plane does not show."""

@@ -10,7 +10,7 @@ import json
 import logging
 import os
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
+from meshd.analysis.analyzers.differences import ProxyDifferences, reported_findings
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
 from meshd.analysis.analyzers.meshd.rollouts import without_control_plane
@@ -52,6 +53,7 @@ from meshd.control.sources.reader import MISSING_TARGET, FileReader
 from meshd.control.sources.supervisor import Supervisor
 from meshd.errors import ConfigError
 from meshd.net.owners import Contained, Owner, report_resource_bug, run_job
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD
@@ -182,7 +184,7 @@ class StaticFeed:
         """Show the problems of the files at the proxy's page ``/findings``, for `meshd check`. Returns this feed."""
         proxy.pages = {
             **proxy.pages,
-            "/findings": Action(self._page),
+            "/findings": Action(lambda _query: self._page(proxy.differences)),
             "/accept_loss": Action(self._accept_loss, changes=True),
         }
         proxy.on_problem = self._on_problem
@@ -206,14 +208,18 @@ class StaticFeed:
         failed = (f"{resource}: {text}" for resource, text in self._named_problems() if text.startswith(NOT_APPLIED))
         return [*error_lines(self._source_findings), *filter(None, (self._apply_error,)), *failed]
 
+    def _origins(self) -> Origins:
+        return Origins(self.mesh or Mesh(), self._running.documents)
+
     def _named_problems(self) -> list[tuple[str, str]]:
-        origins = Origins(self.mesh or Mesh(), self._running.documents)
+        origins = self._origins()
         return [(origins.of_report(name, self.scope), text) for (name, _), text in self._problems.items()]
 
-    def _page(self, _query: Query) -> Page:
+    def _page(self, differences: Iterable[Difference]) -> Page:
         """The findings in the format of `meshd analyze`."""
         unread = self._supervisor.findings if self._supervisor is not None else ()
-        rows = [each.to_json() for each in (*self._all_findings, *unread) if each.level is not Level.INFO]
+        of_envoy = reported_findings([ProxyDifferences("", self.scope, differences)], self._origins())
+        rows = [each.to_json() for each in (*self._all_findings, *unread, *of_envoy) if each.level is not Level.INFO]
         errors = [("", self._apply_error), *self._named_problems()]
         rows += [{"code": "", "level": "Error", "origin": origin, "message": text} for origin, text in errors if text]
         return Page(json.dumps(rows).encode(), content_type="application/json")

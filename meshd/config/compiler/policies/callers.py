@@ -37,6 +37,7 @@ from meshd.config.model.routing.rules import routed_hosts
 from meshd.config.model.unsupported.parts import REFUSAL_BODY, REFUSAL_STATUS
 from meshd.policy.authz.callers import KnownCaller
 from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import Authorization, AuthorizationPolicy, AuthorizationRule, Operation
 from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
 from meshd.protocol.snapshot.names import parse_cluster_name
@@ -136,14 +137,14 @@ class CallerCheck:
     tcp: str
 
 
-def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
+def caller_checks(view: ProxyView, report: ReportDifference) -> tuple[CallerCheck, ...]:
     """The checks of one proxy. Proxies with equal results share their outbound side."""
     scope = view.scope
     caller = KnownCaller(scope.identity.removeprefix("spiffe://"), scope.address)
     checks = []
     for each in view.flow.call(unchecked_services, view.mesh):
         is_other_service = view.services.get(each.service.host, each.service).namespace != each.service.namespace
-        if is_other_service or (each.only_responds and scope.envoy):
+        if is_other_service:
             continue
         unsupported = next((policy for policy in each.protections if not policy.accepts_unsupported), None)
         reason = f"meshd cannot enforce {unsupported}, because {each.cause}: see `meshd analyze`" if unsupported else ""
@@ -155,14 +156,34 @@ def caller_checks(view: ProxyView) -> tuple[CallerCheck, ...]:
             )
             if isinstance(tcp, Authorization):
                 tcp = f"the policies for {each.service.host} have conditions that callers cannot check for TCP"
-            if scope.envoy and isinstance(http, Authorization):
-                # Envoy would reject the whole configuration.
-                http = f"a caller with --envoy cannot check conditions on HTTP, and {each.cause}"
-            if http or tcp:
-                checks.append(
-                    CallerCheck(each.service.host, port.number, each.lacks_sidecars, each.routes, http, tcp or "")
-                )
-    return (*checks, *(() if scope.envoy else _host_checks(view)))
+            if not (http or tcp):
+                continue
+            check = CallerCheck(each.service.host, port.number, each.lacks_sidecars, each.routes, http, tcp or "")
+            checks += _for_envoy(check, each, report) if scope.envoy else [check]
+    if not scope.envoy:
+        return (*checks, *_host_checks(view))
+    for check in _host_checks(view):
+        report(
+            Difference(
+                f"Envoy does not refuse direct calls to {check.host} with the Host header of a service that is routed there, so they get that service's policies"
+            )
+        )
+    return tuple(checks)
+
+
+def _for_envoy(check: CallerCheck, service: UncheckedService, report: ReportDifference) -> list[CallerCheck]:
+    """Envoy cannot check single routes."""
+    if service.only_responds:
+        problem = f"a caller with Envoy redirects, responds and mirrors without checking the policies of {check.host}"
+        for route in service.routes:
+            report(Difference(problem, resource=route))
+        return []
+    if not isinstance(check.http, Authorization):
+        return [check]
+    for policy in service.policies.authorization:
+        problem = f"a caller with Envoy cannot check conditions on HTTP, so it refuses its calls to {check.host}"
+        report(Difference(problem, resource=str(policy)))
+    return [attrs.evolve(check, http=f"a caller with --envoy cannot check conditions on HTTP, and {service.cause}")]
 
 
 def _host_checks(view: ProxyView) -> Iterator[CallerCheck]:

@@ -15,7 +15,7 @@ from meshd.control.store.api import MAX_LISTED_WAITING
 from meshd.protocol.messages.health import CONTROL, OK, PROXIES, HealthResponse, Line
 from meshd.protocol.messages.operator import WaitResponse
 from meshd.protocol.messages.proxy import ForgetResponse, NamedNode, NodesResponse
-from meshd.protocol.messages.recorder import RecallResponse, TapResponse
+from meshd.protocol.messages.recorder import NotRecording, RecallResponse, TapResponse
 
 Row = TypeVar("Row", bound=NamedNode)
 
@@ -95,7 +95,7 @@ def merge_recalls(responses: Sequence[RecallResponse]) -> RecallResponse:
     """Return the records of one request."""
     proxies = {(proxy.namespace, proxy.name): proxy for each in responses for proxy in each.proxies}
     queried, silent = sum(each.queried for each in responses), sum(each.silent for each in responses)
-    return RecallResponse(tuple(proxies.values()), queried, silent)
+    return RecallResponse(tuple(proxies.values()), queried, silent, _merge_not_recording(responses))
 
 
 def merge_taps(responses: Sequence[TapResponse], limit: int) -> TapResponse:
@@ -112,7 +112,12 @@ def merge_taps(responses: Sequence[TapResponse], limit: int) -> TapResponse:
         sum(each.silent for each in responses),
         sum(each.older for each in responses),
         len(requests) > limit or any(each.more for each in responses),
+        _merge_not_recording(responses),
     )
+
+
+def _merge_not_recording(responses: Sequence[RecallResponse | TapResponse]) -> tuple[NotRecording, ...]:
+    return tuple(dict.fromkeys(proxy for response in responses for proxy in response.not_recording))
 
 
 def merge_forgotten(responses: Sequence[ForgetResponse]) -> ForgetResponse:

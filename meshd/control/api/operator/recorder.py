@@ -27,6 +27,7 @@ from meshd.protocol.messages.admin import PageResult
 from meshd.protocol.messages.proxy import RECALL_HEADER, TAP_HEADER, read, write
 from meshd.protocol.messages.recorder import (
     MAX_RECALL_RECORDS,
+    NotRecording,
     ProxySearchResult,
     ProxyTapResult,
     RecallRequest,
@@ -141,7 +142,8 @@ class RecordedRequestSearch:
         await self._queries.send(
             waiting, lambda number: (RECALL_HEADER, f"{number} {message.id}".encode("ascii")), on_result
         )
-        return uncached_response(write(RecallResponse(tuple(results), queried, len(waiting))))
+        response = RecallResponse(tuple(results), queried, len(waiting), _not_recording(self._context.nodes))
+        return uncached_response(write(response))
 
 
 @attrs.define(eq=False)
@@ -211,7 +213,11 @@ class RecordedRequestWatch:
 
         await self._queries.send(waiting, header, watch.receive)
         return uncached_response(
-            write(TapResponse(watch.proxies, queried, len(waiting), len(nodes) - queried, watch.more))
+            write(
+                TapResponse(
+                    watch.proxies, queried, len(waiting), len(nodes) - queried, watch.more, _not_recording(nodes)
+                )
+            )
         )
 
     def _select(self, names: tuple[str, ...]) -> list[Node]:
@@ -248,6 +254,10 @@ class RecordedRequestWatch:
             return
         self._context.record("requests_watched", by=caller, filters=description)
         put_newest(self._audited, (caller, description), now, MAX_AUDITED_WATCHERS)
+
+
+def _not_recording(nodes: Iterable[Node]) -> tuple[NotRecording, ...]:
+    return tuple(NotRecording(node.full_name, node.recording_problem) for node in nodes if node.recording_problem)
 
 
 def _tap_result(node: Node, requests: Iterable[TappedRequest]) -> ProxyTapResult:

@@ -32,7 +32,7 @@ from meshd.net.http.headers import Headers
 from meshd.net.shares import is_share_used
 from meshd.protocol.messages.certs import CERTIFICATES_HEADER, CertificateReport
 from meshd.protocol.messages.graph import CALLS_HEADER, SIGNALS_HEADER
-from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OPEN_APPLICATION_HEADER
+from meshd.protocol.messages.problems import LINK_PROBLEM_HEADER, OPEN_APPLICATION_HEADER, RECORDING_PROBLEM_HEADER
 from meshd.protocol.messages.proxy import (
     BUNDLE_HEADER,
     FORMAT_HEADER,
@@ -54,11 +54,13 @@ from meshd.protocol.messages.proxy import (
     write,
 )
 from meshd.protocol.messages.reports import (
+    DIFFERENCES_HEADER,
     EJECTED_HEADER,
     NO_EJECTIONS,
     PROBLEMS_HEADER,
     REFUSED_CALLERS_HEADER,
     UNREACHABLE_HEADER,
+    DifferenceReport,
     FailedLinks,
     ProblemReport,
     one_line,
@@ -423,9 +425,11 @@ class ProxyApi:
         ejections = read_report(headers, EJECTED_HEADER, NO_EJECTIONS)
         node.refused_callers = read_report(headers, REFUSED_CALLERS_HEADER, ProblemReport())
         node.problems = read_report(headers, PROBLEMS_HEADER, ProblemReport())
+        node.differences = read_report(headers, DIFFERENCES_HEADER, DifferenceReport())
         node.certificates, node.ejections, node.reported_at = certificates, ejections, trio.current_time()
         node.has_open_application = headers.get(OPEN_APPLICATION_HEADER) == b"1"
-        node.link_problem = one_line((headers.get(LINK_PROBLEM_HEADER) or b"").decode("ascii", "replace"))
+        node.link_problem = _header_line(headers, LINK_PROBLEM_HEADER)
+        node.recording_problem = _header_line(headers, RECORDING_PROBLEM_HEADER)
 
     def _current(self, scope: ProxyAttributes) -> PublishedConfig:
         try:
@@ -509,3 +513,7 @@ def _require_part(digest: str, part: bytes | None) -> bytes:
         return part
     hint = "a newer configuration was published in the meantime: poll again"
     raise Refusal(404, "no_part", f"the configuration of this proxy has no part {digest[:64]!r}", hint=hint)
+
+
+def _header_line(headers: Headers, name: bytes) -> str:
+    return one_line((headers.get(name) or b"").decode("ascii", "replace"))
