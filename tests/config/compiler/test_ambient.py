@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.app.envoy.preview import snapshot_differences
 from meshd.config.compiler.ambient import pod_addresses
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
@@ -217,3 +218,26 @@ def test_only_unknown_destinations_get_automatic_tls():
         "AUTO",
         "SIMPLE",
     ]
+
+
+ONLY_GET = {"to": [{"operation": {"methods": ["GET"]}}]}
+MAIN = service("main", "10.96.0.2", USES)
+REDIRECT = resource("VirtualService", "main", {"hosts": ["main"], "http": [{"redirect": {"uri": "/new"}}]})
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        (policy("web", source(namespaces=["a"]), action="DENY"), "calls to a pod IP"),
+        (MAIN + route("main", "web"), "direct calls to web.default"),
+        (external("api", "HTTP") + policy("ServiceEntry/api", ONLY_GET), "refuses its calls to api.example"),
+        (MAIN + REDIRECT + policy("Service/main", ONLY_GET), "without checking the policies of main.default"),
+    ],
+    ids=["pod address", "host", "conditions", "redirect"],
+)
+def test_the_snapshot_says_what_envoy_does_not_get(text, problem):
+    mesh = AMBIENT_NAMESPACE + waypoint() + WEB
+    with_envoy = attrs.evolve(AMBIENT, envoy=True)
+    (difference,) = snapshot_differences(compiled(mesh + text, with_envoy))
+    assert problem in difference.problem
+    assert compiled(mesh + text).process is None

@@ -21,6 +21,7 @@ from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
 from meshd.envoy.endpoints import load_assignment
 from meshd.envoy.filters.counters import COUNTER_PREFIX
+from meshd.envoy.grpc import CLUSTER_SUFFIX
 from meshd.envoy.logs import LogOutput, access_loggers
 from meshd.envoy.networks import INTERNAL_LISTENERS
 from meshd.envoy.resources import LISTENERS, Resources, Translator, all_clusters
@@ -137,7 +138,51 @@ def translated(
     addresses = addresses or {
         each.name: ("127.0.0.1", FIRST_LISTENER_PORT + at) for at, each in enumerate(snapshot.listeners) if each.bound
     }
-    return (translator or Translator()).translate(snapshot, addresses, terms)
+    resources = (translator or Translator()).translate(snapshot, addresses, terms)
+    assert unserved_names(resources, snapshot) == set()
+    return resources
+
+
+REFERRING_FIELDS = {
+    "cluster": "clusters",
+    "cluster_name": "clusters",
+    "collector_cluster": "clusters",
+    "route_config_name": "routes",
+    "server_listener_name": "listeners",
+}
+
+
+def unserved_names(resources: Resources, snapshot: Snapshot) -> set[tuple[str, str]]:
+    """The resources that others name and that Envoy would not get, except clusters that the snapshot lacks itself."""
+    named = set()
+
+    def visit(message):
+        named.update(
+            (kind, message[field]) for field, kind in REFERRING_FIELDS.items() if isinstance(message.get(field), str)
+        )
+        named.update(("clusters", row["name"]) for row in message.get("weighted_clusters", {}).get("clusters", ()))
+        if "sds_config" in message:
+            named.add(("secrets", message["name"]))
+        if "eds_cluster_config" in message:
+            named.add(("endpoints", message["eds_cluster_config"].get("service_name", message["name"])))
+        return message
+
+    routes = (resource.body for (kind, _), resource in resources.others.items() if kind == "routes")
+    for body in (*resources.clusters.values(), *routes):
+        json.loads(body, object_hook=visit)
+    listeners = json.loads(resources.others[LISTENERS].body, object_hook=visit)["resources"]
+    static = bootstrap("test", Peer(), EnvoySockets("/run"), EnvoyLimits())["static_resources"]["clusters"]
+    named -= resources.others.keys()
+    named -= {("listeners", listener["name"]) for listener in listeners}
+    named -= {("secrets", name) for name in resources.secrets}
+    named -= {("clusters", name) for name in (*resources.clusters, *(cluster["name"] for cluster in static))}
+    return {(kind, name) for kind, name in named if kind != "clusters" or not _is_missing_anyway(name, snapshot)}
+
+
+def _is_missing_anyway(name: str, snapshot: Snapshot) -> bool:
+    """A route to an unknown service gets 503 in every mode."""
+    name = name.removesuffix(CLUSTER_SUFFIX)
+    return all(cluster.name != name for cluster in snapshot.clusters) and repr(name) in repr(snapshot)
 
 
 def static_bootstrap(found: Resources, folder: str) -> dict[str, Any]:
