@@ -20,7 +20,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import Store
 from meshd.errors import UNUSABLE, StartError
 from meshd.incremental.persistent import ChunkCache, concatenate
-from meshd.readings import EDIT, FileGate, has_grown
+from meshd.reloader import EDIT, REMOVAL, Change, Reloader
 
 _FIELD = re.compile(rb"^[ \t]*+(-|[\w\"']++(?=:))", re.MULTILINE)
 
@@ -33,11 +33,9 @@ class MeshConfigOverrideStore:
     files: MeshFiles
     clock: Callable[[], float]
     loader: Loader = attrs.field(factory=Loader)
-    _texts: dict[str, bytes] = attrs.field(factory=dict, init=False)
-    """The last valid content of each file."""
     _admitted: dict[str, bytes] = attrs.field(factory=dict, init=False)
     """The last content that its writer had finished, even if it is invalid."""
-    _gates: dict[str, FileGate] = attrs.field(factory=dict, init=False)
+    _reloaders: dict[str, Reloader[bytes]] = attrs.field(factory=dict, init=False)
     _last_valid: Entry | None = attrs.field(default=None, init=False)
     _config_maps: ChunkCache[Entry, Entry] = attrs.field(
         factory=lambda: ChunkCache[Entry, Entry](lambda chunk: list(filter(_is_config_map, chunk))), init=False
@@ -59,7 +57,8 @@ class MeshConfigOverrideStore:
             apply_settings(self.loader, entries, findings, name, str(file), read=self._read_settled)
         is_invalid = any(finding.level is Level.ERROR for finding in findings)
         if not is_invalid:
-            self._texts = dict(self._admitted)
+            for path, text in self._admitted.items():
+                self._reloaders[path].active = text
         if self._last_valid is not None and is_invalid:
             entries = [entry for entry in config_maps if entry.key != self._last_valid.key] + [self._last_valid]
         elif entries and entries[-1].file in {str(file) for _, file in self.files.named}:
@@ -67,31 +66,27 @@ class MeshConfigOverrideStore:
             self._last_valid = entries[-1] = self._last_valid if self._last_valid == entries[-1] else entries[-1]
         all_entries = concatenate(self._others(sources.entries), entries)
         pending = sources.pending
-        for gate in self._gates.values():
-            if gate.delay and pending is None:
-                pending = Pending(gate.delay, is_held=gate.delay > EDIT.total)
-            elif gate.delay and pending is not None:
-                pending = attrs.evolve(pending, delay=min(pending.delay, gate.delay))
+        for reloader in self._reloaders.values():
+            if reloader.delay and pending is None:
+                pending = Pending(reloader.delay, is_held=reloader.delay > EDIT.max_wait)
+            elif reloader.delay and pending is not None:
+                pending = attrs.evolve(pending, delay=min(pending.delay, reloader.delay))
         return attrs.evolve(sources, entries=all_entries, findings=(*sources.findings, *findings), pending=pending)
 
     def _read_settled(self, file: str) -> bytes:
         """The first half of a file is often valid, and the defaults of the other half allow more."""
-        gate = self._gates.pop(file, None) or FileGate()
-        text = read_file(file)
-        if text != self._admitted.setdefault(file, text):
-            if gate.admits(text, _missing_fields(self._texts.get(file, b""), text), self.clock()):
-                self._admitted[file] = text
-            else:
-                self._gates[file] = gate
+        if file not in self._reloaders:
+            self._reloaders[file] = Reloader((file,), _classify_settings)
+        text = self._reloaders[file].poll(self.clock(), lambda: read_file(file))
+        if text is not None:
+            self._admitted[file] = text
         return self._admitted[file]
 
 
-def _missing_fields(before: bytes, after: bytes) -> list[bytes]:
-    """The fields and list items that a text has lost, and its end if that is cut off."""
-    missing = list(Counter(_FIELD.findall(before)) - Counter(_FIELD.findall(after)))
-    if has_grown(after, before.rstrip()):
-        missing.append(b"")
-    return missing
+def _classify_settings(active: bytes, new: bytes) -> Change:
+    missing_fields = Counter(_FIELD.findall(active)) - Counter(_FIELD.findall(new))
+    is_cut = len(new) < len(active.rstrip()) and active.startswith(new)
+    return REMOVAL if missing_fields or is_cut else EDIT
 
 
 def _is_config_map(entry: Entry) -> bool:

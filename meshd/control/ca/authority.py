@@ -39,7 +39,7 @@ from meshd.control.state.files import load_state, read_state
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE
 from meshd.protocol.snapshot.formats import FIRST_FORMAT
-from meshd.readings import NO_DELAY, FileGate
+from meshd.reloader import Reloader, classify_pem
 from meshd.text import NotText, read_text
 
 log = logging.getLogger(__name__)
@@ -65,15 +65,19 @@ class RevocationLists:
     needed: bool = False
     problem: str = attrs.field(default="", init=False)
     _warned: bool = attrs.field(default=False, init=False)
-    _text: str = attrs.field(default="", init=False, repr=False)
     _due: float = attrs.field(default=math.inf, init=False)
-    _last_stamp: tuple[int, ...] = attrs.field(default=(), init=False)
-    _has_read_error: bool = attrs.field(default=False, init=False)
-    _gate: FileGate = attrs.field(factory=FileGate, init=False)
+    _reloader: Reloader[str] = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self._reloader = Reloader((str(self.path),), classify_pem, uses_file_times=True)
+
+    @property
+    def _text(self) -> str:
+        return self._reloader.active or ""
 
     def changed(self) -> bool:
         """Whether the file has changed since it was read last, or could not be read."""
-        return self._has_read_error or files.stamp(self.path) != self._last_stamp
+        return self._reloader.has_changed()
 
     @property
     def overdue(self) -> str:
@@ -96,27 +100,21 @@ class RevocationLists:
             OSError: the file is required and cannot be read.
             IdentityError: its content cannot be used.
         """
-        self._last_stamp = files.stamp(self.path)
-        if self.needed or read_state(self.path, bool):
-            try:
-                self._text = self._read(ca)
-            except IdentityError as error:
-                raise IdentityError(f"{self.path}: {error}") from error
+        try:
+            self._reload(lambda: self._read(ca) if self.needed or read_state(self.path, bool) else "")
+        except IdentityError as error:
+            raise IdentityError(f"{self.path}: {error}") from error
 
     def read(self, ca: CertificateAuthority) -> str:
         """Return the lists in force, PEM; "" if there are none."""
         if not self.changed():
             return self._text
         # The file may be missing or incomplete for a moment while it is replaced.
-        self._last_stamp = files.stamp(self.path)
-        is_retry, self._has_read_error = self._has_read_error, False
         try:
-            self._text, self.problem = self._read(ca), ""
+            self._reload(lambda: self._read(ca))
         except (OSError, IdentityError) as error:
-            self.problem = f"{self.path}: {error}"
-            # The end of a read error does not change the stamp, unlike the return of a missing file.
-            self._has_read_error = isinstance(error, OSError) and bool(self._last_stamp)
-            if is_retry and self._has_read_error:
+            previous, self.problem = self.problem, f"{self.path}: {error}"
+            if self.problem == previous:
                 return self._text
             log.error(  # noqa: TRY400 - no bug of ours
                 "the revocation lists cannot be used; the last valid ones stay in force",
@@ -127,7 +125,7 @@ class RevocationLists:
     def follow_signer(self) -> None:
         """Let ``read`` try a rejected file again, because it may belong to the CA that signs from now on."""
         if self.problem:
-            self._last_stamp = ()
+            self._reloader.invalidate()
 
     def follow_removal(self, roots: str) -> None:
         """Accept an empty file if these trusted roots (PEM) have issued none of the lists, as after a root rotation."""
@@ -135,7 +133,9 @@ class RevocationLists:
             return
         issuers = {x509.load_pem_x509_crl(each.encode("ascii")).issuer for each in list_blocks(self._text)}
         if issuers.isdisjoint(each.subject for each in load_certificates(roots)):
-            self._text, self.problem, self._due, self._last_stamp = "", "", math.inf, files.stamp(self.path)
+            self._reloader.active, self._due = None, math.inf
+            self._reloader.invalidate()
+            self._reload(lambda: "")
 
     def _read(self, ca: CertificateAuthority) -> str:
         try:
@@ -147,20 +147,23 @@ class RevocationLists:
                 f"the file has {len(text)} characters; the limit is {MAX_PEM_SIZE}, because every proxy receives it"
             )
         ca.check_lists(text)
-        lists = read_lists(text)
-        # A file that ends after one of its lists is valid, but lifts the revocations of the others.
-        missing = range(len(lists), len(list_blocks(self._text)))
-        now = self.wall_clock()
-        if not self._gate.admits(text, missing, now, edit=NO_DELAY, age=now - self.path.stat().st_ctime):
-            self._last_stamp = ()
-            return self._text
+        return text
+
+    def _reload(self, read: Callable[[], str]) -> None:
+        text = self._reloader.poll(self.wall_clock(), read)
+        self.problem = ""
+        if text is None:
+            return
+        lists = read_lists(text) if text else ()
+        self._reloader.active = text
+        if not lists:
+            return
         revoked = sum(len(each.serials) for each in lists)
         log.info(
             "the revocation lists were read", extra={"file": str(self.path), "lists": len(lists), "revoked": revoked}
         )
         self._due, self._warned = min(each.next_update for each in lists), False
         self.warn_if_overdue()
-        return text
 
 
 class Authority:

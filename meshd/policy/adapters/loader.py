@@ -18,7 +18,7 @@ import trio
 from meshd.errors import ConfigError, describe_os_error
 from meshd.policy.adapters.code import LOAD_TIMEOUT, Code, describe_load_error, execute, find_code, new_module
 from meshd.policy.adapters.watchdog import Watchdog
-from meshd.readings import NO_DELAY, FileGate, last_line
+from meshd.reloader import COMPLETE, REMOVAL, Change, Reloader, last_line
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -48,9 +48,8 @@ class AdapterFile:
         self.has_code = False
         self._on_problem: Callable[[str], None] | None = None
         self.settings = settings
-        self._stamp: tuple[int, ...] | None = None
-        self._source = self._active_source = b""
-        self._gate = FileGate()
+        self._source = b""
+        self._reloader = Reloader((self.origin,), self._classify)
         self._has_failed = False
 
     def report_to(self, on_problem: Callable[[str], None] | None) -> None:
@@ -71,22 +70,17 @@ class AdapterFile:
         if not self.origin:
             return False
         try:
-            status = Path(self.origin).stat()
-            stamp = (status.st_mtime_ns, status.st_ctime_ns, status.st_size)
-            if stamp == self._stamp:
-                return self._has_failed and may_retry
-            source = self._read() if self.has_code else b""
+            if self._reloader.poll(now, self._read) is not None:
+                return True
         except OSError as error:
-            self._stamp = None
             self.note_failure(f"{self.origin}: {describe_os_error(error)}")
             return False
-        # The first half of a function is often valid, and allows what its second half denies.
-        active = self._active_source
-        is_cut = len(source) < len(active) and last_line(source) in active and last_line(active) not in source
-        if self.has_code and not self._gate.admits(stamp, ["end"] if is_cut else [], now, edit=NO_DELAY):
-            return False
-        self._stamp = stamp
-        return True
+        return self._has_failed and may_retry and not self._reloader.delay
+
+    def _classify(self, active: bytes, new: bytes) -> Change:
+        """The first half of a function is often valid, and allows what its second half denies."""
+        is_cut = len(new) < len(active) and last_line(new) in active and last_line(active) not in new
+        return REMOVAL if is_cut and self.has_code else COMPLETE
 
     def _read(self) -> bytes:
         with Path(self.origin).open("rb") as file:
@@ -95,7 +89,7 @@ class AdapterFile:
     def note_success(self) -> None:
         log.info("adapter loaded", extra={"file": self.origin, "function": self.name})
         self.has_code, self._has_failed = True, False
-        self._active_source = self._source
+        self._reloader.active = self._source
         self.set_problem("")
 
     def note_failure(self, problem: str) -> None:

@@ -12,9 +12,11 @@ process.
 
 from __future__ import annotations
 
+import errno
 import logging
 import math
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -30,7 +32,7 @@ from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.policy.copies import SavedCopy
 from meshd.policy.lists.parser import MAX_LIST_SIZE, Reader, SearchableList
 from meshd.policy.lists.urls import FILE, HTPASSWD_FILE
-from meshd.readings import EDIT, NO_DELAY, FileGate, last_line
+from meshd.reloader import COMPLETE, DOWNLOAD, EDIT, REMOVAL, Change, Reloader, last_line
 from meshd.units import SECONDS
 
 if TYPE_CHECKING:
@@ -79,8 +81,15 @@ class UrlOrigin:
         return response.body
 
 
+@attrs.frozen
+class _ListText:
+    size: int
+    text: bytes
+    """Of the active list, only the last entry is kept."""
+
+
 class FileOrigin:
-    """Reads a file when its writer has finished (``readings.py``).
+    """Reads a file when its writer has finished.
 
     A file can change for ever, such as a block list during an attack. Then its complete lines are read. It counts as a
     removal if it is shorter than the active list, or lacks its last entry, because it may be an unfinished download.
@@ -89,46 +98,52 @@ class FileOrigin:
     def __init__(self, file: str, folder: str) -> None:
         self.name = file
         self._path = Path(folder) / file if folder and (FILE.fullmatch(file) or HTPASSWD_FILE.fullmatch(file)) else None
-        self._loaded_stamp: tuple[int, ...] = ()
-        self._last_size = -1
-        self._active_size = 0
-        self._active_end = b""
-        self._gate = FileGate()
+        self._reloader = Reloader((str(self._path),), self._classify)
+        self.note_active(b"")
+        self._previous_size = self._size = -1
+        self._is_growing = False
 
     def note_active(self, data: bytes) -> None:
         """Compare the next readings with this valid list."""
         end = last_line(data)
-        self._active_size, self._active_end = len(data), b"" if end.startswith(b"#") else end
+        self._reloader.active = _ListText(len(data), b"" if end.startswith(b"#") else end)
 
     async def read(self) -> bytes | None:
         """The same as ``UrlOrigin.read``."""
         if self._path is None:
             raise ConfigError("this proxy has no directory for lists; start it with --lists DIR", origin=self.name)
         try:
-            status = self._path.stat()
-            stamp: tuple[int, ...] = (status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino)
-            if stamp == self._loaded_stamp:
-                return None
-            if not self._path.is_file():
-                raise ConfigError("is not a regular file", origin=self.name)
-            with self._path.open("rb") as file:
-                data = file.read(min(status.st_size, MAX_LIST_SIZE + 1))
+            content = self._reloader.poll(trio.current_time(), partial(self._read_file, self._path))
         except OSError as error:
-            self._gate.reset()
             raise ConfigError(describe_os_error(error), origin=str(self._path)) from error
-        last_size, self._last_size = self._last_size, status.st_size
-        is_shorter, has_end = len(data) < self._active_size, self._active_end in data
-        missing = ["entries"] if is_shorter or not has_end else []
-        is_growing = is_shorter and not has_end and status.st_size > last_size
-        edit = NO_DELAY if last_size < 0 else EDIT
-        if not self._gate.admits(stamp, missing, trio.current_time(), edit=edit, is_growing=is_growing):
+        if content is None:
             return None
-        is_complete = last_size in (-1, status.st_size)
-        if not is_complete and len(data) <= MAX_LIST_SIZE:
-            # Without a stamp, the last line is read later.
-            data, stamp = _complete_lines(data), ()
-        self._loaded_stamp = stamp
-        return data
+        if self._previous_size in (-1, content.size) or content.size > MAX_LIST_SIZE:
+            return content.text
+        # The last line is read once the size stays the same.
+        self._reloader.invalidate()
+        return _complete_lines(content.text)
+
+    def _read_file(self, path: Path) -> _ListText:
+        size = path.stat().st_size
+        if not path.is_file():
+            raise OSError(errno.EINVAL, "is not a regular file")
+        with path.open("rb") as file:
+            text = file.read(min(size, MAX_LIST_SIZE + 1))
+        self._previous_size, self._size = self._size, len(text)
+        if self._size != self._previous_size:
+            self._is_growing = self._size > self._previous_size
+        return _ListText(len(text), text)
+
+    def _classify(self, active: _ListText, new: _ListText) -> Change:
+        is_shorter = new.size < active.size
+        has_last_entry = active.text in new.text
+        if is_shorter and not has_last_entry and self._is_growing:
+            return DOWNLOAD
+        if is_shorter or not has_last_entry:
+            return REMOVAL
+        # Requests wait for the first reading.
+        return COMPLETE if self._previous_size < 0 else EDIT
 
 
 def _complete_lines(data: bytes) -> bytes:

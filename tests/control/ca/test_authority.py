@@ -383,7 +383,7 @@ def test_a_root_that_is_trusted_anyway_is_no_extra_root(tmp_path: Path, ca) -> N
 def test_only_the_own_ca_ends_the_lists_of_a_removed_root(tmp_path: Path, is_own) -> None:
     path = tmp_path / "ca-crl.pem"
     authority = open_at(tmp_path / "s", lists=RevocationLists(path, time.time)) if is_own else open_with(tmp_path, None)
-    authority._lists._text = make_crl(CA, SOMEBODY)
+    authority._lists._reloader.active = make_crl(CA, SOMEBODY)
     path.touch()
     authority.reload()
     assert bool(authority.bundle.revocations) != is_own

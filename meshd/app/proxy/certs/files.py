@@ -6,10 +6,8 @@ Every proxy loads this module, so it does not import the mesh model.
 from __future__ import annotations
 
 import logging
-import os
 import time
 from collections.abc import Callable, Iterator, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import attrs
@@ -18,7 +16,7 @@ from meshd.app.pem import read_pem
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.errors import IdentityError, describe_os_error
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, FILE_LISTS, FILE_ROOT
-from meshd.readings import NO_DELAY, FileGate
+from meshd.reloader import Change, Reloader, classify_pem
 
 if TYPE_CHECKING:
     from meshd.certs.tls.contexts import TlsContexts
@@ -28,16 +26,13 @@ logger = logging.getLogger(__name__)
 
 Check = Callable[[SecretMaterial], str]
 """Returns why certificates cannot be used, "" if they can."""
-_Stamp = tuple[tuple[int, ...], ...]
-"""The change time, modification time, size and inode of each file."""
 
 
-@attrs.frozen
-class _CachedFiles:
-    stamp: _Stamp
-    material: SecretMaterial
+@attrs.define(eq=False)
+class _SecretFiles:
+    reloader: Reloader[SecretMaterial]
     problem: str = ""
-    """Why ``material`` is the content of earlier files."""
+    """Why the content of earlier files is active."""
 
 
 @attrs.frozen(eq=False)
@@ -51,65 +46,57 @@ class FileSecrets(Mapping[str, SecretMaterial]):
     others: Mapping[str, SecretMaterial]
     check: Check = lambda _: ""
     wall_clock: Callable[[], float] = time.time  # noqa: TID251 - file times are those of the system
-    _gates: dict[str, FileGate] = attrs.field(factory=dict, init=False)
-    _cache: dict[str, _CachedFiles] = attrs.field(factory=dict, init=False)
-    _waiting: set[str] = attrs.field(factory=set, init=False)
-    """The secrets whose new files cannot be used yet."""
+    _cache: dict[str, _SecretFiles] = attrs.field(factory=dict, init=False)
 
     def __getitem__(self, name: str) -> SecretMaterial:
         if not name.startswith((FILE_CERTIFICATE, FILE_ROOT, FILE_LISTS)):
             return self.others[name]
-        # Each handshake calls this, and ``Path`` would need more time than the system calls.
-        paths = name.partition(":")[2].split("~")
-        cached = self._cache.get(name)
-        try:
-            stamp = tuple(map(_stamp, paths))
-            if cached is not None and cached.stamp == stamp:
-                return cached.material
-            material = _material(name, [read_pem(Path(path)) for path in paths])
-        except OSError as error:
-            if cached is None:
-                raise KeyError(name) from error
-            return self._keep(name, cached.material, (), f"{error.filename}: {describe_os_error(error)}")
-        problem = self.check(material) if cached is not None else ""
-        if cached is not None and problem and not self.check(cached.material):
-            return self._keep(name, cached.material, stamp, problem)
-        if cached is not None and not self._is_finished(cached.material, material, stamp):
-            return cached.material
-        if name in self._waiting:
-            self._waiting.discard(name)
-            logger.info("the new certificate files are in use", extra={"files": ",".join(paths)})
-        self._cache[name] = _CachedFiles(stamp, material)
-        return material
+        files = self._cache.get(name)
+        if files is None:
+            paths = tuple(name.partition(":")[2].split("~"))
+            files = _SecretFiles(Reloader(paths, _classify_secret, uses_file_times=True))
+        if files.reloader.has_changed():
+            self._reload(name, files)
+        assert files.reloader.active is not None
+        return files.reloader.active
 
-    def _is_finished(self, before: SecretMaterial, after: SecretMaterial, stamp: _Stamp) -> bool:
-        """A file that ends after one of its CAs or revocation lists is valid, but its writer may add the others."""
-        old_count, new_count = ((each.ca_pem + each.crl_pem).count("-----END ") for each in (before, after))
-        now = self.wall_clock()
-        gate = self._gates.setdefault(after.name, FileGate())
-        return gate.admits(stamp, range(new_count, old_count), now, edit=NO_DELAY, age=now - stamp[0][0] / 1e9)
+    def _reload(self, name: str, files: _SecretFiles) -> None:
+        reloader = files.reloader
+        try:
+            material = reloader.poll(self.wall_clock(), lambda: self._read(name, reloader))
+        except OSError as error:
+            if reloader.active is None:
+                raise KeyError(name) from error
+            _note_problem(files, f"{error.filename}: {describe_os_error(error)}")
+            return
+        except IdentityError as error:
+            _note_problem(files, str(error))
+            return
+        if material is None:
+            return
+        if files.problem:
+            logger.info("the new certificate files are in use", extra={"files": ",".join(reloader.paths)})
+        reloader.active, files.problem = material, ""
+        self._cache[name] = files
+
+    def _read(self, name: str, reloader: Reloader[SecretMaterial]) -> SecretMaterial:
+        """Raises IdentityError if invalid files would replace valid ones."""
+        material = _material(name, [read_pem(path) for path in reloader.paths])
+        if reloader.active is not None:
+            problem = self.check(material)
+            if problem and not self.check(reloader.active):
+                raise IdentityError(problem)
+        return material
 
     def pending(self, name: str) -> str:
         """Try the present files of a secret again. Returns why earlier ones are in use, "" if they are not.
 
         A new certificate may have become valid since the last attempt.
         """
-        cached = self._cache.get(name)
-        if cached is not None and cached.problem:
-            self._cache[name] = _CachedFiles((), cached.material)
+        files = self._cache.get(name)
+        if files is not None and files.problem:
+            files.reloader.invalidate()
         return "" if self.get(name) is None else self._cache[name].problem
-
-    def _keep(self, name: str, material: SecretMaterial, stamp: _Stamp, problem: str) -> SecretMaterial:
-        """Continue with the last valid files, and log this once."""
-        self._cache[name] = _CachedFiles(stamp, material, problem)
-        if name not in self._waiting:
-            self._waiting.add(name)
-            logger.warning(
-                "the new certificate files are invalid or do not match, so the proxy keeps the previous ones: %s",
-                problem,
-                extra={"files": name.partition(":")[2].replace("~", ",")},
-            )
-        return material
 
     def __iter__(self) -> Iterator[str]:
         return iter((*self.others, *self._cache))
@@ -118,9 +105,18 @@ class FileSecrets(Mapping[str, SecretMaterial]):
         return len(self.others) + len(self._cache)
 
 
-def _stamp(path: str) -> tuple[int, ...]:
-    status = os.stat(path)  # noqa: PTH116 - see ``__getitem__``
-    return status.st_ctime_ns, status.st_mtime_ns, status.st_size, status.st_ino
+def _classify_secret(active: SecretMaterial, new: SecretMaterial) -> Change:
+    return classify_pem(active.ca_pem + active.crl_pem, new.ca_pem + new.crl_pem)
+
+
+def _note_problem(files: _SecretFiles, problem: str) -> None:
+    if not files.problem:
+        logger.warning(
+            "the new certificate files are invalid or do not match, so the proxy keeps the previous ones: %s",
+            problem,
+            extra={"files": ",".join(files.reloader.paths)},
+        )
+    files.problem = problem
 
 
 def certificate_problem(contexts: TlsContexts, material: SecretMaterial) -> str:
