@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-import yaml
+import yaml  # noqa: TID251 - the definitions need their own layout
 
 from meshd.control.kubernetes.definitions.resources import DEFINED_KINDS, definition
 

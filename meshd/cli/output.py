@@ -62,10 +62,9 @@ def emit_data(format: str, data: object) -> None:
     if format == "json":
         print(json.dumps(data, indent=2))
     else:
-        import yaml
+        from meshd.config.yaml.writer import to_yaml
 
-        # PyYAML ends a single value with the end marker of documents.
-        print(yaml.safe_dump(data, sort_keys=False, default_flow_style=False).removesuffix("...\n"), end="")
+        print(to_yaml(data, ascii_only=True), end="")
 
 
 def emit_stream_item(format: str, data: object) -> None:

@@ -58,12 +58,11 @@ def remote_secret(token: str, name: str, server: str) -> str:
     Raises:
         StartError: the input is not valid.
     """
-    import yaml
-
     from meshd.app.kubeconfig import read_kubeconfig
     from meshd.config.model.discovery.clusters import MULTI_CLUSTER_LABEL
     from meshd.config.model.discovery.networks import SYSTEM_NAMESPACES
     from meshd.config.model.secrets import value_of
+    from meshd.config.yaml.writer import to_yaml
 
     if not _NAME.fullmatch(name):
         raise StartError(f"--name {name}: expected at most 42 lower-case letters, digits and '-'")
@@ -84,7 +83,7 @@ def remote_secret(token: str, name: str, server: str) -> str:
         "users": [{"name": name, "user": {"token": credential}}],
         "contexts": [{"name": name, "context": {"cluster": name, "user": name}}],
     }
-    text = yaml.safe_dump(config, sort_keys=False)
+    text = to_yaml(config, ascii_only=True)
     try:
         read_kubeconfig(text, None)
     except ConfigError as error:
@@ -96,7 +95,7 @@ def remote_secret(token: str, name: str, server: str) -> str:
         "annotations": {"networking.istio.io/cluster": name},
     }
     manifest = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {name: text}}
-    return yaml.safe_dump(manifest, sort_keys=False)
+    return to_yaml(manifest, ascii_only=True)
 
 
 def _parse_secret(text: str) -> Secret:

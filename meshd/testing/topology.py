@@ -18,6 +18,7 @@ from meshd.config.model.discovery.kubernetes import known_workload, service_acco
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import overlaps, resolve, service_host
 from meshd.config.yaml.document import Document
+from meshd.config.yaml.flow import flow_yaml
 from meshd.text import similar_names
 
 if TYPE_CHECKING:
@@ -134,8 +135,9 @@ def service_document(spec: WorkloadSpec, protocol: str) -> str:
     """
     ports = [(protocol, spec.port), *([(f"{protocol}-80", 80)] if protocol != "tcp" else [])]
     lines = [f"  - {{name: {name}, port: {port}, targetPort: {spec.port}}}" for name, port in ports]
-    head = f"apiVersion: v1\nkind: Service\nmetadata: {{name: {spec.service}, namespace: {spec.namespace}}}\nspec:\n"
-    return f"{head}  selector: {{meshd.dev/service: {spec.service}}}\n  ports:\n" + "\n".join(lines)
+    metadata = flow_yaml({"name": spec.service, "namespace": spec.namespace})
+    head = f"apiVersion: v1\nkind: Service\nmetadata: {metadata}\nspec:\n"
+    return f"{head}  selector: {{meshd.dev/service: {flow_yaml(spec.service)}}}\n  ports:\n" + "\n".join(lines)
 
 
 def find_declaration(name: str, namespace: str, documents: Iterable[Document]) -> DeclaredService:

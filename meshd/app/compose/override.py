@@ -6,8 +6,6 @@ The result does not depend on whether the project already has it, so the command
 from __future__ import annotations
 
 import hashlib
-import json
-import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -30,7 +28,7 @@ from meshd.capture.docker.containers import (
 )
 from meshd.capture.docker.messages import PROXY_PORTS
 from meshd.capture.docker.problems import READY_SERVICE
-from meshd.config.yaml.scalars import WORDS
+from meshd.config.yaml.flow import flow_yaml
 from meshd.protocol.messages.docker import MAX_PERMISSIVE_PORTS, PERMISSIVE_PORTS
 from meshd.text import first_names, printable
 
@@ -206,7 +204,7 @@ def _distinct_names(members: Iterable[Service]) -> dict[str, str]:
 
 
 def _service_lines(service: Service, exemptions: Sequence[Exemption], new_name: str) -> Iterator[str]:
-    yield f"  {_key(service.name)}:"
+    yield f"  {flow_yaml(service.name)}:"
     if service.network_mode:
         yield _comment(2, "Its network does not belong to the project, and stays open until the agent runs.")
     if _has_too_many_ports(service):
@@ -254,7 +252,7 @@ def _network_lines(networks: Mapping[str, Network], used: Sequence[str]) -> Iter
         if reason:
             yield _comment(0 if all(reasons.values()) else 1, f"The network {name} stays as it is: {reason}.")
         else:
-            yield f"  {_key(name)}:"
+            yield f"  {flow_yaml(name)}:"
             yield f'    driver_opts: {{{ICC_OPTION}: "false"}}'
             yield f'    labels: {{{OPENED_BY_AGENT}: "true"}}'
 
@@ -274,10 +272,3 @@ def _reason_unchanged(network: Network) -> str:
 
 def _comment(depth: int, text: str) -> str:
     return f"{'  ' * depth}# {printable(text)}"
-
-
-def _key(name: str) -> str:
-    """Compose replaces no variables in keys."""
-    if re.fullmatch(r"[A-Za-z][A-Za-z0-9._-]*", name) and name not in WORDS:
-        return name
-    return printable(json.dumps(name, ensure_ascii=False))

@@ -9,13 +9,14 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import attrs
-import yaml
 
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import IngressNginx, IngressNginxController, MeshConfig
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.yaml.document import Document
+from meshd.config.yaml.parser import read_value
+from meshd.config.yaml.writer import to_yaml
 from meshd.incremental.persistent import ChunkCache, concatenate
 
 INTERNAL_GATEWAY: Final = "ingressgateway-internal"
@@ -76,9 +77,6 @@ class FlagSettings:
         if self.ingress_nginx_class or self.ingress_nginx_internal_class:
             nginx = self._with_classes(mesh.ingressNginx or IngressNginx(className=""))
             mesh, written["ingressNginx"] = attrs.evolve(mesh, ingressNginx=nginx), attrs.asdict(nginx)
-        try:
-            text = yaml.safe_dump({**(yaml.safe_load(old.data.get("mesh", "")) or {}), **written})
-        except yaml.YAMLError:
-            # meshd's own parser accepts more than this library. Only commands read the text, and the mesh does not.
-            return attrs.evolve(document, resource=attrs.evolve(old, mesh=mesh))
+        fields = read_value(old.data.get("mesh", "")) or {}
+        text = to_yaml({**fields, **written}, ordered=True)
         return attrs.evolve(document, resource=attrs.evolve(old, mesh=mesh, data=Map({**old.data, "mesh": text})))

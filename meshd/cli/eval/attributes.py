@@ -68,7 +68,7 @@ def read_vocabulary(fields: Mapping[str, object], origin: str) -> Mapping[str, V
 
 
 def _read_mapping(path: Path) -> Mapping[str, object]:
-    import yaml
+    from meshd.config.yaml.legacy import read_yaml_1_1
 
     try:
         if str(path) == "-":
@@ -78,15 +78,11 @@ def _read_mapping(path: Path) -> Mapping[str, object]:
                 data = file.read(MAX_FILE_SIZE + 1)
         if len(data) > MAX_FILE_SIZE:
             raise ConfigError(f"has more than {MAX_FILE_SIZE} bytes", origin=str(path))
-        value = yaml.safe_load(read_text(data))
+        value = read_yaml_1_1(read_text(data), str(path))
     except OSError as error:
         raise ConfigError(f"cannot be read: {describe_os_error(error)}", origin=str(path)) from error
     except NotText as error:
         raise ConfigError(str(error), origin=str(path)) from error
-    except yaml.YAMLError as error:
-        raise ConfigError(f"is neither YAML nor JSON: {str(error).splitlines()[0]}", origin=str(path)) from error
-    except RecursionError:
-        raise ConfigError("is nested too deeply", origin=str(path)) from None
     if value is None:
         return {}
     if not isinstance(value, Mapping):

@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import attrs
-import yaml
 
 from meshd.config.model.discovery.kubernetes import TEMPLATES
+from meshd.config.yaml.parser import read_values
+from meshd.config.yaml.writer import to_yaml
 from meshd.control.kubernetes.injection.pod import Sidecar, inject, injection_warnings
 from meshd.control.kubernetes.injection.selection import INJECT, PROXY, find_container, injection_skip_reason, object_at
 from meshd.errors import UNUSABLE, ConfigError, StartError
@@ -37,17 +38,15 @@ def inject_files(files: Iterable[Path], sidecar: Sidecar, *, warn: Callable[[str
     for file in files:
         try:
             text = sys.stdin.read() if str(file) == "-" else file.read_text(encoding="utf-8")
-            documents = list(yaml.load_all(text, yaml.CSafeLoader))
-            for document in documents:
+            for document in read_values(text):
                 if object_at(document, "kind") == "Namespace" and isinstance(
                     object_at(document, "metadata", "labels"), dict
                 ):
                     namespaces[str(object_at(document, "metadata", "name"))] = object_at(document, "metadata", "labels")
-                if document is not None:
-                    yield "---\n" + yaml.safe_dump(_with_sidecar(document, change), sort_keys=False)
+                yield "---\n" + to_yaml(_with_sidecar(document, change), ascii_only=True)
         except OSError as error:
             raise StartError(f"{file}: cannot be read: {error.strerror or error}", exit_code=UNUSABLE) from error
-        except (UnicodeDecodeError, yaml.YAMLError, ConfigError) as error:
+        except (UnicodeDecodeError, ConfigError) as error:
             raise StartError(f"{file}: {error}", exit_code=UNUSABLE) from error
 
 

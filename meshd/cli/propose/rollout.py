@@ -6,13 +6,12 @@ import json
 from collections.abc import Iterable
 from typing import Any, Final
 
-import yaml
-
 from meshd.cli.clients.traffic import evaluate_traffic
 from meshd.cli.clock import wall_clock
 from meshd.cli.config.client import find_resources, send_request
 from meshd.config.kinds.fields import TRUE
 from meshd.config.kinds.security import DRY_RUN
+from meshd.config.yaml.parser import read_values
 from meshd.errors import StartError
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, ObjectRow, SentText
@@ -36,7 +35,7 @@ def apply_in_dry_run(text: str, control: str) -> ChangeResponse:
         StartError: the mesh has another policy with the same name, or the control plane rejects the change.
     """
     now = str(int(wall_clock()))
-    policies: list[Resource] = list(yaml.safe_load_all(text))
+    policies: list[Resource] = read_values(text)
     existing = find_resources(control, {KIND: []}, "", "", texts=True)
     replaceable = {_policy_name(each): each for each in _filter_dry_run(existing)}
     others = {f"{row.namespace}/{row.name}" for row in existing} - replaceable.keys()

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.documents.text import to_yaml
 from meshd.config.kinds.fields import Map, freeze, look_up
 from meshd.config.kinds.mesh.installation import is_for_mesh, overlay, read_settings, written_path, written_settings
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
@@ -21,6 +20,7 @@ from meshd.config.model.findings import Finding, problem_finding
 from meshd.config.yaml.document import Document, Key, Path
 from meshd.config.yaml.parser import parse
 from meshd.config.yaml.positions import Node, Positions, pack_mark
+from meshd.config.yaml.writer import to_yaml
 
 SETTINGS_KEY: Final = Key(CORE, "ConfigMap", NAMESPACE, NAME)
 MAX_LISTED_OPERATORS: Final = 3

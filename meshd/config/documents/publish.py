@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.documents.text import to_yaml
 from meshd.config.model.hosts import is_ip, is_wildcard
 from meshd.config.validation.fields import check_fqdn, check_uri_path, check_wildcard_host, is_partial_wildcard
+from meshd.config.yaml.writer import to_yaml
 from meshd.errors import ConfigError
 
 Resource = dict[str, Any]

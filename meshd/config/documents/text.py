@@ -17,7 +17,6 @@ from functools import cache, cached_property
 from typing import Any, Final, cast
 
 import attrs
-import yaml
 
 from meshd.config.documents.source import Entry, entry_of
 from meshd.config.extensions.registry import KINDS
@@ -26,6 +25,7 @@ from meshd.config.kinds.registry import kind_of
 from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader, LoadResult
 from meshd.config.yaml.parser import parse, split_documents
+from meshd.config.yaml.writer import to_yaml
 from meshd.durations import format_duration
 from meshd.text import NotText, read_text
 
@@ -161,43 +161,6 @@ class _ListItemTexts:
 
 
 _FIRST_FIELD = re.compile(r" *- +")
-
-
-def to_yaml(value: object, *, ordered: bool = False) -> str:
-    """Plain data as readable YAML.
-
-    Args:
-        value: The data.
-        ordered: Sort the names alphabetically, so that texts can be compared.
-    """
-    options: Any = {"sort_keys": ordered, "default_flow_style": False, "allow_unicode": True, "width": 120}
-    text: str = yaml.dump(value, Dumper=_Dumper, **options)
-    # libyaml writes emojis as escapes, which are hard to read.
-    return yaml.dump(value, Dumper=_SlowDumper, **options) if "\\U" in text else text
-
-
-class _ReadableText:
-    """The rules of both dumpers: text of several lines stays readable, and there are no aliases."""
-
-    def ignore_aliases(self, _data: Any) -> bool:
-        return True
-
-
-class _SlowDumper(_ReadableText, yaml.SafeDumper):
-    """The dumper of PyYAML itself."""
-
-
-class _Dumper(_ReadableText, getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[misc]
-    """The dumper of libyaml, which takes an eighth of the time."""
-
-
-def _represent_text(dumper: Any, text: str) -> yaml.ScalarNode:
-    node: yaml.ScalarNode = dumper.represent_scalar("tag:yaml.org,2002:str", text, style="|" if "\n" in text else None)
-    return node
-
-
-for _each in (_SlowDumper, _Dumper):
-    _each.add_representer(str, _represent_text)
 
 
 def _standalone_text(part: str) -> str:

@@ -13,6 +13,8 @@ because events have positions. The rules:
 - Bytes, depth and nodes are limited. Every error is returned as a ``SyntaxProblem``, never
   raised as an exception.
 - Each document of a file is parsed alone, so that an error in one does not affect the others.
+
+``read_values`` is for texts that are written for Kubernetes. It accepts duplicate keys and tags, and raises its errors.
 """
 
 from __future__ import annotations
@@ -40,7 +42,8 @@ from yaml.scanner import Scanner
 
 from meshd.config.yaml.items import SplitList, split_items
 from meshd.config.yaml.positions import Node, Positions, pack_mark
-from meshd.config.yaml.scalars import Scalar, key_text, resolve
+from meshd.config.yaml.scalars import Scalar, key_text, resolve, resolve_tagged
+from meshd.errors import ConfigError
 from meshd.text import NotText, printable, read_text
 from meshd.units import MIB
 
@@ -320,6 +323,33 @@ def parse(
     return ParseResult(tuple(trees), tuple(problems))
 
 
+def read_values(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> list[Any]:
+    """The plain data of all documents that are not empty, as kubectl reads them.
+
+    Raises:
+        ConfigError: the first error, with its line.
+    """
+    if len(source) > limits.max_bytes:
+        raise ConfigError(str(too_large_error(len(source), limits.max_bytes)))
+    values: list[Any] = []
+    try:
+        for line, part in split_documents(read_text(source)):
+            values.extend(tree.value for tree in _read_document(part, line, limits, {}, is_lenient=True))
+    except NotText as error:
+        raise ConfigError(str(error)) from error
+    except _InvalidDocument as error:
+        raise ConfigError(f"line {error.problem.line}: {error.problem}") from error
+    return values
+
+
+def read_value(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> Any:
+    """The same for a single document; None if it is empty."""
+    values = read_values(source, limits)
+    if len(values) > 1:
+        raise ConfigError(f"expected one document, but found {len(values)}")
+    return values[0] if values else None
+
+
 def too_large_error(size: int, limit: int) -> SyntaxProblem:
     """The error for a file that is too large to be read."""
     return SyntaxProblem(1, 1, f"the file has {size} bytes, but the limit is {limit}", "split it into several files")
@@ -392,8 +422,11 @@ def _join_fields(fields: list[Tree]) -> tuple[Tree] | None:
     return (Tree(value, Positions((pack_mark(place, place), children)), place),)
 
 
-def _read_document(text: str, first_line: int, limits: Limits, scalars: _Scalars) -> Iterator[Tree]:
+def _read_document(
+    text: str, first_line: int, limits: Limits, scalars: _Scalars, *, is_lenient: bool = False
+) -> Iterator[Tree]:
     """The document of a text, or several if the text is JSON."""
+    builder = _LenientBuilder if is_lenient else _Builder
     try:
         parser = _EventParser(text)
         while True:
@@ -401,7 +434,7 @@ def _read_document(text: str, first_line: int, limits: Limits, scalars: _Scalars
             if event is None or isinstance(event, StreamEndEvent):
                 return
             if isinstance(event, DocumentStartEvent):
-                tree = _Builder(parser, first_line, limits, limits.nodes_of(text), scalars).build()
+                tree = builder(parser, first_line, limits, limits.nodes_of(text), scalars).build()
                 if tree.value is not None:
                     yield tree
     except yaml.YAMLError as error:
@@ -482,13 +515,16 @@ class _Builder:
         if kind is AliasEvent:
             return self._alias(event.anchor, place)
         if event.tag is not None:
-            raise _InvalidDocument(
-                place, f"the tag {_tag(event.tag)} is not allowed", "remove the tag; write text in quotes"
-            )
+            return self._tagged(event, place)
         if kind is ScalarEvent:
             return self._scalar(event, place)
         self._open(event, place)
         return None
+
+    def _tagged(self, event: Any, place: Place) -> tuple[Any, Node, Place] | None:
+        raise _InvalidDocument(
+            place, f"the tag {_tag(event.tag)} is not allowed", "remove the tag; write text in quotes"
+        )
 
     def _close(self) -> tuple[Any, Node, Place] | None:
         collection = self._stack.pop()
@@ -506,12 +542,12 @@ class _Builder:
                 value = self._scalars[event.value] = resolve(event.value)
             except ValueError as error:
                 raise _InvalidDocument(place, str(error), "write it in quotes if it is text") from error
+        if event.anchor is not None:
+            self._anchors[event.anchor] = _Anchor(value, pack_mark(place, place), 1, 0)
         top = self._stack[-1] if self._stack else None
         if top is not None and isinstance(top.value, dict) and top.key is None and not top.merging:
             self._key(top, value, place, plain=not event.style)
             return None
-        if event.anchor is not None:
-            self._anchors[event.anchor] = _Anchor(value, pack_mark(place, place), 1, 0)
         return self._add(value, pack_mark(place, place), place, 0)
 
     def _key(self, top: _Collection, value: Scalar, place: Place, *, plain: bool) -> None:
@@ -594,7 +630,9 @@ class _Builder:
         for source, source_node in zip(sources, nodes, strict=True):
             if not isinstance(source, dict) or not isinstance(source_node, tuple):
                 raise _InvalidDocument(place, "<< accepts only mappings", "write an alias of a mapping after it")
-            for key in source.keys() - top.value.keys():
+            for key in source:
+                if key in top.value:
+                    continue
                 top.merged.add(key)
                 top.value[key] = source[key]
                 top.children[key] = source_node[1][key]
@@ -607,6 +645,42 @@ class _Builder:
                 f"the document has more than {self._max_nodes} values",
                 "split it into several documents, or use fewer aliases",
             )
+
+
+class _LenientBuilder(_Builder):
+    """Also accepts what only kubectl does: tags, aliases as keys, and duplicate keys, of which the last one counts."""
+
+    def _tagged(self, event: Any, place: Place) -> tuple[Any, Node, Place] | None:
+        if not isinstance(event, ScalarEvent):
+            self._open(event, place)
+            return None
+        try:
+            value = resolve_tagged(event.value, _tag(event.tag or ""))
+        except ValueError as error:
+            raise _InvalidDocument(place, str(error), "remove the tag") from error
+        return self._resolved_scalar(value, event.anchor, place)
+
+    def _alias(self, name: str, place: Place) -> tuple[Any, Node, Place] | None:
+        anchor = self._anchors.get(name)
+        if anchor is not None and anchor.height == 0:
+            return self._resolved_scalar(anchor.value, None, place)
+        return super()._alias(name, place)
+
+    def _resolved_scalar(self, value: Any, anchor: str | None, place: Place) -> tuple[Any, Node, Place] | None:
+        # A value in quotes is not resolved again.
+        return self._scalar(ScalarEvent(anchor, None, (False, True), value, style='"'), place)
+
+    def _key(self, top: _Collection, value: Scalar, place: Place, *, plain: bool) -> None:
+        top.merged.add(key_text(value) or "")
+        super()._key(top, value, place, plain=plain)
+
+    def _merge(self, top: _Collection, value: Any, node: Node, place: Place) -> None:
+        """Unlike the specification, kubectl lets ``<<`` replace the keys before it."""
+        assert isinstance(top.value, dict)
+        earlier, top.value = top.value, {}
+        super()._merge(top, value, node, place)
+        earlier.update(top.value)
+        top.value = earlier
 
 
 def _line(node: Node) -> int:

@@ -8,10 +8,11 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.documents.text import STAMP, as_object, to_yaml, without_secrets
+from meshd.config.documents.text import STAMP, as_object, without_secrets
 from meshd.config.documents.version import version_of
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import CLUSTER_PREFIX, Document
+from meshd.config.yaml.writer import to_yaml
 from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
 from meshd.incremental.persistent import changed_keys
 from meshd.protocol.messages.operator import FindingRow, ObjectChange, ObjectRow, PastChange

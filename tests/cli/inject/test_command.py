@@ -93,7 +93,7 @@ def test_what_the_manifests_tell_the_control_plane() -> None:
     )
 
 
-@pytest.mark.parametrize(("text", "words"), [("a: [", "shop.yaml: while parsing"), ("kind: Pod", "has no list")])
+@pytest.mark.parametrize(("text", "words"), [("a: [", "shop.yaml: line 2: invalid YAML"), ("kind: Pod", "has no list")])
 def test_a_file_that_cannot_be_used(tmp_path: Path, text: str, words: str) -> None:
     (tmp_path / "shop.yaml").write_text(text)
     result = invoke("inject", "-f", tmp_path / "shop.yaml", *FLAGS)

@@ -10,10 +10,10 @@ from meshd.config.documents.text import (
     as_object,
     is_hidden,
     read_written,
-    to_yaml,
     without_secrets,
 )
 from meshd.config.yaml.loader import Loader
+from meshd.config.yaml.writer import to_yaml
 from tests.support.builders.documents import load_paths
 from tests.support.system.paths import EXAMPLES
 

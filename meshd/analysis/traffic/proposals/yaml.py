@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import json
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from meshd.analysis.traffic.names import call_label, count_text
 from meshd.analysis.traffic.proposals.authz import AllowedCalls, PolicyProposal, ProposedPolicy
 from meshd.analysis.traffic.report import minute_text
+from meshd.config.yaml.flow import flow_yaml
 
 MAX_RARE_CALLS: Final = 10
 """The maximum number of rare calls in the comment of one policy."""
-_PLAIN: Final = re.compile(r"[A-Za-z/][\w./-]*", re.ASCII)
-_RESERVED: Final = frozenset({"true", "false", "yes", "no", "on", "off", "null", "y", "n"})
 
 Value = str | list["Value"] | dict[str, "Value"]
 
@@ -81,15 +78,3 @@ def _operations(rule: AllowedCalls) -> list[Value]:
             return []
         operations.append({"operation": operation})
     return operations
-
-
-def flow_yaml(value: object) -> str:
-    """A value of texts, lists and mappings in YAML's flow style. Numbers stay numbers."""
-    if isinstance(value, dict):
-        return "{" + ", ".join(f"{flow_yaml(key)}: {flow_yaml(each)}" for key, each in value.items()) + "}"
-    if isinstance(value, list):
-        return "[" + ", ".join(map(flow_yaml, value)) + "]"
-    if not isinstance(value, str):
-        return str(value)
-    is_plain = _PLAIN.fullmatch(value) and value.lower() not in _RESERVED
-    return value if is_plain else json.dumps(value, ensure_ascii=not value.isprintable())

@@ -9,13 +9,13 @@ from urllib.parse import quote
 
 import attrs
 import trio
-import yaml
 
 from meshd.app.control.backup.archive import Files
 from meshd.app.control.backup.directory import read_stable
 from meshd.app.control.backup.undo import UndoLog
-from meshd.config.documents.text import to_yaml
 from meshd.config.yaml.document import Key
+from meshd.config.yaml.legacy import read_yaml_1_1
+from meshd.config.yaml.writer import to_yaml
 from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer, fetch_optional, list_objects
 from meshd.control.sources.kubernetes.conversion import is_of_mesh, text_of, user_written_content
 from meshd.control.sources.kubernetes.kinds import (
@@ -112,12 +112,12 @@ class ClusterConfiguration:
     def select(self, wanted: Files, present: Files) -> dict[str, bytes | None]:
         """The changes after which the store has all wanted files."""
         changed = {name: text for name, text in wanted.items() if present.get(name) != text}
-        namespaces = {yaml.safe_load(text)["metadata"].get("namespace") for text in changed.values()}
+        namespaces = {read_yaml_1_1(text, name)["metadata"].get("namespace") for name, text in changed.items()}
         return {
             name: text
             for name, text in changed.items()
             if not _is_namespace(name)
-            or (name not in present and yaml.safe_load(text)["metadata"]["name"] in namespaces)
+            or (name not in present and read_yaml_1_1(text, name)["metadata"]["name"] in namespaces)
         }
 
     async def check_writable(self, changes: Mapping[str, bytes | None]) -> list[str]:
@@ -178,7 +178,7 @@ def _family_of(value: Mapping[str, Any]) -> Family:
 
 def _objects(changes: Mapping[str, bytes | None]) -> Iterable[tuple[str, Any]]:
     """Namespaces come first, and then the policies, so that no route is open without them."""
-    objects = [(name, yaml.safe_load(text)) for name, text in changes.items() if text is not None]
+    objects = [(name, read_yaml_1_1(text, name)) for name, text in changes.items() if text is not None]
     return sorted(objects, key=lambda each: (not _is_namespace(each[0]), not _is_policy(each[1])))
 
 

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
-import yaml
 
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.kinds.registry import GATEWAY_API
@@ -32,6 +31,7 @@ from meshd.config.model.gateway_api.infrastructure import (
     service_ports,
 )
 from meshd.config.yaml.document import Document
+from meshd.config.yaml.parser import read_value
 from meshd.control.kubernetes.injection.annotations import TEMPLATES
 from meshd.control.kubernetes.injection.patch import apply_strategic_patch
 from meshd.control.kubernetes.injection.pod import Sidecar, canonical_labels, inject
@@ -147,10 +147,9 @@ def _parse_patches(config_map: Document) -> Iterator[tuple[ObjectKind, Mapping[s
         if name not in kinds:
             raise ConfigError(f"{subject} has the unknown key {name}: use {', '.join(kinds)}", path=name)
         try:
-            patch = yaml.safe_load(text)
-        except yaml.YAMLError as error:
-            reason = " ".join(str(error).split())
-            raise ConfigError(f"in {subject}, the value of {name} is not YAML: {reason}", path=name) from error
+            patch = read_value(text)
+        except ConfigError as error:
+            raise ConfigError(f"in {subject}, the value of {name} is not YAML: {error}", path=name) from error
         if patch is not None and not isinstance(patch, dict):
             raise ConfigError(f"in {subject}, the value of {name} is not a YAML object", path=name)
         yield kinds[name], patch or {}

@@ -12,13 +12,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import attrs
-import yaml
 
+from meshd.config.yaml.parser import Limits, read_value
 from meshd.control.kubernetes.injection.selection import AGENT_PORT, HEALTH_PORT, STATS_PORT
 from meshd.durations import parse_duration
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import CLIENT_CERT_DETAILS, MAX_WORKERS, GatewayTopology
 from meshd.protocol.messages.scraping import SCRAPING_VARIABLES, scraping_settings
+from meshd.units import KIB
 
 Annotations = Mapping[str, str]
 
@@ -66,8 +67,10 @@ WITHOUT_EFFECT: Final = frozenset(
         "status.sidecar.istio.io/port",
     }
 )
-MAX_ALIASES: Final = 8
-"""In ``CONFIG``. The size of the expanded value grows exponentially with their number."""
+MAX_CONFIG_SIZE: Final = 16 * KIB
+"""Of ``CONFIG``, if it may have aliases. Each of them can repeat a long text."""
+MAX_CONFIG_VALUES: Final = 500
+"""In a short ``CONFIG``, including the content of aliases, which can grow exponentially."""
 _STATISTICS: Final = "sidecar.istio.io/stats"
 """The prefix of the annotations for Envoy's own statistics."""
 _INTERFACE: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_.\-]{0,14}")
@@ -204,15 +207,13 @@ def topology_config(annotations: Annotations) -> str:
 
 def _proxy_config(annotations: Annotations) -> dict[str, Any]:
     text = annotations.get(CONFIG, "")
+    limits = Limits()
+    if "&" in text and "*" in text:
+        limits = Limits(max_nodes=MAX_CONFIG_VALUES, max_bytes=MAX_CONFIG_SIZE)
     try:
-        if "*" in text and sum(isinstance(each, yaml.AliasToken) for each in yaml.scan(text)) > MAX_ALIASES:
-            raise annotation_error(CONFIG, f"the value has more than {MAX_ALIASES} YAML aliases: write their values")
-        config = yaml.safe_load(text) or {}
-        # A hexadecimal number can be too long for the conversion to text, which all values need.
-        repr(config)
-    except (yaml.YAMLError, RecursionError, ValueError, LookupError, AttributeError) as error:
-        # PyYAML raises the last two for a value that does not fit its tag, such as `!!bool a`.
-        raise annotation_error(CONFIG, f"the value is not YAML: {' '.join(str(error).split())}") from error
+        config = read_value(text, limits) or {}
+    except ConfigError as error:
+        raise annotation_error(CONFIG, f"the value is not YAML: {error}") from error
     if not isinstance(config, dict):
         raise annotation_error(CONFIG, "expected the fields of a ProxyConfig, as in `terminationDrainDuration: 30s`")
     return _with_camel_case(config)

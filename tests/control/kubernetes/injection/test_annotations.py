@@ -55,5 +55,7 @@ def test_any_annotation_gives_a_reason_or_flags_that_the_node_accepts(annotation
 
 def test_aliases_cannot_expand_to_a_huge_value():
     levels = "".join(f"a{level + 1}: &a{level + 1} [*a{level}, *a{level}]\n" for level in range(12))
-    with pytest.raises(ConfigError, match="more than 8 YAML aliases"):
+    with pytest.raises(ConfigError, match="more than 500 values"):
         inject(pod(**{CONFIG: f"a0: &a0 x\n{levels}terminationDrainDuration: *a12"}), SIDECAR)
+    with pytest.raises(ConfigError, match="the limit is 16384"):
+        inject(pod(**{CONFIG: f"a: &a {'x' * 20_000}\nterminationDrainDuration: [*a, *a]"}), SIDECAR)

@@ -8,7 +8,8 @@ import attrs
 import pytest
 import yaml
 
-from meshd.config.documents.text import as_object, to_yaml
+from meshd.config.documents.text import as_object
+from meshd.config.yaml.writer import to_yaml
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import documents
