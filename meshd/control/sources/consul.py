@@ -271,7 +271,7 @@ class ConsulSource:
         self._make_agent = partial(Agent, service, context, datacenter)
         # These fields are kept between runs.
         entries = GeneratedEntries(partial(documents_of, name))
-        self._memory = RegistryMemory(name, file, entries, ANTI_ENTROPY_PERIOD)
+        self._memory = RegistryMemory(name, file, entries, ANTI_ENTROPY_PERIOD, index_may_fall=True)
         self._hidden: set[str] = set()
         self._absent: dict[str, float] = {}
 
@@ -329,7 +329,7 @@ class ConsulSource:
 
     async def _read_all(self, agent: Agent, catalog: Catalog) -> Services | None:
         """Return the instances of all services; None if the servers have lost data in the meantime."""
-        known = self._memory.known.at_version(catalog.version)
+        known = self._memory.known_at(catalog.version, catalog.names)
         has_seen_servers = bool(known.version.ids)
         unmarked = has_seen_servers and not (catalog.version.ids or catalog.servers_filtered or catalog.filtered)
         names = set(catalog.names) - {CONSUL_SERVICE}

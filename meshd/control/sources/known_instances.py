@@ -1,11 +1,12 @@
 """Decides which instances of Consul or Nomad were deregistered, and which ones the registry has lost. Pure.
 
 Both look the same in a response. But servers that have lost data have a lower index, or another identity.
+Consul's index can also fall without a loss: see "Implementation Details" in its documentation of blocking queries.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 import attrs
 
@@ -25,9 +26,11 @@ class RegistryVersion:
 
     def follows(self, before: RegistryVersion) -> bool:
         """Whether these servers have all changes that the earlier ones had."""
-        if self.ids and before.ids and set(self.ids).isdisjoint(before.ids):
-            return False
-        return self.index >= before.index
+        return not self.has_other_identity(before) and self.index >= before.index
+
+    def has_other_identity(self, before: RegistryVersion) -> bool:
+        """Whether these servers are known to be another cluster."""
+        return bool(self.ids and before.ids) and set(self.ids).isdisjoint(before.ids)
 
 
 @attrs.frozen
@@ -36,7 +39,9 @@ class LostService:
 
     instances: tuple[Instance, ...]
     returned_at: float | None = None
-    """When the service had an instance again, on the monotonic clock of this process."""
+    """When its grace period began, on the monotonic clock of this process."""
+    is_uncertain: bool = False
+    """Whether they may have been deregistered. The grace period then begins before the service returns."""
 
 
 @attrs.frozen
@@ -59,7 +64,8 @@ class KnownInstances:
 
     def after_restart(self) -> KnownInstances:
         """Return the same without the times of the previous process."""
-        return attrs.evolve(self, lost={name: LostService(each.instances) for name, each in self.lost.items()})
+        lost = {name: attrs.evolve(service, returned_at=None) for name, service in self.lost.items()}
+        return attrs.evolve(self, lost=lost)
 
     def at_version(self, version: RegistryVersion) -> KnownInstances:
         """Return what is known before the services of this version are read."""
@@ -67,6 +73,19 @@ class KnownInstances:
             return attrs.evolve(self, version=RegistryVersion(version.index, version.ids or self.version.ids))
         lost = {name: LostService(instances) for name, instances in self.in_force.items()}
         return KnownInstances(version, {}, lost)
+
+    def after_index_fall(self, version: RegistryVersion, names: Collection[str]) -> KnownInstances:
+        """Adopt a lower index if it is the only sign of a loss. ``names``: the services that may exist now."""
+        if version.index >= self.version.index or version.has_other_identity(self.version):
+            return self
+        if len(self.registered) > 1 and self.registered.keys().isdisjoint(names):
+            # Servers with fixed node IDs keep their identity when they are wiped.
+            return self
+        lost = {}
+        for name, instances in self.in_force.items():
+            earlier = self.lost.get(name, LostService((), is_uncertain=True))
+            lost[name] = attrs.evolve(earlier, instances=instances)
+        return KnownInstances(attrs.evolve(self.version, index=version.index), self.registered, lost)
 
     def with_services(self, registered: Services, now: float, grace_period: float) -> KnownInstances:
         """Return what is known after a reading.
@@ -76,12 +95,12 @@ class KnownInstances:
         still_lost = {}
         for name, lost in self.lost.items():
             returned_at = lost.returned_at
-            if returned_at is None and name in registered:
+            if returned_at is None and (name in registered or lost.is_uncertain):
                 returned_at = now
             if returned_at is not None and now - returned_at >= grace_period:
                 continue
             if missing := _missing_instances(lost.instances, registered.get(name, ())):
-                still_lost[name] = LostService(missing, returned_at)
+                still_lost[name] = LostService(missing, returned_at, lost.is_uncertain)
         return KnownInstances(self.version, registered, still_lost)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -42,6 +42,7 @@ class RegistryMemory:
     entries: GeneratedEntries[tuple[Instance, ...]]
     grace_period: float
     """See ``KnownInstances.with_services``."""
+    index_may_fall: bool = attrs.field(default=False, kw_only=True)
     known: KnownInstances = attrs.field(factory=lambda: KnownInstances(RegistryVersion(), {}, {}), init=False)
     _restore_at: float | None = attrs.field(default=None, init=False)
     _has_published: bool = attrs.field(default=False, init=False)
@@ -65,9 +66,16 @@ class RegistryMemory:
                 with trio.CancelScope() as self._reading:
                     await follow(publish)
 
+    def known_at(self, version: RegistryVersion, names: Collection[str]) -> KnownInstances:
+        """Return what is known before the instances of these services are read."""
+        known = self.known
+        if self.index_may_fall:
+            known = known.after_index_fall(version, names)
+        return known.at_version(version)
+
     def update(self, services: Services, version: RegistryVersion, hidden_problem: str) -> SourceSet:
         """Return the set for a reading. ``hidden_problem``: why it has instances that the token cannot see."""
-        known = self.known.at_version(version)
+        known = self.known_at(version, services)
         self._set_known(known.with_services(services, trio.current_time(), self.grace_period))
         if not hidden_problem:
             return self._source_set()
@@ -114,8 +122,11 @@ class RegistryMemory:
             names = first_names(missing, MAX_LISTED_SERVICES)
             yield loss_finding(self.name, f"the registry's servers have lost data ({names})")
         elif lost:
+            problem = "the registry's servers have lost data"
+            if all(service.is_uncertain for service in lost):
+                problem = "the registry's index has fallen, so its servers may have lost data"
             yield self._warning(
-                f"the registry's servers have lost data. The missing instances stay in force for {self.grace_period:.0f} s, "
+                f"{problem}. The missing instances stay in force for {self.grace_period:.0f} s, "
                 "until their agents have registered them again"
             )
 

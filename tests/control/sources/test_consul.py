@@ -103,7 +103,7 @@ async def test_servers_that_begin_anew_take_nothing_away_before_their_agents_ret
     assert source.called == {"reviews-1", "reviews-2"}
     state, problem = source.state
     assert state is State.WORKING
-    assert "servers have lost data" in problem
+    assert "servers may have lost data" in problem
     source.consul.put("reviews", 2)
     source.consul.put("ratings", 1)
     await trio.sleep(5)
@@ -118,7 +118,7 @@ async def test_it_is_noticed_whoever_asks_first(source: Datacenter, autojump_clo
     source.consul.index, source.consul.services = 3, {"consul": {}}
     await trio.sleep(5)
     assert source.called == {"reviews-1", "reviews-2"}
-    assert "servers have lost data" in source.state[1]
+    assert "servers may have lost data" in source.state[1]
 
 
 async def test_servers_without_a_leader_are_not_believed(source: Datacenter, autojump_clock: MockClock) -> None:

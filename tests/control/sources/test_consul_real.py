@@ -127,6 +127,27 @@ async def test_servers_that_have_lost_everything(agent: ConsulAgent, follow: Fol
     await restarted.wait()
 
 
+async def test_a_restored_snapshot_needs_no_operator(agent: ConsulAgent, follow: Follow, monkeypatch) -> None:
+    def snapshot(action: str) -> None:
+        address = f"-http-addr=127.0.0.1:{agent.port}"
+        subprocess.run([PROGRAM, "snapshot", action, address, "saved"], cwd=agent.folder, check=True)
+
+    monkeypatch.setattr("meshd.control.sources.consul.ANTI_ENTROPY_PERIOD", 1)
+    monkeypatch.setattr("meshd.control.sources.consul.HIDDEN_RECHECK_INTERVAL", 0.2)
+    agent.register("reviews", 9000)
+    snapshot("save")
+    agent.register("ratings", 9000)
+    following = follow(agent.url)
+    await following.wait("reviews-9000", "ratings-9000")
+    await following.stop()
+    agent.deregister("ratings", 9000)
+    snapshot("restore")
+    restarted = follow(agent.url)
+    await restarted.wait("reviews-9000")
+    assert "index has fallen" in restarted.sets[0].findings[0].message
+    assert restarted.state == (State.WORKING, "")
+
+
 async def test_a_token_and_none(tmp_path: Path, follow: Follow, monkeypatch: pytest.MonkeyPatch) -> None:
     with ConsulAgent(tmp_path, token=MASTER, **_access_lists()) as agent:
         agent.register("reviews", 9080)

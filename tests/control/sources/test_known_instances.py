@@ -20,3 +20,20 @@ def test_only_a_missing_instance_is_a_removal(after, removes):
 def test_the_end_of_one_grace_period_keeps_the_other_lost_services():
     known = KnownInstances(RegistryVersion(), {}, {"web": LostService((A,), 0), "db": LostService((B,))})
     assert known.with_services({}, 10, 5).in_force == {"db": (B,)}
+
+
+@pytest.mark.parametrize(
+    ("version", "present", "at_first", "later"),
+    [
+        (RegistryVersion(9, ("a",)), {"web": (A,)}, "old web", "old web"),
+        (RegistryVersion(2, ("a",)), {"web": (A,)}, "db old web", "old web"),
+        (RegistryVersion(2, ("b",)), {"web": (A,)}, "db old web", "db old web"),
+        (RegistryVersion(2, ("a",)), {}, "db old web", "db old web"),
+    ],
+    ids=["no fall", "fall alone", "other servers", "empty catalog"],
+)
+def test_a_lower_index_keeps_services_for_ever_only_with_another_sign(version, present, at_first, later):
+    known = KnownInstances(RegistryVersion(9, ("a",)), {"web": (A,), "db": (B,)}, {"old": LostService((B,))})
+    known = known.after_index_fall(version, present).at_version(version).with_services(present, 0, 5)
+    assert sorted(known.in_force) == at_first.split()
+    assert sorted(known.with_services(present, 5, 5).in_force) == later.split()

@@ -54,9 +54,8 @@ class InConsul(Registry):
         self.server.hide("web")
 
     def wipe(self, is_ahead):
-        if is_ahead:
-            self.server.node_id = "second"
-        else:
+        self.server.node_id = "second"
+        if not is_ahead:
             self.server.index = 2
         self.deregister()
 
@@ -174,6 +173,21 @@ async def test_a_loss_ends_when_the_services_return(registry, autojump_clock):
     registry.deregister()
     await trio.sleep(2)
     assert not registry.has_service
+
+
+@pytest.mark.slow
+@only(InConsul)
+@pytest.mark.parametrize("change", ["register", "deregister", "hide"])
+async def test_a_lower_index_alone_needs_no_operator(registry, autojump_clock, change):
+    registry.server.index = 2
+    getattr(registry, change)()
+    await trio.sleep(15)
+    assert all(each.entries for each in registry.running.sets)
+    assert ("index has fallen" in registry.running.status.problem) == (change == "deregister")
+    await registry.running.stop()
+    await registry.start_source(135)
+    assert registry.has_service == (change != "deregister")
+    assert bool(registry.running.status.problem) == (change == "hide")
 
 
 @only(InConsul, InNomad)
