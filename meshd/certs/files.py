@@ -8,6 +8,7 @@ old content stays after a crash or with a full disk. The functions block, at mos
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import pwd
 import re
@@ -145,6 +146,19 @@ def write(path: Path, data: bytes, *, flush: bool = True) -> None:
         flush_directory(path.parent)
 
 
+def write_if_changed(path: Path, data: bytes) -> None:
+    """The same, but it succeeds on a full disk if the file has this content."""
+    with contextlib.suppress(OSError):
+        if read(path, limit=len(data)) == data:
+            return
+    write(path, data)
+
+
+def is_disk_full(error: OSError) -> bool:
+    """Whether a write has failed for lack of space or quota."""
+    return error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
 def write_all(directory: Path, files: Mapping[str, bytes]) -> None:
     """Replace files of one directory, each atomically.
 
@@ -176,6 +190,9 @@ def create(path: Path, data: bytes) -> bool:
     Returns:
         False if the file already exists.
     """
+    if os.path.lexists(path):
+        # This result needs no space on the disk.
+        return False
     temporary = write_temporary(path, data)
     try:
         DISKS.change(path.parent, lambda: os.link(temporary, path))

@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.system.http import get
 from tests.support.system.load import disk, fill, under_load
+from tests.support.system.ports import free_port
 from tests.support.system.programs import (
     NO_SERVERS,
     answering,
@@ -57,3 +59,23 @@ def test_full_and_free_again(tmp_path: Path, disk: Path) -> None:
         assert tally.statuses == {200}
         assert "Traceback" not in gateway.text
     run_until(tmp_path, door, "started with the stored configuration", "INFO ready")
+
+
+def test_a_control_plane_restarts_on_a_full_disk(tmp_path: Path, disk: Path) -> None:
+    flags = ("--state", str(disk / "control"), "--listen", f"127.0.0.1:{free_port()}")
+    kept = disk / "control" / "last-good" / "index.json"
+    with (
+        running_control(tmp_path, *flags, config=answering(8080, "before")) as first,
+        running(tmp_path, "gateway", "--port", "8080=127.0.0.1:0", *NO_SERVERS, forked=True) as gateway,
+    ):
+        page = f"http://127.0.0.1:{gateway_port(gateway)}/"
+        assert first.stop() == 0
+        index = kept.read_bytes()
+        fill(disk / "filler")
+        with running_control(tmp_path, *flags, config=answering(8080, "after")) as control:
+            until(lambda: get(page) == "after")
+            control.wait_for("the current configuration cannot be stored for a restart")
+            code, text = control.run_meshd("check")
+            assert (code, "the state directory cannot be written" in text) == (1, True), text
+            (disk / "filler").unlink()
+            until(lambda: kept.read_bytes() != index)

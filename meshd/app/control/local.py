@@ -11,11 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 
 import attrs
+import trio
 
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs import files
 from meshd.control import discovery
 from meshd.control.api.listener import ApiListener
+from meshd.control.autosave import RETRY_INTERVAL
 from meshd.control.ca.authority import Authority
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_wildcard_host
@@ -39,6 +41,13 @@ class ControlPlaneDescriptor:
     directory: Path
     """The directory of descriptors."""
     _written: discovery.LocalDescriptor | None = attrs.field(default=None, init=False)
+    _has_failed: bool = attrs.field(default=False, init=False)
+
+    async def retry(self) -> None:
+        """Repeat a ``publish`` that has failed at the start, as on a full disk, until it succeeds."""
+        while self._has_failed:
+            await trio.sleep(RETRY_INTERVAL)
+            self.publish()
 
     def publish(self) -> None:
         """Write the control plane's address and root certificates. Call it again after each change.
@@ -57,6 +66,9 @@ class ControlPlaneDescriptor:
         try:
             written = discovery.write(self.directory, descriptor)
         except ConfigError as error:
+            if self._has_failed:
+                return
+            self._has_failed = True
             logger.warning(
                 "proxies on this machine cannot find this control plane: start them with --control %s, or set "
                 "XDG_RUNTIME_DIR to a directory that you can write",
@@ -64,6 +76,7 @@ class ControlPlaneDescriptor:
                 extra={"reason": str(error)},
             )
             return
+        self._has_failed = False
         if written:
             self._written = descriptor
         elif self._written is None:

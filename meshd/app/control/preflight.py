@@ -20,6 +20,7 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import check_store, is_etcd, is_lost_store
 from meshd.certs import files
 from meshd.control import discovery
+from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.linux import IS_LINUX
 
@@ -78,7 +79,7 @@ def check_state_directory(state: Path) -> None:
 
     Raises:
         ConfigError: the directory cannot be used.
-        StartError: one of its files cannot be used, or the disk accepts no data.
+        StartError: one of its files cannot be used, or the disk accepts no data. A full disk stops only a first start.
     """
     files.ensure_directory(state)
     for path in _files_below(state):
@@ -99,7 +100,13 @@ def check_state_directory(state: Path) -> None:
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
-        raise StartError(f"the state directory {state} cannot be written: {write_problem(error)}") from error
+        if not files.is_disk_full(error) or not (state / SIGNING_ROOT).exists():
+            raise StartError(f"the state directory {state} cannot be written: {write_problem(error)}") from error
+        logger.warning(
+            "the disk of the state directory is full: proxies get their configuration, but the control plane cannot "
+            "save changes or issue certificates until you free some space",
+            extra={"directory": str(state)},
+        )
 
 
 def _files_below(directory: Path) -> Iterator[Path]:

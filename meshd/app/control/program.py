@@ -262,6 +262,7 @@ class ControlPlane:
             *([members.run] if members is not None else ()),
             *([health.watch_shared_state] if self._shared is not None else ()),
             *([partial(access.run, components.publisher, components.nodes)] if access is not None else ()),
+            self._descriptor.retry,
             self._report_ready,
         )
         servers = tuple(self._servers(listeners, health))

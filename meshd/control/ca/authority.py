@@ -405,7 +405,7 @@ class Authority:
         """Store the signing root for proxies that join, and for the CAs that follow."""
         for root in ca.bundle.roots:
             self._roots.remember(root)
-        files.write(self.state / SIGNING_ROOT, ca.bundle.roots[0].encode("ascii"))
+        files.write_if_changed(self.state / SIGNING_ROOT, ca.bundle.roots[0].encode("ascii"))
 
     def _renew_trust(self) -> None:
         known = self.removed_roots | dict.fromkeys(map(der, self.bundle.roots), self.wall_clock())

@@ -261,6 +261,16 @@ class StateFiles:
         self._write({name: contents.get(name) for name in others if name not in kept})
         return kept
 
+    def retry_writes(self, contents: Mapping[str, bytes]) -> None:
+        """Repeat the writes that the disk has rejected, with the new bans among these files from etcd.
+
+        Raises:
+            OSError: it rejects them again. The bans are then in ``unwritten_bans``.
+        """
+        if self._unwritten:
+            bans = (name for name in contents if name.startswith("bans/"))
+            self.take({name: contents[name] for name in bans if contents[name] != self.known.get(name)})
+
     def restore(self, names: Iterable[str]) -> None:
         """Restore these files from etcd.
 

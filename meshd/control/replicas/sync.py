@@ -173,6 +173,7 @@ class StateCopy:
 
     async def _take_all(self, change_log: ChangeLog) -> None:
         contents = await self.store.read_all(change_log)
+        self.folder.retry_writes(contents)
         known = dict(self.folder.known)
         # A command has changed these files here, and the change is not in etcd yet. A process that has just started
         # knows no such changes.
@@ -273,7 +274,7 @@ async def initialize_copy(
 ) -> None:
     """Write the directory's state to an empty etcd, or read the state from etcd.
 
-    If etcd does not respond, an existing copy is used as it is. For the first copy this function waits.
+    If etcd does not respond or the disk is full, an existing copy is used as it is. The first copy waits for etcd.
 
     Args:
         copy: The copy, whose directory no other process uses.
@@ -302,6 +303,11 @@ async def initialize_copy(
                 )
             warned = True
             await trio.sleep(RETRY_DELAY)
+        except OSError as error:
+            if not files.is_disk_full(error) or copy.mark in (None, INITIAL_MARK):
+                raise
+            log.warning("the copy of the shared state cannot be updated", extra={"error": error.strerror})
+            return
         else:
             return
 

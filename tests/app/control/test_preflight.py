@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import errno
 import os
+import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,6 +14,7 @@ from meshd.app.control import preflight
 from meshd.app.control.preflight import LOCK_FILE, DirectoryUse, address_of, check_state_directory, usable_directories
 from meshd.app.control.settings import ControlSettings
 from meshd.control import discovery
+from meshd.control.ca.authority import open_authority
 from meshd.errors import StartError
 from tests.support.system.programs import needs_linux
 
@@ -93,6 +96,20 @@ def test_a_disk_that_accepts_no_data(number: int, hint: str, tmp_path: Path, mon
     monkeypatch.setattr(preflight.tempfile, "TemporaryFile", refuse)
     with pytest.raises(StartError, match=f"{os.strerror(number).lower()}; .*{hint}"):
         check_state_directory(tmp_path)
+
+
+def test_a_restart_needs_no_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
+    def start():
+        check_state_directory(tmp_path)
+        return open_authority(tmp_path, "cluster.local", time.time).pin, discovery.ensure_secret(tmp_path)
+
+    before, refuse = start(), Mock(side_effect=OSError(errno.ENOSPC, "full"))
+    monkeypatch.setattr(os, "fsync", refuse)
+    assert start() == before
+    assert "cannot save changes or issue certificates" in caplog.text
+    refuse.side_effect = OSError(errno.EROFS, "read-only")
+    with pytest.raises(StartError):
+        start()
 
 
 def test_files_of_another_control_plane_can_disappear_during_the_check(
