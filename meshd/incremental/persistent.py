@@ -199,6 +199,10 @@ class SortedMap(Mapping[K, V]):
     def __repr__(self) -> str:
         return f"SortedMap({dict(self.items())!r})"
 
+    def chunks(self) -> Iterator[tuple[tuple[K, ...], tuple[V, ...]]]:
+        """The keys and the values of each chunk. While the values are the same object, so are the keys."""
+        return zip(self._keys, self._values.chunks, strict=True)
+
     def unshared(self, other: SortedMap[K, V]) -> dict[K, V]:
         """The members of the chunks that the other version does not have."""
         current_chunks = self._values.chunks

@@ -382,7 +382,7 @@ class ConfigPipeline:
             read_only_reason=READ_ONLY,
             content=changes.content,
             name_of=changes.name_of,
-            documents=lambda: self.documents,
+            documents=lambda: self._analysis.merged.documents,
             analyze=self._findings_of_change,
             refresh=self.store.read_written or self.refresh,
             rescan=self.refresh,

@@ -77,8 +77,31 @@ def is_volatile(document: Document) -> bool:
 
 def version_of(digests: Mapping[str, str]) -> str:
     """The version of a configuration, from the digests of its objects."""
-    lines = "\n".join(map(" ".join, SortedMap.of(digests).items()))
-    return hashlib.sha256(lines.encode()).hexdigest()[:VERSION_LENGTH]
+    return VersionHasher().version_of(digests)
+
+
+class VersionHasher:
+    """Computes the versions of a changing configuration. It formats only the chunks that the last one lacked."""
+
+    def __init__(self) -> None:
+        # The last digests are kept, so that the ids of their chunks stay unique.
+        self._last: tuple[Mapping[str, str], dict[int, bytes]] = ({}, {})
+
+    def version_of(self, digests: Mapping[str, str]) -> str:
+        """The hash of one line for each object."""
+        ordered, known = SortedMap.of(digests), self._last[1]
+        texts: dict[int, bytes] = {}
+        content_hash = hashlib.sha256()
+        for names, values in ordered.chunks():
+            text = known.get(id(values))
+            if text is None:
+                text = "\n".join(map(" ".join, zip(names, values, strict=True))).encode()
+            if texts:
+                content_hash.update(b"\n")
+            content_hash.update(text)
+            texts[id(values)] = text
+        self._last = (ordered, texts)
+        return content_hash.hexdigest()[:VERSION_LENGTH]
 
 
 def object_id(document: Document) -> str:

@@ -68,7 +68,7 @@ class ServiceMemory:
         self._gone: dict[KnownService, Document] = {}
         self._silent: frozenset[ServiceKey] = frozenset()
         self._clusters: dict[ServiceKey, str] = {}
-        self._declared = DeclaredServices()
+        self._declared = declared_services(())
         self._json_cache = ListMapper()
         self._changed = trio.Event()
         self.removed: frozenset[str] = frozenset()
@@ -117,7 +117,7 @@ class ServiceMemory:
         removed, added = difference(self._documents, documents)
         self._documents = documents
         old, new = declared_services(removed), declared_services(added)
-        if old != new and old == DeclaredServices():
+        if old != new and new.includes(old):
             self._declared |= new
         elif old != new:
             self._declared = declared_services(documents)

@@ -140,13 +140,23 @@ class DeclaredServices:
     """Those of ServiceEntries, each with its ``exportTo``."""
     default_export_to: tuple[str, ...] = ()
 
+    def includes(self, other: DeclaredServices) -> bool:
+        """Whether these declarations differ from the others only by additions."""
+        return (
+            other.active <= self.active
+            and other.silent <= self.silent
+            and other.clusters.items() <= self.clusters.items()
+            and other.exports <= self.exports
+            and other.default_export_to == self.default_export_to
+        )
+
     def __or__(self, other: DeclaredServices) -> DeclaredServices:
         return DeclaredServices(
             self.active | other.active,
             self.silent | other.silent,
             {**self.clusters, **other.clusters},
             self.exports | other.exports,
-            self.default_export_to or other.default_export_to,
+            self.default_export_to,
         )
 
 

@@ -42,7 +42,7 @@ from meshd.control.store.plan import (
     plan_texts,
 )
 from meshd.errors import DirectoryError, MeshdError, describe_os_error
-from meshd.incremental.persistent import changed_keys
+from meshd.incremental.persistent import as_tuple, changed_keys
 from meshd.net.abc import Work
 from meshd.net.owners import report_resource_bug
 from meshd.protocol.messages.operator import SentText
@@ -118,7 +118,7 @@ class ChangeDependencies:
     read_only_reason: str
     content: Callable[[], StoreContent]
     name_of: Callable[[str], str]
-    documents: Callable[[], tuple[Document, ...]]
+    documents: Callable[[], Sequence[Document]]
     """Returns all resources in force."""
     analyze: Callable[[tuple[Document, ...], tuple[Document, ...]], tuple[Finding, ...]]
     """Returns the findings of new resources that the old ones did not have. Slow."""
@@ -520,7 +520,7 @@ class ConfigurationChanger:
 
     async def _analyze(self, plan: Plan) -> tuple[Finding, ...]:
         """Return the errors that the plan would add, with all other resources taken into account."""
-        before = self.deps.documents()
+        before = as_tuple(self.deps.documents())
         existing = {document.key for document in before} if any(step.problem for step in plan.steps) else set()
         # References to resources of a store that meshd cannot write to are allowed. An operator may create them later.
         changed = [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import attrs
@@ -108,6 +108,7 @@ def extend_history(
     now: float,
     release: str,
     default_author: str = "",
+    hash_marks: Callable[[Marks], str] = version_of,
 ) -> ConfigurationHistory:
     """Return the history with the present configuration, if it has changed.
 
@@ -119,8 +120,9 @@ def extend_history(
         now: Seconds since the epoch.
         release: The release of meshd.
         default_author: The author of changes without edited texts or a new release.
+        hash_marks: Returns the version.
     """
-    version = version_of(marks)
+    version = hash_marks(marks)
     if history.changes and version == history.version:
         return attrs.evolve(history, digests=digests) if UNKNOWN in history.digests.values() else history
     if not history.changes:

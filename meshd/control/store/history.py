@@ -26,7 +26,7 @@ import trio
 
 from meshd import __version__
 from meshd.certs import files
-from meshd.config.documents.version import object_digests, pause_after_move
+from meshd.config.documents.version import VersionHasher, object_digests, pause_after_move
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.workloads import ORIGIN
 from meshd.control.state.files import UnreadableState, load_or_set_aside, load_state
@@ -71,6 +71,7 @@ class History:
         self.authors: Callable[[Iterable[str]], str] = lambda _names: ""
         """Returns the last authors of texts by their names, if the store knows them."""
         self.recorded = ConfigurationHistory()
+        self._hasher = VersionHasher()
         self._is_loaded = False
         self._present: Digests = {}
         self._fresh: Mapping[str, bytes] = {}
@@ -135,6 +136,7 @@ class History:
                 now=now,
                 release=__version__,
                 default_author=self._default_author,
+                hash_marks=self._hasher.version_of,
             )
             if history is not self.recorded:
                 newest = history.changes[0]

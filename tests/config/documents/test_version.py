@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import hashlib
+
 import attrs
 
-from meshd.config.documents.version import Change, compare_documents, object_digests, version_of
+from meshd.config.documents.version import Change, VersionHasher, compare_documents, object_digests, version_of
 from meshd.config.yaml.loader import Loader
+from meshd.incremental.persistent import SortedMap
 from tests.support.builders.resources import kubernetes_gateway
 
 ROUTE = """\
@@ -124,3 +127,11 @@ def test_the_status_of_a_gateway_has_an_effect_only_if_it_gets_its_own_proxies()
     assert (
         compare_documents(load(text), load(served.replace("Programmed", "meshd.dev/OwnProxies")))[1] is Change.CONTENT
     )
+
+
+def test_the_version_after_a_change_is_the_hash_of_all_lines():
+    hasher, digests = VersionHasher(), SortedMap({str(number): "a" for number in range(600)})
+    for changes in ({}, {"1": "b"}, {"50": None, "50x": "a"}, dict.fromkeys(digests)):
+        digests = digests.updated(changes)
+        lines = "\n".join(f"{name} {digest}" for name, digest in digests.items())
+        assert hasher.version_of(digests) == hashlib.sha256(lines.encode()).hexdigest()[:12]

@@ -231,6 +231,9 @@ def check_attachments(context: AnalyzerContext) -> Iterable[Finding]:
                     "and is older (or first by name); use another match or listener, or merge the routes"
                 )
                 yield finding_of(route, SHADOWED_AT_GATEWAY.problem(path, message))
+    if not any(context.derived(_served_listeners).values()):
+        # Otherwise each changed VirtualService would run this analyzer again.
+        return
     used = {listener.bound for _, places in attachments for listener, _ in places}
     used.update("/".join(name) for each in context.all(VirtualService) for name in gateway_names(each))
     if not context.has_unreadable(*(kind.__name__ for kind in (*ROUTE_KINDS, VirtualService))):

@@ -11,6 +11,7 @@ import trio
 from meshd.config.model.discovery.kubernetes import service_account_of
 from meshd.config.yaml.document import Document
 from meshd.control.sources.kubernetes.conversion import NODE_CAPTURE_FLAG
+from meshd.incremental.persistent import ChunkCache
 from meshd.protocol.messages.health import ERROR, PROXIES, RESTART_PERIOD, Line, report
 
 DAEMON_SET: Final = "meshd-node"
@@ -34,7 +35,7 @@ def find_unready_pods(documents: Sequence[Document]) -> set[UnreadyPod]:
 
     A pod counts as missing only where a sidecar waits for it, because the DaemonSet may exclude nodes.
     """
-    pods = [each for each in documents if each.kind == "Pod"]
+    pods = _select_pods(documents)
     # A pod that is being deleted has no conditions.
     unready = [pod for pod in pods if _readiness(pod) not in ("True", None)]
     result = {_unready_pod(pod) for pod in unready if _is_of_daemon_set(pod)}
@@ -44,6 +45,10 @@ def find_unready_pods(documents: Sequence[Document]) -> set[UnreadyPod]:
     # Kubernetes marks all pods of a lost node as not ready, and starts none there.
     working = {_node_of(pod) for pod in pods if _readiness(pod) == "True"} if result else set()
     return {pod for pod in result if pod.node in working}
+
+
+def _select_pods(documents: Sequence[Document]) -> list[Document]:
+    return [document for document in documents if document.kind == "Pod"]
 
 
 def _unready_pod(pod: Document) -> UnreadyPod:
@@ -84,10 +89,11 @@ class CaptureCheck:
     async def run(self) -> None:
         """Follow the pods, until cancelled."""
         scanned = None
+        select_pods = ChunkCache(_select_pods)
         while True:
             if (documents := self.documents()) is not scanned:
                 scanned, before, now = documents, self._unready_since, trio.current_time()
-                self._unready_since = {pod: before.get(pod, now) for pod in find_unready_pods(documents)}
+                self._unready_since = {pod: before.get(pod, now) for pod in find_unready_pods(select_pods(documents))}
             await trio.sleep(SCAN_INTERVAL)
 
     def check(self) -> Iterator[Line]:
