@@ -63,7 +63,7 @@ from meshd.config.model.gateway_api.listeners import (
 )
 from meshd.config.model.gateway_api.routes import is_default_gateway, is_gateway_parent, is_service_parent
 from meshd.config.model.gateway_api.tls import secret_name
-from meshd.config.model.hosts import narrower_host, service_host
+from meshd.config.model.hosts import is_wildcard, narrower_host, service_host
 from meshd.config.yaml.document import Document, Key, Path
 
 NOT_ATTACHED: Final = Code(
@@ -186,23 +186,61 @@ def _unattached_reason(context: AnalyzerContext, document: Document, parent: Par
     return f"no listener of {key} accepts a {document.kind}{f' at port {parent.port}' if parent.port else ''}"
 
 
-def _attachments(context: AnalyzerContext) -> list[tuple[Document, list[tuple[GatewayListener, str]]]]:
-    """Each usable route, the oldest first, with the listeners and hosts that it is attached to."""
-    listeners, attachments = context.derived(_served_listeners), []
-    routes = (each for kind in ROUTE_KINDS for each in context.all(kind) if each.key not in context.invalid)
-    for route in sorted(routes, key=lambda each: each.age_key):
-        hostnames = getattr(route.resource, "hostnames", ())
-        places = [
-            (listener, host)
-            for parent in filter(is_gateway_parent, route.resource.parentRefs)
-            for listener in listeners.get(
-                Key(GATEWAY_API, parent.kind, parent.namespace or route.namespace, parent.name), ()
-            )
-            if listener.takes(route, parent)
-            for host in listener.hosts_of(hostnames)
-        ]
-        attachments.append((route, places))
-    return attachments
+def _routes_by_host(document: Document) -> Iterable[Hashable]:
+    """All wildcards have the key ``*``, because a listener can narrow different ones to the same host."""
+    if type(document.resource) not in ROUTE_KINDS or not any(map(is_gateway_parent, document.resource.parentRefs)):
+        return ()
+    hostnames = getattr(document.resource, "hostnames", ()) or ("*",)
+    return ["*" if is_wildcard(host) else host for host in hostnames]
+
+
+def _rules_by_gateway(document: Document) -> Iterable[Hashable]:
+    return ["/".join(name) for name in gateway_names(document)]
+
+
+def _attachments(context: AnalyzerContext, route: Document) -> list[tuple[GatewayListener, str]]:
+    """The listeners and hosts that a route is attached to."""
+    if route.key in context.invalid:
+        return []
+    listeners = context.derived(_served_listeners)
+    hostnames = getattr(route.resource, "hostnames", ())
+    return [
+        (listener, host)
+        for parent in filter(is_gateway_parent, route.resource.parentRefs)
+        for listener in listeners.get(
+            Key(GATEWAY_API, parent.kind, parent.namespace or route.namespace, parent.name), ()
+        )
+        if listener.takes(route, parent)
+        for host in listener.hosts_of(hostnames)
+    ]
+
+
+def _competing_routes(context: AnalyzerContext, listeners: Iterable[GatewayListener]) -> list[Document]:
+    """The routes that may have a host in common with another one, the oldest first."""
+    by_host = context.by(_routes_by_host)
+    routes = list(by_host.shared())
+    if by_host.has("*"):
+        for host in sorted({"*", *(listener.host for listener in listeners)}):
+            routes += by_host.get(host)
+    unique = {id(route): route for route in routes}
+    return sorted(unique.values(), key=lambda route: route.age_key)
+
+
+def _unused_listeners(context: AnalyzerContext, listeners: Sequence[GatewayListener]) -> list[GatewayListener]:
+    rules = context.by(_rules_by_gateway, VirtualService)
+    unused = set()
+    for listener in listeners:
+        has_rule = rules.has(listener.bound) or rules.has(listener.owner.qualified_name)
+        if not has_rule and not is_default_gateway(listener.gateway):
+            unused.add(listener.bound)
+    # One route for each listener is enough, so the likely ones come first.
+    by_host = context.by(_routes_by_host)
+    likely_hosts = dict.fromkeys(["*", *(listener.host for listener in listeners)])
+    for route in chain.from_iterable(map(by_host.get, chain(likely_hosts, by_host.all_keys()))):
+        unused.difference_update(listener.bound for listener, _ in _attachments(context, route))
+        if not unused:
+            break
+    return [listener for listener in listeners if listener.bound in unused]
 
 
 @analyzer(
@@ -213,9 +251,10 @@ def _attachments(context: AnalyzerContext) -> list[tuple[Document, list[tuple[Ga
 )
 def check_attachments(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds listeners without routes, and rules whose requests all go to an older route."""
-    attachments = _attachments(context)
+    listeners = list(chain.from_iterable(context.derived(_served_listeners).values()))
     owners: dict[Hashable, Document] = {}
-    for route, places in attachments:
+    for route in _competing_routes(context, listeners):
+        places = _attachments(context, route)
         # Sidecars may use the rules, too.
         is_for_gateways = all(map(is_gateway_parent, route.resource.parentRefs))
         for path, rule in with_paths(route.resource.rules, "spec", "rules"):
@@ -231,20 +270,12 @@ def check_attachments(context: AnalyzerContext) -> Iterable[Finding]:
                     "and is older (or first by name); use another match or listener, or merge the routes"
                 )
                 yield finding_of(route, SHADOWED_AT_GATEWAY.problem(path, message))
-    if not any(context.derived(_served_listeners).values()):
-        # Otherwise each changed VirtualService would run this analyzer again.
-        return
-    used = {listener.bound for _, places in attachments for listener, _ in places}
-    used.update("/".join(name) for each in context.all(VirtualService) for name in gateway_names(each))
     if not context.has_unreadable(*(kind.__name__ for kind in (*ROUTE_KINDS, VirtualService))):
-        for listener in chain.from_iterable(context.derived(_served_listeners).values()):
-            if used.isdisjoint((listener.bound, listener.owner.qualified_name)) and not is_default_gateway(
-                listener.gateway
-            ):
-                message = f"no route is attached to this listener, so port {listener.listener.port} does not serve {listener.host}; attach one, or remove the listener"
-                yield finding_of(
-                    listener.owner, HOST_WITHOUT_ROUTES.problem(("spec", "listeners", listener.index), message)
-                )
+        for listener in _unused_listeners(context, listeners):
+            message = f"no route is attached to this listener, so port {listener.listener.port} does not serve {listener.host}; attach one, or remove the listener"
+            yield finding_of(
+                listener.owner, HOST_WITHOUT_ROUTES.problem(("spec", "listeners", listener.index), message)
+            )
 
 
 def _spelled_out(match: Any) -> Hashable:

@@ -65,7 +65,8 @@ def translate(
     """
     if not kinds:
         return ConversionResult()
-    requests, streams = _oldest_first(kinds, "HTTPRoute", "GRPCRoute"), _oldest_first(kinds, "TLSRoute", "TCPRoute")
+    requests = _oldest_first(kinds, lists, "HTTPRoute", "GRPCRoute")
+    streams = _oldest_first(kinds, lists, "TLSRoute", "TCPRoute")
     parents, routes = {name: kinds.get(name, ()) for name in LISTENER_KINDS}, (*requests, *streams)
     used = {each.namespace for each in routes}
     listeners = lists.single("listeners", listeners_of, parents, others.get("Namespace", ()), used)
@@ -123,10 +124,16 @@ def parents_of(
     return attachable_listeners(gateways, sets, classes, labels, Grants(grants))
 
 
-def _oldest_first(kinds: Mapping[str, Sequence[Document]], *names: str) -> tuple[Document, ...]:
+def _oldest_first(kinds: Mapping[str, Sequence[Document]], lists: ListMapper, *names: str) -> tuple[Document, ...]:
     """Documents of several kinds, the oldest first, then by namespace and name (Gateway API)."""
-    documents = (document for name in names for document in kinds.get(name, ()))
-    return tuple(sorted(documents, key=lambda each: (each.age_key[0], each.namespace, each.name)))
+    documents = tuple(chain.from_iterable(kinds.get(name, ()) for name in names))
+    keys = lists.map(f"order of {names[0]}", _route_order, documents)
+    return tuple(map(documents.__getitem__, sorted(range(len(documents)), key=keys.__getitem__)))
+
+
+def _route_order(route: Document) -> str:
+    """One text is much faster to compare than a tuple."""
+    return "\0".join((route.age_key[0], route.namespace, route.name))
 
 
 def _secrets(listeners: Iterable[GatewayListener], root: str) -> frozenset[tuple[str, str]]:

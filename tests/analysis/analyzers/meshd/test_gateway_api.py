@@ -6,6 +6,7 @@ import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.gateway_api import (
+    check_attachments,
     check_class_defaults,
     check_copied_labels,
     check_listeners,
@@ -169,3 +170,18 @@ def test_defaults_of_a_class_in_another_namespace(namespace: str, codes: list[st
     metadata = f"{{name: a, namespace: {namespace}, labels: {{gateway.istio.io/defaults-for-class: istio}}}}"
     text = f"{{apiVersion: v1, kind: ConfigMap, metadata: {metadata}, data: {{service: ''}}}}"
     assert [each.code for each in check_class_defaults(AnalyzerContext.of(documents(text)))] == codes
+
+
+@pytest.mark.parametrize(
+    ("older", "newer", "is_shadowed"),
+    [("a.test", "a.test", True), ("", "a.test", True), ("a.test", "'*.test'", True), ("", "'*.test'", True),
+     ("a.test", "b.example.com", False)],
+)  # fmt: skip
+def test_routes_compete_for_the_host_that_their_listener_leaves(older: str, newer: str, is_shadowed: bool) -> None:
+    text = GATEWAY % ("istio", ", {name: a, port: 81, protocol: HTTP, hostname: a.test}")
+    for name, host in (("r1", older), ("r2", newer)):
+        route = ROUTE % ("HTTPRoute", "shop", "name: edge", host, "name: cart, port: 80")
+        text += route.replace("name: r,", f"name: {name},")
+    messages = " ".join(finding.message for finding in check_attachments(AnalyzerContext.of(documents(text))))
+    assert ("shop/r1 has the same listener" in messages) == is_shadowed
+    assert ("no route is attached" in messages) == (older != "" and newer != "b.example.com")
