@@ -7,6 +7,7 @@ from typing import Final
 
 from meshd.envoy.clusters import HTTP_OPTIONS
 from meshd.envoy.context import CONFIGURATION_CLUSTER, ENDPOINTS_CLUSTER, EnvoyLimits, EnvoySockets
+from meshd.envoy.filters.admission import RUNTIME_FLAGS
 from meshd.envoy.networks import INTERNAL_LISTENERS
 from meshd.envoy.values import Json, extension, typed
 from meshd.protocol.snapshot.cluster import Peer
@@ -51,7 +52,9 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
             ]
         },
         "layered_runtime": {
-            "layers": [{"name": "meshd", "static_layer": {"re2.max_program_size.error_level": MAX_REGEX_SIZE}}]
+            "layers": [
+                {"name": "meshd", "static_layer": {"re2.max_program_size.error_level": MAX_REGEX_SIZE, **RUNTIME_FLAGS}}
+            ]
         },
         "stats_config": {
             "use_all_default_tags": False,

@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from meshd.envoy.differences import Difference
-from meshd.protocol.snapshot.chains import ConnectionProperties, request_filters, select_chain
+from meshd.envoy.differences import Difference, ReportDifference
+from meshd.envoy.filters.substitutes import resources_of
+from meshd.protocol.snapshot.chains import ConnectionProperties, protects_only_requests, request_filters, select_chain
 from meshd.protocol.snapshot.envoy import MANAGER, EnvoyPatch, current_name
 from meshd.protocol.snapshot.filters import AccessLists, FilterSpec, HeaderPolicies
 from meshd.protocol.snapshot.listener import FilterChain, Listener
@@ -22,10 +23,6 @@ from meshd.protocol.snapshot.matches import Direction, HeaderOperations
 from meshd.protocol.snapshot.names import HTTP1_OFFER
 from meshd.protocol.snapshot.tracing import Tracing
 
-ONLY_HTTP: Final = Difference(
-    "Envoy accepts only HTTP on a port without a declared protocol, if a policy checks its requests",
-    "declare the protocol of the port",
-)
 _REQUEST_PARTS: Final = ("HTTP_FILTER", "ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
 
 
@@ -44,6 +41,22 @@ def detected_chain(listener: Listener, chain: FilterChain) -> FilterChain | None
 def checks_requests(chain: FilterChain) -> bool:
     """Whether a chain for HTTP has a policy that the chain for TCP cannot enforce."""
     return chain.http is not None and any(map(_protects, request_filters(chain.http)))
+
+
+def report_only_http(chain: FilterChain, report: ReportDifference, patches: Iterable[EnvoyPatch] = ()) -> None:
+    """Report the policies and patches for which this HTTP chain replaces one for TCP."""
+    port = chain.match.destination_port
+    # Every sidecar has the chains for ports without a service.
+    if not port or chain.http is None:
+        return
+    resources = [patch.resource for patch in patches if patches_check_requests([patch], port)]
+    # With other protections, meshd's own proxy refuses TCP too.
+    if not protects_only_requests(chain.http, port):
+        for spec in filter(_protects, request_filters(chain.http)):
+            resources += resources_of(spec)
+    for resource in resources:
+        problem = f"to enforce it, Envoy accepts only HTTP at port {port}, which has no declared protocol"
+        report(Difference(problem, "declare the port as http or tcp, in its service or with --protocol", resource))
 
 
 def _protects(spec: FilterSpec) -> bool:

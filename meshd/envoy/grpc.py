@@ -11,7 +11,6 @@ from typing import Final
 
 import attrs
 
-from meshd.envoy.filters.jwt import keys_cluster
 from meshd.envoy.values import Json, duration
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.filters import (
@@ -19,7 +18,6 @@ from meshd.protocol.snapshot.filters import (
     FilterSpec,
     RateLimitService,
     RouteAuthorization,
-    TokenRules,
 )
 from meshd.protocol.snapshot.root import LogTarget
 from meshd.protocol.snapshot.tracing import Form, Tracing
@@ -39,14 +37,7 @@ def extra_clusters(
     groups: Mapping[str, EndpointGroup],
     log_targets: Iterable[LogTarget] = (),
 ) -> Iterator[tuple[Cluster, EndpointGroup | None]]:
-    """Clusters that filters and log collectors need in addition to the snapshot's own, each once, with their endpoints.
-
-    Raises:
-        ConfigError: The keys of an issuer are not reachable.
-    """
-    rules = (rule for each in filters if isinstance(each, TokenRules) for rule in each.rules if not rule.keys)
-    direct = (keys_cluster(rule) for rule in rules if not rule.keys_cluster)
-    yield from {cluster.name: (cluster, group) for cluster, group in direct}.values()
+    """Clusters that filters and log collectors need in addition to the snapshot's own, each once, with their endpoints."""
     collectors = (each.collector.cluster for each in log_targets if each.collector is not None)
     for name in dict.fromkeys((*map(_grpc_cluster_name, filters), *collectors)):
         if name in clusters:

@@ -16,11 +16,14 @@ import attrs
 
 from meshd.envoy.clusters import tunneling_config
 from meshd.envoy.context import TranslationContext
-from meshd.envoy.detection import ONLY_HTTP, checks_requests, detected_chain
+from meshd.envoy.detection import checks_requests, detected_chain, report_only_http
+from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.envoy.endpoints import workload_metadata_match
-from meshd.envoy.filters.chain import network_filters, upstream_connect_options
+from meshd.envoy.filters.admission import Admission, plan_admission
+from meshd.envoy.filters.chain import network_filters
 from meshd.envoy.filters.forward_proxy import connection_filters
 from meshd.envoy.filters.rbac import ConnectionOrigin, cidr
+from meshd.envoy.filters.substitutes import resources_of
 from meshd.envoy.http import FilterChainContext, http_manager
 from meshd.envoy.routes.tables import routing
 from meshd.envoy.sans import revoked_certificate_filters
@@ -42,7 +45,7 @@ from meshd.protocol.snapshot.chains import (
     service_listeners_by_address,
 )
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
-from meshd.protocol.snapshot.filters import Authorization, FilterSpec
+from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization
 from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
@@ -207,13 +210,13 @@ MAX_CONNECT_ATTEMPTS: Final = 3
 
 
 def tcp_filters(
-    tcp: TcpProxy, chain_context: FilterChainContext, context: TranslationContext, guards: Sequence[FilterSpec] = ()
+    tcp: TcpProxy, chain_context: FilterChainContext, context: TranslationContext, admission: Admission
 ) -> list[Json]:
-    """The last filters of an opaque chain. ``guards`` are the filters before them."""
+    """The last filters of an opaque chain."""
     settings: Json = {
         "stat_prefix": chain_context.name,
         "max_connect_attempts": MAX_CONNECT_ATTEMPTS,
-        **upstream_connect_options(guards, context.report),
+        **admission.proxy_settings,
     }
     weighted = [(cluster, weight) for cluster, weight in tcp.clusters if weight]
     if len(weighted) == 1:
@@ -235,7 +238,10 @@ def tcp_filters(
     settings["access_log"] = [*context.connection_logs.get(chain_context.direction, ())]
     names = [name for name, _ in tcp.clusters]
     destinations = [context.clusters[name] for name in names if name in context.clusters]
-    filters = [*connection_filters(names, {each.name: each.port for each in destinations}, context.caches)]
+    filters = [
+        *admission.filters,
+        *connection_filters(names, {each.name: each.port for each in destinations}, context.caches),
+    ]
     if any(map(has_mesh_tls, destinations)):
         filters.append(opaque_alpn())
     return [*filters, extension("envoy.filters.network.tcp_proxy", KIND, **settings)]
@@ -262,8 +268,9 @@ def listener(spec: Listener, host: str, port: int, context: TranslationContext) 
     """
     check_listener(spec, context.report)
     matched = matched_chains(spec, port, context.clusters)
-    if any(each.replaces_tcp for each in matched):
-        context.report(ONLY_HTTP)
+    for candidate in matched:
+        if candidate.replaces_tcp:
+            report_only_http(candidate.chain, context.report)
     result: Json = {
         "name": spec.name,
         "address": address(host or spec.host, port or spec.port, ipv6=context.ipv6),
@@ -332,17 +339,45 @@ def _chain(
         identifies_callers=chain.identifies_callers,
     )
     banned = revoked_certificate_filters(context.peers) if chain.tls is not None and chain.tls.of_the_mesh else []
-    filters = [*banned, *client_state_filters(chain, context.peers), *network_filters(chain.filters, origin=origin)]
+    filters = [
+        *banned,
+        *client_state_filters(chain, context.peers),
+        *network_filters(chain.filters, context.report, origin=origin),
+    ]
     if chain.http is not None:
         routes = routing(spec, chain, chain.http, refuse_misdirected=context.limits.refuse_misdirected)
         filters.append(http_manager(chain.http, routes.name, chain_context, context))
     elif chain.tcp is not None:
-        filters += tcp_filters(chain.tcp, chain_context, context, chain.filters)
+        filters += tcp_filters(
+            chain.tcp, chain_context, context, _admission(spec, chain, filters, port, context.report)
+        )
     result["filters"] = filters
     if chain.tls is not None:
         result["transport_socket"] = downstream_socket(chain.tls, context.sockets, context.peers)
         result["transport_socket_connect_timeout"] = duration(context.limits.handshake_timeout)
     return result
+
+
+def _admission(
+    spec: Listener, chain: FilterChain, guards: Sequence[Json], port: int, report: ReportDifference
+) -> Admission:
+    """The admission of a TCP chain. ``port``: see ``MatchedFilterChain.port``."""
+    match = chain.match
+    port = port or match.destination_port
+    forwards_tls = chain.tls is None and bool(match.server_names or match.transport_protocol == "tls")
+    admission = plan_admission(guards, port=port, tls=chain.tls is not None, client_sends_first=forwards_tls)
+    is_passthrough = spec.direction is not Direction.GATEWAY and not match.destination_port
+    if not admission.waits_for_client or forwards_tls or is_passthrough:
+        return admission
+    reason, hint = "has too many or too long rules to decide earlier", "merge or shorten the rules"
+    if admission.calls_authorizer:
+        reason, hint = "calls the authorizer only then", "exclude the port with notPorts"
+    problem = f"Envoy waits for the client's first byte at port {port}, because it {reason}. A server that sends first, such as MySQL, stalls"
+    for guard in chain.filters:
+        if isinstance(guard, ExternalAuthorization) is admission.calls_authorizer:
+            for resource in resources_of(guard):
+                report(Difference(problem, f"{hint}, or {WITHOUT_ENVOY}", resource))
+    return admission
 
 
 def _match(match: FilterChainMatch) -> Json:

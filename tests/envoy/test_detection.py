@@ -7,7 +7,6 @@ import json
 import attrs
 import pytest
 
-from meshd.envoy.detection import ONLY_HTTP
 from meshd.envoy.patches.resources import apply_patches
 from meshd.envoy.resources import LISTENERS
 from meshd.protocol.snapshot.envoy import MANAGER, EnvoyPatch, EnvoyPatches, ListenerCondition
@@ -56,7 +55,9 @@ def tcp_ports(text: str, *, spec=None, patch=None) -> set[int]:
         if "transport_socket" in chain or chain["filter_chain_match"].get("transport_protocol") != "tls"
         if chain["filters"] and chain["filters"][-1]["name"] != MANAGER
     } & {0, UNDECLARED, DECLARED}
-    assert patch is None or (ONLY_HTTP in omitted) == (UNDECLARED not in ports)
+    assert patch is None or any(f"only HTTP at port {UNDECLARED}" in report.problem for report in omitted) == (
+        UNDECLARED not in ports
+    )
     return ports
 
 

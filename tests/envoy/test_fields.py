@@ -95,7 +95,7 @@ IGNORED = {
     """,
     "Only a refused field or filter uses it.": """
         Route.variants RateLimit.redis AccessList.refresh AccessList.fail_open
-        HeaderPolicies.reroute HeaderPolicies.path_normalization
+        HeaderPolicies.path_normalization
     """,
     "Envoy has the same information from another field, or finds it itself.": """
         Cluster.subset Cluster.version VirtualHost.service ExternalAuthorization.identity LogCollector.node Tracing.client
@@ -390,7 +390,8 @@ def test_the_refused_filters_are_refused_everywhere() -> None:
     for name, path in product(REFUSED, paths):
         place = functools.reduce(lambda outer, field: outer.inner(field)[0], path.split(), Place(sample()))
         snapshot = place.put(attrs.evolve(place.value, filters=(example(kinds[name]),)))
-        assert isinstance(outcome(snapshot), ConfigError), (name, path)
+        result = outcome(snapshot)
+        assert isinstance(result, ConfigError) or any(difference.refuses for difference in result[1]), (name, path)
 
 
 def test_envoy_accepts_the_rare_settings(tmp_path) -> None:

@@ -17,12 +17,14 @@ from meshd.proxy.addresses import Bindings
 from tests.support.builders.compiled import compiled
 from tests.support.builders.configurations import GOLDEN_SNAPSHOTS, golden_snapshot
 from tests.support.builders.documents import accepted_documents
-from tests.support.builders.resources import app_service, resource
+from tests.support.builders.resources import app_service, dns_service, resource
 from tests.support.builders.tls import CA
 from tests.support.servers.envoy import translated, unserved_names
 from tests.support.system.pages import USER_PAGES, yaml_blocks
 
-ISSUER = resource("RequestAuthentication", "login", "{jwtRules: [{issuer: a, jwksUri: 'https://login.example/keys'}]}")
+API = dns_service("api", "api.example") + resource(
+    "DestinationRule", "api", "{host: api.example, trafficPolicy: {tls: {mode: SIMPLE}}}"
+)
 
 
 def assert_complete(snapshot):
@@ -32,20 +34,20 @@ def assert_complete(snapshot):
     assert unserved_names(resources, translator.isolation.apply(snapshot)) == set()
 
 
-def test_the_roots_for_an_issuer_are_served(tmp_path, monkeypatch):
+def test_the_roots_for_an_outside_service_are_served(tmp_path, monkeypatch):
     (tmp_path / "roots.pem").write_text(CA.pem)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "roots.pem"))
     monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
-    resources = translated(compiled(ISSUER, ProxyAttributes(app_ports=(8080,))), "/run")
-    (name,) = secret_references(resources.clusters["keys|https|443|login.example"])
+    resources = translated(compiled(API, ProxyAttributes(app_ports=(8080,))), "/run")
+    (name,) = secret_references(resources.clusters["outbound|80||api.example"])
     secrets = SecretTranslator().translate(resources.secrets, None, {})
     assert CA.pem.splitlines()[1].encode() in secrets["secrets", name].body
 
 
 def test_the_check_finds_each_kind():
-    snapshot = compiled(ISSUER + app_service("shop", "{name: http, port: 80}"), ProxyAttributes(app_ports=(8080,)))
+    snapshot = compiled(app_service("shop", "{name: http, port: 80}"), ProxyAttributes(app_ports=(8080,)))
     whole = translated(snapshot, "/run")
-    clusters = {name: body for name, body in whole.clusters.items() if not name.startswith("keys|")}
+    clusters = {name: body for name, body in whole.clusters.items() if not name.startswith("inbound|")}
     listeners = {key: resource for key, resource in whole.others.items() if key[0] == "listeners"}
     missing = unserved_names(attrs.evolve(whole, clusters=clusters, others=listeners, secrets=frozenset()), snapshot)
     assert {kind for kind, _ in missing} == {"clusters", "endpoints", "routes", "secrets"}

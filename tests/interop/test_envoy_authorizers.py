@@ -62,7 +62,7 @@ def test_who_is_asked_decides(guard: int, tmp_path: Path) -> None:
         for name, each in (("http", by_http), ("grpc", by_grpc))
     ]
     opaque = listener("opaque", "echo", {"@type": f"{FILTERS}.network.echo.v3.Echo"})
-    opaque["filter_chains"][0]["filters"][:0] = network_filters((by_grpc,))  # type: ignore[index]
+    opaque["filter_chains"][0]["filters"][:0] = network_filters((by_grpc,), pytest.fail)  # type: ignore[index]
     clusters = [static_cluster("guard", guard), static_cluster(f"nobody{CLUSTER_SUFFIX}", guard)]
     with real_envoy(tmp_path, {"listeners": [*listeners, opaque], "clusters": clusters}) as ports:
         assert ask(ports["http"], "/") == (200, None, None), "nobody is asked"

@@ -13,13 +13,14 @@ import pytest
 
 from meshd.config.compiler.policies.authz import compile_authorization, policies_for
 from meshd.config.model.mesh import Mesh
-from meshd.envoy.filters.chain import http_filters, network_filters, upstream_connect_options
+from meshd.envoy.filters.admission import plan_admission
+from meshd.envoy.filters.chain import http_filters, network_filters
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.values import Json
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
-from meshd.protocol.snapshot.filters import Authorization
+from meshd.protocol.snapshot.filters import AccessList, AccessLists, Authorization
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import (
@@ -36,6 +37,7 @@ from tests.support.builders.exchanges import connection
 from tests.support.builders.pki import TestCa, load_identity
 from tests.support.builders.resources import resource
 from tests.support.servers.envoy import fail_on_difference, read_response, real_envoy
+from tests.support.system.http import Handler, ThreadedServer
 
 pytestmark = pytest.mark.slow
 
@@ -46,7 +48,7 @@ VALUES = {
     "principals": ("cluster.local/ns/default/sa/a", "cluster.local/ns/*", "*/sa/a", "*"),
     "namespaces": ("default", "def*", "*d", "p*d", "d*d", "*"),
     "serviceAccounts": ("a", "prod/a", "default/ab"),
-    "ipBlocks": ("127.0.0.0/8", "127.0.0.2", "10.0.0.0/8", "::1"),
+    "ipBlocks": ("127.0.0.0/8", "127.0.0.2", "10.0.0.0/8", "::1", "0.0.0.0/0", "::/0"),
     "remoteIpBlocks": ("127.0.0.1", "10.0.0.0/8"),
     "ports": ("9080", "80"),
     "hosts": ("a.ex", "A.ex:80", "*.ex", "a*", "*"),
@@ -202,7 +204,9 @@ def test_connections_are_decided_as_by_our_own_proxy(ca: TestCa, clients: list[C
     listeners = []
     for number, (_, each) in enumerate(made):
         bare = listener(str(number), "echo", {"@type": f"{FILTERS}.network.echo.v3.Echo"})
-        bare["filter_chains"][0]["filters"][:0] = network_filters((each,), origin=ConnectionOrigin(port=PORT))  # type: ignore[index]
+        bare["filter_chains"][0]["filters"][:0] = network_filters(
+            (each,), fail_on_difference, origin=ConnectionOrigin(port=PORT)
+        )  # type: ignore[index]
         listeners.append(secured(bare, ca))
     verdicts = set()
     with real_envoy(tmp_path, {"listeners": listeners}) as ports:
@@ -225,17 +229,39 @@ def said(connected: socket.socket) -> bytes:
         return b""
 
 
-def test_nobody_is_greeted_who_may_not_come(tmp_path: Path) -> None:
-    """A server that speaks first would do so before Envoy has looked at its client."""
-    nobody, told = Authorization(allow=()), list[str]()
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(0.3)
-        made = tcp_listener("c", "c", **upstream_connect_options((nobody,), told.append))
-        made["filter_chains"][0]["filters"][:0] = network_filters((nobody,))  # type: ignore[index]
-        resources = {"listeners": [made], "clusters": [static_cluster("c", server.getsockname()[1])]}
-        with real_envoy(tmp_path, resources) as ports, socket.create_connection(("127.0.0.1", ports["c"])) as client:
-            with pytest.raises(TimeoutError):
-                server.accept()
-            client.sendall(b"x")
-            assert said(client) == b""
-    assert told
+class Greeter(Handler):
+    def handle(self) -> None:
+        self.request.sendall(b"hello")
+
+
+@pytest.mark.parametrize("tls", [False, True])
+def test_only_allowed_clients_are_greeted(ca: TestCa, clients: list[Client], tmp_path: Path, tls: bool) -> None:
+    rng = random.Random(8)
+    policies = [authorization(rng, tcp=True) for _ in range(40)]
+    addresses = tuple(f"100.100.{100 + number % 100}.{100 + number // 100}" for number in range(1000))
+    long_list = AccessLists((AccessList("AccessList default/long", entries=addresses),))
+    listeners = []
+    for number, (_, spec) in enumerate(policies):
+        specs = (spec, long_list) if number >= 38 else (spec,)
+        guards = network_filters(specs, fail_on_difference, origin=ConnectionOrigin(port=PORT))
+        admission = plan_admission(guards, port=PORT, tls=tls)
+        assert not admission.waits_for_client
+        proxy = tcp_listener(str(number), "server", **admission.proxy_settings)
+        proxy["filter_chains"][0]["filters"][:0] = [*guards, *admission.filters]
+        listeners.append(secured(proxy, ca) if tls else proxy)
+    greetings = set()
+    with (
+        ThreadedServer(Greeter) as server,
+        real_envoy(
+            tmp_path, {"listeners": listeners, "clusters": [static_cluster("server", server.server_port)]}
+        ) as ports,
+    ):
+        for number, (written, spec) in enumerate(policies):
+            port = ports[str(number)]
+            for client in clients if tls else clients[:1]:
+                info = attrs.evolve(info_of(client), server_name="mesh" if tls else "")
+                greeting = b"hello" if ConnectionAuthorization(spec).accept(info) is None else b""
+                with client.connect(port) if tls else socket.create_connection(("127.0.0.1", port), 60) as connected:
+                    assert said(connected) == greeting, f"{number} {written} {client.principal}"
+                greetings.add(greeting)
+    assert len(greetings) == 2

@@ -43,7 +43,7 @@ def test_scopes(tmp_path, envoy):
         assert [status(each) for each in ("/in", "//IN/", "/")] == [200, 429, 200]
         assert status("/password", **basic("ann:secret")) == (403 if envoy else 200)
         if envoy:
-            gateway.wait_for("Password istio-system/password .all traffic in its scope is denied")
+            gateway.wait_for("all requests that it covers get 403.*Password istio-system/password")
         else:
             assert 429 in [status("/password", **basic(f"ann:{each}")) for each in range(18)]
 

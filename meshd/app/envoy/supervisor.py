@@ -10,6 +10,7 @@ translates each accepted configuration, and Envoy requests it in parts.
     ├ XdsServer        answers Envoy's requests for configuration (xds.py)
     ├ EnvoyManager     starts, configures and restarts Envoy (process.py)
     ├ EnvoyPatcher     applies EnvoyFilters, and loads Wasm modules (patches.py)
+    ├ KeyServer        loads the keys of token issuers (keys.py)
     └ _watch_identity  translates again when certificates change without a new configuration
 """
 
@@ -29,6 +30,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import trio
 
+from meshd.app.envoy.keys import KeyServer
 from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
 from meshd.app.envoy.rejections import RejectionSearch, rejected_listeners
 from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator, envoy_limits
@@ -44,6 +46,7 @@ from meshd.control.discovery import runtime_directory
 from meshd.envoy import stats
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoySockets
+from meshd.envoy.filters.jwt import KEYS_PATH
 from meshd.envoy.resources import KINDS, Resources
 from meshd.envoy.runtime.admin import EjectionReporter, EnvoyAdmin, wait_idle
 from meshd.envoy.runtime.binary import ENVOY_LEVELS, command, find
@@ -54,6 +57,7 @@ from meshd.envoy.runtime.serving import EnvoyServing
 from meshd.envoy.tls import names_of_mesh
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.net.address import Address
+from meshd.net.http.abc import ServerStream
 from meshd.net.http.limits import HttpLimits
 from meshd.net.network import SocketNetwork
 from meshd.net.owners import run_job
@@ -66,6 +70,7 @@ from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.engine import Engine
 from meshd.proxy.isolation import FailedParts, Isolation
 from meshd.proxy.limits import Readiness
+from meshd.proxy.tasks import BackgroundTasks
 from meshd.text import first_names
 from meshd.units import SECONDS
 
@@ -133,6 +138,13 @@ class EnvoyDataPlane:
         )
         self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.translator.known)
         self._ejections = EjectionReporter(self._admin, engine.deps.on_ejection)
+        # The idle engine can neither connect nor run tasks.
+        self._key_tasks = BackgroundTasks()
+        self._keys = KeyServer(
+            attrs.evolve(engine.deps, network=deps.network, tasks=self._key_tasks),
+            engine.deps.registry,
+            self._admin.stats,
+        )
         self._serving = EnvoyServing(self._admin)
         self._pages = EnvoyAdminPages(engine, self._admin, self._metrics)
         self._restarted = engine.deps.registry.counter(
@@ -285,21 +297,26 @@ class EnvoyDataPlane:
             raise StartError(str(error)) from error
         try:
             async with trio.open_nursery() as envoy_nursery:
-                envoy_nursery.start_soon(
-                    ApiListener(self._manager.handle, self._deps.timers, limits=limits).serve, listener
-                )
+                envoy_nursery.start_soon(ApiListener(self._handle, self._deps.timers, limits=limits).serve, listener)
                 envoy_nursery.start_soon(run_job, self._watch_identity)
                 envoy_nursery.start_soon(run_job, self._patcher.run, self._send)
                 envoy_nursery.start_soon(run_job, self._replace_rejected)
                 envoy_nursery.start_soon(run_job, self._send_commands)
                 envoy_nursery.start_soon(run_job, self._poll_counters)
                 envoy_nursery.start_soon(run_job, self._probe)
+                envoy_nursery.start_soon(self._key_tasks.run)
                 envoy_nursery.start_soon(run_job, self._engine.certificate_check.run)
                 envoy_nursery.start_soon(run_job, self._manager.run, self._restarted.inc)
                 task_status.started()
         finally:
             self._admin.close()
             shutil.rmtree(folder, ignore_errors=True)
+
+    async def _handle(self, stream: ServerStream) -> None:
+        if stream.request.path == KEYS_PATH.encode():
+            await self._keys.handle(stream)
+        else:
+            await self._manager.handle(stream)
 
     def _command(self) -> list[str]:
         assert self._snapshot is not None

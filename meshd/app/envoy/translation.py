@@ -16,7 +16,6 @@ from meshd.certs.tls.trust import TrustMaterial
 from meshd.certs.x509.parser import decode_certificates, read_certificate
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
 from meshd.envoy.differences import Difference, ReportDifference
-from meshd.envoy.grpc import extra_clusters
 from meshd.envoy.listeners import listener
 from meshd.envoy.logs import LogOutput, access_loggers
 from meshd.envoy.resources import (
@@ -174,8 +173,6 @@ class SnapshotTranslator:
         def check_listener(spec: Listener) -> None:
             check_rejected(*spec.every_chain)
             listener(spec, "", addresses[spec.name].port if spec.name in addresses else 0, context)
-            filters = [one for each in spec.every_chain if each.http is not None for one in each.http.filters]
-            tuple(extra_clusters(filters, context.clusters, groups, ()))
 
         for each in snapshot.listeners:
             isolation.check_listener(each, check_listener)

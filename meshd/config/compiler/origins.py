@@ -8,6 +8,7 @@ from typing import Final
 
 import attrs
 
+from meshd.config.compiler.policies.selection import policies_for_workload
 from meshd.config.compiler.servers import GatewayServerOnPort, servers_of
 from meshd.config.compiler.usage import Part
 from meshd.config.compiler.view import targets_of
@@ -46,6 +47,8 @@ class Origins:
 
     def of_report(self, part: str, scope: ProxyAttributes) -> str:
         """The resource of a part that a proxy reports, such as ``listener NAME``. Unknown parts keep their names."""
+        if part.startswith("issuer "):
+            return self._of_issuer(part.removeprefix("issuer "), scope) or part
         kind, _, name = part.rpartition(" ")
         if kind == "cluster":
             return self._of_cluster(name, scope, by_rule=True) or part
@@ -69,6 +72,15 @@ class Origins:
             case VirtualHost() | Listener():
                 return self._of_cluster(names.outbound_cluster(0, "", part.service), scope, by_rule=False)
         return part
+
+    def _of_issuer(self, issuer: str, scope: ProxyAttributes) -> str:
+        policies = self.mesh.request_authentications
+        selected = policies_for_workload(policies, scope.namespace, scope.labels, self.mesh.root_namespace)
+        # The others may be attached to the proxy with ``targetRefs``.
+        for policy in (*selected, *(policy for policy in policies if policy.namespace == scope.namespace)):
+            if any(rule.issuer == issuer for rule in policy.resource.jwtRules):
+                return str(policy)
+        return ""
 
     def _of_cluster(self, name: str, scope: ProxyAttributes, *, by_rule: bool) -> str:
         parts = names.parse_cluster_name(name)

@@ -2,8 +2,8 @@
 
 A filter chain contains each filter with settings for single routes once, without settings of its own.
 
-If Envoy does not support a security filter, the configuration is refused with the name of its resource. Without the
-filter, more requests would pass.
+``substitutes.py`` first replaces the protections that Envoy cannot enforce. A chain with any other unknown filter is
+refused, because more requests would pass without it.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from typing import Any, Final
 import attrs
 
 from meshd.envoy.differences import Difference, ReportDifference
-from meshd.envoy.filters import aliases, ext_authz, jwt, rate_limits, rbac, scopes
-from meshd.envoy.filters.compressor import compressors
+from meshd.envoy.filters import aliases, ext_authz, headers, jwt, lists, rate_limits, rbac
 from meshd.envoy.filters.rbac import ConnectionOrigin
+from meshd.envoy.filters.substitutes import resources_of, with_substitutes
 from meshd.envoy.formats import header_mutations, request_mutations
 from meshd.envoy.values import (
     HEADER_MUTATION,
@@ -32,9 +32,7 @@ from meshd.envoy.values import (
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.filters import (
     AccessLists,
-    Adapter,
     Authorization,
-    BodyLimit,
     ChallengeResponses,
     Cors,
     ExternalAuthorization,
@@ -44,14 +42,12 @@ from meshd.protocol.snapshot.filters import (
     GrpcWeb,
     HeaderEdit,
     HeaderPolicies,
-    Quotas,
     RateLimits,
     RateLimitService,
     RouteAuthorization,
     Scoped,
     TokenRules,
 )
-from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.protections import covers_route_rewrites
 from meshd.protocol.snapshot.route import Forward, RouteTable, Session
@@ -156,27 +152,6 @@ def header_edit(spec: HeaderEdit) -> Json:
     return typed(f"{_EXTENSIONS}.header_mutation.v3.HeaderMutationPerRoute", mutations=edits)
 
 
-def header_policies(spec: HeaderPolicies) -> Json:
-    """The HTTP filter for header changes of all requests.
-
-    Raises:
-        ConfigError: A rule has conditions, or changes the route.
-    """
-    rules = spec.rules
-    for rule in rules:
-        if rule.matches or rule.prefix or rule.path or rule.regex or rule.host or rule.redirect is not None:
-            raise ConfigError(
-                "Envoy can only change the headers of all requests, without conditions: start this proxy without --envoy, or remove match, "
-                f"rewrite and redirect from rule {rule.rule}",
-                origin=rule.resource,
-            )
-    edits = {
-        "request_mutations": [each for rule in rules for each in request_mutations(rule.request)],
-        "response_mutations": [each for rule in rules for each in header_mutations(rule.response)],
-    }
-    return extension("header policies", HEADER_MUTATION, mutations=edits)
-
-
 @attrs.frozen
 class PerRouteFilter:
     """A filter with settings for single routes."""
@@ -203,24 +178,8 @@ PER_ROUTE_FILTERS: Final[Mapping[type, PerRouteFilter]] = {
 
 # A snapshot's filters in Envoy's form, in the order in which requests pass them.
 
-MAX_EARLY_DATA_SIZE: Final = 64 * 1024
-"""Maximum number of bytes of a client that wait until the upstream connection is open."""
-
 Writer = Callable[[Any, ConnectionOrigin], list[Json]]
 """The function that translates each type of filter."""
-
-
-def _header_policies(spec: HeaderPolicies, _origin: ConnectionOrigin) -> list[Json]:
-    # Responses pass the filters from last to first, so the compressors get the changed headers.
-    return [*compressors(spec.rules), header_policies(spec)]
-
-
-def _refusing_writer(kind: str, resources: Callable[[Any], Iterable[str]]) -> Writer:
-    def write(spec: Any, _origin: ConnectionOrigin) -> list[Json]:
-        named = ", ".join(dict.fromkeys(resources(spec)))
-        raise ConfigError(f"Envoy does not support {kind}: start this proxy without --envoy, or remove {named}")
-
-    return write
 
 
 def _no_filters(_spec: Any, _origin: ConnectionOrigin) -> list[Json]:
@@ -231,29 +190,20 @@ def _grpc_web(_spec: GrpcWeb, _origin: ConnectionOrigin) -> list[Json]:
     return [extension("envoy.filters.http.grpc_web", "envoy.extensions.filters.http.grpc_web.v3.GrpcWeb")]
 
 
-_AT_ROUTES_ONLY: Final = _refusing_writer("such header changes for all routes of a port", lambda spec: [str(spec)])
-
 HTTP_WRITERS: Final[Mapping[type, Writer]] = {
     # The connection manager contains it: see ``envoy/tracing.py``.
     Tracing: _no_filters,
     # With an Envoy, the gateway uses only TLS-ALPN-01, which needs no filter.
     ChallengeResponses: _no_filters,
-    HeaderPolicies: _header_policies,
+    HeaderPolicies: headers.header_policy_filters,
     ExternalAuthorization: ext_authz.ext_authz_filters,
     TokenRules: lambda spec, _origin: jwt.jwt_authn_http_filters(spec),
     Authorization: rbac.authorization_filters,
-    AccessLists: rbac.access_list_filters,
-    Scoped: scopes.scoped_filters,
+    AccessLists: lists.access_list_filters,
+    Scoped: lists.scoped_filters,
     RateLimits: rate_limits.local_rate_limit_http_filters,
     RateLimitService: rate_limits.rate_limit_service_http_filters,
-    Quotas: _refusing_writer("Quotas", lambda each: (quota.allowance.name for quota in each.quotas)),
-    MixerRules: _refusing_writer("rules of Istio 1.4's Mixer", lambda each: (rule.resource for rule in each.rules)),
-    Adapter: _refusing_writer("Adapters", lambda each: (each.resource,)),
-    BodyLimit: _refusing_writer("such limits for the size of bodies", lambda each: (each.resource,)),
     GrpcWeb: _grpc_web,
-    Fault: _AT_ROUTES_ONLY,
-    Cors: _AT_ROUTES_ONLY,
-    HeaderEdit: _AT_ROUTES_ONLY,
 }
 """The order of ``policy/chain.py``. A configuration with any other filter is refused."""
 
@@ -280,20 +230,24 @@ def http_filters(
     Raises:
         ConfigError: Envoy does not support a security filter.
     """
-    result = _translate(HTTP_WRITERS, filters, origin)
-    scopes.report_closed_scopes(filters, report)
+    result = _translate(HTTP_WRITERS, with_substitutes(filters, report, http=True), origin)
     routes = [route for table in tables for host in table.virtual_hosts for route in host.routes]
-    unrouted = any(isinstance(each, ExternalAuthorization) and each.unrouted for each in filters)
-    if unrouted and any(route.match.claims for route in routes):
-        raise ConfigError(
-            "Envoy cannot call an external authorizer for requests whose route depends on a token: start "
-            "this proxy without --envoy, or remove claims from the matches of its VirtualServices"
-        )
+    for spec in filters:
+        if isinstance(spec, HeaderPolicies):
+            headers.report_url_changes(spec, report)
+        elif isinstance(spec, RateLimits):
+            rate_limits.report_ambiguous_headers(spec, report)
+        elif isinstance(spec, ExternalAuthorization) and spec.unrouted and any(route.match.claims for route in routes):
+            raise ConfigError(
+                "Envoy cannot call an external authorizer for requests whose route depends on a token: start "
+                "this proxy without --envoy, or remove claims from the matches of its VirtualServices",
+                origin=next(iter(resources_of(spec)), ""),
+            )
     route_types = {type(each) for route in routes for each in route.filters}
     return result + [each.without_settings for kind, each in PER_ROUTE_FILTERS.items() if kind in route_types]
 
 
-def route_filters(filters: Sequence[FilterSpec], report: ReportDifference) -> Json:
+def route_filters(filters: Sequence[FilterSpec], report: ReportDifference, resource: str = "") -> Json:
     """The settings of a route's own filters in its ``typed_per_filter_config``, in addition to those for its sessions.
 
     Raises:
@@ -314,38 +268,23 @@ def route_filters(filters: Sequence[FilterSpec], report: ReportDifference) -> Js
         if per_route is None or per_route.name in result:
             raise ConfigError(f"Envoy does not support {type(spec).__name__} for single routes")
         if isinstance(spec, Cors) and spec.allow_credentials and "*" in spec.expose_headers:
-            report(
-                Difference(
-                    'Envoy does not support exposeHeaders: ["*"] with allowCredentials: browsers need the names of the headers'
-                )
-            )
+            problem = 'Envoy sends exposeHeaders: ["*"] as it is, but with allowCredentials, browsers need the names'
+            report(Difference(problem, "list the names of the headers", resource))
         result[per_route.name] = per_route.settings(spec)
     return result
 
 
-def network_filters(filters: Sequence[FilterSpec], *, origin: ConnectionOrigin = ConnectionOrigin()) -> list[Json]:
+def network_filters(
+    filters: Sequence[FilterSpec], report: ReportDifference, *, origin: ConnectionOrigin = ConnectionOrigin()
+) -> list[Json]:
     """The filters for connections, which precede the last one of a chain.
 
     Raises:
         ConfigError: Envoy does not support a security filter.
     """
-    return _translate(NETWORK_WRITERS, filters, attrs.evolve(origin, http=False, rewrites=False))
-
-
-def upstream_connect_options(filters: Sequence[FilterSpec], report: ReportDifference) -> Json:
-    """Fields of the ``tcp_proxy`` after ``network_filters``.
-
-    Envoy checks policies when the client's first byte arrives. By then, a server that sends first would already have
-    sent data. So if a policy may refuse clients, Envoy connects to the server only after the client has sent data.
-    """
-    if not any(isinstance(each, ExternalAuthorization | AccessLists | Scoped) or _can_refuse(each) for each in filters):
-        return {}
-    report(Difference("Envoy does not support connections to servers that send first, if a policy applies to them"))
-    return {"upstream_connect_mode": "ON_DOWNSTREAM_DATA", "max_early_data_bytes": MAX_EARLY_DATA_SIZE}
-
-
-def _can_refuse(spec: FilterSpec) -> bool:
-    return isinstance(spec, Authorization) and bool(spec.deny or spec.allow is not None)
+    return _translate(
+        NETWORK_WRITERS, with_substitutes(filters, report, http=False), attrs.evolve(origin, http=False, rewrites=False)
+    )
 
 
 def _translate(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], origin: ConnectionOrigin) -> list[Json]:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from meshd.envoy.differences import Difference, ReportDifference
+from meshd.envoy.filters.headers import log_conditions
+from meshd.envoy.filters.lists import denial_mappers
 from meshd.envoy.filters.rbac import challenge_mappers
 from meshd.envoy.formats import escape_format
 from meshd.envoy.values import Json, non_empty
@@ -14,7 +16,7 @@ from meshd.protocol.snapshot.filters import Authorization, ErrorPage, FilterSpec
 def local_reply_config(filters: Sequence[FilterSpec], report: ReportDifference) -> Json:
     """The ``local_reply_config`` of an HTTP connection manager; {} without such changes."""
     pages = [
-        rule.error_page
+        _mapper(rule.error_page, log_conditions(rule))
         for each in filters
         if isinstance(each, HeaderPolicies)
         for rule in each.rules
@@ -28,10 +30,10 @@ def local_reply_config(filters: Sequence[FilterSpec], report: ReportDifference) 
         )
     challenges = (mapper for each in filters if isinstance(each, Authorization) for mapper in challenge_mappers(each))
     # Envoy uses the first mapper that matches, and the last rule applies.
-    return non_empty(mappers=[*challenges, *map(_mapper, reversed(pages))])
+    return non_empty(mappers=[*challenges, *reversed(pages), *denial_mappers(filters)])
 
 
-def _mapper(page: ErrorPage) -> Json:
+def _mapper(page: ErrorPage, conditions: Sequence[Json]) -> Json:
     statuses = [_has_status(status) for status in page.statuses]
     browser: Json = {"header_filter": {"header": {"name": "accept", "string_match": {"contains": "text/html"}}}}
     if too_large := [_has_status(status) for status in page.statuses if status in (414, 431)]:
@@ -41,7 +43,7 @@ def _mapper(page: ErrorPage) -> Json:
         browser = {"or_filter": {"filters": [browser, *cases]}}
     status = statuses[0] if len(statuses) == 1 else {"or_filter": {"filters": statuses}}
     return {
-        "filter": {"and_filter": {"filters": [browser, status]}},
+        "filter": {"and_filter": {"filters": [browser, status, *conditions]}},
         "body_format_override": {
             "text_format_source": {"inline_string": escape_format(page.html)},
             "content_type": "text/html; charset=utf-8",

@@ -1,8 +1,8 @@
-"""RequestAuthentication as Envoy's jwt_authn filter, and the clusters from which it fetches keys. Pure.
+"""RequestAuthentication as Envoy's jwt_authn filter. Pure.
 
 A request needs a token only for required rules, but every token in it must be valid. In Istio, a valid token can hide
 an invalid one at the place of another issuer; here, each place has its own requirement. Envoy loads the keys of an
-issuer through a separate cluster (``keys_cluster``).
+issuer in the mesh itself, and gets all others from its supervisor (``app/envoy/keys.py``).
 """
 
 from __future__ import annotations
@@ -12,21 +12,27 @@ import json
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final
-from urllib.parse import urlsplit
+from urllib.parse import urlencode
 
+from meshd.envoy.context import CONFIGURATION_CLUSTER
 from meshd.envoy.filters.rbac_matchers import PAYLOAD
 from meshd.envoy.unsupported import check_token_rule
 from meshd.envoy.values import Json, duration, extension, non_empty, request_mutation_filter
 from meshd.errors import ConfigError
-from meshd.net.clients.blocklist import blocked_address_reason
 from meshd.policy.jwt.tokens import IN_COOKIE, IN_HEADER, IN_PARAMETER, LocationKey, used_token_locations
 from meshd.policy.metadata import TOKENS_NAME
-from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.text import to_base64url
 
-JWKS_CACHE_DURATION: Final = 300.0
-"""Seconds after which Envoy loads keys again (Istio). An unknown key does not make it load them earlier."""
+KEYS_PATH: Final = "/keys"
+KEYS_POLL_INTERVAL: Final = 10.0
+"""Seconds between Envoy's requests to its supervisor. An unknown key does not make it ask earlier."""
+MESH_KEYS_POLL_INTERVAL: Final = 300.0
+"""The same for an issuer in the mesh (Istio)."""
+_REFETCH_MARGIN: Final = 5.0
+"""Envoy polls this many seconds before its keys expire."""
+_SUPERVISOR_DELAY: Final = 30.0
+"""Seconds for which the supervisor may be busy with a translation."""
 UNUSABLE_KEY: Final = {
     "kty": "OKP",
     "crv": "Ed25519",
@@ -34,7 +40,6 @@ UNUSABLE_KEY: Final = {
     "x": to_base64url(hashlib.sha256(b"the key of nobody").digest()),
 }
 """A public key whose private key cannot exist, because it is a digest."""
-_PORTS: Final = {"http": 80, "https": 443}
 _ALLOW_MISSING: Final[Json] = {"allow_missing": {}}
 
 
@@ -42,7 +47,7 @@ def jwt_authn_http_filters(spec: TokenRules) -> list[Json]:
     """The HTTP filters. First, they remove headers that only the proxy may set, in any spelling.
 
     Raises:
-        ConfigError: Envoy cannot load the keys of an issuer, or two required rules use the same place.
+        ConfigError: Two required rules use the same place.
     """
     providers: Json = {}
     requirements = []
@@ -80,7 +85,7 @@ def _requirement(providers: Sequence[str], rules: Sequence[TokenRule]) -> Json:
         if len(rules) > 1:
             issuers = " and ".join(rule.issuer for rule in rules)
             message = f"Envoy cannot require the tokens of {issuers} in the same place: set fromHeaders for each"
-            raise ConfigError(message, origin="RequestAuthentication")
+            raise ConfigError(message, origin=f"issuer {rules[0].issuer}")
         return {"provider_name": providers[0]}
     optional = [{"requires_any": {"requirements": [{"provider_name": name}, _ALLOW_MISSING]}} for name in providers]
     by_provider = [{"provider_name": name} for name in providers]
@@ -99,14 +104,34 @@ def _provider(spec: TokenRules, index: int, locations: Sequence[LocationKey]) ->
         audiences=list(rule.audiences),
         forward=rule.keep,
         forward_payload_header=rule.payload_header,
-        from_headers=[{"name": name, "value_prefix": prefix} for kind, name, prefix in locations if kind == IN_HEADER],
+        from_headers=[*_token_headers(locations)],
         from_params=[name for kind, name, _ in locations if kind == IN_PARAMETER],
         from_cookies=[name for kind, name, _ in locations if kind == IN_COOKIE],
-        claim_to_headers=[{"header_name": header, "claim_name": claim} for header, claim in rule.claim_headers],
+        claim_to_headers=[*_claim_headers(rule)],
         payload_in_metadata=PAYLOAD,
         normalize_payload_in_metadata={"space_delimited_claims": list(rule.lists)},
         clear_route_cache=spec.reroute,
     ) | ({"local_jwks": {"inline_string": _inline_jwks(rule.keys)}} if rule.keys else _remote_jwks(rule))
+
+
+def _token_headers(locations: Sequence[LocationKey]) -> Iterator[Json]:
+    for kind, name, prefix in locations:
+        if kind != IN_HEADER:
+            continue
+        spellings = [prefix]
+        # A scheme is case-insensitive. Envoy would also find a prefix without a space inside of a token.
+        if prefix.endswith(" "):
+            spellings += [prefix.lower(), prefix.upper(), prefix.capitalize()]
+        for spelling in dict.fromkeys(spellings):
+            yield {"name": name, "value_prefix": spelling}
+
+
+def _claim_headers(rule: TokenRule) -> Iterator[Json]:
+    """A name with dots is a path, or the name of one claim, such as ``https://example.com/role``."""
+    for header, claim in rule.claim_headers:
+        yield {"header_name": header, "claim_name": claim}
+        if "." in claim:
+            yield {"header_name": header, "claim_path": [{"key": claim}]}
 
 
 def _inline_jwks(text: str) -> str:
@@ -119,40 +144,23 @@ def _inline_jwks(text: str) -> str:
 
 
 def _remote_jwks(rule: TokenRule) -> Json:
-    _, group = keys_cluster(rule)
-    http_uri = {"uri": rule.keys_url, "cluster": rule.keys_cluster or group.cluster, "timeout": duration(rule.timeout)}
     # Envoy loads the keys in the background, so no listener waits for an issuer.
-    background = {"fast_listener": True}
-    return {
-        "remote_jwks": {
-            "http_uri": http_uri,
-            "cache_duration": duration(JWKS_CACHE_DURATION),
-            "async_fetch": background,
+    background: Json = {"fast_listener": True}
+    if rule.keys_cluster:
+        http_uri = {"uri": rule.keys_url, "cluster": rule.keys_cluster, "timeout": duration(rule.timeout)}
+        interval = MESH_KEYS_POLL_INTERVAL
+    else:
+        query = urlencode({"issuer": rule.issuer, "url": rule.keys_url, "timeout": rule.timeout})
+        http_uri = {
+            "uri": f"http://meshd{KEYS_PATH}?{query}",
+            "cluster": CONFIGURATION_CLUSTER,
+            "timeout": duration(rule.timeout + _SUPERVISOR_DELAY),
         }
-    }
-
-
-def keys_cluster(rule: TokenRule) -> tuple[Cluster, EndpointGroup]:
-    """The cluster for the keys of a rule's issuer, if it has no other.
-
-    Raises:
-        ConfigError: The address of the keys is unknown or not allowed.
-    """
-    origin = f"RequestAuthentication for {rule.issuer}"
-    if not rule.keys_url:
-        raise ConfigError("Envoy cannot discover the keys of an issuer: set its jwksUri", origin=origin)
-    url = urlsplit(rule.keys_url)
-    host = url.hostname or ""
-    port = url.port or _PORTS.get(url.scheme, 0)
-    if not host or not port:
-        raise ConfigError(f"{rule.keys_url!r} is not a valid URL: expected https://HOST/PATH", origin=origin)
-    literal = re.fullmatch(r"[0-9.]+|.*:.*", host)
-    if literal and (reason := blocked_address_reason(host)):
-        raise ConfigError(f"keys cannot be loaded from {host}: {reason}", origin=origin)
-    name = f"keys|{url.scheme}|{port}|{host}"
-    tls = UpstreamTls(TlsMode.SIMPLE, sni="" if literal else host) if url.scheme == "https" else None
-    cluster = Cluster(name, Discovery.DNS, service=host, port=port, tls=tls, external=True)
-    return cluster, EndpointGroup(name, (Endpoint(host, port),))
+        interval = KEYS_POLL_INTERVAL
+        # Envoy logs each failure. Without keys, it also asks for each token.
+        background["failed_refetch_duration"] = "60s"
+    lifetime = duration(interval + _REFETCH_MARGIN)
+    return {"remote_jwks": {"http_uri": http_uri, "cache_duration": lifetime, "async_fetch": background}}
 
 
 def _remove_forged_headers(rules: Sequence[TokenRule]) -> Iterator[Json]:

@@ -7,13 +7,13 @@ from typing import Final
 
 import attrs
 
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters import counters, rbac
 from meshd.envoy.filters.attributes import attribute_filters, cel_string, state_key
 from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, request_mark_filter
 from meshd.envoy.filters.rbac_matchers import ANY
 from meshd.envoy.grpc import grpc_service
 from meshd.envoy.values import HEADER_MUTATION, Json, duration, extension, header_option
-from meshd.errors import ConfigError
 from meshd.protocol.snapshot.filters import (
     AuthorizationPolicy,
     AuthorizationRule,
@@ -31,14 +31,7 @@ _WITH_CONTROL_CHARACTER: Final = {"safe_regex": {"regex": r"\C*[\x00-\x08\x0a-\x
 
 
 def local_rate_limit_http_filters(spec: RateLimits, origin: ConnectionOrigin) -> list[Json]:
-    """The HTTP filters of limits that a proxy counts itself, those in dry run last.
-
-    Raises:
-        ConfigError: All proxies share a counter.
-    """
-    for limit in spec.limits:
-        if limit.shared:
-            raise ConfigError("Envoy cannot share counters: remove shared", origin=limit.resource)
+    """The HTTP filters of limits that a proxy counts itself, those in dry run last."""
     attributes = [attribute for limit in spec.limits for attribute in limit.by]
     filters = [*attribute_filters(attributes, verified=origin.verified), *_refuse_invalid_claims(attributes, origin)]
     if any(limit.adds_headers for limit in spec.limits):
@@ -56,6 +49,18 @@ def local_rate_limit_http_filters(spec: RateLimits, origin: ConnectionOrigin) ->
         filters += [_call(name, limits, only_tests=False) for name, limits in by_counter.items()]
         filters.append(_refusal(dry_run=dry_run))
     return filters
+
+
+def report_ambiguous_headers(spec: RateLimits, report: ReportDifference) -> None:
+    """Report ``rateLimitHeaders`` if a request certainly has several buckets."""
+    limits = [limit for limit in spec.limits if limit.adds_headers and not (limit.dry_run or limit.shared)]
+    scopes = [limit.only for limit in limits]
+    if len(limits) > 1 and (None in scopes or len(set(scopes)) < len(scopes)):
+        problem = (
+            "if several limits allow a request, Envoy's x-ratelimit headers do not always describe the emptiest bucket"
+        )
+        for limit in limits:
+            report(Difference(problem, "set rateLimitHeaders only in a RateLimit with one limit", limit.resource))
 
 
 def _refuse_invalid_claims(attributes: Sequence[str], origin: ConnectionOrigin) -> list[Json]:

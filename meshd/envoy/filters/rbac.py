@@ -1,12 +1,10 @@
-"""RBAC filters for AuthorizationPolicies and AccessLists, and shadow rules that mark requests for other filters. Pure.
+"""RBAC filters for AuthorizationPolicies, and shadow rules that mark requests for other filters. Pure.
 
 The RBAC filters have the same meaning as the rules in ``policy/authz/rules.py``. Envoy compares identities
 that begin with ``spiffe://``.
 
 A shadow RBAC filter denies no requests, but writes the name of the matching policy into a request's metadata. That
 name contains the mark for other filters.
-
-Envoy cannot load access lists from files or URLs, and compares all entries one by one.
 """
 
 from __future__ import annotations
@@ -27,11 +25,7 @@ from meshd.envoy.values import MAX_PORT, Json, extension, header_option, string_
 from meshd.errors import ConfigError
 from meshd.policy.authz.rules import is_http_key, needs_http
 from meshd.policy.cidr import read_block
-from meshd.policy.lists.filter import kind_of
-from meshd.policy.lists.parser import EntryType, read_entries, read_principal
 from meshd.protocol.snapshot.filters import (
-    AccessList,
-    AccessLists,
     Authorization,
     AuthorizationPolicy,
     AuthorizationRule,
@@ -268,18 +262,21 @@ def authorization_filters(spec: Authorization, origin: ConnectionOrigin) -> list
     return [rbac_filter(origin, **settings) for settings in result]
 
 
+def denied_by(policy_prefix: str) -> Json:
+    """The ``AccessLogFilter`` for the denials of policies whose names have this beginning."""
+    # Envoy writes the metadata of a denial only after the response, but its details before.
+    details = json.dumps(f"rbac_access_denied_matched_policy[{policy_prefix}")
+    expression = f"response.code_details.startsWith({details})"
+    return {
+        "extension_filter": extension("envoy.access_loggers.extension_filters.cel", _CEL_FILTER, expression=expression)
+    }
+
+
 def challenge_mappers(spec: Authorization) -> Iterator[Json]:
     """The entries of a ``local_reply_config`` that change the denials of some policies to 401."""
     for policy in (each for each in spec.deny if each.challenge):
-        # Envoy writes the metadata of a denial only after the response, but its details before.
-        details = json.dumps(f"rbac_access_denied_matched_policy[{policy.name}-rule[")
-        condition = extension(
-            "envoy.access_loggers.extension_filters.cel",
-            _CEL_FILTER,
-            expression=f"response.code_details.startsWith({details})",
-        )
         yield {
-            "filter": {"extension_filter": condition},
+            "filter": denied_by(f"{policy.name}-rule["),
             "status_code": 401,
             "headers_to_add": [header_option("www-authenticate", escape_format(policy.challenge))],
         }
@@ -291,77 +288,15 @@ def request_mark_filter(name: str, rules: Sequence[AuthorizationRule], origin: C
     The rules are compared like DENY rules, so that another spelling of a request cannot avoid the mark.
     """
     writer = RuleWriter(origin, denies=True)
-    shadow = {"action": "DENY", "policies": {str(index): writer.policy(rule) for index, rule in enumerate(rules)}}
+    return mark_filter(name, [writer.policy(rule) for rule in rules], origin)
+
+
+def mark_filter(name: str, policies: Sequence[Json], origin: ConnectionOrigin) -> Json:
+    """The same for rules in Envoy's form."""
+    shadow = {"action": "DENY", "policies": {str(index): policy for index, policy in enumerate(policies)}}
     return rbac_filter(origin, shadow_rules=shadow, shadow_rules_stat_prefix=f"{name} ")
 
 
 def mark_key(name: str) -> str:
     """The key of a mark in the metadata of ``HTTP_FILTER``."""
     return f"{name} shadow_effective_policy_id"
-
-
-# AccessLists with entries in their resources, as Envoy's RBAC filters.
-
-MAX_LIST_ENTRIES: Final = 1_000
-"""Maximum number of entries of a list. They take about 10 µs of each request."""
-
-
-def access_list_filters(spec: AccessLists, origin: ConnectionOrigin) -> list[Json]:
-    """The filters. Connections have no headers, so lists of header values do not match them.
-
-    Raises:
-        ConfigError: Envoy does not support a list.
-    """
-    applicable = tuple(
-        each for each in spec.lists if origin.http or each.allows or kind_of(each.by) is not EntryType.VALUES
-    )
-    return authorization_filters(_authorization(applicable), origin)
-
-
-def _authorization(lists: tuple[AccessList, ...]) -> Authorization:
-    """Every DENY list with the caller denies it.
-
-    If there are ALLOW lists, one of them must contain the caller.
-    """
-    allowing = tuple(_policy(each) for each in lists if each.allows)
-    return Authorization(tuple(_policy(each) for each in lists if not each.allows), allowing or None)
-
-
-def _policy(access_list: AccessList) -> AuthorizationPolicy:
-    kind = kind_of(access_list.by)
-    reason = ""
-    if access_list.file or access_list.url:
-        reason = "Envoy cannot load lists"
-    elif len(access_list.entries) > MAX_LIST_ENTRIES:
-        reason = f"Envoy compares all entries of a list, and this one has more than {MAX_LIST_ENTRIES}"
-    elif access_list.allows and kind is EntryType.VALUES:
-        reason = "Envoy would allow a request if one of several values of a header is on the list"
-    if reason:
-        raise ConfigError(
-            f"{reason}: start this proxy without --envoy, or remove the list", origin=access_list.resource
-        )
-    read_entries(access_list.entries, kind)
-    entries = tuple(entry for each in access_list.entries if (entry := each.strip()))
-    return AuthorizationPolicy(access_list.resource, tuple(_rules(access_list.by, kind, entries)))
-
-
-def _rules(by: str, kind: EntryType, entries: tuple[str, ...]) -> Iterator[AuthorizationRule]:
-    if not entries:
-        return
-    if kind is EntryType.PRINCIPALS:
-        yield AuthorizationRule((Source(principals=tuple(_parse_pattern(read_principal(each)) for each in entries)),))
-    elif kind is EntryType.VALUES:
-        yield AuthorizationRule(conditions=(Condition(by, tuple(map(_parse_pattern, entries))),))
-    elif by == "remote.ip":
-        yield AuthorizationRule((Source(remote_ip_blocks=entries),))
-    else:
-        yield AuthorizationRule((Source(ip_blocks=entries),))
-
-
-def _parse_pattern(entry: str) -> StringMatch:
-    """``value``, ``begin*``, ``*end``, and ``*`` for any (``policy/lists/parser.py``)."""
-    if entry == "*":
-        return StringMatch(MatchKind.PRESENT)
-    if entry.endswith("*"):
-        return StringMatch(MatchKind.PREFIX, entry[:-1])
-    return StringMatch(MatchKind.SUFFIX, entry[1:]) if entry.startswith("*") else StringMatch(MatchKind.EXACT, entry)

@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from meshd.envoy.detection import ONLY_HTTP, detected_chain, patches_check_requests
+from meshd.envoy.detection import detected_chain, patches_check_requests, report_only_http
 from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters.counters import COUNTER_PREFIX
 from meshd.envoy.listeners import MatchedFilterChain, addressed_listeners, matched_chains
@@ -166,7 +166,7 @@ def _close_bypasses(
             source = chains[specs.index((http, each.port))]
             chains[index] |= {"name": source["name"], "filters": copy.deepcopy(source["filters"])}
             specs[index] = http, each.port
-            report(ONLY_HTTP)
+            report_only_http(http, report, attempt.patches)
     return specs
 
 

@@ -340,7 +340,7 @@ def _route(route: Route, context: RouteContext) -> Json:
 
 
 def _filters(route: Route, context: RouteContext) -> Json:
-    result = route_filters(route.filters, context.report)
+    result = route_filters(route.filters, context.report, route.origin.resource)
     if isinstance(route.action, Forward) and route.action.session is not None:
         if route.action.session.header and len(route.action.clusters) > 1:
             context.report(

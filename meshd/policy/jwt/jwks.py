@@ -78,6 +78,7 @@ class KeySource:
         )
         self._succeeded, self._failed = fetches.labels(issuer, "answered"), fetches.labels(issuer, "failed")
         self.keys: tuple[Key, ...] = ()
+        self._document: Any = None
         self.next_fetch = 0.0
         self._last_fetch = -MIN_FETCH_INTERVAL
         self._confirmed_at = 0.0
@@ -121,6 +122,20 @@ class KeySource:
             return loaded
         return self._loaded
 
+    async def fetch(self, time_limit: float) -> None:
+        """Load the keys without a request, which is not possible with a ``cluster``."""
+        self.next_fetch = trio.current_time() + self._refresh
+        await self._fetch(None, time_limit)
+
+    @property
+    def key_set(self) -> bytes:
+        """The current keys as a JWKS, for another verifier; b"" if there are none."""
+        if not self.keys:
+            return b""
+        # Envoy would also accept the keys that ``read_keys`` ignores, such as a published HMAC secret.
+        listed = self._document.get("keys", [self._document])
+        return json.dumps({"keys": [key for key in listed if read_keys({"keys": [key]})]}).encode()
+
     async def refresh_if_due(self, exchange: Exchange, time_limit: float) -> None:
         """Load the existing keys again when it is time."""
         overdue = trio.current_time() - self.next_fetch
@@ -140,7 +155,7 @@ class KeySource:
         if may_fetch or self._loaded is not None:
             await self.refresh(exchange, time_limit).wait()
 
-    async def _fetch(self, exchange: Exchange, time_limit: float) -> None:
+    async def _fetch(self, exchange: Exchange | None, time_limit: float) -> None:
         self._last_fetch = trio.current_time()
         if self._outages is None:
             await self._load(exchange, time_limit)
@@ -152,7 +167,7 @@ class KeySource:
         finally:
             dependency.end(trio.current_time(), problem)
 
-    async def _load(self, exchange: Exchange, time_limit: float) -> str:
+    async def _load(self, exchange: Exchange | None, time_limit: float) -> str:
         """Return why the keys cannot be loaded, "" after a success."""
         try:
             with trio.move_on_after(time_limit) as scope:
@@ -178,6 +193,7 @@ class KeySource:
         self._failures = 0
         self._succeeded.inc()
         self.keys, self._confirmed_at = keys, trio.current_time()
+        self._document = jwks
         self._copy.write(json.dumps(jwks).encode(), self._deps.wall_clock())
         return ""
 
@@ -185,10 +201,11 @@ class KeySource:
         if (saved := self._copy.read(MAX_JWKS_SIZE)) is not None:
             data, written = saved
             with suppress(MeshdError):
-                self.keys = read_keys(_parse_json(data, self._url))
+                self._document = _parse_json(data, self._url)
+                self.keys = read_keys(self._document)
                 self._confirmed_at = trio.current_time() - abs(self._deps.wall_clock() - written)
 
-    async def _discover(self, exchange: Exchange, time_limit: float) -> str:
+    async def _discover(self, exchange: Exchange | None, time_limit: float) -> str:
         """Return the URL of the keys from the issuer's document.
 
         The document must name the same issuer (OpenID Connect Discovery 1.0, section 4.3). Otherwise another issuer
@@ -205,9 +222,10 @@ class KeySource:
             raise ConfigError("the issuer does not publish the URL of its keys; set jwksUri", origin=self._issuer)
         return url
 
-    async def _get_json(self, exchange: Exchange, url: str, time_limit: float) -> Any:
+    async def _get_json(self, exchange: Exchange | None, url: str, time_limit: float) -> Any:
         # The document of an issuer may name another server for the keys.
         if self._cluster and (self._url or url.split("/")[:3] == self._issuer.split("/")[:3]):
+            assert exchange is not None
             return await self._fetch_from_cluster(exchange, url)
         limits = Limits(answer=time_limit, total=time_limit, body=MAX_JWKS_SIZE, connections=1)
         client = ServiceClient(

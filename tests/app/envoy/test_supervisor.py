@@ -133,7 +133,7 @@ def test_what_protects_and_envoy_does_not_do_is_refused(tmp_path: Path) -> None:
         with (tmp_path / "ingress.yaml").open("a") as config:
             config.write(QUOTA)
         program.signal(signal.SIGHUP)
-        program.wait_for(r"ERROR .*its traffic is refused: AccessList istio-system/guests")
+        program.wait_for(r"Envoy cannot load .*AccessList istio-system/guests")
         until_connected(lambda: fetch(f"http://{address}/").status == 403)
 
 

@@ -13,7 +13,6 @@ from meshd.envoy.filters.chain import (
     http_filters,
     network_filters,
     route_filters,
-    upstream_connect_options,
 )
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.routes.tables import route_configuration
@@ -35,12 +34,9 @@ from meshd.protocol.snapshot.filters import (
     HeaderPolicies,
     HeaderRule,
     Operation,
-    Quota,
-    Quotas,
     Source,
     WatchedPolicy,
 )
-from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.matches import HeaderOperations, Percent
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
 from tests.support.builders.snapshots import exact, policy
@@ -70,7 +66,7 @@ def test_a_filter_without_a_translation_is_refused() -> None:
     class Teapot:
         resource: str
 
-    for translate in (partial(http_filters, tables=(), report=print), network_filters):
+    for translate in (partial(http_filters, tables=(), report=print), partial(network_filters, report=print)):
         with pytest.raises(ConfigError, match="Envoy does not support the filter Teapot") as caught:
             translate([Teapot("Teapot default/a")])
         assert caught.value.origin == "Teapot default/a"
@@ -106,22 +102,6 @@ def test_routes_have_them() -> None:
 
 
 @pytest.mark.parametrize(
-    ("specification", "message"),
-    [
-        (HeaderPolicies((attrs.evolve(EDITED, prefix="/a"),)), "remove match, rewrite and redirect from rule 0"),
-        (Quotas((Quota(Allowance("Quota default/plans", 1)),)), "remove Quota default/plans"),
-        (AccessLists((BLOCKED, attrs.evolve(BLOCKED, url="http://a"))), "default/blocked: Envoy cannot load lists"),
-        (AccessLists((attrs.evolve(BLOCKED, by="request.headers[x-a]", allows=True),)), "one of several values"),
-        (AccessLists((attrs.evolve(BLOCKED, entries=("10.0.0.1",) * 1001),)), "more than 1000"),
-        (ABORT, "for all routes"),
-    ],
-)
-def test_what_envoy_cannot_do_is_refused_by_its_name(specification: FilterSpec, message: str) -> None:
-    with pytest.raises(ConfigError, match=message):
-        http_filters((specification,), (), fail_on_difference)
-
-
-@pytest.mark.parametrize(
     "fault", [Fault(FaultDelay(1, HALF, exponential=True)), Fault(abort=FaultAbort(HALF, http2_error=8)), GrpcWeb()]
 )
 def test_what_routes_cannot_do_is_refused(fault: FilterSpec) -> None:
@@ -150,7 +130,7 @@ def test_bytes_have_no_requests() -> None:
         conditions=(Condition("request.headers[x]", exact("a")),),
     )
     chosen = Authorization((policy(about_requests),), (policy(about_requests),))
-    deny, allow = rules_of(network_filters((chosen,)))
+    deny, allow = rules_of(network_filters((chosen,), fail_on_difference))
     assert deny["policies"]["ns[default]-policy[p]-rule[0]"] == {
         "permissions": [{"destination_port": 80}],
         "principals": [{"any": True}],
@@ -172,32 +152,20 @@ def test_nobody_is_anybody_where_nobody_vouches() -> None:
     assert principals == [{"not_id": {"not_id": {"any": True}}}]
 
 
-def test_only_what_guards_a_server_makes_it_wait_for_its_client() -> None:
-    tried = Authorization(watched=(WatchedPolicy("DENY", policy(AuthorizationRule())),))
-    assert (
-        upstream_connect_options((tried,), fail_on_difference) == upstream_connect_options((), fail_on_difference) == {}
-    )
-    omitted = []
-    assert (
-        upstream_connect_options((Authorization(allow=()),), omitted.append)["upstream_connect_mode"]
-        == "ON_DOWNSTREAM_DATA"
-    )
-    assert "servers that send first" in omitted[0].problem
-
-
 def test_lists_of_callers_are_policies() -> None:
     named = AccessList(
         "AccessList default/named", allows=True, by="source.principal", entries=("spiffe://td/a", "td/b*")
     )
     keys = AccessList("AccessList default/keys", by="request.headers[x-key]", entries=("old",))
-    deny, allow = rules_of(http_filters((AccessLists((BLOCKED, named, keys)),), (), fail_on_difference))
-    assert [*deny["policies"]] == ["AccessList default/blocked-rule[0]", "AccessList default/keys-rule[0]"]
-    [principal] = allow["policies"]["AccessList default/named-rule[0]"]["principals"]
+    [deny] = rules_of(http_filters((AccessLists((BLOCKED, named, keys)),), (), fail_on_difference))
+    assert deny["action"] == "DENY"
+    assert [*deny["policies"]] == [BLOCKED.resource, keys.resource, named.resource]
+    principal = deny["policies"][named.resource]["principals"][0]["not_id"]
     names = [each["authenticated"]["principal_name"] for each in principal["or_ids"]["ids"]]
     assert names == [{"exact": "spiffe://td/a"}, {"prefix": "spiffe://td/b"}]
-    deny, allow = rules_of(network_filters((AccessLists((BLOCKED, named, keys)),)))
-    assert [*deny["policies"]] == ["AccessList default/blocked-rule[0]"], "connections have no headers"
-    assert network_filters((AccessLists((keys,)),)) == []
+    [deny] = rules_of(network_filters((AccessLists((BLOCKED, named, keys)),), fail_on_difference))
+    assert [*deny["policies"]] == [BLOCKED.resource, named.resource], "connections have no headers"
+    assert network_filters((AccessLists((keys,)),), fail_on_difference) == []
 
 
 def test_headers_of_every_request_are_edited_before_anybody_looks() -> None:
@@ -205,3 +173,16 @@ def test_headers_of_every_request_are_edited_before_anybody_looks() -> None:
     edits = made["typed_config"]["mutations"]["request_mutations"]
     assert [*edits[0], *edits[1], *edits[2]] == ["remove_on_match", "remove", "append"]
     assert len(edits) == 6
+
+
+def test_a_removed_header_does_not_select_the_route() -> None:
+    filters = http_filters((HeaderPolicies((EDITED,), reroute=True),), (), fail_on_difference)
+    assert filters[-1]["typed_config"]["clear_route_cache"] is True
+
+
+def test_the_requests_of_a_rewrite_are_denied() -> None:
+    differences = []
+    denial, _ = http_filters((HeaderPolicies((attrs.evolve(EDITED, prefix="/a"),)),), (), differences.append)
+    everything = {"permissions": [{"any": True}], "principals": [{"any": True}]}
+    assert rules_of([denial]) == [{"action": "DENY", "policies": {EDITED.resource: everything}}]
+    assert [(difference.resource, difference.refuses) for difference in differences] == [(EDITED.resource, True)]

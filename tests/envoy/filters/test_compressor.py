@@ -7,10 +7,16 @@ import pytest
 from meshd.envoy.filters.chain import http_filters
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.filters import Compression, HeaderPolicies, HeaderRule
+from meshd.protocol.snapshot.matches import HeaderOperations
 
 
 def rule(*content_types: str, algorithms: tuple[str, ...] = ()) -> HeaderRule:
-    return HeaderRule("HeaderPolicy default/a", 0, compression=Compression(algorithms, content_types))
+    return HeaderRule(
+        "HeaderPolicy default/a",
+        0,
+        response=HeaderOperations(("a",)),
+        compression=Compression(algorithms, content_types),
+    )
 
 
 def test_one_filter_for_each_algorithm_before_the_header_changes() -> None:

@@ -7,11 +7,10 @@ import pytest
 
 from meshd.envoy.filters.chain import http_filters, network_filters
 from meshd.envoy.filters.ext_authz import ext_authz_filters
-from meshd.envoy.filters.jwt import keys_cluster
 from meshd.envoy.filters.rbac import ConnectionOrigin, challenge_mappers
 from meshd.envoy.grpc import extra_clusters
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, EndpointGroup
+from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationPolicy,
@@ -38,32 +37,14 @@ GUARD = ExternalAuthorization(
 )
 
 
-def test_an_issuers_keys_have_a_cluster_of_their_own() -> None:
+def test_the_supervisor_has_the_keys_of_outside_issuers() -> None:
     [made] = http_filters((TokenRules((FETCHED, TokenRule("b", keys='{"keys":[]}'))),), (), fail_on_difference)
     remote = made["typed_config"]["providers"]["rule-0-0"]["remote_jwks"]
-    assert remote["http_uri"] == {"uri": FETCHED.keys_url, "cluster": "keys|https|443|me.ex", "timeout": "2s"}
-    [(cluster, group)] = extra_clusters((TokenRules((FETCHED, FETCHED)),), {}, {})
-    assert (cluster.name, cluster.discovery) == ("keys|https|443|me.ex", Discovery.DNS)
-    assert cluster.tls is not None
-    assert cluster.tls.sni == "me.ex"
-    assert group == EndpointGroup(cluster.name, (Endpoint("me.ex", 443),))
-    plain, literal = (keys_cluster(TokenRule("a", keys_url=each))[0] for each in ("http://a:81/", "https://192.0.2.1/"))
-    assert (plain.port, plain.tls, plain.external, literal.tls.sni) == (81, None, True, "")
+    assert remote["http_uri"]["cluster"] == "meshd-configuration"
+    assert remote["http_uri"]["uri"].endswith(
+        "/keys?issuer=https%3A%2F%2Fme.ex&url=https%3A%2F%2Fme.ex%2Fkeys&timeout=2"
+    )
     assert made["typed_config"]["bypass_cors_preflight"] is remote["async_fetch"]["fast_listener"] is True
-
-
-@pytest.mark.parametrize(
-    ("url", "message"),
-    [
-        ("", "set its jwksUri"),
-        ("https:///keys", "is not a valid URL"),
-        ("ftp://me.ex/", "is not a valid URL"),
-        ("http://169.254.169.254/keys", "169.254.169.254: link-local"),
-    ],
-)
-def test_keys_that_envoy_cannot_get_are_refused(url: str, message: str) -> None:
-    with pytest.raises(ConfigError, match=message):
-        keys_cluster(attrs.evolve(FETCHED, keys_url=url))
 
 
 def test_nobody_but_the_proxy_speaks_by_its_headers() -> None:
@@ -89,7 +70,7 @@ def test_who_is_asked_by_grpc_is_spoken_to_by_http2() -> None:
 
 def test_an_authorizer_is_not_asked_about_questions() -> None:
     assert http_filters((GUARD,), (), fail_on_difference, origin=ConnectionOrigin(port=9000)) == []
-    chooser, _ = network_filters((GUARD,))
+    chooser, _ = network_filters((GUARD,), fail_on_difference)
     [policy] = chooser["typed_config"]["shadow_rules"]["policies"].values()
     assert policy["permissions"] == [
         {"and_rules": {"rules": [{"not_rule": {"destination_port": 9000}}, {"any": True}]}}
@@ -126,7 +107,7 @@ def test_a_provider_has_the_settings_of_its_rule():
         "audiences": ["shop"],
         "forward": True,
         "forward_payload_header": "x-all",
-        "from_headers": [{"name": "x-token", "value_prefix": "T "}],
+        "from_headers": [{"name": "x-token", "value_prefix": "T "}, {"name": "x-token", "value_prefix": "t "}],
         "from_params": ["p"],
         "from_cookies": ["c"],
         "claim_to_headers": [{"header_name": "x-user", "claim_name": "sub"}],

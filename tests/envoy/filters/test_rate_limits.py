@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import attrs
+import pytest
 
 from meshd.envoy.filters.chain import http_filters
 from meshd.envoy.filters.counters import counter_routes
@@ -57,3 +58,15 @@ def test_a_service_that_cannot_be_asked() -> None:
     assert names(unknown) == []
     assert names(attrs.evolve(unknown, failure_deny=True)) == ["rbac"]
     assert names(attrs.evolve(unknown, failure_deny=True, dry_run=True)) == []
+
+
+def test_headers_for_several_buckets_are_reported() -> None:
+    first, differences = attrs.evolve(LIMIT, adds_headers=True), []
+    http_filters([RateLimits((first,))], (), pytest.fail)
+    http_filters([RateLimits((first, attrs.evolve(first, rule=1)))], (), differences.append)
+    assert {difference.resource for difference in differences} == {LIMIT.resource}
+
+
+def test_a_claim_with_a_line_break_does_not_reach_the_counter() -> None:
+    by_user = attrs.evolve(LIMIT, by=("request.auth.principal",))
+    assert names(RateLimits((by_user,))) == ["attributes", "rbac", "counter", "rate_limit"]

@@ -11,10 +11,11 @@ import pytest
 from meshd.config.compiler.policies.authz import compile_authorization, policies_for
 from meshd.config.model.mesh import Mesh
 from meshd.envoy.filters import rbac_matchers
+from meshd.envoy.filters.chain import network_filters
+from meshd.envoy.filters.lists import access_list_filters
 from meshd.envoy.filters.rbac import (
     ConnectionOrigin,
     RuleWriter,
-    access_list_filters,
     authorization_filters,
     request_mark_filter,
 )
@@ -197,8 +198,7 @@ def test_a_denied_address_is_also_denied_as_ipv6():
 
 @pytest.mark.parametrize("settings", [{"file": "/list"}, {"allows": True, "by": "request.headers[x-a]"}])
 def test_connections_do_not_skip_an_unsupported_list(settings):
-    with pytest.raises(ConfigError, match="without --envoy"):
-        access_list_filters(AccessLists((AccessList("a", **settings),)), ConnectionOrigin(http=False))
+    assert not is_allowed(network_filters([AccessLists((AccessList("a", **settings),))], print))
 
 
 @pytest.mark.parametrize(("rule", "allowed"), [(to(ports=["80"]), True), (to(paths=["/a"]), False)])

@@ -20,6 +20,7 @@ import pytest
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
 from meshd.envoy.endpoints import load_assignment
+from meshd.envoy.filters.admission import RUNTIME_FLAGS
 from meshd.envoy.filters.counters import COUNTER_PREFIX
 from meshd.envoy.grpc import CLUSTER_SUFFIX
 from meshd.envoy.logs import LogOutput, access_loggers
@@ -44,7 +45,7 @@ def real_envoy(folder: Path, resources: Mapping[str, Sequence[object]], *flags: 
         "node": {"id": "test", "cluster": "test"},
         "static_resources": resources,
         "bootstrap_extensions": [INTERNAL_LISTENERS],
-        "layered_runtime": {"layers": [{"name": "test", "static_layer": RUNTIME}]},
+        "layered_runtime": {"layers": [{"name": "test", "static_layer": RUNTIME | RUNTIME_FLAGS}]},
     }
     (folder / "envoy.json").write_text(json.dumps(config))
     admin = folder / "admin"
