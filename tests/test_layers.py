@@ -67,7 +67,7 @@ PARTS = {
     "capture.docker": f"{PROTOCOL} capture config.documents config.model net net.http",
     "proxy": f"{EXCHANGE} policy telemetry certs net.protobuf",
     "proxy.health": "protocol.snapshot net net.http net.grpc net.protobuf net.clients",
-    "envoy": "protocol.snapshot policy telemetry certs net.protobuf net.clients",
+    "envoy": "protocol.snapshot policy telemetry telemetry.cel certs net.protobuf net.clients",
     "envoy.patches": "protocol.snapshot envoy net.http",
     "envoy.runtime": f"{PROTOCOL} envoy envoy.patches proxy certs net net.http net.grpc net.protobuf net.clients",
     "control.kubernetes.injection": "protocol.messages config.yaml",

@@ -11,6 +11,7 @@ from meshd.envoy.filters.admission import RUNTIME_FLAGS
 from meshd.envoy.networks import INTERNAL_LISTENERS
 from meshd.envoy.values import Json, extension, typed
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.telemetry.attributes import node_metadata
 
 UNLIMITED: Final = 2**32 - 1
 MAX_REGEX_SIZE: Final = 32768
@@ -19,6 +20,16 @@ MAX_REGEX_SIZE: Final = 32768
 Envoy's default of 100 rejects many useful expressions.
 """
 OWNER_ONLY: Final = 0o600
+_RUNTIME: Final = {
+    "re2.max_program_size.error_level": MAX_REGEX_SIZE,
+    **RUNTIME_FLAGS,
+    # meshd's own proxy exports spans within a second. Envoy's default is five.
+    "tracing.opentelemetry.flush_interval_ms": 1000,
+    "tracing.zipkin.flush_interval_ms": 1000,
+    # Otherwise the end of a connection to another network can become a reset, which discards the rest of an upload.
+    # The mutual TLS inside still shows whether the data is complete.
+    "envoy.reloadable_features.enable_send_rst_on_user_space_socket": False,
+}
 
 
 def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits, buckets: Sequence[Json] = ()) -> Json:
@@ -32,7 +43,11 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
         buckets: The buckets of histograms (``stats.buckets``).
     """
     result: Json = {
-        "node": {"id": node, "cluster": f"{peer.app or peer.workload or 'proxy'}.{peer.namespace or 'default'}"},
+        "node": {
+            "id": node,
+            "cluster": f"{peer.app or peer.workload or 'proxy'}.{peer.namespace or 'default'}",
+            "metadata": node_metadata(peer),
+        },
         "admin": {"address": {"pipe": {"path": sockets.admin, "mode": OWNER_ONLY}}},
         "bootstrap_extensions": [INTERNAL_LISTENERS],
         "dynamic_resources": {
@@ -51,11 +66,7 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
                 _control_cluster(ENDPOINTS_CLUSTER, sockets) | {_OPTIONS: {HTTP_OPTIONS: _HTTP2}},
             ]
         },
-        "layered_runtime": {
-            "layers": [
-                {"name": "meshd", "static_layer": {"re2.max_program_size.error_level": MAX_REGEX_SIZE, **RUNTIME_FLAGS}}
-            ]
-        },
+        "layered_runtime": {"layers": [{"name": "meshd", "static_layer": _RUNTIME}]},
         "stats_config": {
             "use_all_default_tags": False,
             "stats_tags": [*_TAGS],

@@ -15,6 +15,7 @@ from meshd.envoy.endpoints import (
     subsets,
     weighs_localities,
 )
+from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.tls import mesh_client_socket, web_client_socket
 from meshd.envoy.unsupported import check_cluster
@@ -111,7 +112,7 @@ DNS_RETRY: Final = 2.0
 KEEPALIVE: Final = (60, 10, 3)
 """The defaults for TCP keepalive: idle seconds, seconds between probes, and number of probes."""
 MAX_DNS_CACHE_HOSTS: Final = 1024
-"""Maximum number of names in the DNS cache of a cluster for unknown hosts."""
+"""Maximum number of names in the DNS cache for unknown hosts."""
 PLAIN: Final = extension(
     "envoy.transport_sockets.raw_buffer", "envoy.extensions.transport_sockets.raw_buffer.v3.RawBuffer"
 )
@@ -138,13 +139,6 @@ def cluster(
         "upstream_connection_options": {"tcp_keepalive": _keepalive(cluster)},
         **_transport_sockets(cluster, group, sockets, peers),
     }
-    if cluster.original_source:
-        # The filter `original_src` needs the capability NET_ADMIN.
-        report(
-            Difference(
-                "Envoy does not support the interception mode TPROXY: the application sees all callers as 127.0.0.6"
-            )
-        )
     if cluster.discovery is Discovery.ORIGINAL_DESTINATION:
         return result | {"lb_policy": "CLUSTER_PROVIDED"}
     if cluster.source_address:
@@ -152,12 +146,6 @@ def cluster(
     detection = cluster.outlier_detection
     if detection is not None:
         result["outlier_detection"] = _outlier_detection(detection)
-    if cluster.utilization is not None and cluster.headless:
-        report(
-            Difference(
-                "Envoy does not support backendUtilization for a headless service: the endpoints get equal shares"
-            )
-        )
     return (
         result | _balancer(cluster, group) | subsets(cluster) | {"common_lb_config": _common_balancing(cluster, group)}
     )
@@ -181,9 +169,8 @@ def _discovery(cluster: Cluster, group: EndpointGroup | None, sockets: EnvoySock
         return {"type": "STATIC", "load_assignment": assignment}
     single = cluster.logical_dns and group is not None and len(group.endpoints) == 1
     if cluster.logical_dns and not single:
-        report(
-            Difference("Envoy does not support logical DNS for several names: each of their addresses is an endpoint")
-        )
+        problem = "with DNS_ROUND_ROBIN and several endpoints, Envoy balances by address, and not by name"
+        report(Difference(problem, "set resolution to DNS", f"cluster {cluster.name}"))
     kind = "envoy.extensions.clusters.dns.v3.DnsCluster"
     refresh = cluster.dns_refresh or DNS_INTERVAL
     settings = {
@@ -214,7 +201,8 @@ def _forward_proxy(cluster: Cluster) -> Json:
     """Uses the host of the request as its destination."""
     refresh = cluster.dns_refresh or DNS_REFRESH
     cache = {
-        "name": cluster.name,
+        # Each cache needs a filter, which all requests pass. So the copies for an explicit proxy share one.
+        "name": f"hosts-{duration(refresh)}" if cluster.name.endswith(CLUSTER_SUFFIX) else cluster.name,
         "dns_lookup_family": "ALL",
         "dns_refresh_rate": duration(refresh),
         "max_hosts": MAX_DNS_CACHE_HOSTS,

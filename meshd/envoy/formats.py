@@ -10,7 +10,8 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from meshd.envoy.differences import Difference, ReportDifference
+from meshd.envoy.cel import STRING_FUNCTIONS, missing_attribute
+from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.envoy.values import METADATA_NAMESPACE, Json, extension, header_option, non_empty
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import underscored_pattern
@@ -26,6 +27,16 @@ _RENAMED_OPERATORS: Final = {
 """Operators with the same value, but with another name in Envoy."""
 _SIMILAR_OPERATORS: Final = {"MESHD_REASON": "RESPONSE_CODE_DETAILS", "MESHD_FILTER": "RESPONSE_CODE_DETAILS"}
 """Operators that Envoy does not have, and the most similar ones."""
+_WITH_LENGTH: Final = frozenset(
+    {"REQ", "REQUEST_HEADER", "RESP", "RESPONSE_HEADER", "TRAILER", "RESPONSE_TRAILER", "REQ_WITHOUT_QUERY", "PATH"}
+    | {"QUERY_PARAM", "CEL", "DYNAMIC_METADATA", "ENVIRONMENT", "VIRTUAL_HOST_NAME"}
+)
+"""Envoy rejects a maximum length for all other operators."""
+_EXPRESSIONS: Final = {
+    "DOWNSTREAM_REMOTE_ADDRESS": "source.address",
+    "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT": r"re.extract(source.address, r'^\[?([^]]*)\]?:[0-9]+$', r'\1')",
+}
+"""The values of operators in CEL, which can have a length. Users shorten these to store no personal data."""
 _WITHOUT_QUERY: Final = "REQ_WITHOUT_QUERY"
 _PATHS: Final = {":path": "PATH", "x-envoy-original-path": "ORIG", "x-envoy-original-path?:path": "ORIG_OR_PATH"}
 """Headers that Envoy also has without the query."""
@@ -33,7 +44,7 @@ _FORMATTERS: Final = {
     _WITHOUT_QUERY: extension(
         "envoy.formatter.req_without_query", "envoy.extensions.formatter.req_without_query.v3.ReqWithoutQuery"
     ),
-    "CEL": extension("envoy.formatter.cel", "envoy.extensions.formatter.cel.v3.Cel"),
+    "CEL": extension("envoy.formatter.cel", "envoy.extensions.formatter.cel.v3.Cel", cel_config=STRING_FUNCTIONS),
 }
 """Operators that need an extension in Envoy."""
 
@@ -58,7 +69,13 @@ def log_format(text: str, report: ReportDifference) -> str:
     def translate(match: re.Match[str]) -> str:
         similar = _SIMILAR_OPERATORS.get(match[1] or "")
         if similar is not None:
-            report(Difference(f"Envoy does not support %{match[1]}% in access logs, for which Envoy uses %{similar}%"))
+            report(Difference(f"Envoy logs %{similar}% instead of %{match[1]}%", f"write %{similar}% in the format"))
+        if match[1] == "CEL" and (attribute := missing_attribute(match[2] or "")):
+            report(Difference(f"Envoy logs no value for {attribute}", f"remove it from the format, or {WITHOUT_ENVOY}"))
+        if _has_unsupported_length(match):
+            # The whole value could be personal data.
+            report(Difference(f"Envoy cannot shorten {match[0]}, and logs - instead", "remove the length"))
+            return "-"
         return _rename_operator(match)
 
     return OPERATOR.sub(translate, text)
@@ -70,14 +87,23 @@ def formatters(*texts: str) -> list[Json]:
     return [each for name, each in _FORMATTERS.items() if name in used]
 
 
+def _has_unsupported_length(match: re.Match[str]) -> bool:
+    name, _, length = match.groups()
+    return length is not None and name not in _WITH_LENGTH and name not in _EXPRESSIONS
+
+
 def _rename_operator(match: re.Match[str]) -> str:
     name, _, length = match.groups()
+    if length is not None and name in _EXPRESSIONS:
+        return _operator(f"CEL({_EXPRESSIONS[name]})", length)
     other = _RENAMED_OPERATORS.get(name or "") or _SIMILAR_OPERATORS.get(name or "")
     return match[0] if other is None else _operator(other, length)
 
 
 def _without_extension(match: re.Match[str]) -> str:
     name, argument, length = match.groups()
+    if _has_unsupported_length(match):
+        raise ConfigError(f"Envoy cannot shorten {match[0]}: remove the length, or {WITHOUT_ENVOY}")
     if name != _WITHOUT_QUERY:
         return _rename_operator(match)
     path = _PATHS.get((argument or "").lower())
@@ -86,6 +112,11 @@ def _without_extension(match: re.Match[str]) -> str:
             f"Envoy does not support {match[0]} for headers: use :path there, or start this proxy without --envoy"
         )
     return _operator(f"PATH(NQ:{path})", length)
+
+
+def _status_from_header(match: re.Match[str]) -> str:
+    """Envoy knows the ``RESPONSE_CODE`` of its own responses only after it has added a route's headers."""
+    return "%RESP(:status)%" if match[1] == "RESPONSE_CODE" else match[0]
 
 
 def _operator(name: str, length: str | None) -> str:
@@ -100,10 +131,11 @@ def header_edits(operations: HeaderOperations, side: str) -> Json:
     Raises:
         ConfigError: A value has an operator that Envoy does not support.
     """
-    edits = non_empty(
-        remove=[name for name in operations.remove if is_editable_header(name)],
-        add=_header_value_options(operations, is_editable_header),
-    )
+    options = _header_value_options(operations, is_editable_header)
+    if side == "response":
+        for option in options:
+            option["header"]["value"] = OPERATOR.sub(_status_from_header, option["header"]["value"])
+    edits = non_empty(remove=[name for name in operations.remove if is_editable_header(name)], add=options)
     return {f"{side}_headers_to_{action}": value for action, value in edits.items()}
 
 

@@ -18,12 +18,14 @@ import attrs
 from meshd.envoy import endpoints
 from meshd.envoy.context import EnvoyLimits, TranslationContext
 from meshd.envoy.filters.chain import http_filters, session_filters
-from meshd.envoy.filters.error_pages import local_reply_config
+from meshd.envoy.filters.error_pages import local_reply_config, remote_error_filters
 from meshd.envoy.filters.ext_authz import route_authorizer_filters
 from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX, called_clusters, request_filters
+from meshd.envoy.filters.predicates import has_response_header, header_input, skipped_if
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.formats import escape_format
-from meshd.envoy.routes.hosts import IDEMPOTENT
+from meshd.envoy.routes.actions import IDEMPOTENT
+from meshd.envoy.routes.hosts import CORRECTIONS
 from meshd.envoy.tls import HTTP_FILTER_STATE, tunnel_filter
 from meshd.envoy.tracing import tracing
 from meshd.envoy.unsupported import check_manager
@@ -64,15 +66,19 @@ Clients cannot send these names, because ``x-meshd-*`` is always removed.
 """
 
 
-def save_application_headers() -> Json:
-    """An early header mutation of a sidecar's outbound requests, after the one that removes ``x-meshd-*``."""
-    mutations = [_copy_header(_saved_name(name), name) for name in OVERRIDE_HEADERS]
+KEPT_HEADERS: Final = {Direction.OUTBOUND: OVERRIDE_HEADERS, Direction.INBOUND: ("x-envoy-expected-rq-timeout-ms",)}
+"""The headers that a sidecar renames. The inbound one tells the application the timeout of its caller."""
+
+
+def save_application_headers(direction: Direction) -> Json:
+    """An early header mutation of a sidecar's requests, after the one that removes ``x-meshd-*``."""
+    mutations = [_copy_header(_saved_name(name), name) for name in KEPT_HEADERS[direction]]
     return _early_mutation(mutations)
 
 
-def restore_application_headers() -> Json:
+def restore_application_headers(direction: Direction) -> Json:
     """The first filter of those requests."""
-    mutations = [_copy_header(name, _saved_name(name)) for name in OVERRIDE_HEADERS]
+    mutations = [_copy_header(name, _saved_name(name)) for name in KEPT_HEADERS[direction]]
     mutations.append({"remove_on_match": {"key_matcher": {"prefix": SAVED_PREFIX}}})
     return request_mutation_filter("meshd.heard", mutations)
 
@@ -127,20 +133,6 @@ def identity_header_options(cluster: Cluster, group: EndpointGroup | None, node:
 
 
 _RETRY_ON: Final = {"append": header_option("x-envoy-retry-on", "reset", "ADD_IF_ABSENT")}
-_SKIP: Final = extension("skip", "envoy.extensions.filters.common.matcher.action.v3.SkipFilter")
-
-
-def _header_input(name: str) -> Json:
-    return extension(name.removeprefix(":"), "envoy.type.matcher.v3.HttpRequestHeaderMatchInput", header_name=name)
-
-
-def _with_skip_matcher(predicate: Json, http_filter: Json) -> Json:
-    return extension(
-        http_filter["name"],
-        "envoy.extensions.common.matching.v3.ExtensionWithMatcher",
-        extension_config=http_filter,
-        xds_matcher={"matcher_list": {"matchers": [{"predicate": predicate, "on_match": {"action": _SKIP}}]}},
-    )
 
 
 def retry_after_reset() -> Json:
@@ -152,32 +144,40 @@ def retry_after_reset() -> Json:
     """
     edit = request_mutation_filter("again", [_RETRY_ON])
     methods = {
-        "input": _header_input(":method"),
+        "input": header_input(":method"),
         "value_match": {"safe_regex": {"google_re2": {}, "regex": "|".join(IDEMPOTENT)}},
     }
-    caller_retries = {"input": _header_input(CALLER_RETRIES_HEADER), "value_match": {"exact": "1"}}
+    caller_retries = {"input": header_input(CALLER_RETRIES_HEADER), "value_match": {"exact": "1"}}
     exceptions = [{"not_matcher": {"single_predicate": methods}}, {"single_predicate": caller_retries}]
-    return _with_skip_matcher({"or_matcher": {"predicate": exceptions}}, edit)
+    return skipped_if({"or_matcher": {"predicate": exceptions}}, edit)
 
 
 def report_failures() -> Json:
     """The HTTP filter with which a sidecar tells the caller that its application has not responded.
 
-    The caller then retries as it would without the sidecar. Only responses of the application have a service time.
+    The caller then retries as it would without the sidecar, or shows its error page.
+    Only responses of the application have a service time.
     A reason that the application has forwarded is replaced at any status, or the caller would repeat an executed request.
     """
-
-    def has_header(name: str, pattern: str) -> Json:
-        header = extension(name, "envoy.type.matcher.v3.HttpResponseHeaderMatchInput", header_name=name)
-        return {
-            "single_predicate": {"input": header, "value_match": {"safe_regex": {"google_re2": {}, "regex": pattern}}}
-        }
-
     reason = {"append": header_option("x-meshd-reason", "%RESPONSE_FLAGS%", "OVERWRITE_IF_EXISTS_OR_ADD")}
     edit = extension("meshd.reason", HEADER_MUTATION, mutations={"response_mutations": [reason]})
-    others = [{"not_matcher": has_header(":status", "503")}, has_header("x-envoy-upstream-service-time", ".+")]
-    ordinary = [{"or_matcher": {"predicate": others}}, {"not_matcher": has_header("x-meshd-reason", ".*U[CFR].*")}]
-    return _with_skip_matcher({"and_matcher": {"predicate": ordinary}}, edit)
+    others = [
+        {"not_matcher": has_response_header(":status", "429|50[234]")},
+        has_response_header("x-envoy-upstream-service-time", ".+"),
+    ]
+    ordinary = [
+        {"or_matcher": {"predicate": others}},
+        {"not_matcher": has_response_header("x-meshd-reason", ".*U[CFR].*")},
+    ]
+    return skipped_if({"and_matcher": {"predicate": ordinary}}, edit)
+
+
+def hide_reasons() -> Json:
+    """The HTTP filter with which a gateway gives its clients only the flags of another proxy's explanation."""
+    flags = r"%CEL(re.extract(response.headers['x-meshd-reason'], '^([A-Z,-]*)', r'\1'))%"
+    mutation = {"append": header_option("x-meshd-reason", flags) | {"keep_empty_value": True}}
+    edit = extension("meshd.reason", HEADER_MUTATION, mutations={"response_mutations": [mutation]})
+    return skipped_if({"not_matcher": has_response_header("x-meshd-reason", r"\C*;\C*")}, edit)
 
 
 def add_websocket_key() -> Json:
@@ -186,9 +186,9 @@ def add_websocket_key() -> Json:
     The key can be constant, because no client checks its answer.
     """
     key = {"append": header_option("sec-websocket-key", "bWVzaGQgd2l0aCBFbnZveQ==", "ADD_IF_ABSENT")}
-    upgrade = {"input": _header_input("upgrade"), "value_match": {"exact": "websocket"}}
+    upgrade = {"input": header_input("upgrade"), "value_match": {"exact": "websocket"}}
     edit = request_mutation_filter("meshd.websocket", [key])
-    return _with_skip_matcher({"not_matcher": {"single_predicate": upgrade}}, edit)
+    return skipped_if({"not_matcher": {"single_predicate": upgrade}}, edit)
 
 
 def private_connections() -> Json:
@@ -206,11 +206,11 @@ def private_connections() -> Json:
     # Envoy joins repeated headers with commas. Unlike a dot, \C also matches bytes that are not UTF-8.
     credentials = {"safe_regex": {"google_re2": {}, "regex": rf"(?i)(\C*,)?({LOGIN_SCHEMES})\C*"}}
     logins = [
-        {"single_predicate": {"input": _header_input(name), "value_match": credentials}}
+        {"single_predicate": {"input": header_input(name), "value_match": credentials}}
         for name in ("authorization", "proxy-authorization")
     ]
     state = extension("meshd.login", HTTP_FILTER_STATE, on_request_headers=[entry])
-    return _with_skip_matcher({"not_matcher": {"or_matcher": {"predicate": logins}}}, state)
+    return skipped_if({"not_matcher": {"or_matcher": {"predicate": logins}}}, state)
 
 
 KIND: Final = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"
@@ -262,11 +262,27 @@ def _early_mutations(manager: HttpManager, chain: FilterChainContext) -> list[Js
         mutations.append(_remove_client_port(manager.trusted_hops - 1))
     elif not manager.use_remote_address and chain.direction is not Direction.OUTBOUND:
         mutations.append(_remove_client_port(manager.trusted_hops))
-    if chain.direction is Direction.OUTBOUND:
-        mutations.append(save_application_headers())
-    elif chain.direction is Direction.INBOUND and chain.identifies_callers:
+    if chain.direction in KEPT_HEADERS:
+        mutations.append(save_application_headers(chain.direction))
+    if chain.direction is Direction.INBOUND and chain.identifies_callers:
         mutations.append(_early_mutation([{"append": header_option(CALLER_HEADER, "%DOWNSTREAM_PEER_URI_SAN%")}]))
     return mutations
+
+
+def follow_trusted_hops(settings: Json) -> None:
+    """Keep the headers of the trusted proxies that a patch has given to a gateway's connection manager."""
+    hops, mutations = settings.get("xff_num_trusted_hops"), settings.get("early_header_mutation_extensions")
+    at_edge = HttpManager("", use_remote_address=True)
+    if (
+        isinstance(hops, int)
+        and hops > 0
+        and isinstance(mutations, list)
+        and mutations[:1] == [remove_untrusted_headers(at_edge)]
+    ):
+        mutations[:1] = [
+            remove_untrusted_headers(attrs.evolve(at_edge, trusted_hops=hops)),
+            _remove_client_port(hops - 1),
+        ]
 
 
 _IGNORED_UPGRADES: Final = [{"prefix": name, "ignore_case": True} for name in ("tls/", "http/", "h2c")]
@@ -280,17 +296,19 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
     tables = _tables(manager, context)
     opens_tunnels = manager.route_by_port and context.limits.connect
     upgrades = [*manager.upgrades, *(["CONNECT"] if opens_tunnels else [])]
-    outbound = chain.direction is Direction.OUTBOUND
     settings: Json = {
         "stat_prefix": chain.name,
         "rds": {"config_source": context.sockets.source("rds", routes), "route_config_name": routes},
         "http_filters": [
-            *([restore_application_headers()] if outbound else []),
+            *([restore_application_headers(chain.direction)] if chain.direction in KEPT_HEADERS else []),
             *http_filters(manager.filters, tables, context.report, origin=chain.origin),
             *([] if chain.direction is Direction.INBOUND else route_authorizer_filters()),
             *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
             *session_filters(tables),
             private_connections(),
+            CORRECTIONS,
+            *([hide_reasons()] if chain.direction is Direction.GATEWAY else []),
+            *remote_error_filters(manager.filters),
             *([tunnel_filter()] if opens_tunnels else []),
             *([add_websocket_key()] if chain.direction is Direction.GATEWAY and "websocket" in upgrades else []),
             *([report_failures()] if chain.direction is Direction.INBOUND else []),

@@ -228,7 +228,9 @@ def tcp_filters(
     first = context.clusters.get(tcp.clusters[0][0])
     idle = tcp.idle_timeout
     if first is not None:
-        idle = idle or first.limits.tcp_idle_timeout
+        # As in ``proxy/``, only a gateway has a default.
+        if first.limits.has_tcp_idle_timeout or chain_context.direction is Direction.GATEWAY:
+            idle = idle or first.limits.tcp_idle_timeout
         if first.limits.max_connection_duration:
             settings["max_downstream_connection_duration"] = duration(first.limits.max_connection_duration)
         if first.hashing is not None and first.hashing.source:

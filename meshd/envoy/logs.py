@@ -6,18 +6,21 @@ operators for these.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Final
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
 
 import attrs
 
-from meshd.envoy.differences import Difference, ReportDifference
+from meshd.envoy.cel import STRING_FUNCTIONS, missing_attribute
+from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.envoy.formats import formatters, log_format
 from meshd.envoy.grpc import grpc_service
 from meshd.envoy.unsupported import check_log
 from meshd.envoy.values import Json, extension, non_empty
+from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import LogCollector, LogForm, LogTarget, Telemetry
+from meshd.telemetry.collectors.logs import sender_attributes
 from meshd.telemetry.logs.formatter import json_shape
 
 KINDS: Final = "envoy.extensions.access_loggers"
@@ -57,7 +60,7 @@ def access_loggers(telemetry: Telemetry, defaults: LogOutput, report: ReportDiff
 def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogOutput, report: ReportDifference) -> Iterator[Json]:
     check_log(target, report)
     if target.collector is not None:
-        result = _collector_logger(target.collector, target.layout, report)
+        result = _collector_logger(target.collector, target.layout or defaults.text_format, telemetry.node, report)
     else:
         path = target.path or defaults.path
         if not path:
@@ -72,26 +75,42 @@ def _logger(target: LogTarget, telemetry: Telemetry, defaults: LogOutput, report
             result = extension(
                 "envoy.access_loggers.file", f"{KINDS}.file.v3.FileAccessLog", path=path, log_format=form
             )
+    if attribute := missing_attribute(target.condition):
+        problem = f"Envoy has no attribute {attribute}, so the access log filter of a Telemetry cannot match it"
+        report(Difference(problem, f"use another attribute, or {WITHOUT_ENVOY}"))
     if target.condition:
         kind = f"{KINDS}.filters.cel.v3.ExpressionFilter"
-        condition = extension("envoy.access_loggers.extension_filters.cel", kind, expression=target.condition)
+        condition = extension(
+            "envoy.access_loggers.extension_filters.cel", kind, expression=target.condition, cel_config=STRING_FUNCTIONS
+        )
         result["filter"] = {"extension_filter": condition}
     yield result
 
 
 def _format(encoding: str, layout: str, defaults: LogOutput, report: ReportDifference) -> Json:
     """A ``SubstitutionFormatString``."""
-    layout = log_format(layout, report)
     result: Json
     if encoding == "JSON":
-        result = {"json_format": json_shape(layout) if layout else dict(defaults.json_format)}
+        result = {"json_format": _json_format(json_shape(layout), report) if layout else dict(defaults.json_format)}
     else:
-        text = layout or defaults.text_format
+        text = log_format(layout, report) or defaults.text_format
         result = {"text_format_source": {"inline_string": text if text.endswith("\n") else f"{text}\n"}}
     return result | non_empty(formatters=formatters(layout))
 
 
-def _collector_logger(collector: LogCollector, layout: str, report: ReportDifference) -> Json:
+def _json_format(shape: Any, report: ReportDifference) -> Any:
+    if isinstance(shape, dict):
+        return {name: _json_format(value, report) for name, value in shape.items()}
+    if isinstance(shape, list):
+        return [_json_format(value, report) for value in shape]
+    return log_format(shape, report) if isinstance(shape, str) else shape
+
+
+def _key_values(pairs: Iterable[tuple[str, str]]) -> Json:
+    return {"values": [{"key": name, "value": {"string_value": value}} for name, value in pairs]}
+
+
+def _collector_logger(collector: LogCollector, layout: str, node: Peer, report: ReportDifference) -> Json:
     service = grpc_service(collector.cluster, collector.host, COLLECTOR_TIMEOUT)
     common = {"log_name": collector.log_name, "grpc_service": service, "transport_api_version": "V3"}
     if collector.form is LogForm.OTLP:
@@ -100,8 +119,13 @@ def _collector_logger(collector: LogCollector, layout: str, report: ReportDiffer
             log_format(layout, report),
             [(name, log_format(value, report)) for name, value in collector.labels],
         )
-        attributes = [{"key": name, "value": {"string_value": value}} for name, value in labels]
-        settings: Json = {"common_config": common, "attributes": {"values": attributes}}
+        settings: Json = {
+            "grpc_service": service,
+            "log_name": collector.log_name,
+            "attributes": _key_values(labels),
+            "resource_attributes": _key_values(sender_attributes(collector, node).items()),
+            "disable_builtin_labels": True,
+        }
         settings |= non_empty(
             formatters=formatters(body, *(value for _, value in labels)), body=non_empty(string_value=body)
         )

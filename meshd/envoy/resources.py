@@ -21,7 +21,9 @@ from meshd.envoy.listeners import address, addressed_listeners, listener
 from meshd.envoy.networks import gateway_cluster, network_listener
 from meshd.envoy.references import secret_references
 from meshd.envoy.routes.tables import Routing, routing
+from meshd.envoy.routes.tunnels import own_port_cluster
 from meshd.envoy.stats import add_endpoint_identities
+from meshd.envoy.unsupported import check_server_names
 from meshd.envoy.values import Json, typed
 from meshd.envoy.withdrawals import with_refusals
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
@@ -126,7 +128,11 @@ class Translator:
         dns_caches: dict[str, Json] = {}
         secrets: set[str] = set()
         self._update_networks(snapshot)
-        for each, group in (*all_clusters(snapshot), *map(gateway_cluster, self._networks)):
+        for each, group in (
+            *all_clusters(snapshot),
+            *map(gateway_cluster, self._networks),
+            *_own_ports(snapshot, addresses),
+        ):
             translated = self._cluster(each, group, context)
             clusters[each.name] = translated.body
             secrets |= translated.secrets
@@ -137,6 +143,7 @@ class Translator:
             if group is not None and uses_eds(each, group):
                 others["endpoints", each.name] = self._endpoints(each, group)
         context = attrs.evolve(context, caches=dns_caches)
+        check_server_names(snapshot.route_tables, context.clusters, context.report)
         listeners = [listener(each, *addresses.get(each.name, ("", 0)), context) for each in snapshot.listeners]
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
             additional = {"additional_addresses": [{"address": address(*addresses[VIRTUAL_OUTBOUND_IPV6], ipv6=True)}]}
@@ -221,6 +228,13 @@ def all_clusters(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup | 
     filters += (each for host in hosts for route in host.routes for each in route.filters)
     logs = snapshot.telemetry.access_logs
     yield from extra_clusters(filters, clusters, groups, () if logs is None else (*logs.client, *logs.server))
+
+
+def _own_ports(snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]]) -> Iterator[tuple[Cluster, EndpointGroup]]:
+    """The clusters that lead back to the explicit proxies."""
+    for spec in snapshot.listeners:
+        if spec.name in addresses and any(chain.http and chain.http.route_by_port for chain in spec.every_chain):
+            yield own_port_cluster(*addresses[spec.name])
 
 
 def _chains_by_table(snapshot: Snapshot) -> dict[str, list[FilterChain]]:

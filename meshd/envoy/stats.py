@@ -10,12 +10,18 @@ although Istio's metrics have many labels.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from typing import Final
+from zlib import crc32
 
+from meshd.envoy.cel import attributes_of, missing_attribute, needs_string_functions
+from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.endpoints import address_text
 from meshd.envoy.values import Json, extension
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Measures
+from meshd.telemetry.metrics.overrides import MAX_LABEL_LENGTH
 
 COUNTER: Final = "envoy.access_loggers.stats"
 PREFIX: Final = "meshd"
@@ -43,36 +49,79 @@ TAGS: Final = {
 }
 
 
-def request_logger(direction: Direction) -> Json:
-    """Counts completed requests."""
-    side = SIDES[direction]
+_SERIES_ATTRIBUTES: Final = (
+    *("filter_state", "upstream_peer", "downstream_peer", "node", "xds.node", "cluster_name", "xds.cluster_name"),
+    *("listener_direction", "xds.listener_direction", "response.code", "response.grpc_status"),
+)
+"""The attributes that follow from ``TAGS``. The process beside Envoy evaluates the labels that need no others."""
+MAX_LABELLED_SERIES: Final = 10_000
+"""Counters, and histograms, if a Telemetry adds tags whose values clients may choose. Envoy drops further ones."""
+
+
+@lru_cache(maxsize=256)
+def follows_from_tags(expression: str) -> bool:
+    """Whether the value of a label is the same for all requests with the same ``TAGS``."""
+    prefixes = tuple(f"{name}." for name in _SERIES_ATTRIBUTES)
+    return all(f"{name}.".startswith(prefixes) for name in attributes_of(expression))
+
+
+def expression_tag(expression: str) -> str:
+    """The name of the tag that has the value of an expression."""
+    return f"cel_{crc32(expression.encode()):08x}"
+
+
+def expression_tags(measures: Measures, report: ReportDifference) -> dict[str, str]:
+    """The further tags for the labels of a Telemetry, with their formats."""
+    tags = {}
+    labels = (label for change in measures.changes if not change.disabled for label in change.tags)
+    for label in labels:
+        expression = label.value
+        if follows_from_tags(expression):
+            continue
+        # This logger has no ``cel_config``, and a format cannot contain "%".
+        if missing_attribute(expression) or needs_string_functions(expression) or "%" in expression:
+            problem = f"Envoy cannot compute the metric label {label.name} of a Telemetry, so its value is unknown"
+            report(Difference(problem, "do not combine attributes of the request with peers, string(), + or %"))
+        else:
+            one_line = expression.replace("\n", " ")
+            tags[expression_tag(expression)] = f"%CEL({one_line}):{MAX_LABEL_LENGTH}%"
+    return tags
+
+
+def request_logger(direction: Direction, expressions: Mapping[str, str]) -> Json:
+    """Counts completed requests. ``expressions`` are the ``expression_tags``."""
+    tags = {"side": SIDES[direction], **TAGS, **expressions}
     histograms = [
-        {"stat": _stat(REQUEST_DURATION, side), "unit": "Milliseconds", "value_format": "%DURATION%"},
-        {"stat": _stat(REQUEST_BYTES, side), "unit": "Bytes", "value_format": "%BYTES_RECEIVED%"},
-        {"stat": _stat(RESPONSE_BYTES, side), "unit": "Bytes", "value_format": "%BYTES_SENT%"},
+        {"stat": _stat(REQUEST_DURATION, tags), "unit": "Milliseconds", "value_format": "%DURATION%"},
+        {"stat": _stat(REQUEST_BYTES, tags), "unit": "Bytes", "value_format": "%BYTES_RECEIVED%"},
+        {"stat": _stat(RESPONSE_BYTES, tags), "unit": "Bytes", "value_format": "%BYTES_SENT%"},
     ]
-    return _logger(counters=[_counter(REQUESTS, side)], histograms=histograms)
+    return _logger(expressions, counters=[_counter(REQUESTS, tags)], histograms=histograms)
 
 
-def connection_logger(direction: Direction) -> Json:
+def connection_logger(direction: Direction, expressions: Mapping[str, str]) -> Json:
     """Counts opaque connections that have ended."""
-    side = SIDES[direction]
-    received = _counter(BYTES_RECEIVED, side, "%BYTES_RECEIVED%")
-    return _logger(counters=[_counter(CONNECTIONS, side), received, _counter(BYTES_SENT, side, "%BYTES_SENT%")])
+    tags = {"side": SIDES[direction], **TAGS, **expressions}
+    received = _counter(BYTES_RECEIVED, tags, "%BYTES_RECEIVED%")
+    return _logger(
+        expressions, counters=[_counter(CONNECTIONS, tags), received, _counter(BYTES_SENT, tags, "%BYTES_SENT%")]
+    )
 
 
-def _logger(**statistics: list[Json]) -> Json:
+def _logger(expressions: Mapping[str, str], **statistics: list[Json]) -> Json:
     kind = "envoy.extensions.access_loggers.stats.v3.Config"
-    return extension(COUNTER, kind, stats_scope={"prefix": PREFIX}, **statistics)
+    scope: Json = {"prefix": PREFIX}
+    if expressions:
+        scope |= {"max_counters": MAX_LABELLED_SERIES, "max_histograms": MAX_LABELLED_SERIES}
+    return extension(COUNTER, kind, stats_scope=scope, **statistics)
 
 
-def _counter(name: str, side: str, value: str = "") -> Json:
-    return {"stat": _stat(name, side), **({"value_format": value} if value else {"value_fixed": 1})}
+def _counter(name: str, tags: Mapping[str, str], value: str = "") -> Json:
+    return {"stat": _stat(name, tags), **({"value_format": value} if value else {"value_fixed": 1})}
 
 
-def _stat(name: str, side: str) -> Json:
-    tags = [{"name": tag, "value_format": value} for tag, value in TAGS.items()]
-    return {"name": name, "tags": [{"name": "side", "value_format": side}, *tags]}
+def _stat(name: str, tags: Mapping[str, str]) -> Json:
+    return {"name": name, "tags": [{"name": tag, "value_format": value} for tag, value in tags.items()]}
 
 
 def add_endpoint_identities(assignment: Json, group: EndpointGroup, name_of: Callable[[Endpoint], str]) -> Json:

@@ -41,7 +41,7 @@ from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
-from meshd.protocol.snapshot.names import TCP_OFFER
+from meshd.protocol.snapshot.names import CIPHER_SUITES, TCP_OFFER
 from meshd.protocol.snapshot.root import (
     FILE_CERTIFICATE,
     Snapshot,
@@ -419,14 +419,22 @@ def _wildcard_matchers(service: str) -> Json:
     return {"match_typed_subject_alt_names": [{"san_type": "DNS", "matcher": {"suffix": service.removeprefix("*")}}]}
 
 
+def _cipher_suites(configured: Sequence[str]) -> list[str]:
+    """Envoy rejects a list with a suite of TLS 1.3, or with an unknown one, about which the validation has warned."""
+    suites = [suite for suite in configured if not suite.startswith("TLS_")]
+    if CIPHER_SUITES.isdisjoint(suites):
+        # An empty list would allow the default suites.
+        return suites
+    return [suite for suite in suites if suite in CIPHER_SUITES or suite == "ALL" or not suite[:1].isalnum()]
+
+
 def _common_tls_context(
     minimum: str, maximum: str, ciphers: Sequence[str], alpn: Sequence[str], curves: Sequence[str] = ()
 ) -> Json:
     versions = non_empty(
         tls_minimum_protocol_version=minimum or "TLSv1_2",
         tls_maximum_protocol_version=maximum or "TLSv1_3",
-        # The cipher suites of TLS 1.3 are fixed, and Envoy rejects a list that contains them.
-        cipher_suites=[each for each in ciphers if not each.startswith("TLS_")],
+        cipher_suites=_cipher_suites(ciphers),
         ecdh_curves=list(curves),
     )
     return non_empty(tls_params=versions, alpn_protocols=list(alpn))

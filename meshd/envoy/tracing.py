@@ -58,7 +58,8 @@ def _provider(
     headers = {header: value for header, value in (*collector.headers, *from_environment) if value}
     if collector.form is Form.ZIPKIN:
         if spec.service or spec.naming is not Naming.APP_AND_NAMESPACE:
-            report(Difference("Envoy does not support a tracingServiceName for Zipkin other than APP_AND_NAMESPACE"))
+            problem = "for Zipkin, Envoy always names a service by its label app and its namespace"
+            report(Difference(problem, "remove tracingServiceName, or use an opentelemetry provider"))
         both = spec.propagation is Propagation.B3_AND_W3C
         return extension(
             "envoy.tracers.zipkin",
@@ -73,11 +74,9 @@ def _provider(
     if collector.form is Form.OTLP_GRPC:
         service = grpc_service(collector.cluster, collector.host, collector.timeout or TIMEOUT)
         if any("%" in value for value in headers.values()):
-            report(
-                Difference(
-                    "Envoy does not support % in the headers for a trace collector with gRPC: use OTLP over HTTP"
-                )
-            )
+            # Envoy parses the value as a format, but sends it unchanged, so no escape works.
+            problem = f"Envoy sends no spans to the provider {spec.provider}, because a gRPC header contains %"
+            report(Difference(problem, "use OTLP over HTTP"))
         service["initial_metadata"] = [{"key": key, "value": value} for key, value in headers.items()]
         settings["grpc_service"] = service
     else:
@@ -111,7 +110,7 @@ def _tags(spec: Tracing, report: ReportDifference, node: Peer, node_id: str) -> 
             try:
                 yield _tag(each)
             except ConfigError as error:
-                report(Difference(f"Envoy does not support the trace tag {each.name}: {error}"))
+                report(Difference(f"Envoy's spans lack the tag {each.name}: {error}", ""))
 
 
 def _tag(tag: Tag) -> Json:

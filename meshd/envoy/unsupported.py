@@ -8,15 +8,19 @@ instead, but it may start with the saved configuration of an earlier run without
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
+from meshd.envoy.routes.actions import IDEMPOTENT
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import ExternalAuthorization, TokenRule
 from meshd.protocol.snapshot.listener import HttpManager, Listener
+from meshd.protocol.snapshot.matches import MatchKind
+from meshd.protocol.snapshot.names import CANARY_SUBSET, without_rollout
 from meshd.protocol.snapshot.root import LogTarget
-from meshd.protocol.snapshot.route import Forward, Route
+from meshd.protocol.snapshot.route import RESET_CONDITIONS, Forward, Route, RouteTable
 
 _PATCHES: Final = Difference(
     "Envoy ignores settings of EnvoyFilters in a configuration that was compiled for a proxy without Envoy",
@@ -98,12 +102,72 @@ def check_cluster(cluster: Cluster, report: ReportDifference) -> None:
     """Report the fields of a cluster."""
     if cluster.proxy_header_in_mtls or cluster.max_response_head:
         report(_NGINX)
+    resource = f"cluster {cluster.name}"
+    if cluster.original_source:
+        # The filter `original_src` needs the capability NET_ADMIN.
+        problem = "Envoy ignores the interception mode TPROXY, so the application sees all callers as 127.0.0.6"
+        report(Difference(problem, f"use the mode REDIRECT, or {WITHOUT_ENVOY}"))
+    if cluster.utilization is not None and cluster.headless:
+        problem = "Envoy ignores backendUtilization for a headless service"
+        report(Difference(problem, f"remove backendUtilization, or {WITHOUT_ENVOY}", resource))
+    if cluster.subset == CANARY_SUBSET:
+        problem = (
+            "Envoy reports only totals to a Rollout, which then misses failing routes, retries and hanging requests"
+        )
+        report(Difference(problem, resource=f"cluster {without_rollout(cluster.name)}"))
+    if cluster.zones is not None and cluster.outlier_detection is not None:
+        problem = "Envoy counts ejected endpoints when it divides requests among zones"
+        report(Difference(problem, "use localityLbSetting instead of zoneAwareLbSetting", resource))
+
+
+def check_server_names(tables: Iterable[RouteTable], clusters: Mapping[str, Cluster], report: ReportDifference) -> None:
+    """Report routes that send another host to a TLS server. meshd accepts a certificate for either name."""
+    verified = {name: cluster.service for name, cluster in clusters.items() if _verifies_request_host(cluster)}
+    if not verified:
+        return
+    routes = ((host, route) for table in tables for host in table.virtual_hosts for route in host.routes)
+    for host, route in routes:
+        if not isinstance(route.action, Forward):
+            continue
+        for destination in route.action.clusters:
+            service = verified.get(destination.cluster)
+            new_host = route.action.rewrite.host or destination.host_rewrite
+            sent_hosts = (new_host.partition(":")[0],) if new_host else host.domains
+            if service and service not in sent_hosts:
+                problem = f"Envoy refuses a certificate for {service}, unless it also has the host of the request"
+                hint = "set sni or subjectAltNames in the DestinationRule, or rewrite the authority"
+                report(Difference(problem, hint, route.origin.resource))
+
+
+def _verifies_request_host(cluster: Cluster) -> bool:
+    if cluster.tls is None or not cluster.named_by_calls or cluster.service.startswith("*"):
+        return False
+    return not (cluster.tls.subject_alt_names or cluster.tls.insecure_skip_verify)
+
+
+def check_retries(route: Route, report: ReportDifference) -> None:
+    """Report the retries that ``retry_after_reset`` adds against the settings of a VirtualService."""
+    if not isinstance(route.action, Forward) or not route.origin.resource.startswith("VirtualService "):
+        return
+    method, retry = route.match.method, route.action.retry
+    if method is not None and method.kind is MatchKind.EXACT and method.value not in IDEMPOTENT:
+        return
+    if retry is None or not retry.attempts:
+        problem = "even without retries, Envoy repeats an idempotent request once if its connection fails"
+        report(Difference(problem, f"allow one retry, or {WITHOUT_ENVOY}", route.origin.resource))
+    elif RESET_CONDITIONS.isdisjoint(retry.on) and (retry.per_try_timeout or "connect-failure" not in retry.on):
+        cause = "perTryTimeout" if retry.per_try_timeout else "a failed connection"
+        problem = f"Envoy also retries an idempotent request after {cause}, although retryOn does not include this"
+        report(Difference(problem, f"add reset to retryOn, or {WITHOUT_ENVOY}", route.origin.resource))
 
 
 def check_log(target: LogTarget, report: ReportDifference) -> None:
     """Report the fields of an access log."""
     if target.chains:
         report(_PATCHES)
+    if target.collector is not None and target.collector.states:
+        problem = f"Envoy's entries for the log provider {target.collector.provider} lack the workloads of the peers"
+        report(Difference(problem, f"use envoyOtelAls, or {WITHOUT_ENVOY}"))
     if target.collector is not None and target.collector.own_ports:
         report(
             Difference(

@@ -19,12 +19,6 @@ from meshd.request.exchange import Exchange, Next, Reply, Response
 
 _MILLION = 1_000_000
 
-_HTTP_STATUS = (200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401)
-"""The HTTP status for each gRPC status, for clients that do not use gRPC.
-
-Envoy sends the status 200 to these clients, which would be a success for them.
-"""
-
 
 def sampler(percent: Percent, rng: Randomness) -> Callable[[], bool]:
     """A function that decides at random. For 0 % and 100 %, it needs no random numbers."""
@@ -65,8 +59,7 @@ class Abort:
 
     def __init__(self, abort: FaultAbort, rng: Randomness) -> None:
         self._grpc_status = abort.grpc_status
-        by_grpc = _HTTP_STATUS[abort.grpc_status] if 0 <= abort.grpc_status < len(_HTTP_STATUS) else 500
-        status = abort.http_status if abort.http_status >= 0 else by_grpc
+        status = abort.status_for_http
         self._reset = abort.http2_error
         self._status = 0 if self._reset >= 0 else status
         self._is_sampled = sampler(abort.percent, rng)

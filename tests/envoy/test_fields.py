@@ -82,8 +82,8 @@ WITHOUT_CONTENT = ("MetadataMatch", "MixerReports")
 IGNORED = {
     "The process beside Envoy uses it.": """
         Snapshot.probe Snapshot.concurrency Snapshot.process Snapshot.secrets Snapshot.packs
-        Cluster.service_name Cluster.service_namespace Cluster.tcp_refusal Cluster.addresses Endpoint.peer
-        ChallengeResponses.responses Snapshot.trust_domain
+        Cluster.service_name Cluster.service_namespace Cluster.tcp_refusal Cluster.addresses Endpoint.peer Measures.changes
+        Snapshot.trust_domain
     """,
     "It moves the listeners of services, which robustness/right_service checks.": "Listener.kept_addresses",
     "No proxy gets it: it reports a gap of older ones.": "Listener.needs_aliases Listener.needs_first_line",
@@ -99,9 +99,8 @@ IGNORED = {
     """,
     "Envoy has the same information from another field, or finds it itself.": """
         Cluster.subset Cluster.version VirtualHost.service ExternalAuthorization.identity LogCollector.node Tracing.client
-        ConnectionLimits.names_default_idle_timeout HttpManager.any_upgrade Peer.principal
+        HttpManager.any_upgrade Peer.principal
     """,
-    "Envoy cannot change its metrics, and each such setting is reported.": "Measures.changes",
     "Only the metrics of meshd's own proxy have this name of the service.": "ServedPort.name ServedPort.namespace",
     "It is the name of its origin in messages.": "HeaderRule.resource HeaderRule.rule EnvoyPatch.path EnvoyPatch.resource",
     "Envoy refuses each upgrade that is not allowed.": "HttpManager.disabled_upgrades",

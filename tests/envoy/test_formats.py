@@ -21,7 +21,7 @@ HOST = "%METADATA(VIRTUAL_HOST:meshd:name)%"
 @pytest.mark.parametrize(
     ("text", "translated"),
     [
-        ("%UPSTREAM_CLUSTER:5% %VIRTUAL_HOST_NAME%", f"%UPSTREAM_CLUSTER_RAW:5% {HOST}"),
+        ("%UPSTREAM_CLUSTER% %VIRTUAL_HOST_NAME%", f"%UPSTREAM_CLUSTER_RAW% {HOST}"),
         ("%REQ_WITHOUT_QUERY(:PATH):4%", "%PATH(NQ:PATH):4%"),
         ("%%UPSTREAM_CLUSTER%% %PROTOCOL%", "%%UPSTREAM_CLUSTER%% %PROTOCOL%"),
     ],
@@ -37,13 +37,21 @@ def test_the_query_of_another_header_is_refused() -> None:
 
 def test_logs() -> None:
     left = []
-    made = log_format('{"a": "%MESHD_REASON:9%", "b": "%REQ_WITHOUT_QUERY(referer)% %VIRTUAL_HOST_NAME%"}', left.append)
-    assert made == f'{{"a": "%RESPONSE_CODE_DETAILS:9%", "b": "%REQ_WITHOUT_QUERY(referer)% {HOST}"}}'
+    made = log_format('{"a": "%MESHD_REASON%", "b": "%REQ_WITHOUT_QUERY(referer)% %VIRTUAL_HOST_NAME%"}', left.append)
+    assert made == f'{{"a": "%RESPONSE_CODE_DETAILS%", "b": "%REQ_WITHOUT_QUERY(referer)% {HOST}"}}'
     assert ["%MESHD_REASON%" in difference.problem for difference in left] == [True]
     assert [each["name"] for each in formatters(made, "%CEL(request.path)%")] == [
         "envoy.formatter.req_without_query",
         "envoy.formatter.cel",
     ]
+
+
+def test_a_value_that_envoy_cannot_shorten_is_not_written_whole() -> None:
+    reported = []
+    assert log_format("%DOWNSTREAM_PEER_SUBJECT:5%", reported.append) == "-"
+    assert "cannot shorten" in reported[0].problem
+    with pytest.raises(ConfigError, match="cannot shorten"):
+        value_format("%UPSTREAM_CLUSTER:5%")
 
 
 def test_a_literal_stays_one() -> None:

@@ -22,8 +22,10 @@ from meshd.proxy.http.router import UNPLANNED
 
 
 def test_what_meshd_obeys_is_kept_for_envoy() -> None:
-    aside = [each["append"]["header"] for each in save_application_headers()["typed_config"]["mutations"]]
-    *back, end = restore_application_headers()["typed_config"]["mutations"]["request_mutations"]
+    aside = [
+        each["append"]["header"] for each in save_application_headers(Direction.OUTBOUND)["typed_config"]["mutations"]
+    ]
+    *back, end = restore_application_headers(Direction.OUTBOUND)["typed_config"]["mutations"]["request_mutations"]
     assert {each["key"]: each["value"] for each in aside} == {
         each["append"]["header"]["value"].removeprefix("%REQ(").removesuffix(")%"): f"%REQ({name})%"
         for each, name in zip(back, OVERRIDE_HEADERS, strict=True)
@@ -44,5 +46,5 @@ def test_only_a_sidecar_s_own_application_is_heard(direction: Direction) -> None
         "typed_config"
     ]
     heard = direction is Direction.OUTBOUND
-    assert (save_application_headers() == made["early_header_mutation_extensions"][-1]) is heard
-    assert (restore_application_headers() == made["http_filters"][0]) is heard
+    assert (save_application_headers(Direction.OUTBOUND) == made["early_header_mutation_extensions"][-1]) is heard
+    assert (restore_application_headers(Direction.OUTBOUND) == made["http_filters"][0]) is heard

@@ -9,10 +9,14 @@ from itertools import product
 import attrs
 import pytest
 
-from meshd.envoy.listeners import is_capturing, matched_chains
+from meshd.envoy.context import EnvoySockets, TranslationContext
+from meshd.envoy.filters.admission import Admission
+from meshd.envoy.filters.rbac import ConnectionOrigin
+from meshd.envoy.http import FilterChainContext
+from meshd.envoy.listeners import is_capturing, matched_chains, tcp_filters
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
-from meshd.protocol.snapshot.cluster import Cluster, Discovery
+from meshd.protocol.snapshot.cluster import Cluster, ConnectionLimits, Discovery
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from tests.support.builders.configurations import golden_snapshot
@@ -73,3 +77,16 @@ def test_twins_are_refused_by_name() -> None:
     other = FilterChain("other", FilterChainMatch(server_names=("b.example",)), tcp=tcp)
     with pytest.raises(ConfigError, match=re.escape("one and other both match server name b.example")):
         matched_chains(listener_of(one, other), BOUND, {"a": Cluster("a", Discovery.ENDPOINTS)})
+
+
+@pytest.mark.parametrize(
+    ("direction", "is_configured", "timeout"),
+    [(Direction.OUTBOUND, False, "0s"), (Direction.OUTBOUND, True, "3600s"), (Direction.GATEWAY, False, "3600s")],
+)
+def test_only_a_gateway_closes_idle_tcp_connections_by_default(direction, is_configured, timeout) -> None:
+    cluster = Cluster("c", limits=ConnectionLimits(names_default_idle_timeout=is_configured))
+    context = TranslationContext(EnvoySockets("/run"), print, clusters={"c": cluster})
+    (proxy,) = tcp_filters(
+        TcpProxy.to("c"), FilterChainContext("a", direction, ConnectionOrigin()), context, Admission()
+    )
+    assert proxy["typed_config"]["idle_timeout"] == timeout

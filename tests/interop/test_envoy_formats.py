@@ -53,6 +53,7 @@ def listeners() -> Iterator[Json]:
         pass
 
     values, lines = formats(HEADER_OPERATORS), formats(LOG_OPERATORS)
+    shortened = lines.replace("% ", ":6% ")
     changes = HeaderOperations(set=(("x-a", values),))
     route = Route("r", RouteMatch(), DirectResponse(200), request_headers=changes, response_headers=changes)
     [host] = route_configuration(RouteTable("80", (VirtualHost("v", ("*",), (route,)),)), leave)["virtual_hosts"]
@@ -64,7 +65,10 @@ def listeners() -> Iterator[Json]:
     yield http_listener("policies", [], http_filters=filters, local_reply_config=local_reply_config(policies, leave))
 
     otlp = LogCollector("p", LogForm.OTLP, "l", "c", "c", labels=(("a", lines),))
-    targets = (LogTarget(layout=lines, encoding="TEXT"), LogTarget(layout=json.dumps({"a": lines}), encoding="JSON"))
+    targets = (
+        LogTarget(layout=lines, encoding="TEXT"),
+        LogTarget(layout=json.dumps({"a": lines, "b": shortened}), encoding="JSON"),
+    )
     logs = Telemetry(access_logs=BothAccessLogs(client=(*targets, LogTarget(collector=otlp, layout=lines))))
     yield http_listener("logs", [], access_log=access_loggers(logs, LogOutput("-", "", {}), leave)[Direction.OUTBOUND])
 

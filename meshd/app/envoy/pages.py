@@ -17,19 +17,24 @@ from typing import Final
 import attrs
 
 from meshd.envoy import stats
+from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.resources import EndpointIdentity
+from meshd.envoy.routes.tunnels import OWN_PORT_PREFIX
 from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.errors import MeshdError, ResponseFlag
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.protocol.snapshot.codec import cached_codec
-from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import BothMeasures, Snapshot
 from meshd.proxy.admin.server import STATS, Action, Page, Query, json_page, metrics_page
 from meshd.proxy.engine import Engine
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
-from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics
-from meshd.telemetry.metrics.labels import Callers
+from meshd.telemetry.attributes import FinishedExchange
+from meshd.telemetry.metrics.istio import RequestMetrics, TcpMetrics, tcp_families
+from meshd.telemetry.metrics.labels import REQUEST_LABELS, TCP_LABELS, UNKNOWN, Callers
+from meshd.telemetry.metrics.overrides import Side
 from meshd.telemetry.metrics.prometheus import MILLISECOND_BUCKETS, Registry
 from meshd.telemetry.metrics.transport import transport_family, transports_by
 
@@ -42,13 +47,15 @@ BOUNDS: Final = {
 """The bounds of the buckets of Envoy's histograms."""
 FILTER: Final = f"^{stats.PREFIX}[.]"
 _TAGS: Final = ",".join(f'{tag}="([^"]*)"' for tag in ("side", *stats.TAGS))
+_VALUE: Final = r'(?:[^"\\]|\\.)*'
+_EXPRESSION_TAG: Final = re.compile(rf',(\w+)="({_VALUE})"')
 _LINE: Final = re.compile(
-    rf'envoy_{stats.PREFIX}_([a-z_]+?)(_bucket|_sum|_count)?\{{{_TAGS}(?:,le="([^"]*)")?\}} (\S+)'
+    rf'envoy_{stats.PREFIX}_([a-z_]+?)(_bucket|_sum|_count)?\{{{_TAGS}((?:,cel_\w+="{_VALUE}")*)(?:,le="([^"]*)")?\}} (\S+)'
 )
 _NO_ADDRESS: Final = Address("", 0)
 
 Series = tuple[str, ...]
-"""The values of Envoy's tags."""
+"""The values of Envoy's tags. The last item is the text of all ``stats.expression_tags``."""
 ENVOY_STATS_FILTER = "^([^m]|m[^e]|me[^s])"
 """Envoy's statistics that do not begin with ``stats.PREFIX``."""
 CHUNK_SIZE = 256 * 1024
@@ -102,12 +109,19 @@ class EnvoyMetrics:
         self._requests: RequestMetrics | None = None
         self._connections: TcpMetrics | None = None
         self._callers = Callers(())
+        self._sides: dict[bool, tuple[Side, Side]] = {}
+        """The metrics for requests and for connections, by whether they are inbound."""
 
     def adopt(self, snapshot: Snapshot) -> None:
         """Use this configuration from now on."""
         self._requests = RequestMetrics(self._registry, snapshot.telemetry, snapshot.clusters)
         self._connections = TcpMetrics(self._registry, snapshot.telemetry, snapshot.clusters, snapshot.endpoints)
         self._callers = Callers(snapshot.endpoints)
+        node, measures = snapshot.telemetry.node, snapshot.telemetry.measures or BothMeasures()
+        requests = [(family, REQUEST_LABELS) for family in self._requests.families]
+        connections = [(family, TCP_LABELS) for family in tcp_families(self._registry)]
+        for is_inbound, side in ((False, measures.client), (True, measures.server)):
+            self._sides[is_inbound] = Side(side, requests, node), Side(side, connections, node)
 
     def begin(self) -> None:
         """A new Envoy has started, with all counts at zero."""
@@ -129,31 +143,46 @@ class EnvoyMetrics:
     def _add(self, tags: Series, exchange: Exchange, counted: SeriesCounts) -> None:
         assert self._requests is not None
         assert self._connections is not None
+        if exchange.cluster.startswith(OWN_PORT_PREFIX):
+            # The requests inside of this tunnel are counted.
+            return
         numbers = counted.numbers
+        requests, connections = self._sides[exchange.connection.direction is Direction.INBOUND]
         if stats.CONNECTIONS in numbers:
-            series = self._connections.series(exchange)
-            for counter, name in (
-                (series.opened, stats.CONNECTIONS),
-                (series.closed, stats.CONNECTIONS),
-                (series.received, stats.BYTES_RECEIVED),
-                (series.sent, stats.BYTES_SENT),
-            ):
-                counter.value += numbers.get(name, 0.0)
+            counters = connections.children(
+                self._connections.labels(exchange), _label_values(connections, tags, exchange)
+            )
+            names = (stats.CONNECTIONS, stats.CONNECTIONS, stats.BYTES_RECEIVED, stats.BYTES_SENT)
+            for counter, name in zip(counters, names, strict=True):
+                if counter is not None:
+                    counter.value += numbers.get(name, 0.0)
             return
         labels = self._requests.labels(exchange)
-        total, *histograms = self._requests.families
-        total.labels(*labels).value += numbers.get(stats.REQUESTS, 0.0)  # type: ignore[union-attr]
-        upstream_tls, upstream_protocol = map(_has_value, tags[-2:])
-        for each in transports_by(exchange, is_sent=upstream_protocol, has_upstream_tls=upstream_tls):
-            transport_family(self._registry).labels(*labels, each).value += numbers.get(stats.REQUESTS, 0.0)
-        for family, name in zip(histograms, BOUNDS, strict=True):
-            if name in counted.buckets:
-                family.labels(*labels).add(counted.buckets[name], numbers.get(name, 0.0))  # type: ignore[union-attr]
+        total, *histograms = requests.children(labels, _label_values(requests, tags, exchange))
+        if total is not None:
+            total.value += numbers.get(stats.REQUESTS, 0.0)
+            upstream_tls, upstream_protocol = map(_has_value, tags[-3:-1])
+            for each in transports_by(exchange, is_sent=upstream_protocol, has_upstream_tls=upstream_tls):
+                transport_family(self._registry).labels(*labels, each).value += numbers.get(stats.REQUESTS, 0.0)
+        for histogram, name in zip(histograms, BOUNDS, strict=True):
+            if histogram is not None and name in counted.buckets:
+                histogram.add(counted.buckets[name], numbers.get(name, 0.0))
+
+
+def _label_values(side: Side, series: Series, exchange: Exchange) -> list[str]:
+    """The values of the expressions of a Telemetry."""
+    from_envoy = dict(_EXPRESSION_TAG.findall(series[-1]))
+    values = list(side.values(FinishedExchange(exchange, 0.0, 0.0)))
+    for index, expression in enumerate(side.texts):
+        if not stats.follows_from_tags(expression):
+            escaped = from_envoy.get(stats.expression_tag(expression), "-")
+            values[index] = re.sub(r"\\(.)", r"\1", escaped) if _has_value(escaped) else UNKNOWN
+    return values
 
 
 def _exchange(series: Series, identities: Mapping[str, EndpointIdentity], callers: Callers) -> Exchange:
     """The labels that all requests of a series share."""
-    side, cluster, endpoint, code, flags, grpc, identity, downstream_tls, _, _ = series
+    side, cluster, endpoint, code, flags, grpc, identity, downstream_tls, *_ = series
     principal = identity.removeprefix("spiffe://") if identity.startswith("spiffe://") else ""
     direction = next(each for each, name in stats.SIDES.items() if name == side)
     info = ConnectionInfo(
@@ -171,7 +200,7 @@ def _exchange(series: Series, identities: Mapping[str, EndpointIdentity], caller
         info,
         RequestHead(b"GET", b"/"),
         0.0,
-        cluster=cluster,
+        cluster=cluster.removesuffix(CLUSTER_SUFFIX),
         status=int(code) if code.isdigit() else 0,
         flags=[*_parse_flags(flags)],
         grpc=grpc.isdigit(),

@@ -29,7 +29,7 @@ from meshd.envoy.resources import (
 from meshd.envoy.routes.tables import route_configuration
 from meshd.envoy.runtime.binary import DRAIN_TIME
 from meshd.envoy.sans import AcceptedIdentities, Withdrawal
-from meshd.envoy.stats import connection_logger, request_logger
+from meshd.envoy.stats import connection_logger, expression_tags, request_logger
 from meshd.envoy.tls import accepted_identities, secret, trust_source
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError, IdentityError
@@ -41,7 +41,7 @@ from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.root import FILE_CERTIFICATE, Snapshot, Telemetry
+from meshd.protocol.snapshot.root import FILE_CERTIFICATE, BothMeasures, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
 from meshd.proxy.isolation import Isolation
 from meshd.proxy.limits import ProxyLimits
@@ -200,16 +200,14 @@ class SnapshotTranslator:
     def context(self, snapshot: Snapshot, report: ReportDifference = _ignore) -> TranslationContext:
         """The parameters for the translation of a snapshot."""
         logs = access_loggers(snapshot.telemetry, LogOutput(self.log, TEXT_FORMAT, JSON_FORMAT), report)
-        if snapshot.telemetry.measures is not None:
-            report(Difference("Envoy ignores changes of metric tags by a Telemetry, and single disabled metrics"))
         return TranslationContext(
             sockets=self.sockets,
             report=report,
             tables={each.name: each for each in snapshot.route_tables},
             listeners=snapshot.listeners,
             clusters={each.name: each for each in snapshot.clusters},
-            request_logs=self._with_counters(snapshot.telemetry, logs, request_logger),
-            connection_logs=self._with_counters(snapshot.telemetry, logs, connection_logger),
+            request_logs=self._with_counters(snapshot.telemetry, logs, request_logger, report),
+            connection_logs=self._with_counters(snapshot.telemetry, logs, connection_logger, report),
             limits=self.limits,
             ipv6=_has_ipv6(),
             node=snapshot.telemetry.node,
@@ -219,14 +217,20 @@ class SnapshotTranslator:
         )
 
     def _with_counters(
-        self, telemetry: Telemetry, logs: Mapping[Direction, list[Json]], counter_of: Callable[[Direction], Json]
+        self,
+        telemetry: Telemetry,
+        logs: Mapping[Direction, list[Json]],
+        counter_of: Callable[[Direction, Mapping[str, str]], Json],
+        report: ReportDifference,
     ) -> dict[Direction, list[Json]]:
         """The access loggers of each direction, with the logger that counts for the metrics."""
-        counted = set(Direction) if telemetry.metrics else set()
-        if telemetry.measures is not None:
-            counted -= {Direction.INBOUND} if telemetry.measures.server.disabled else set()
-            counted -= {Direction.OUTBOUND, Direction.GATEWAY} if telemetry.measures.client.disabled else set()
-        return {each: [*logs.get(each, ()), *([counter_of(each)] if each in counted else [])] for each in Direction}
+        sides = telemetry.measures or BothMeasures()
+        loggers = {direction: list(logs.get(direction, ())) for direction in Direction}
+        for direction in Direction:
+            measures = sides.server if direction is Direction.INBOUND else sides.client
+            if telemetry.metrics and not measures.disabled:
+                loggers[direction].append(counter_of(direction, expression_tags(measures, report)))
+        return loggers
 
     def _peers_of(self, identity: Identity | None) -> AcceptedIdentities:
         """The same object as long as its content does not change, because other caches depend on it."""

@@ -14,6 +14,7 @@ from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
 from meshd.config.validation.services import UNIX
 from meshd.config.yaml.document import Document, Path
+from meshd.protocol.snapshot.names import CIPHER_SUITES
 
 SERVER_WITHOUT_CERTIFICATE = "MD0147"
 _OLD_VERSIONS = (TLSProtocol.TLSV1_0, TLSProtocol.TLSV1_1)
@@ -25,26 +26,6 @@ _PASSTHROUGH = (ServerTLSmode.PASSTHROUGH, ServerTLSmode.AUTO_PASSTHROUGH)
 MAX_CERTIFICATES = 2
 """One RSA certificate and one ECDSA certificate."""
 
-CIPHER_SUITES = frozenset(
-    {
-        "ECDHE-ECDSA-AES128-GCM-SHA256",
-        "ECDHE-RSA-AES128-GCM-SHA256",
-        "ECDHE-ECDSA-AES256-GCM-SHA384",
-        "ECDHE-RSA-AES256-GCM-SHA384",
-        "ECDHE-ECDSA-CHACHA20-POLY1305",
-        "ECDHE-RSA-CHACHA20-POLY1305",
-        "ECDHE-ECDSA-AES128-SHA",
-        "ECDHE-RSA-AES128-SHA",
-        "ECDHE-ECDSA-AES256-SHA",
-        "ECDHE-RSA-AES256-SHA",
-        "AES128-GCM-SHA256",
-        "AES256-GCM-SHA384",
-        "AES128-SHA",
-        "AES256-SHA",
-        "DES-CBC3-SHA",
-    }
-)
-"""BoringSSL's names of the supported cipher suites."""
 
 _FILE_DESCRIPTIONS = {
     "serverCertificate": "server certificate",

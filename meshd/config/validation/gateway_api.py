@@ -70,9 +70,9 @@ from meshd.config.model.gateway_api.tls import (
 )
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
-from meshd.config.validation.gateway import CIPHER_SUITES as KNOWN_SUITES
 from meshd.config.validation.gateway_fields import HOST, check_gateway_host, validate_values
 from meshd.config.yaml.document import Document, Path
+from meshd.protocol.snapshot.names import CIPHER_SUITES as KNOWN_SUITES
 
 
 def validate_gateway(document: Document) -> Iterator[Problem]:

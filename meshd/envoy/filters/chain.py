@@ -16,6 +16,7 @@ import attrs
 
 from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters import aliases, ext_authz, headers, jwt, lists, rate_limits, rbac
+from meshd.envoy.filters.challenges import challenge_filter
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.substitutes import resources_of, with_substitutes
 from meshd.envoy.formats import header_mutations, request_mutations
@@ -193,8 +194,7 @@ def _grpc_web(_spec: GrpcWeb, _origin: ConnectionOrigin) -> list[Json]:
 HTTP_WRITERS: Final[Mapping[type, Writer]] = {
     # The connection manager contains it: see ``envoy/tracing.py``.
     Tracing: _no_filters,
-    # With an Envoy, the gateway uses only TLS-ALPN-01, which needs no filter.
-    ChallengeResponses: _no_filters,
+    ChallengeResponses: lambda spec, _origin: [challenge_filter(spec)],
     HeaderPolicies: headers.header_policy_filters,
     ExternalAuthorization: ext_authz.ext_authz_filters,
     TokenRules: lambda spec, _origin: jwt.jwt_authn_http_filters(spec),

@@ -1,68 +1,62 @@
 """Envoy's filters that compress responses, for rules of header policies with ``compression``. Pure.
 
-Envoy needs one filter for each algorithm. It compares content types with complete values, so ``text/*`` becomes a list.
+Envoy needs one filter for each algorithm.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshd.envoy.values import Json, extension
-from meshd.errors import ConfigError
-from meshd.policy.compression.rules import DEFAULT_CONTENT_TYPES
+from meshd.envoy.filters.predicates import has_response_header, skipped_if
+from meshd.envoy.values import Json, extension, regex_matcher
+from meshd.policy.compression.rules import DEFAULT_CONTENT_TYPES, DIGESTS, TEXT_SUFFIXES
 from meshd.protocol.snapshot.filters import Compression, HeaderRule
 
 FILTER: Final = "envoy.filters.http.compressor"
 _COMPRESSOR: Final = "envoy.extensions.filters.http.compressor.v3.Compressor"
 _LIBRARY: Final = "envoy.extensions.compression"
-_TEXT_TYPES: Final = (
-    *("text/html", "text/css", "text/plain", "text/javascript", "text/csv", "text/xml", "text/markdown"),
-    *("text/calendar", "text/event-stream"),
-)
-_STRUCTURED_TYPES: Final = (
-    *("application/atom+xml", "application/geo+json", "application/hal+json", "application/ld+json"),
-    *("application/manifest+json", "application/problem+json", "application/rss+xml", "application/vnd.api+json"),
-    *("application/xhtml+xml", "image/svg+xml"),
-)
+_NOT_GRPC: Final = "([^g]|g[^r]|gr[^p]|grp[^c]).*"
+_PARTIAL_CONTENT: Final = 206
+"""A compressed part would not fit the other parts of a download."""
 
 
 def compressors(rules: Iterable[HeaderRule]) -> list[Json]:
-    """The filters for the last rule with ``compression``, because this rule applies.
-
-    Raises:
-        ConfigError: Envoy cannot compare with a content type.
-    """
-    chosen = [(rule, rule.compression) for rule in rules if rule.compression is not None]
+    """The filters for the last rule with ``compression``, because this rule applies."""
+    chosen = [rule.compression for rule in rules if rule.compression is not None]
     if not chosen:
         return []
-    rule, settings = chosen[-1]
-    types = list(_content_types(settings, rule))
-    names = settings.algorithms or ("zstd", "gzip")
-    return [_compressor(name, settings, types, first=name == names[0]) for name in names]
+    names = chosen[-1].algorithms or ("zstd", "gzip")
+    has_digest = {"or_matcher": {"predicate": [has_response_header(name.decode(), ".*") for name in DIGESTS]}}
+    return [skipped_if(has_digest, _compressor(name, chosen[-1], first=name == names[0])) for name in names]
 
 
-def _content_types(settings: Compression, rule: HeaderRule) -> Iterator[str]:
-    for each in settings.content_types or (*DEFAULT_CONTENT_TYPES, *_STRUCTURED_TYPES):
-        if each == "text/*":
-            yield from _TEXT_TYPES
-        elif each.endswith("/*"):
-            raise ConfigError(
-                f"Envoy cannot compress all types of {each}: write complete names into contentTypes of rule "
-                f"{rule.rule}, or start this proxy without --envoy",
-                origin=rule.resource,
-            )
+def _content_types(settings: Compression) -> Iterator[Json]:
+    """The rules of ``compile_content_types``. gRPC has its own compression."""
+    for name in settings.content_types or DEFAULT_CONTENT_TYPES:
+        if name == "application/*":
+            yield regex_matcher(f"application/{_NOT_GRPC}", ignore_case=True)
+        elif name.endswith("/*"):
+            yield {"prefix": name.removesuffix("*"), "ignore_case": True}
         else:
-            yield each
+            yield {"exact": name, "ignore_case": True}
+    if not settings.content_types:
+        suffixes = "|".join(re.escape(suffix.decode()) for suffix in TEXT_SUFFIXES)
+        yield regex_matcher(f"(application/{_NOT_GRPC}|(image|model|message)/.*)({suffixes})", ignore_case=True)
 
 
-def _compressor(algorithm: str, settings: Compression, types: list[str], *, first: bool) -> Json:
-    # New versions of Envoy recommend ``content_type_matcher``, which older versions do not know.
-    common = {"min_content_length": settings.min_length, "content_type": types}
+def _compressor(algorithm: str, settings: Compression, *, first: bool) -> Json:
+    common = {"min_content_length": settings.min_length, "content_type_matcher": list(_content_types(settings))}
     return extension(
         f"{FILTER}.{algorithm}",
         _COMPRESSOR,
-        response_direction_config={"common_config": common},
+        response_direction_config={
+            "common_config": common,
+            "uncompressible_response_codes": [_PARTIAL_CONTENT],
+            # Otherwise Envoy removes a strong tag, and clients can no longer validate their copy.
+            "weaken_etag_on_compress": True,
+        },
         compressor_library=extension(algorithm, f"{_LIBRARY}.{algorithm}.compressor.v3.{algorithm.capitalize()}"),
         choose_first=first,
     )

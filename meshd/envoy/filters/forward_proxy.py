@@ -1,7 +1,8 @@
 """Requests to hosts that the mesh does not know: Envoy resolves the name itself (dynamic forward proxy). Pure.
 
 A captured connection has an original address. A client that uses an explicit proxy only sends the name of the host.
-For requests of such clients, the cluster for unknown destinations has a copy that resolves names.
+For requests of such clients, the clusters for unknown destinations and for ``resolution: NONE`` have a copy that
+resolves names.
 """
 
 from __future__ import annotations
@@ -23,10 +24,9 @@ LOOPBACK_HOSTS: Final = ("localhost", "127.0.0.1", "[::1]")
 def dynamic_forward_proxy_cluster(cluster: Cluster) -> Cluster | None:
     """The copy of a cluster, for clients that only send a name.
 
-    None: the cluster is not for unknown destinations.
+    None: the cluster does not need the original address.
     """
-    known = cluster.service or cluster.dynamic_dns or cluster.captured_port
-    if cluster.discovery is not Discovery.ORIGINAL_DESTINATION or known:
+    if cluster.discovery is not Discovery.ORIGINAL_DESTINATION or cluster.dynamic_dns or cluster.captured_port:
         return None
     return attrs.evolve(cluster, name=cluster.name + CLUSTER_SUFFIX, dynamic_dns=True)
 
@@ -46,8 +46,9 @@ def called_clusters(tables: Iterable[RouteTable]) -> set[str]:
 def request_filters(clusters: Iterable[str], caches: Mapping[str, Json]) -> Iterator[Json]:
     """The filter that resolves the hosts of requests to these clusters, if they use names."""
     kind = "envoy.extensions.filters.http.dynamic_forward_proxy.v3.FilterConfig"
-    for name in sorted(set(clusters) & set(caches)):
-        yield extension("envoy.filters.http.dynamic_forward_proxy", kind, dns_cache_config=caches[name])
+    by_name = {caches[cluster]["name"]: caches[cluster] for cluster in set(clusters) & set(caches)}
+    for name in sorted(by_name):
+        yield extension("envoy.filters.http.dynamic_forward_proxy", kind, dns_cache_config=by_name[name])
 
 
 def connection_filters(clusters: Iterable[str], ports: Mapping[str, int], caches: Mapping[str, Json]) -> Iterator[Json]:

@@ -13,6 +13,7 @@ from typing import Final
 from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.envoy.filters import rbac
 from meshd.envoy.filters.compressor import compressors
+from meshd.envoy.filters.predicates import skipped_if
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.rbac_matchers import ANY, PERMISSIONS
 from meshd.envoy.formats import header_mutations, request_mutations
@@ -23,7 +24,6 @@ from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, QueryMatch, RouteMatch
 
 _NAME: Final = "header policies"
-_SKIP: Final = extension("skip", "envoy.extensions.filters.common.matcher.action.v3.SkipFilter")
 
 
 def header_policy_filters(spec: HeaderPolicies, origin: ConnectionOrigin) -> list[Json]:
@@ -148,12 +148,6 @@ def _conditions(rule: HeaderRule) -> list[Json]:
 
 
 def _only_if(predicates: Sequence[Json], http_filter: Json) -> Json:
-    if not predicates:
-        return http_filter
-    skips = [{"predicate": {"not_matcher": predicate}, "on_match": {"action": _SKIP}} for predicate in predicates]
-    return extension(
-        http_filter["name"],
-        "envoy.extensions.common.matching.v3.ExtensionWithMatcher",
-        extension_config=http_filter,
-        xds_matcher={"matcher_list": {"matchers": skips}},
-    )
+    for predicate in reversed(predicates):
+        http_filter = skipped_if({"not_matcher": predicate}, http_filter)
+    return http_filter

@@ -11,6 +11,7 @@ from typing import Final
 
 from meshd.envoy.filters.chain import PER_ROUTE_FILTERS
 from meshd.envoy.filters.ext_authz import ROUTE_AUTHORIZER, ROUTE_EDITS
+from meshd.envoy.routes.hosts import CORRECTIONS
 from meshd.envoy.tls import TUNNEL_FILTER
 from meshd.envoy.values import Json
 from meshd.protocol.snapshot.envoy import MANAGER, ROUTER, TCP_PROXY
@@ -21,6 +22,7 @@ HTTP: Final = "envoy.filters.http."
 _MARK: Final = "meshd.placeholder"
 _LOGIN: Final = "meshd.login"
 _WEBSOCKET: Final = "meshd.websocket"
+_REASON: Final = "meshd.reason"
 _RETRY: Final = "again"
 _AFTER_CORS: Final = frozenset(
     {
@@ -93,6 +95,16 @@ def remove_anchors(filters: list[Json]) -> None:
     and that for WebSockets move there too, because another one may add credentials or a key. So do the
     authorizer of routes and the filter for tunnels, because another filter may change the route.
     """
-    last = {ROUTE_EDITS: 1, ROUTE_AUTHORIZER: 2, _WEBSOCKET: 3, _LOGIN: 4, TUNNEL_FILTER: 5, _RETRY: 6, ROUTER: 7}
+    last = {
+        CORRECTIONS["name"]: 1,
+        _REASON: 1,
+        ROUTE_EDITS: 1,
+        ROUTE_AUTHORIZER: 2,
+        _WEBSOCKET: 3,
+        _LOGIN: 4,
+        TUNNEL_FILTER: 5,
+        _RETRY: 6,
+        ROUTER: 7,
+    }
     kept = (each for each in filters if not is_placeholder(each))
     filters[:] = sorted(kept, key=lambda each: last.get(str(each.get("name")), 0))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
+from meshd.envoy.http import follow_trusted_hops
 from meshd.envoy.listeners import HTTP10, SNIFFED
 from meshd.envoy.patches import anchors
 from meshd.envoy.patches.attempt import INSERTIONS, MERGES, PatchAttempt, edit_list, refusal_name, value_of
@@ -105,6 +106,7 @@ def _patch_chain(chain: Json, patches: list[EnvoyPatch], attempt: PatchAttempt) 
             for patch in http:
                 if _network_anchor(patch) not in {"", MANAGER}:
                     attempt.record(patch, f"the filter {_network_anchor(patch)}", found=False)
+            follow_trusted_hops(settings)
             inside = [each for each in http if _network_anchor(each) in {"", MANAGER}]
             _patch_filters(http_filters, inside, lambda patch: patch.listener.http_filter, attempt)
             anchors.remove_anchors(http_filters)

@@ -39,6 +39,8 @@ from meshd.protocol.snapshot.route import (
     WeightedCluster,
 )
 
+IDEMPOTENT: Final = ("GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE")
+"""Methods that are safe to repeat (RFC 9110, section 9.2.2)."""
 NO_TIMEOUT: Final = {"grpc_timeout_header_max": "0s"}
 """The ``max_stream_duration`` of a route on which only the header of a gRPC request sets a timeout."""
 GRPC_TIMEOUT: Final = {"name": "grpc-timeout", "string_match": {"safe_regex": {"regex": "0*[1-9][0-9]*[HMSmun]"}}}

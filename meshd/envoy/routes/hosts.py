@@ -20,6 +20,7 @@ from meshd.envoy.filters.chain import SESSION_FILTER, route_filters, route_sessi
 from meshd.envoy.filters.rbac_matchers import claim_principal
 from meshd.envoy.formats import escape_format, header_edits
 from meshd.envoy.routes.actions import (
+    IDEMPOTENT,
     direct_response,
     forward_action,
     redirect_action,
@@ -28,12 +29,22 @@ from meshd.envoy.routes.actions import (
     split_by_timeout,
     split_header_operations,
 )
-from meshd.envoy.unsupported import check_route
-from meshd.envoy.values import METADATA_NAMESPACE, Json, header_matcher, non_empty, string_matcher
+from meshd.envoy.unsupported import check_retries, check_route
+from meshd.envoy.values import (
+    HEADER_MUTATION,
+    METADATA_NAMESPACE,
+    Json,
+    extension,
+    header_matcher,
+    header_option,
+    non_empty,
+    string_matcher,
+    typed,
+)
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.cluster import Hashing
-from meshd.protocol.snapshot.filters import Cors
+from meshd.protocol.snapshot.filters import Cors, Fault, FilterSpec
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, QueryMatch, StringMatch
 from meshd.protocol.snapshot.route import (
     CALLER_RETRIES_HEADER,
@@ -48,8 +59,6 @@ from meshd.protocol.snapshot.route import (
     operation_name,
 )
 
-IDEMPOTENT: Final = ("GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE")
-"""Methods that are safe to repeat (RFC 9110, section 9.2.2)."""
 WITHOUT_PORT: Final = StringMatch(MatchKind.REGEX, r"[^:]*|\[.*\]")
 """An authority without a port."""
 
@@ -63,7 +72,8 @@ def split_route(route: Route, port: int, scheme: str) -> Iterator[Route]:
         yield from _split_redirect(route, action, port, scheme)
     elif isinstance(action, Forward):
         for each in _split_by_session(route, action, tls=scheme == "https"):
-            yield from _split_by_method(each)
+            for by_protocol in _split_by_fault(each):
+                yield from _split_by_method(by_protocol)
     else:
         yield route
 
@@ -87,6 +97,22 @@ def _split_redirect(route: Route, redirect: Redirect, port: int, scheme: str) ->
         return
     yield add_header_condition(without_port, ":authority", WITHOUT_PORT)
     yield with_port
+
+
+def _split_by_fault(route: Route) -> Iterator[Route]:
+    """With ``grpcStatus``, Envoy would respond with the status 200 to clients that do not use gRPC."""
+    for_http: list[FilterSpec] = []
+    for spec in route.filters:
+        if isinstance(spec, Fault) and spec.abort is not None and spec.abort.http_status < 0 <= spec.abort.grpc_status:
+            abort = attrs.evolve(spec.abort, http_status=spec.abort.status_for_http)
+            for_http.append(attrs.evolve(spec, abort=abort))
+        else:
+            for_http.append(spec)
+    if tuple(for_http) == route.filters:
+        yield route
+        return
+    yield add_header_condition(route, "content-type", StringMatch(MatchKind.PREFIX, "application/grpc"))
+    yield attrs.evolve(route, filters=tuple(for_http))
 
 
 def _split_by_method(route: Route) -> Iterator[Route]:
@@ -229,6 +255,8 @@ TLS_REDIRECT: Final = Route(
 
 Envoy's own option (``require_tls``) redirects clients to ``https://shop:80/``.
 """
+CORRECTIONS: Final = extension("meshd.corrections", HEADER_MUTATION) | {"disabled": True}
+"""The HTTP filter that changes the headers of Envoy's own responses. It runs only for routes with settings for it."""
 _MAX_DIRECT_BODY_SIZE: Final = 4096
 """The largest body of a direct response in Envoy's default settings."""
 
@@ -267,6 +295,8 @@ def virtual_host(host: VirtualHost, domains: list[str], context: RouteContext) -
         ConfigError: Envoy does not support a setting that changes the result of requests.
     """
     context = attrs.evolve(context, virtual_host=host.name)
+    for route in host.routes:
+        check_retries(route, context.report)
     listed = (TLS_REDIRECT, *host.routes) if host.require_tls else host.routes
     return {
         "name": host.name,
@@ -318,7 +348,7 @@ def _route(route: Route, context: RouteContext) -> Json:
         match action:
             case Forward():
                 result["route"] = forward_action(action, path, context.hashing, (early_request, early_response))
-                result["decorator"] = {"operation": operation_name(route, context.virtual_host)}
+                result["decorator"] = {"operation": operation_name(route, context.virtual_host), "propagate": False}
             case Redirect():
                 result["redirect"] = redirect_action(action, path)
             case DirectResponse():
@@ -339,13 +369,31 @@ def _route(route: Route, context: RouteContext) -> Json:
     )
 
 
+def _corrections(route: Route, context: RouteContext) -> Iterator[Json]:
+    """The route's changes in the filter ``CORRECTIONS``."""
+    if any(isinstance(spec, Cors) and spec.origins for spec in route.filters):
+        # The response to a preflight does not get the headers of its route.
+        yield header_option("vary", "origin", "ADD_IF_ABSENT")
+    redirect = route.action
+    if isinstance(redirect, Redirect) and redirect.port == _DEFAULT_PORTS.get(redirect.scheme or context.scheme):
+        # Envoy can replace the port of the request, but cannot remove it. An empty value changes nothing.
+        location, pattern = "response.headers['location']", f"'^([a-z]+://[^/]*):{redirect.port}(/.*)$'"
+        has_port = f"'location' in response.headers && {location}.matches({pattern})"
+        value = rf"%CEL({has_port} ? re.extract({location}, {pattern}, r'\1\2') : '')%"
+        yield header_option("location", value, "OVERWRITE_IF_EXISTS")
+
+
 def _filters(route: Route, context: RouteContext) -> Json:
     result = route_filters(route.filters, context.report, route.origin.resource)
+    if corrections := [{"append": option} for option in _corrections(route, context)]:
+        result[CORRECTIONS["name"]] = typed(f"{HEADER_MUTATION}PerRoute", mutations={"response_mutations": corrections})
     if isinstance(route.action, Forward) and route.action.session is not None:
         if route.action.session.header and len(route.action.clusters) > 1:
             context.report(
                 Difference(
-                    "Envoy does not support sessions by a header that stay with one of several destinations: use a cookie instead"
+                    "with Envoy, a session by a header does not stay with one of several destinations",
+                    "use a cookie",
+                    route.origin.resource,
                 )
             )
         result[SESSION_FILTER] = route_session(route.action.session, tls=context.scheme == "https")

@@ -2,10 +2,6 @@
 
 An explicit proxy (HTTP_PROXY) has one table for all ports, and CONNECT routes.
 
-meshd treats the content of a CONNECT tunnel as a captured connection to the named address. Envoy forwards the bytes,
-so it must know their destination by that name alone: it is that of a TLS connection for the name. If the tunnel may
-contain requests with their own routes, it is refused, because it would bypass them.
-
 Envoy has one table for a listener, but domains can contain ports. So each domain of table ``9080`` becomes
 ``DOMAIN:9080``, and ``*`` becomes ``*:9080``. Hosts without a port appear once, with the table that applies to them.
 The rules are those of ``select_table`` in ``protocol/snapshot/matching.py``.
@@ -22,7 +18,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 import attrs
@@ -44,103 +40,15 @@ from meshd.envoy.routes.hosts import (
     without_domains,
 )
 from meshd.envoy.routes.servers import ServerNames
-from meshd.envoy.tls import has_mesh_tls, tunnel_alpn
-from meshd.envoy.values import Json, duration
+from meshd.envoy.routes.tunnels import WILDCARD, Targets, Tunnel, Tunnels, connect_routes, tunnel_targets, tunnels
+from meshd.envoy.tls import has_mesh_tls
+from meshd.envoy.values import Json
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.chains import ConnectionProperties, is_any_address, select_chain
 from meshd.protocol.snapshot.cluster import Hashing
-from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
+from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE
-from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
-
-Tunnels = Mapping[str, TcpProxy | None]
-"""Destinations by ``HOST:PORT``, where either may be ``*``; None if there is none."""
-
-WILDCARD: Final = "*"
-IDLE_TIMEOUT: Final = 3600.0
-"""The idle timeout of a tunnel in seconds, if none is configured (Envoy's default for opaque connections)."""
-_SERVICE_INFIX: Final = ".svc."
-
-
-def tunnels(listeners: Iterable[Listener], namespace: str = "") -> Tunnels:
-    """The destinations of CONNECT requests, for a client in a namespace."""
-    proxies: dict[str, TcpProxy | None] = {}
-    by_short_name: dict[str, TcpProxy | None] = {}
-    by_full_name: dict[str, TcpProxy | None] = {}
-    for listener in listeners:
-        if listener.direction is not Direction.OUTBOUND or listener.service.startswith(WILDCARD):
-            continue
-        if host := listener.service.lower():
-            tcp = _tunnel_target(listener, ConnectionProperties(listener.port, host, "tls"))
-            by_full_name[f"{host}:{listener.port}"] = tcp
-            by_short_name |= {f"{name}:{listener.port}": tcp for name in _short_names(host, namespace)}
-            continue
-        if listener.name == VIRTUAL_OUTBOUND:
-            proxies[WILDCARD] = _tunnel_target(listener, ConnectionProperties(transport_protocol="tls"))
-            continue
-        if listener.bound and not listener.host:
-            # The port of a ``--bind`` is only for its own clients.
-            continue
-        ip = "" if is_any_address(listener.host) else listener.host
-        properties = ConnectionProperties(listener.port, transport_protocol="tls", destination_ip=ip)
-        tcp = _tunnel_target(listener, properties)
-        if ip:
-            address = f"[{ip}]" if ":" in ip else ip
-            proxies[f"{address}:{listener.port}"] = tcp
-            continue
-        proxies[f"*:{listener.port}"] = tcp
-        servers = ServerNames(listener)
-        for name in (name for chain in listener.chains for name in chain.match.server_names):
-            host = name.replace("*", "x")
-            proxies[f"{name}:{listener.port}"] = _tunnel_target(
-                servers.narrowed(host), attrs.evolve(properties, server_name=host)
-            )
-    return proxies | by_short_name | by_full_name
-
-
-def _tunnel_target(listener: Listener, properties: ConnectionProperties) -> TcpProxy | None:
-    plaintext = attrs.evolve(properties, transport_protocol="raw_buffer", application_protocols=("http/1.1",))
-    plaintext_chain, chain = select_chain(listener, plaintext), select_chain(listener, properties)
-    if (
-        chain is None
-        or chain.tls is not None
-        or chain.filters
-        or (plaintext_chain is not None and plaintext_chain.http is not None)
-    ):
-        return None
-    return chain.tcp
-
-
-def _short_names(host: str, namespace: str) -> Iterator[str]:
-    """``db.shop``, ``db.shop.svc`` and, in its namespace, ``db``."""
-    short, inside, _ = host.partition(_SERVICE_INFIX)
-    if inside:
-        yield from (short, f"{short}.svc")
-        name, _, owner = short.partition(".")
-        if owner == namespace:
-            yield name
-
-
-def connect_route(tcp: TcpProxy, mesh_clusters: Container[str]) -> Json:
-    """The route of a virtual host for CONNECT requests to its hosts."""
-    alpn = {name: tunnel_alpn() for name, _ in tcp.clusters if name in mesh_clusters}
-    clusters = [{"name": name, "weight": weight, **alpn.get(name, {})} for name, weight in tcp.clusters]
-    only = tcp.clusters[0][0] if len(clusters) == 1 else ""
-    destination = {"cluster": only} if only else {"weighted_clusters": {"clusters": clusters}}
-    return {
-        "name": "connect",
-        "match": {"connect_matcher": {}},
-        **alpn.get(only, {}),
-        "route": {
-            **destination,
-            "timeout": "0s",
-            "idle_timeout": duration(tcp.idle_timeout or IDLE_TIMEOUT),
-            "upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}],
-        },
-    }
-
 
 # The routes of an explicit proxy: the port selects the route table, the host selects the virtual host.
 
@@ -187,6 +95,7 @@ def explicit_proxy(
     listeners: Sequence[Listener] = (),
     mesh_clusters: Container[str] = (),
     namespace: str = "",
+    own_port: int = 0,
 ) -> Json:
     """One ``RouteConfiguration`` for a listener with ``route_by_port``, named ``by port``.
 
@@ -198,6 +107,7 @@ def explicit_proxy(
         listeners: The listeners of the snapshot, which are the destinations of tunnels (CONNECT).
         mesh_clusters: The names of the clusters with the mesh's mutual TLS.
         namespace: The namespace of the proxy, whose services also have short names.
+        own_port: The port to which the proxy is bound.
 
     Raises:
         ConfigError: Envoy does not support a setting that changes the result of requests.
@@ -206,7 +116,7 @@ def explicit_proxy(
     named = next((table for table in tables if table.name == HTTP_PROXY_TABLE), RouteTable(HTTP_PROXY_TABLE, ()))
     other_ports = _Table(named)
     default = numbered.get(DEFAULT_PORT, other_ports)
-    targets: Tunnels = {**{f"*:{port}": None for port in numbered}, **tunnels(listeners, namespace)}
+    targets: Tunnels = {**{f"*:{port}": Tunnel() for port in numbered}, **tunnels(listeners, namespace)}
     tunnel_ports = {int(end): other_ports for domain in targets if (end := domain.rpartition(":")[2]).isdigit()}
     hosts: dict[str, VirtualHost] = {}
     for port, table in (tunnel_ports | numbered).items():
@@ -223,7 +133,7 @@ def explicit_proxy(
         if first
         else other_ports.default
     )
-    return configuration(NAME, _virtual_hosts(hosts, targets, mesh_clusters, RouteContext(report, hashing)))
+    return configuration(NAME, _virtual_hosts(hosts, targets, mesh_clusters, RouteContext(report, hashing), own_port))
 
 
 def _host_finder(by_domain: Mapping[str, Found]) -> Callable[[str], Found | None]:
@@ -250,22 +160,29 @@ def _without_port(domain: str, numbered: Mapping[int, _Table], default: _Table) 
 
 
 def _virtual_hosts(
-    hosts: Mapping[str, VirtualHost], targets: Tunnels, mesh_clusters: Container[str], context: RouteContext
+    hosts: Mapping[str, VirtualHost],
+    targets: Tunnels,
+    mesh_clusters: Container[str],
+    context: RouteContext,
+    own_port: int,
 ) -> list[Json]:
     """Each virtual host with all its domains. The tables share the one for unknown hosts."""
-    domains: dict[tuple[VirtualHost, TcpProxy | None], list[str]] = {}
+    domains: dict[tuple[VirtualHost, Targets], list[str]] = {}
     tunnel_to = _host_finder(targets)
     for domain, host in hosts.items():
-        tunnel = tunnel_to(domain) if ":" in domain or domain == WILDCARD else None
-        domains.setdefault((host, tunnel), []).append(domain)
+        if ":" in domain or domain == WILDCARD:
+            tunnel = tunnel_to(domain) or Tunnel()
+        else:
+            # CONNECT always has a port. This only lets a service's names with and without it share a virtual host.
+            tunnel = Tunnel(has_http=bool(host.service))
+        domains.setdefault((host, tunnel_targets(tunnel, host, own_port)), []).append(domain)
     by_name: dict[str, Json] = {}
-    for (host, tunnel), each in domains.items():
+    for (host, destinations), each in domains.items():
         # Another one with the same name belongs to another port or tunnel, and differs.
         name = f"{host.name}'{len(by_name)}" if host.name in by_name else host.name
         port = next((int(end) for domain in each if (end := domain.rpartition(":")[2]).isdigit()), 0)
         result: Json = virtual_host(host, each, attrs.evolve(context, port=port)) | {"name": name}
-        if tunnel is not None:
-            result["routes"].insert(0, connect_route(tunnel, mesh_clusters))
+        result["routes"][:0] = connect_routes(destinations, mesh_clusters)
         by_name[name] = result
     return list(by_name.values())
 
@@ -371,6 +288,7 @@ class Routing:
                 listeners=listeners,
                 mesh_clusters={name for name, each in context.clusters.items() if has_mesh_tls(each)},
                 namespace=context.node.namespace,
+                own_port=self.port if context.limits.connect else 0,
             )
             by_name_clusters = {
                 name: name + CLUSTER_SUFFIX for name in context.clusters if name + CLUSTER_SUFFIX in context.caches

@@ -34,15 +34,15 @@ DEFAULT_CONTENT_TYPES: Final = (
     "application/xml",
     "application/yaml",
 )
-"""The content types that are compressed by default, together with those of ``_TEXT_SUFFIXES``."""
-_TEXT_SUFFIXES: Final = (b"+json", b"+xml", b"+text", b"+yaml")
+"""The content types that are compressed by default, together with those of ``TEXT_SUFFIXES``."""
+TEXT_SUFFIXES: Final = (b"+json", b"+xml", b"+text", b"+yaml")
 """The ends of other text formats, such as ``image/svg+xml``."""
 
 _WEIGHT: Final = re.compile(rb"[ \t]*q=(0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?)[ \t]*")
 _NOT_MODIFIED: Final = 304
 _NO_CONTENT: Final = frozenset((101, 204, 205, 206, _NOT_MODIFIED))
 """Responses without a body, and parts of a body. A compressed part would not fit to the other parts."""
-_DIGESTS: Final = (b"content-digest", b"repr-digest", b"digest", b"content-md5")
+DIGESTS: Final = (b"content-digest", b"repr-digest", b"digest", b"content-md5")
 """Headers with a hash of the body. Compression would make them wrong."""
 _ENCODING: Final = b"accept-encoding"
 _SUFFIX: Final = re.compile(rb'-meshd-(gzip|zstd|br)"')
@@ -81,7 +81,7 @@ def compile_content_types(types: Iterable[str]) -> Callable[[bytes], bool]:
     chosen = tuple(types)
     exact = frozenset(each.encode() for each in chosen or DEFAULT_CONTENT_TYPES)
     groups = frozenset(each[:-1] for each in exact if each.endswith(b"/*"))
-    suffixes = () if chosen else _TEXT_SUFFIXES
+    suffixes = () if chosen else TEXT_SUFFIXES
 
     def matches(value: bytes) -> bool:
         content_type = value.partition(b";")[0].strip(b" \t").lower()
@@ -116,7 +116,7 @@ def is_part_of_compressible(matches: Callable[[bytes], bool], head: ResponseHead
 
 
 def _may_change(headers: Headers) -> bool:
-    return not (b"content-encoding" in headers or forbids_changes(headers) or any(name in headers for name in _DIGESTS))
+    return not (b"content-encoding" in headers or forbids_changes(headers) or any(name in headers for name in DIGESTS))
 
 
 def can_be_compressed(request: RequestHead, head: ResponseHead) -> bool:

@@ -190,6 +190,13 @@ class FaultDelay:
     """``seconds`` is the mean of an exponential distribution."""
 
 
+_HTTP_STATUS = (200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401)
+"""The HTTP status for each gRPC status, for clients that do not use gRPC.
+
+Envoy sends the status 200 to these clients, which would be a success for them.
+"""
+
+
 @attrs.frozen
 class FaultAbort:
     """Respond with an error, or reset the stream; exactly one of the three numbers is not -1."""
@@ -198,6 +205,13 @@ class FaultAbort:
     http_status: int = -1
     grpc_status: int = -1
     http2_error: int = -1
+
+    @property
+    def status_for_http(self) -> int:
+        """The status for a client that does not use gRPC."""
+        if self.http_status >= 0:
+            return self.http_status
+        return _HTTP_STATUS[self.grpc_status] if 0 <= self.grpc_status < len(_HTTP_STATUS) else 500
 
 
 @attrs.frozen

@@ -288,7 +288,7 @@ class _Compiler:
         return _compile_call(OPERATORS[node.kind], parts)
 
     def _attribute(self, node: Node) -> Run:
-        name = _path(node)
+        name = dotted_name(node)
         read = self._vocabulary.get(name)
         if read is not None:
 
@@ -299,7 +299,7 @@ class _Compiler:
                 return value
 
             return needed
-        if not node.parts or name in self._groups or _path(node.parts[0]) in self._groups:
+        if not node.parts or name in self._groups or dotted_name(node.parts[0]) in self._groups:
             raise CelError(self._unknown(name))
         return _compile_call(member, (self.run(node.parts[0]), lambda _: node.value))
 
@@ -330,21 +330,21 @@ class _Compiler:
         return _compile_call(function, tuple(map(self.run, node.parts)))
 
     def _has(self, node: Node) -> Run:
-        read = self._vocabulary.get(_path(node))
+        read = self._vocabulary.get(dotted_name(node))
         if read is not None:
             return lambda subject: read(subject) is not None
-        if node.kind == "field" and _path(node.parts[0]) in self._groups:
-            raise CelError(self._unknown(_path(node)))
+        if node.kind == "field" and dotted_name(node.parts[0]) in self._groups:
+            raise CelError(self._unknown(dotted_name(node)))
         container = self.run(node.parts[0])
         key = self.run(node.parts[1]) if node.kind == "[]" else lambda _: node.value
         return _compile_call(lambda one, other: find_member(one, other) is not None, (container, key))
 
 
-def _path(node: Node) -> str:
+def dotted_name(node: Node) -> str:
     """The dotted name, such as ``request.headers``; "" if the node is more than names."""
     if node.kind == "name":
         return str(node.value)
-    before = _path(node.parts[0]) if node.kind == "field" else ""
+    before = dotted_name(node.parts[0]) if node.kind == "field" else ""
     return f"{before}.{node.value}" if before else ""
 
 

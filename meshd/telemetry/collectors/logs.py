@@ -234,11 +234,16 @@ def _valid_utf8(text: bytes) -> bytes:
 OTLP_METHOD: Final = "/opentelemetry.proto.collector.logs.v1.LogsService/Export"
 
 
-def otlp_batches(collector: LogCollector, node: Peer) -> MakeRequest:
-    """The function that creates the request for a batch of records. ``node``: the workload of the proxy."""
+def sender_attributes(collector: LogCollector, node: Peer) -> dict[str, str]:
+    """OpenTelemetry's resource attributes for the logs of a workload."""
     service = node.canonical_service or node.workload
     attributes = {"service.name": service, "service.namespace": node.namespace, "log_name": collector.log_name}
-    resource = encode_resource({name: value for name, value in attributes.items() if value})
+    return {name: value for name, value in attributes.items() if value}
+
+
+def otlp_batches(collector: LogCollector, node: Peer) -> MakeRequest:
+    """The function that creates the request for a batch of records. ``node``: the workload of the proxy."""
+    resource = encode_resource(sender_attributes(collector, node))
     return lambda items: export_request(collector.cluster, collector.host, OTLP_METHOD, encode_batch(resource, items))
 
 

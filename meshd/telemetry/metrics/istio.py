@@ -377,6 +377,11 @@ class TcpMetrics:
         self._identify_caller(exchange)
         return TcpSeries(*self._counters.series(exchange, "tcp"))
 
+    def labels(self, exchange: Exchange) -> tuple[str, ...]:
+        """The values of ``TCP_LABELS``."""
+        self._identify_caller(exchange)
+        return self._counters.labels(exchange, "tcp")
+
     def _identify_caller(self, exchange: Exchange) -> None:
         connection = exchange.connection
         if connection.direction is Direction.INBOUND and exchange.downstream_peer is None:

@@ -98,6 +98,8 @@ class Side:
             else:
                 tags = _number_expressions(change.tags, numbers) if change is not None else None
                 self.shapes.append(Shape(family, defaults, tags))
+        self.texts = tuple(numbers)
+        """The expressions, in the order of their values."""
         self._expressions = tuple(_compile_label(text, attributes) for text in numbers)
 
     @property

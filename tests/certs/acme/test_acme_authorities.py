@@ -17,6 +17,7 @@ import pytest
 
 from tests.support.fakes.acme import HOST
 from tests.support.servers.acme import AUTHORITY, home, pebble, server
+from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.programs import PATIENCE, QUIET, Program, running, until
 
@@ -105,6 +106,14 @@ def test_a_closed_port(home: Path, start: Start) -> None:
     with start(home) as path, gateway(home, f"https://localhost:{AUTHORITY}{path}", https=8443) as program:
         program.wait_for("INFO received a certificate")
         assert re.search(r"no new certificate.*(Failed to connect|could not connect)", program.text)
+
+
+@pytest.mark.parametrize("https", [8443, pytest.param(443, marks=pytest.mark.long)], ids=["http-01", "tls-alpn-01"])
+def test_envoy_answers_the_challenge(home: Path, https: int) -> None:
+    site = ("--config", "site.yaml", "--envoy", envoy_path(), "--workers", "1")
+    with pebble(home) as path, gateway(home, f"https://localhost:{AUTHORITY}{path}", https=https, site=site) as program:
+        program.wait_for("INFO received a certificate")
+        program.stop()
 
 
 def test_a_published_site_needs_no_file(home: Path) -> None:

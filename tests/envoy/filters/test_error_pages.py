@@ -13,10 +13,10 @@ def test_the_last_page_comes_first() -> None:
     last, first = local_reply_config((GrpcWeb(), HeaderPolicies(rules)), omitted.append)["mappers"]
     assert last["body_format_override"]["text_format_source"] == {"inline_string": "last"}
     assert first["body_format_override"]["text_format_source"] == {"inline_string": "<p>100%%</p>"}
-    [_, statuses] = first["filter"]["and_filter"]["filters"]
+    [_, statuses, _] = first["filter"]["and_filter"]["filters"]
     values = [each["status_code_filter"]["comparison"]["value"] for each in statuses["or_filter"]["filters"]]
     assert [each["default_value"] for each in values] == [502, 503, 504]
-    assert "errors of other proxies" in omitted[0].problem
+    assert omitted == []
     assert local_reply_config((HeaderPolicies(()),), omitted.append) == {}
 
 

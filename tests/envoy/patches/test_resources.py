@@ -144,6 +144,8 @@ def test_filters_of_istio_are_anchors(change, order):
         [
             *order.split(),
             "meshd.before_authorizer",
+            "meshd.corrections",
+            "meshd.reason",
             "meshd.route_authorizer",
             "meshd.websocket",
             "meshd.login",

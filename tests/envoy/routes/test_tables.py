@@ -291,7 +291,7 @@ def test_a_value_that_envoy_cannot_cut() -> None:
 
 def test_a_route_says_where_it_is_from_and_how_it_is_counted() -> None:
     match = RouteMatch(path=StringMatch(MatchKind.PREFIX, "/v1"))
-    forward = Forward((WeightedCluster("outbound|80||shop.test"),))
+    forward = Forward((WeightedCluster("outbound|80||shop.test"),), retry=RetryPolicy())
     (made,) = routes(Route("r", match, forward, origin=Origin("VirtualService a/b", 1), stat_prefix="v1"))
     assert made["metadata"]["filter_metadata"]["meshd"] == {"resource": "VirtualService a/b", "rule": 1, "match": -1}
     assert made["stat_prefix"] == "v1"

@@ -19,6 +19,7 @@ from meshd.envoy.http import restore_application_headers, save_application_heade
 from meshd.envoy.routes.tables import route_configuration
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
+from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import AccessLog, Snapshot
 from tests.interop.agreement import istiod
 from tests.interop.agreement.calls import LOG, Called, Outcome, ScenarioNetwork, backend, domain, outcome, run_scenario
@@ -209,8 +210,8 @@ def _hearing(listener: dict[str, Any]) -> dict[str, Any]:
     settings |= {
         "use_remote_address": False,
         "internal_address_config": {},
-        "early_header_mutation_extensions": [save_application_headers()],
-        "http_filters": [restore_application_headers(), *settings["http_filters"]],
+        "early_header_mutation_extensions": [save_application_headers(Direction.OUTBOUND)],
+        "http_filters": [restore_application_headers(Direction.OUTBOUND), *settings["http_filters"]],
     }
     return listener
 

@@ -9,7 +9,7 @@ import trio
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.envoy.listeners import addressed_listeners
-from meshd.envoy.routes.tables import tunnels
+from meshd.envoy.routes.tunnels import tunnels
 from meshd.net.address import Address
 from meshd.protocol.snapshot import packs
 from meshd.protocol.snapshot.addresses import allocate

@@ -15,7 +15,7 @@ from meshd.config.compiler.snapshot import compile_halves
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.envoy.listeners import addressed_listeners
-from meshd.envoy.routes.tables import tunnels
+from meshd.envoy.routes.tunnels import tunnels
 from meshd.net.address import Address
 from meshd.protocol.snapshot.encoder import merge_halves
 from meshd.protocol.snapshot.names import PASSTHROUGH, outbound_cluster
@@ -77,7 +77,7 @@ def check_envoy(case, caller, snapshot):
         for port, declared in member.ports:
             clusters = ((outbound_cluster(port, "primary" * member.rule, member.host), 1),)
             if declared not in {"http", "auto"}:
-                assert {targets[f"{name}:{port}"].clusters for name in member.names} == {clusters}
+                assert {targets[f"{name}:{port}"].tcp.clusters for name in member.names} == {clusters}
             if member.source != "headless" and (case.dns or member.address):
                 chain = listeners[member.address or caller.resolve(member.host), port].chains[0]
                 if chain.tcp is None:

@@ -153,9 +153,7 @@ class SnapshotCertificates:
 
     def _apply(self, snapshot: Snapshot, *, redirect: bool) -> None:
         extended = with_additions(snapshot, attrs.evolve(self.certificates.additions, redirect=redirect))
-        # An Envoy cannot answer HTTP-01.
-        has_http = serves_plain_http(extended) and not self.proxy.settings.envoy
-        self.certificates.kinds = (TLS_ALPN, HTTP) if has_http else (TLS_ALPN,)
+        self.certificates.kinds = (TLS_ALPN, HTTP) if serves_plain_http(extended) else (TLS_ALPN,)
         self.proxy.apply(extended)
 
     async def publish(self) -> None:

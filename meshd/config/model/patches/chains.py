@@ -12,10 +12,10 @@ from meshd.config.model.patches.filters.rbac import read_connection_rules
 from meshd.config.model.patches.patch import Patch
 from meshd.config.model.patches.values import Message, Untranslatable
 from meshd.config.validation.fields import ECDH_CURVES
-from meshd.config.validation.gateway import CIPHER_SUITES
 from meshd.protocol.snapshot.envoy import MANAGER, TCP_PROXY
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import CIPHER_SUITES
 from meshd.protocol.snapshot.rbac import ConnectionRbac
 
 NETWORK_RBAC: Final = "envoy.extensions.filters.network.rbac.v3.RBAC"
