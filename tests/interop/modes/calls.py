@@ -30,8 +30,8 @@ VARIABLE_HEADERS = frozenset(
     ("x-request-id", "x-envoy-upstream-service-time", "x-envoy-expected-rq-timeout-ms", "grpc-timeout", "date")
 ) | frozenset(("traceparent", "x-b3-traceid", "x-b3-spanid", "x-b3-parentspanid"))
 """Only their presence is compared."""
-IGNORED_HEADERS = frozenset(("x-meshd-reason", "connection", "content-length", "transfer-encoding"))
-"""meshd's explanation of an error, and the framing."""
+IGNORED_HEADERS = frozenset(("connection", "content-length", "transfer-encoding"))
+"""The framing of a message."""
 
 
 @attrs.frozen
@@ -159,6 +159,8 @@ class Tcp(Call):
     data: bytes = b"ping"
     greeting_timeout: float = 0
     """The seconds for which the client waits for the server to send first."""
+    waits_for_end: bool = False
+    """Whether it then also waits until the server has ended its direction."""
     server_name: str = ""
     """Use TLS."""
     source: str = ""
@@ -173,6 +175,8 @@ class Tcp(Call):
             if self.greeting_timeout:
                 with trio.move_on_after(self.greeting_timeout):
                     greeting = await connection.receive()
+            if self.waits_for_end:
+                greeting += await connection.receive()
             await connection.send(self.data)
             await connection.send_eof()
             while data := await connection.receive():
@@ -211,7 +215,7 @@ def _describe_headers(prefix: str, headers: Headers | None) -> Observations:
             value = "present"
         elif name == "x-forwarded-client-cert":
             # Each mesh has its own keys.
-            value = re.sub(r"(By=spiffe[^;]*;Hash=)\w+", r"\1", value)
+            value = re.sub(r"(By=spiffe[^;]*;Hash=)\w+(;Cert=[^;]*)?", r"\1", value)
         if name not in IGNORED_HEADERS:
             values.setdefault(f"{prefix}.{name}", []).append(value)
     return {name: ",".join(lines) for name, lines in values.items()}

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 import attrs
 import pytest
 
-from tests.interop.modes.calls import Call, Observations
+from tests.interop.modes.calls import Call, Observations, Outbound, Request
+from tests.interop.modes.servers import OUTSIDE
 from tests.support.builders.resources import gateway, resource
 from tests.support.fakes.backends import Behaviour
 
 SITE = "https://shop.example.com"
 TO_SHOP = "route: [{destination: {host: shop, port: {number: 80}}}]"
+HTTP_PORT = "{number: 80, name: http, protocol: HTTP}"
+REASON = "header.x-meshd-reason"
+"""It is not compared, because Envoy does not explain its errors."""
 SITE_CERTIFICATE = "serverCertificate: $HOME/site.crt, privateKey: $HOME/site.key"
 
 
@@ -59,11 +64,14 @@ def find_problems(case: Case, results: Mapping[str, Result]) -> Iterator[str]:
                 expected = dict(call.envoy)
             else:
                 default = results["default"].observations[index]
-                compared = [name for name in default | seen if not name.startswith(call.ignore)]
+                compared = [name for name in default | seen if not name.startswith((REASON, *call.ignore))]
                 expected = {name: default.get(name) for name in compared}
                 for name, value in call.expect.items():
                     if seen.get(name) != value:
                         expected[name] = value
+            if "status" in expected and seen.get("status") != expected["status"]:
+                # All other differences follow from this one.
+                expected = {"status": expected["status"], "body": expected.get("body")}
             for name, value in expected.items():
                 if seen.get(name) != value:
                     yield f"{mode}, call {index}: {name} is {seen.get(name)!r:.300}, not {value!r:.300}"
@@ -101,3 +109,20 @@ def outside(name: str, port: int = 443, protocol: str = "HTTP", tls: str = "mode
     if not tls:
         return entry
     return entry + traffic_policy(host, f"tls: {{{tls}}}")
+
+
+def both(path: str, expect: Mapping[str, object], **fields: Any) -> list[Call]:
+    """The same request to a ``site`` through the gateway and through a sidecar."""
+    return [Request(SITE + path, expect, **fields), Outbound(f"http://shop{path}", expect, **fields)]
+
+
+def to(host: str) -> str:
+    return f"route: [{{destination: {{host: {host}}}}}]"
+
+
+def pool(first: str = "", second: str = "", resolution: str = "DNS", **metadata: Any) -> str:
+    """A ``site`` whose service ``pool.internal`` has the servers ``api`` and ``backup``, with these further fields."""
+    addresses = [OUTSIDE[name] if resolution == "STATIC" else f"{name}.example.com" for name in ("api", "backup")]
+    endpoints = f"[{{address: {addresses[0]}, {first}}}, {{address: {addresses[1]}, {second}}}]"
+    spec = f"{{hosts: [pool.internal], resolution: {resolution}, ports: [{HTTP_PORT}], endpoints: {endpoints}}}"
+    return resource("ServiceEntry", "pool", spec, **metadata) + site(to("pool.internal"))

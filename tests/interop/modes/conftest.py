@@ -20,6 +20,9 @@ from tests.support.servers.envoy import envoy_path
 from tests.support.system.namespaces import alone_with
 from tests.support.system.programs import PATIENCE
 
+MODES = {"default": (), "workers": ("--workers", "2")}
+"""The flags of the modes without Envoy."""
+
 
 class Runner:
     """Namespaces belong to a thread, so each mesh has one. It starts a second one for the servers and clients."""
@@ -69,7 +72,7 @@ class Runner:
 @pytest.fixture(scope="package")
 def compare(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Case], None]]:
     """Runs a case in all modes, and fails unless it passes."""
-    modes = {"default": (), "workers": ("--workers", "2"), "envoy": ("--envoy", envoy_path(), "--workers", "1")}
+    modes = MODES | {"envoy": ("--envoy", envoy_path(), "--workers", "1")}
     certificates = Certificates()
     roots = tmp_path_factory.mktemp("roots") / "roots.pem"
     certificates.public.cert_pem.write_to_path(roots)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import ctypes
 import itertools
 import json
+import re
 import signal
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from meshd.app.envoy.translation import SnapshotTranslator
-from meshd.envoy.context import EnvoyLimits, EnvoySockets
+from meshd.app.envoy.preview import snapshot_differences
 from meshd.net.abc import Network
 from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.root import Snapshot
@@ -25,7 +25,7 @@ PROXIES = {
     "client": "sidecar --service client --outbound 127.0.0.1:15001",
     "shop": f"sidecar --service shop --version v1 --upstream :8080 --advertise {WORKLOADS}",
 }
-"""The commands of the proxies that each case has."""
+"""The commands of the proxies that each case has. One with ``--workers`` is the same in all modes."""
 CONSOLE = "http://127.0.0.1:15014"
 NEW_MOUNTS = 0x20000
 """``CLONE_NEWNS`` of ``sched.h``."""
@@ -46,12 +46,12 @@ class Mesh:
     def __init__(self, home: Path, flags: tuple[str, ...], certificates: Certificates) -> None:
         self.home = home
         self.servers = Servers(certificates)
-        self.has_envoy = "--envoy" in flags
         self.proxies: dict[str, Program] = {}
         self.network: Network
         self._flags = flags
         self._commands: dict[str, str] = {}
         self._offsets: dict[str, int] = {}
+        self._log_sizes: dict[Program, int] = {}
         self._generations = itertools.count(1)
         (home / "store").mkdir()
         certificates.write(home)
@@ -73,6 +73,7 @@ class Mesh:
     def configure(self, resources: str, settings: str, networks: str, commands: Mapping[str, str]) -> None:
         """Wait until exactly these proxies run this configuration."""
         self._control.wait_for("INFO serving")
+        self._log_sizes = {proxy: len(proxy.text) for proxy in self.proxies.values()}
         generation = next(self._generations)
         # A new timeout replaces all clusters. Their connections would keep the previous case's listeners in Envoy.
         data = {"mesh": f"connectTimeout: 30.{generation:03}s\n{settings}", "meshNetworks": networks or "networks: {}"}
@@ -84,9 +85,11 @@ class Mesh:
         for name in self.proxies:
             self._wait(lambda name=name: self._snapshot(name).concurrency == generation)
         self._wait(self._is_synced)
-        if self.has_envoy:
-            for name in self.proxies:
-                self._wait(lambda name=name: self._is_warm(name))
+        for name in self._with_envoy():
+            self._wait(lambda name=name: self._is_warm(name))
+
+    def _with_envoy(self) -> list[str]:
+        return [name for name, proxy in self.proxies.items() if "--envoy" in proxy.arguments]
 
     def _run_proxies(self, commands: Mapping[str, str]) -> None:
         for name, command in self._commands.items():
@@ -96,7 +99,9 @@ class Mesh:
         for name, command in commands.items():
             if name not in self.proxies:
                 offset = self._offsets.setdefault(name, 100 * (len(self._offsets) + 1))
-                flags = (f"--port-offset={offset}", "--drain-timeout=0", f"--access-log={name}.log", *self._flags)
+                flags = (f"--port-offset={offset}", "--drain-timeout=0", f"--access-log={name}.log")
+                if "--workers" not in command:
+                    flags += self._flags
                 self.proxies[name] = Program(self.home, *command.split(), *flags)
         for proxy in self.proxies.values():
             proxy.wait_for("INFO ready")
@@ -122,9 +127,8 @@ class Mesh:
     def reports(self) -> set[str]:
         """What the proxies cannot do as configured."""
         reports = {node["reason"] for node in self._nodes() if node["status"] == "REFUSED"}
-        if self.has_envoy:
-            for name in self.proxies:
-                translator = SnapshotTranslator(EnvoySockets("/run"), EnvoyLimits(), "-")
-                translator.translate(self._snapshot(name), {}, None, isolate=True)
-                reports.update(f"{difference.resource}: {difference}" for difference in translator.differences)
+        for name in self._with_envoy():
+            reports.update(f"{found.resource}: {found}" for found in snapshot_differences(self._snapshot(name)))
+            proxy = self.proxies[name]
+            reports.update(re.findall("Envoy rejects.*", proxy.text[self._log_sizes.get(proxy, 0) :]))
         return reports

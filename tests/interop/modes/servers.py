@@ -1,6 +1,6 @@
 """The applications and the outside world of one mesh: DNS, web servers and TCP servers.
 
-Each name in ``OUTSIDE`` is a machine, ``NAME.example.com``. Other names in this domain lead to ``api``. Its ports:
+Each name in ``OUTSIDE`` is a machine, ``NAME.example.com`` with its subdomains. Other names lead to ``api``. Its ports:
 
 - 80: HTTP/1.1 and HTTP/2
 - 443: the same over TLS, with a certificate for its name from a CA in ``SSL_CERT_FILE``
@@ -82,9 +82,9 @@ class Certificates:
 async def follow_headers(stream: ServerStream, request: Received) -> None:
     """Respond with the server's name. A request can set ``x-status``, ``x-repeat``, and headers with ``x-set-NAME``.
 
-    ``x-status`` can also be ``hang`` or ``reset``.
+    ``x-status`` can also be ``hang`` or ``reset``. ``x-api-status`` applies only to this server.
     """
-    status = request.headers.get(b"x-status") or b"200"
+    status = request.headers.get(b"x-status") or request.headers.get(b"x-%b-status" % request.server) or b"200"
     headers = {b"content-type": b"text/plain", b"server": b"application"}
     for name, value in request.headers.items():
         if name.startswith(b"x-set-"):
@@ -164,6 +164,6 @@ async def _serve_names(task_status: trio.TaskStatus[None]) -> None:
             if not name.endswith(DOMAIN):
                 response.set_rcode(dns.rcode.NXDOMAIN)
             elif question.rdtype == dns.rdatatype.A:
-                address = OUTSIDE.get(name.removesuffix(DOMAIN), OUTSIDE["api"])
+                address = OUTSIDE.get(name.removesuffix(DOMAIN).rpartition(".")[2], OUTSIDE["api"])
                 response.answer.append(dns.rrset.from_text(question.name, 60, "IN", "A", address))
             await server.sendto(response.to_wire(), client)
