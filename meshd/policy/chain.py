@@ -17,6 +17,7 @@ from typing import Any, Final, Generic, TypeVar
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.net.http.headers import ResponseHead
 from meshd.policy import factories
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
 from meshd.policy.context import FilterContext
@@ -62,7 +63,7 @@ from meshd.protocol.snapshot.mutations import HeaderMutations, LocalReplies
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.rbac import ConnectionRbac, RbacRules
 from meshd.protocol.snapshot.tracing import Tracing
-from meshd.request.exchange import AnyConnectionFilter, NamedFilter
+from meshd.request.exchange import AnyConnectionFilter, Exchange, NamedFilter, Reply
 from meshd.telemetry.metrics.prometheus import Registry
 
 Spec = TypeVar("Spec")
@@ -216,6 +217,39 @@ FILTERS: Final = (
     FilterRegistration("router", InsertedFilter, (), before=lambda inserted: inserted.before, build=_build_inserted),
 )
 
+_REGISTRATIONS: Final[Sequence[FilterRegistration[Any]]] = FILTERS
+_POSITIONS: Final = {registration.specification: index for index, registration in enumerate(_REGISTRATIONS)}
+_NAMED_POSITIONS: Final = {registration.name: index for index, registration in enumerate(_REGISTRATIONS)}
+_NEEDS_NO_KEEPER: Final = (RateLimits, Quotas, BodyLimit, Fault, Cors, GrpcWeb, LocalReplies)
+"""These filters do not change the head of a request, or call ``Exchange.keep_head`` themselves."""
+
+
+class _HeadKeeper:
+    decides_only = True
+
+    def request(self, exchange: Exchange) -> Reply | None:
+        exchange.keep_head()
+        return None
+
+    def response(self, exchange: Exchange, response: ResponseHead) -> None:
+        pass
+
+
+_HEAD_KEEPER: Final = NamedFilter("keep-head", _HeadKeeper())
+
+
+def _position(specification: FilterSpec) -> float:
+    if isinstance(specification, Scoped):
+        return _position(specification.filter)
+    position = _POSITIONS.get(type(specification))
+    if position is None:
+        raise ConfigError(f"{type(specification).__name__} is not a filter")
+    if not (before := _REGISTRATIONS[position].before(specification)):
+        return position
+    if before not in _NAMED_POSITIONS:
+        raise ConfigError(f"{before} is not a position for a filter", origin=getattr(specification, "resource", ""))
+    return _NAMED_POSITIONS[before] - 0.5
+
 
 def registrations_in_order(
     specifications: Collection[FilterSpec],
@@ -225,27 +259,7 @@ def registrations_in_order(
     Raises:
         ConfigError: a specification has no registration.
     """
-    if not specifications:
-        return ()
-    registrations: Sequence[FilterRegistration[Any]] = FILTERS
-    positions = {registration.specification: position for position, registration in enumerate(registrations)}
-    for specification in specifications:
-        if type(specification) not in positions:
-            raise ConfigError(f"{type(specification).__name__} is not a filter")
-    by_name = {registration.name: position for position, registration in enumerate(registrations)}
-
-    def sort_key(each: FilterSpec) -> float:
-        if isinstance(each, Scoped):
-            return sort_key(each.filter)
-        position = positions[type(each)]
-        if not (before := registrations[position].before(each)):
-            return position
-        if before not in by_name:
-            raise ConfigError(f"{before} is not a position for a filter", origin=getattr(each, "resource", ""))
-        return by_name[before] - 0.5
-
-    ordered = sorted(specifications, key=sort_key)
-    return tuple((registrations[positions[type(each)]], each) for each in ordered)
+    return tuple((_REGISTRATIONS[_POSITIONS[type(each)]], each) for each in sorted(specifications, key=_position))
 
 
 def build_filters(specifications: Collection[FilterSpec], context: FilterContext) -> tuple[NamedFilter, ...]:
@@ -257,6 +271,15 @@ def build_filters(specifications: Collection[FilterSpec], context: FilterContext
     ordered = registrations_in_order(specifications)
     filters = (built for registration, each in ordered for built in registration.build(registration, each, context))
     return tuple(merge_checks(filters)) if ordered else ()
+
+
+def build_proxy_filters(specifications: Collection[FilterSpec], context: FilterContext) -> tuple[NamedFilter, ...]:
+    """The same, with a step that keeps the head for ``review.py`` before a filter after the policies can change it."""
+    ordered = sorted(specifications, key=_position)
+    for index, specification in enumerate(ordered):
+        if _position(specification) > _POSITIONS[AccessLists] and not isinstance(specification, _NEEDS_NO_KEEPER):
+            return (*build_filters(ordered[:index], context), _HEAD_KEEPER, *build_filters(ordered[index:], context))
+    return build_filters(ordered, context)
 
 
 def build_connection_filters(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -141,6 +141,8 @@ class FilterContext:
     """The bytes for the process and its children; 0 if there is no limit."""
     child_memory: set[Callable[[], int]] = attrs.field(factory=set)
     """A filter adds a function that returns the bytes of its child process, so that they count in that limit."""
+    list_watchers: Sequence[Callable[[str], None]] = ()
+    """Each is called with the file or URL of a list that has new content."""
 
     def report_problem(self, resource: str, part: str, problem: str) -> None:
         """Report a problem until a snapshot no longer has it."""

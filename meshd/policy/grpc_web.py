@@ -54,6 +54,7 @@ class GrpcWebCalls:
             exchange.replace_body(decode_base64(body))
             del body
             exchange.release_memory(size)
+        exchange.keep_head()
         request.headers.set(_CONTENT_TYPE, b"application/grpc" + suffix)
         request.headers.set(b"te", b"trailers")
         request.length = None

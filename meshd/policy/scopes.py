@@ -121,12 +121,18 @@ def merge_checks(filters: Iterable[NamedFilter]) -> Iterator[NamedFilter]:
             yield from (first, *others)
 
 
+def scopes_in(named: NamedFilter) -> Sequence[_Scope]:
+    """The scoped filters that an element of a chain runs."""
+    if isinstance(named.item, _ScopedChecks):
+        return named.item.scopes
+    return [named.item] if isinstance(named.item, _Scope) else []
+
+
 def repeated_scopes(filters: Iterable[NamedFilter]) -> Iterator[NamedFilter]:
     """The scoped filters again, for the requests that a later filter rewrites into their scope."""
     for named in filters:
-        items = named.item.scopes if isinstance(named.item, _ScopedChecks) else [named.item]
-        for item in items:
-            if isinstance(item, _Scope) and item.specification.rule.reads_url:
+        for item in scopes_in(named):
+            if item.specification.rule.reads_url:
                 repetition: Any = copy.copy(item)
                 repetition.original = item
                 yield attrs.evolve(named, item=repetition)

@@ -159,6 +159,7 @@ def filter_context(deps: ProxyDependencies, claim: FilterStateClaim) -> FilterCo
         in_thread=deps.in_thread,
         memory_limit=deps.limits.memory,
         child_memory=deps.child_memory,
+        list_watchers=deps.list_watchers,
     )
 
 
@@ -327,7 +328,9 @@ def compile_listener(
 def _compile_manager(
     chain: FilterChain, http: HttpManager, select: Selector, context: FilterContext
 ) -> CompiledConnectionManager:
-    run, route_part = _compile_http_chain(http, context)
+    late = [each for each in http.filters if getattr(each, "before", "") == "router"]
+    early = (*_client_finder(http), *_http_filters([each for each in http.filters if each not in late], context))
+    run, route_part = _compile_http_chain(http, early, _http_filters(late, context))
     return CompiledConnectionManager(
         http=http,
         chain=chain,
@@ -337,14 +340,24 @@ def _compile_manager(
         enter_route=route_part,
         error_pages=_error_pages(http.filters),
         reply_rewriter=_reply_rewriter(http.filters),
+        filters=early,
     )
 
 
-def _compile_http_chain(http: HttpManager, context: FilterContext) -> tuple[Next, Next]:
+def _client_finder(http: HttpManager) -> tuple[NamedFilter, ...]:
+    if not http.records_headers:
+        return ()
+    # Only gateways for ingress-nginx need this module.
+    from meshd.policy.nginx.client import ClientFinder
+
+    return (NamedFilter("client-address", ClientFinder()),)
+
+
+def _compile_http_chain(
+    http: HttpManager, early: tuple[NamedFilter, ...], late: tuple[NamedFilter, ...]
+) -> tuple[Next, Next]:
     """The whole chain, and its part that begins with the filters of the route."""
-    late = [each for each in http.filters if getattr(each, "before", "") == "router"]
-    early = _http_filters([each for each in http.filters if each not in late], context)
-    last = (*_http_filters(late, context), *_repeated_scopes(http, early))
+    last = (*late, *_repeated_scopes(http, early))
     if not last and not http.sets_server:
         return compile_chain(early, enter_route), enter_route
     # Few proxies need this module.
@@ -397,9 +410,9 @@ def _http_filters(specifications: Collection[FilterSpec], context: FilterContext
     if not specifications:
         return ()
     # Many proxies have no filters and need not load these modules.
-    from meshd.policy.chain import build_filters
+    from meshd.policy.chain import build_proxy_filters
 
-    return build_filters(specifications, context)
+    return build_proxy_filters(specifications, context)
 
 
 def _connection_filters(

@@ -42,6 +42,7 @@ from meshd.request.exchange import (
     AnyConnectionFilter,
     ConnectionInfo,
     Exchange,
+    NamedFilter,
     Next,
     SpoolSpace,
     Subrequest,
@@ -111,6 +112,8 @@ class CompiledConnectionManager:
     """For errors before the filters have run. None if the chain has no error pages."""
     reply_rewriter: ReplyRewriter | None = None
     """Changes the proxy's own responses; None if the chain has no such settings."""
+    filters: tuple[NamedFilter, ...] = ()
+    """The filters of ``run`` that come before those of the route."""
 
 
 @attrs.frozen(eq=False)

@@ -95,6 +95,8 @@ class ProxyDependencies:
     in_thread: Callable[[Callable[[], bool]], Awaitable[bool]] = run_inline
     lists: str = ""
     """The directory with lists of callers on this machine, or ""."""
+    list_watchers: list[Callable[[str], None]] = attrs.field(factory=list, init=False)
+    """See ``FilterContext``. The engine adds its review of open connections."""
     copies: str = ""
     """The directory in which filters save loaded lists and keys for the next start, or ""."""
     tasks: BackgroundTasks = attrs.field(factory=BackgroundTasks)

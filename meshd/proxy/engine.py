@@ -166,6 +166,7 @@ class Engine:
 
     def commit(self, prepared: PreparedSnapshot) -> None:
         """Switch to the prepared snapshot immediately. Removed parts drain in the background."""
+        old_secrets = () if self.config is None else self.config.snapshot.secrets
         if prepared.equivalent is None:
             self._switch(prepared)
         else:
@@ -177,6 +178,9 @@ class Engine:
             self._active.current.change_version(prepared.equivalent)
             if has_other_secrets:
                 self._check_certificates(prepared.config)
+        if old_secrets != prepared.config.snapshot.secrets:
+            changed = set(old_secrets).symmetric_difference(prepared.config.snapshot.secrets)
+            self._acceptors.review.follow_lists(*(secret.name for secret in changed))
         _log.info(
             "configuration applied",
             extra={

@@ -132,6 +132,25 @@ class RemovedHeaders:
     headers: Headers
 
 
+def record_removed_headers(exchange: Exchange, received: Headers) -> None:
+    """Set ``RemovedHeaders``, after the gateway has changed the ``received`` headers."""
+    head = exchange.request
+    kept = set(head.headers.items())
+    removed = [each for each in received.items() if each[0] in REPLACED_HEADERS or each not in kept]
+    exchange.set_state(RemovedHeaders(head.target, Headers.of(removed)))
+
+
+@attrs.define(eq=False)
+class RouteRewrite:
+    """The state of a request whose route has already changed its URL for the application, as ingress-nginx does."""
+
+    routed_authority: bytes
+    routed_target: bytes | None
+    """None if a rewrite has selected the route, so that no target of a client would."""
+    authority: bytes
+    target: bytes
+
+
 @attrs.frozen(eq=False)
 class Subrequest:
     """A complete request that a filter sends to a service of the mesh."""
@@ -326,6 +345,13 @@ class Exchange:
             self._states = {type(state): state}
         else:
             self._states[type(state)] = state
+
+    def pop_state(self, kind: type[State]) -> State | None:
+        """The same as ``get_state``, and remove the object."""
+        return None if self._states is None else self._states.pop(kind, None)
+
+    def keep_head(self) -> None:
+        """Call this before a change of the request that follows its policies, because they may have to decide again."""
 
     def note(self, metadata: Mapping[str, Mapping[str, Any]]) -> None:
         """Add to ``metadata``."""

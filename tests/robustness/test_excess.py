@@ -15,7 +15,7 @@ from meshd.control.registry.proxies import TooManyNodes
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.client import open_lease_client
 from meshd.policy.limits.quota import CompiledQuota
-from meshd.policy.nginx.request import MAX_ADDRESSES
+from meshd.policy.nginx.client import MAX_ADDRESSES
 from meshd.protocol.snapshot.filters import Quota
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.request.filter_state import OneProcess

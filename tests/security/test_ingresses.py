@@ -8,7 +8,7 @@ import trio
 from meshd.analysis.explain.request import Call
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
-from meshd.policy.nginx.request import MAX_ADDRESSES
+from meshd.policy.nginx.client import MAX_ADDRESSES
 from meshd.protocol.snapshot.cluster import TlsMode
 from meshd.protocol.snapshot.matches import Direction
 from tests.support.builders.compiled import compile_for, is_refused

@@ -34,6 +34,7 @@ from meshd.net.http.paths import normalizer
 from meshd.policy.chain import build_connection_filters, build_filters, registrations_in_order
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
+from meshd.policy.nginx.client import ClientFinder
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, canonical_ip, virtual_addresses
 from meshd.protocol.snapshot.chains import (
     ConnectionProperties,
@@ -77,6 +78,7 @@ from meshd.request.exchange import (
     Reply,
     is_async_filter,
     namespace_of,
+    record_removed_headers,
 )
 from meshd.text import first_names
 
@@ -345,6 +347,10 @@ def _early_reply(
     snapshot: Snapshot, manager: HttpManager, exchange: Exchange, decision: Decision, record: Recorder
 ) -> Reply | None:
     """Run the filters that precede the final selection of the route."""
+    if manager.records_headers:
+        first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None)
+        exchange.route = first.route if isinstance(first, RouteEntry) else None
+        ClientFinder().request(exchange)
     early = list(filter(_precedes_routing, manager.filters))
     reply = None
     header_policies = [each for each in early if isinstance(each, HeaderPolicies)]
@@ -393,7 +399,10 @@ def _create_exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> 
     if info.tls:
         peer = call.peer if call.tls is Tls.MTLS else ""
         tls = TlsInfo("TLSv1.3", "", ",".join(call.alpn[:1]), call.sni, peer)
+    received = headers.copy()
     ForwardingHeaders(manager, info.peer, tls, request_id=lambda: NEW_REQUEST_ID).apply(exchange)
+    if manager.records_headers:
+        record_removed_headers(exchange, received)
     return exchange
 
 

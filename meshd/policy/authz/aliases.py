@@ -53,6 +53,13 @@ def remember_url(exchange: Exchange) -> None:
         exchange.set_state(_UrlBeforeFilters(exchange.request.authority, exchange.request.target))
 
 
+def copy_aliases(exchange: Exchange, copy: Exchange) -> None:
+    """Give the copy of a request its earlier hosts and paths."""
+    copy.earlier_urls = exchange.earlier_urls
+    if (first := exchange.get_state(_UrlBeforeFilters)) is not None:
+        copy.set_state(first)
+
+
 def current_route(exchange: Exchange) -> Route | None:
     """The route after the changes of earlier filters."""
     # Outbound filters belong to a route, whose action must notice the change itself.

@@ -103,6 +103,12 @@ class _Rules:
         self._allowed.value += 1
         return rule_name
 
+    def allows(self, subject: Subject) -> bool:
+        """The result of ``decide``, without counting it."""
+        if self._find_deny is not None and self._find_deny(subject) is not None:
+            return False
+        return not self._has_allow_policies or self._find_allow(subject) is not None
+
     def reason(self, rule: Rule | None, subject: Subject) -> str:
         """One sentence with the policy, the rule and the field."""
         if rule is not None and rule.policy in self._reasons:
@@ -206,6 +212,10 @@ class RequestAuthorization:
         if rule is not None and rule.policy in self._challenges:
             reply.status, reply.headers = 401, ((b"www-authenticate", self._challenges[rule.policy]),)
         return reply
+
+    def review(self, exchange: Exchange) -> Reply | None:
+        """Decide again about a running request. Only a denial is counted."""
+        return None if self._rules.allows(exchange) else self.request(exchange)
 
     def response(self, exchange: Exchange, response: ResponseHead) -> None:
         pass

@@ -138,6 +138,10 @@ class ExternalAuthorizer:
         edit_headers(response.head.headers, outcome.response)
         return response
 
+    def selects(self, exchange: Exchange) -> bool:
+        """Whether a rule of the CUSTOM policies matches a request."""
+        return self._rules.match(exchange) is not None
+
     async def _check(self, exchange: Exchange) -> SubrequestResult | None:
         """Call the authorizer. None if the body is too large for it."""
         specification, max_size = self._specification, self._specification.max_body_size

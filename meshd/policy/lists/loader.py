@@ -13,6 +13,7 @@ process.
 from __future__ import annotations
 
 import errno
+import hashlib
 import logging
 import math
 from contextlib import suppress
@@ -213,6 +214,8 @@ class ListRefresher:
     wall_clock: Callable[[], float]
     content_problem: str = ""
     """The error in the content that was last read."""
+    on_change: Callable[[], None] = lambda: None
+    _digest: bytes = b""
 
     async def run(self) -> None:
         """Load the list again and again."""
@@ -271,6 +274,10 @@ class ListRefresher:
             raise ConfigError(self.content_problem) from error
         self.content_problem = ""
         self.content.members = members
+        # A server without validators sends the same list again.
+        before, self._digest = self._digest, hashlib.sha256(data).digest()
+        if before != self._digest:
+            self.on_change()
         self.copy.write(data, self.wall_clock())
         self.outcomes["loaded"].inc()
         fields = {"of": self.owner, "list": self.content.name, "entries": members.entries}
@@ -314,6 +321,13 @@ def keep_list(owner: str, source: str, refresh: float, reader: ListReader, conte
 
     content = context.kept.find(("list", owner, source, reader), make, forget)
 
+    # The task outlasts this context, and must not keep its filters in memory.
+    watchers = context.list_watchers
+
+    def announce() -> None:
+        for watcher in watchers:
+            watcher(source)
+
     def begin() -> Callable[[], None]:
         origin = UrlOrigin(source, deps) if remote else FileOrigin(source, deps.lists)
         copy = SavedCopy(deps.copies, "list", owner, source, str(reader.key))
@@ -321,6 +335,7 @@ def keep_list(owner: str, source: str, refresh: float, reader: ListReader, conte
         refresher = ListRefresher(
             owner, reader.read, content, origin, interval, context.rng, outcomes, deps.on_problem, copy, deps.wall_clock
         )
+        refresher.on_change = announce
         return deps.tasks.start(refresher.run)
 
     # Another ``refresh`` needs another task, but uses the same content.

@@ -74,7 +74,8 @@ class Block:
         branches = (*_cors_branches(location), *of_snippets, *_annotation_branches(location))
         self.script = Script(branches, names, location.resource, relative=location.relative_redirects)
         self.responses = ResponseHeaders(location, branches, names)
-        self.is_trusted = compile_blocks(location.forwarding.trusted)
+        # An invalid block must fail now, and not in a request.
+        compile_blocks(location.forwarding.trusted)
         self._has_script = bool(branches) or location.https_only
         self._is_internal = any(statement.external_only for each in of_snippets for statement in each.statements)
         self._find_groups = find_groups(location.pattern) if location.pattern else None
@@ -159,9 +160,11 @@ class Block:
         """The action of the first rule that matches; "" if none does."""
         forwarding = self.location.forwarding
         if forwarding.trusted:
-            request.find_client(forwarding.address_headers[-1:], self.is_trusted, recursive=forwarding.recursive)
+            request.find_client(forwarding, forwarding.address_headers[-1:])
         rules = self._method_rules if self._method_rules and self._is_other_method(request) else self._address_rules
-        return DENY if request.has_long_chain else next((action for action, has in rules if has(request.address)), "")
+        if request.client.has_long_chain:
+            return DENY
+        return next((action for action, has in rules if has(request.address)), "")
 
     def address_refusal(self, request: NginxRequest) -> Reply:
         reason = f"the address lists of {self.location.resource} do not allow {request.address}"

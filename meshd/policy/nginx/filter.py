@@ -18,8 +18,9 @@ from meshd.net.http.headers import Headers
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.nginx.auth_request import passed_headers
 from meshd.policy.nginx.block import CHALLENGE, Block
+from meshd.policy.nginx.client import MAX_ADDRESSES
 from meshd.policy.nginx.redirects import count_change, fetch_error_page, redirect_to_path, select_route
-from meshd.policy.nginx.request import MAX_ADDRESSES, NginxRequest, leaves_root
+from meshd.policy.nginx.request import NginxRequest, leaves_root
 from meshd.policy.nginx.script import REDIRECTS, Outcome, Script, compile_lookup
 from meshd.policy.nginx.variables import Template, compile_text
 from meshd.protocol.snapshot.matches import Recorder
@@ -158,7 +159,7 @@ class LocationFilter:
     def _begin(self, exchange: Exchange) -> NginxRequest:
         request, forwarding = NginxRequest(exchange, self._location, self._context), self._server_location.forwarding
         if forwarding.trusted:
-            request.find_client(forwarding.address_headers, self._block.is_trusted, recursive=forwarding.recursive)
+            request.find_client(forwarding, forwarding.address_headers)
         return request
 
     def _enter(self, request: NginxRequest, certificate: Check | None) -> tuple[Block, Outcome]:
@@ -202,7 +203,7 @@ class LocationFilter:
             return Reply(400, b"Bad Request", detail="invalid_path", reason="the path has %00 or an invalid % code")
         if head.method == b"TRACE":
             return Reply(405, b"Method Not Allowed", detail="method_not_allowed", reason="ingress-nginx refuses TRACE")
-        if request.has_long_chain:
+        if request.client.has_long_chain:
             reason = f"the request names more than {MAX_ADDRESSES} trusted proxies, so its client is unknown"
             return Reply(400, b"Bad Request", detail="too_many_proxies", reason=reason)
         return None

@@ -12,11 +12,12 @@ import attrs
 
 from meshd.net.http.body import whole_body
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
-from meshd.policy.nginx.request import CERTIFICATE_HEADERS, NginxRequest, has_policies
+from meshd.policy.nginx.client import has_policies
+from meshd.policy.nginx.request import CERTIFICATE_HEADERS, NginxRequest
 from meshd.policy.nginx.variables import compile_header
 from meshd.protocol.snapshot.matching import DECODED
 from meshd.protocol.snapshot.nginx import CONSTANTS
-from meshd.request.exchange import Reply, Response, Subrequest
+from meshd.request.exchange import Reply, Response, RouteRewrite, Subrequest
 
 MAX_REWRITES: Final = 10
 """How often a request can get another location (nginx's ``NGX_HTTP_MAX_URI_CHANGES``)."""
@@ -53,6 +54,8 @@ def select_route(request: NginxRequest) -> None:
     """Select the route for the new path. nginx neither decodes it again, nor removes its ``//`` and ``..``."""
     exchange, head = request.exchange, request.exchange.request
     request.update_target()
+    request.routed_target = None
+    exchange.pop_state(RouteRewrite)
     target, head.target = head.target, DECODED + quote_from_bytes(request.uri).encode()
     try:
         exchange.update_route()

@@ -1,9 +1,9 @@
-"""A request as nginx sees it: the client's own headers, its address behind load balancers, and its variables. Pure.
+"""A request as nginx sees it: the client's own headers, and its variables. Pure.
 
 A gateway removes the forwarding headers of clients before the policies run, and records them (``RemovedHeaders``).
 They return to the request only for the application and for the service of ``auth-url``.
 
-Source: nginx's ``ngx_http_realip_module``, and ``lua/lua_ingress.lua`` of ingress-nginx.
+Source: ``lua/lua_ingress.lua`` of ingress-nginx.
 """
 
 from __future__ import annotations
@@ -14,19 +14,16 @@ from contextlib import contextmanager
 from typing import Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
-from meshd.net.address import is_ip_literal
 from meshd.net.http.headers import Headers, NameGroups
 from meshd.net.http.validation import list_members
 from meshd.policy.authz.attributes import remote_ip
 from meshd.policy.context import FilterContext
 from meshd.policy.headers.edits import FRAMING
-from meshd.protocol.snapshot.filters import Authorization
+from meshd.policy.nginx.client import ClientSearch, has_policies
 from meshd.protocol.snapshot.matching import decoded_path
 from meshd.protocol.snapshot.nginx import Forwarding, NginxLocation
-from meshd.request.exchange import REPLACED_HEADERS, Exchange, RemovedHeaders
+from meshd.request.exchange import REPLACED_HEADERS, Exchange, RemovedHeaders, RouteRewrite
 
-MAX_ADDRESSES: Final = 64
-"""The number of entries that are read from the end of ``x-forwarded-for``. If all are trusted, more are refused."""
 VISIBLE: Final = bytes(range(0x21, 0x7F))
 """The characters of a URL."""
 
@@ -40,9 +37,6 @@ _NOT_RESTORED: Final = NameGroups(
 _INVALID: Final = {False: NameGroups(rb".*[^a-z0-9-].*"), True: NameGroups(rb".*[^a-z0-9_-].*")}
 CERTIFICATE_HEADERS: Final = NameGroups(rb"ssl.client..*")
 _HOST: Final = re.compile(rb"[A-Za-z0-9._~:\[\]-]+")
-_WITH_PORT: Final = re.compile(r"\[(.+)\](?::([0-9]+))?|([0-9.]+):([0-9]+)")
-
-Blocks = Callable[[str], bool]
 
 
 class NginxRequest:
@@ -57,6 +51,8 @@ class NginxRequest:
         self._replaced: dict[bytes, bytes] = {}
         self.longest_line = max(map(len, (*head.headers.lines, *self._removed.lines)), default=0)
         self._select_headers(location)
+        self.routed_target: bytes | None = head.target
+        """The target that has selected the route; None if nginx has selected another one."""
         routed_uri = decoded_path(head.path)
         if removed is not None and removed.target != head.target and _may_restore(removed.target, exchange):
             # Signatures, such as those of S3, cover the path as the client wrote it.
@@ -71,7 +67,7 @@ class NginxRequest:
         """Whether a rewrite or an error page has led here."""
         self.http_host = head.authority
         self.peer = connection.peer.host
-        self.remote_port = b"" if exchange.remote_host not in ("", self.peer) else b"%d" % connection.peer.port
+        self.client = exchange.get_state(ClientSearch) or ClientSearch(exchange)
         self.groups: tuple[bytes, ...] = ()
         """The groups of the last regular expression."""
         self.variables: dict[str, bytes] = {}
@@ -89,8 +85,6 @@ class NginxRequest:
         """How often the request has got another location."""
         self.passed_limits: set[str] = set()
         """Each kind of limit counts a request once."""
-        self.has_long_chain = False
-        """Whether the address of the client comes before those that were read."""
         self.upstream_statuses: tuple[bytes, ...] = ()
         self.upstream_headers = Headers()
         """The last response, of the service of ``auth-url`` or of the application."""
@@ -139,26 +133,9 @@ class NginxRequest:
             scheme, port = b"https", b"443"
         return _passed(scheme, host, port)
 
-    def find_client(self, names: tuple[str, ...], trusted: Blocks, *, recursive: bool) -> None:
-        """Take the last address in one of these headers that is not trusted, or else the first one."""
-        exchange, direct = self.exchange, self.exchange.connection.direct
-        # The setting numTrustedProxies of the mesh has priority.
-        if direct is not None and not exchange.remote_host and not trusted(direct.host):
-            exchange.remote_host, self.remote_port = direct.host, b"%d" % direct.port
-        for name in names:
-            if exchange.remote_host:
-                return
-            lines = self.header_lines(name.encode())
-            text = b" ".join(lines if name == "x-forwarded-for" else lines[:1])
-            entries = text.decode("latin-1").replace(",", " ").split()
-            for entry in reversed(entries[-MAX_ADDRESSES if recursive else -1 :]):
-                found = _WITH_PORT.fullmatch(entry)
-                host, port = (found[1] or found[3], found[2] or found[4] or "") if found else (entry, "")
-                if not trusted(self.address) or "%" in host or not is_ip_literal(host):
-                    break
-                exchange.remote_host, self.remote_port = host, port.encode()
-            else:
-                self.has_long_chain |= recursive and len(entries) > MAX_ADDRESSES and trusted(self.address)
+    def find_client(self, forwarding: Forwarding, names: tuple[str, ...]) -> None:
+        """Search these headers, unless the address of the client is already known."""
+        self.client.run(self.exchange, forwarding, names, self.header_lines)
 
     @property
     def address(self) -> str:
@@ -231,8 +208,10 @@ class NginxRequest:
             exchange.request.target = target
 
     def mark_forwarded(self) -> None:
-        """Keep the body for ``take_back``, if it is in memory."""
-        exchange = self.exchange
+        """Keep the body for ``take_back``, if it is in memory, and the URL for later filters that select a route."""
+        exchange, head = self.exchange, self.exchange.request
+        if head.target != self.routed_target or head.authority != self.http_host:
+            exchange.set_state(RouteRewrite(self.http_host, self.routed_target, head.authority, head.target))
         self._forwarded = (exchange.body if exchange.has_whole_body() else None, exchange.request.length)
 
     def take_back(self) -> bool:
@@ -294,9 +273,3 @@ def _may_restore(received: bytes, exchange: Exchange) -> bool:
         return True
     # An application may read /admin/../a as a path below /admin, but a policy has checked /a.
     return not has_policies(exchange)
-
-
-def has_policies(exchange: Exchange) -> bool:
-    """Whether filters of the gateway or of the route decide about the request."""
-    route_filters = () if exchange.route is None else exchange.route.filters
-    return exchange.has_policies() or any(isinstance(each, Authorization) for each in route_filters)

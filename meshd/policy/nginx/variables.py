@@ -100,7 +100,7 @@ _UPGRADE, _CLIENT_ID, _CHAIN = map(_header, (b"upgrade", b"x_request_id", b"x_fo
 EXTENDED_VARIABLES: Final[Mapping[str, Template]] = {
     "msec": lambda request: b"%.3f" % request.wall_clock(),
     "time_iso8601": lambda request: datetime.fromtimestamp(int(request.wall_clock()), UTC).isoformat().encode(),
-    "remote_port": _cached("remote_port", lambda request: request.remote_port),
+    "remote_port": _cached("remote_port", lambda request: request.client.port),
     "upstream_status": lambda request: b" : ".join(request.upstream_statuses),
     "connection_upgrade": lambda request: b"upgrade" if _UPGRADE(request) else b"",
     "ssl_protocol": _tls_field("version"),

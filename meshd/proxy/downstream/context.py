@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 import attrs
 
@@ -27,7 +28,7 @@ class ActiveConfiguration:
     Code that starts an exchange or a connection reads ``current`` once, and uses this value until the end.
     """
 
-    __slots__ = ("committed", "current", "logins", "overload")
+    __slots__ = ("committed", "current", "logins", "on_outdated_request", "overload")
 
     current: CompiledSnapshot
     """The current configuration. It is not used before the first configuration is committed."""
@@ -37,6 +38,8 @@ class ActiveConfiguration:
         self.overload = OverloadState()
         self.logins = Logins()
         """All configurations share them, because a login lasts as long as its connection."""
+        self.on_outdated_request: Callable[[], None] = lambda: None
+        """Called when a request begins on a removed filter chain, and so with earlier policies."""
 
     def adopt(self, config: CompiledSnapshot) -> None:
         """Make this the current configuration."""

@@ -76,7 +76,7 @@ from meshd.proxy.http.router import RouteEntry, not_found
 from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with, dns_error
-from meshd.request.exchange import REPLACED_HEADERS, ConnectionInfo, Exchange, RemovedHeaders, Reply, Response
+from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, record_removed_headers
 from meshd.telemetry import peers
 
 if TYPE_CHECKING:
@@ -190,6 +190,7 @@ class HttpConnection:
         if chain is None or chain.manager is None or chain.chain.tls != self._manager.chain.tls:
             # The configuration no longer accepts such connections: use the last one that did, and then close.
             stream.close_after()
+            self._active_config.on_outdated_request()
             last = self._last_config()
             return self._config if last is None or last is config else self._adopt(last, stream)
         if chain.manager.http != self._manager.http or chain.chain.match != self._manager.chain.match:
@@ -279,7 +280,7 @@ class HttpConnection:
         if metadata and head.version != "HTTP/2":
             self._update_peer(metadata)
         if received is not None:
-            _record_removed_headers(exchange, received)
+            record_removed_headers(exchange, received)
         exchange.downstream_peer = self._peer
         try:
             head.target = manager.normalize(head.target)
@@ -381,13 +382,6 @@ def _apply_header_policies(exchange: ProxyExchange, response: Response) -> None:
 def _received_headers(head: RequestHead) -> Headers:
     """The headers of a request, with those that concern only its connection."""
     return Headers(head.raw.partition(b"\r\n")[2].removesuffix(b"\r\n")) if head.raw else head.headers.copy()
-
-
-def _record_removed_headers(exchange: ProxyExchange, received: Headers) -> None:
-    head = exchange.request
-    kept = set(head.headers.items())
-    removed = [each for each in received.items() if each[0] in REPLACED_HEADERS or each not in kept]
-    exchange.set_state(RemovedHeaders(head.target, Headers.of(removed)))
 
 
 def _send(exchange: ProxyExchange, response: Response) -> Awaitable[None]:

@@ -395,7 +395,7 @@ class Acceptors:
         self._bound: Mapping[str, Binding] = {}
         self._draining: set[Acceptor] = set()
         self._nursery: trio.Nursery | None = None
-        self._review = ConnectionReview(context)
+        self.review = ConnectionReview(context)
         self._ended = trio.Event()
 
     # Changing the configuration.
@@ -455,7 +455,7 @@ class Acceptors:
         deadline = trio.current_time() + _drain_timeout(self._context)
         for acceptor in self.present.values():
             acceptor.adopt(deadline)
-        self._review.schedule(deadline)
+        self.review.schedule(deadline)
 
     def _previous_name(self, name: str, binding: Binding, bindings: Mapping[str, Binding]) -> str | None:
         """The old listener with the same address, whose socket a renamed listener takes over."""

@@ -1,7 +1,8 @@
-"""Applies new policies to open connections.
+"""Applies new policies to open connections and running requests.
 
 Connection filters decide when a connection begins. When they change, they decide again after the drain time, so that a
-change in several steps can finish first. Only the connections that they deny end.
+change in several steps can finish first. Only the connections that they deny end. The same holds for new content of an
+access list, and for the policies of requests (``streams.py``).
 
 A connection also ends if its filter chain still serves other ports, while its own port now requires mutual TLS.
 """
@@ -9,10 +10,12 @@ A connection also ends if its filter chain still serves other ports, while its o
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+import sys
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+import attrs
 import trio
 
 from meshd.net.abc import Connection
@@ -21,14 +24,22 @@ from meshd.net.timers import Timer
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.matches import Direction
-from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
 from meshd.proxy.downstream.dispatch import find_denial
-from meshd.request.exchange import ConnectionInfo
+from meshd.proxy.http.request import ProxyExchange
+from meshd.request.exchange import AnyConnectionFilter, ConnectionInfo, Reply
+
+if TYPE_CHECKING:
+    from meshd.proxy.downstream.streams import StreamReview
 
 REMOVED_REASON: Final = "the new configuration no longer accepts this connection; it may require mutual TLS"
 MAX_PARALLEL_REVIEWS: Final = 64
 """An external authorizer must not get a request for every open connection at once."""
+_FILTERS_MODULE: Final = "meshd.policy.chain"
+_AFTER_BUG: Final = Reply(500, detail="internal_error", reason="meshd has a bug")
+
+Job = Callable[[], Awaitable[None]]
 
 
 class ConnectionReview:
@@ -37,6 +48,9 @@ class ConnectionReview:
     def __init__(self, context: DownstreamContext) -> None:
         self._context = context
         self._timer: Timer | None = None
+        self._changed_lists: set[str] = set()
+        context.deps.list_watchers.append(self.follow_lists)
+        context.active_config.on_outdated_request = self._start_drain_time
 
     def schedule(self, deadline: float) -> None:
         """Review all connections by ``deadline`` (trio's clock), with the configuration of that moment.
@@ -44,36 +58,90 @@ class ConnectionReview:
         Other changes, such as new endpoints, must not start the time, or a later policy would get only the rest of it.
         """
         if (self._timer is None or deadline < self._timer.deadline) and self._is_needed():
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer = self._context.deps.timers.at(deadline, self._begin)
+            self._begin_by(deadline)
 
-    def _is_needed(self) -> bool:
+    def follow_lists(self, *sources: str) -> None:
+        """These files, URLs or secrets have new content, and may belong to access lists."""
+        if self._context.admitted and (self._timer is not None or self._is_needed(frozenset(sources))):
+            self._changed_lists.update(sources)
+            self._start_drain_time()
+
+    def _start_drain_time(self) -> None:
+        snapshot, default = self._context.active_config.current.snapshot, self._context.deps.limits.drain_timeout
+        self._begin_by(trio.current_time() + snapshot.drain_timeout(default, stopping=False))
+
+    def _begin_by(self, deadline: float) -> None:
+        if self._timer is not None:
+            deadline = min(deadline, self._timer.deadline)
+            self._timer.cancel()
+        self._timer = self._context.deps.timers.at(deadline, self._begin)
+
+    def _is_needed(self, changed_lists: Collection[str] = ()) -> bool:
         config = self._context.active_config.current
         # Most connections are alike, and a comparison of policies takes long.
         kinds = {_kind_of(each): each for each in self._context.admitted.values()}
-        return any(_is_affected(each, config) for each in kinds.values())
+        if any(_is_affected(each, config, changed_lists) for each in kinds.values()):
+            return True
+        requests = self._requests()
+        return bool(requests) and self._stream_review(changed_lists).is_needed(requests)
+
+    def _requests(self) -> list[ProxyExchange]:
+        if _FILTERS_MODULE not in sys.modules:
+            # This proxy has never built a filter, and saves the memory of their modules.
+            return []
+        return [exchange for exchange in self._context.deps.backlog.running if isinstance(exchange, ProxyExchange)]
+
+    def _stream_review(self, changed_lists: Collection[str]) -> StreamReview:
+        from meshd.proxy.downstream.streams import StreamReview
+
+        return StreamReview(self._context.active_config, changed_lists)
 
     def _begin(self) -> None:
-        self._timer = None
-        admitted = self._context.admitted
-        groups: dict[tuple[str, str, int], list[Connection]] = {}
-        for connection, each in admitted.items():
-            groups.setdefault((each.info.listener, each.info.chain, each.info.destination_port), []).append(connection)
+        changed_lists, self._changed_lists, self._timer = self._changed_lists, set(), None
+        groups: dict[object, list[Job]] = {}
+        for connection, admitted in self._context.admitted.items():
+            job = partial(self._review_connection, connection, changed_lists)
+            groups.setdefault(_group_of(admitted.info), []).append(job)
+        for group, request_job in self._request_jobs(changed_lists):
+            groups.setdefault(group, []).append(request_job)
         # Each group has one task for itself, because the shared ones may all wait for the authorizer of another.
-        queues = [iter(group) for group in groups.values()]
-        shared = itertools.repeat(itertools.chain(*queues), min(len(admitted), MAX_PARALLEL_REVIEWS) - 1)
-        for connections in (*queues, *shared):
-            self._context.active_config.current.start_task(partial(self._review, connections))
+        queues = [iter(jobs) for jobs in groups.values()]
+        count = sum(map(len, groups.values()))
+        shared = itertools.repeat(itertools.chain(*queues), min(count, MAX_PARALLEL_REVIEWS) - 1)
+        for queue in (*queues, *shared):
+            self._context.active_config.current.start_task(partial(_run_jobs, queue))
 
-    async def _review(self, connections: Iterator[Connection]) -> None:
+    def _request_jobs(self, changed_lists: Collection[str]) -> Iterator[tuple[object, Job]]:
+        if not (requests := self._requests()):
+            return
+        from meshd.proxy.downstream.streams import end_request, is_in_filters
+
+        streams = self._stream_review(changed_lists)
+
+        async def review(exchange: ProxyExchange) -> None:
+            with Contained(Owner.REQUEST, exchange.connection.listener, lambda _: end_request(exchange, _AFTER_BUG)):
+                await streams.review(exchange)
+
+        for exchange in requests:
+            # The review of a request waits for its filters, which must not delay the others.
+            group = exchange if is_in_filters(exchange) else _group_of(exchange.connection)
+            yield group, partial(review, exchange)
+
+    async def _review_connection(self, connection: Connection, changed_lists: Collection[str]) -> None:
         context = self._context
-        for connection in connections:
-            if (admitted := context.admitted.get(connection)) is None:
-                continue
+        if (admitted := context.admitted.get(connection)) is not None:
             with Contained(Owner.CONNECTION, admitted.info.listener, admitted.connection.abort):
-                await review_connection(context, admitted, context.active_config.current)
-            await trio.lowlevel.checkpoint()
+                await review_connection(context, admitted, context.active_config.current, changed_lists)
+
+
+async def _run_jobs(jobs: Iterator[Job]) -> None:
+    for job in jobs:
+        await job()
+        await trio.lowlevel.checkpoint()
+
+
+def _group_of(info: ConnectionInfo) -> tuple[str, str, int]:
+    return info.listener, info.chain, info.destination_port
 
 
 def _kind_of(admitted: AdmittedConnection) -> tuple[object, ...]:
@@ -82,15 +150,33 @@ def _kind_of(admitted: AdmittedConnection) -> tuple[object, ...]:
     return id(admitted.filters), info.listener, info.chain, info.destination_port, info.server_name, info.local.host
 
 
-def _is_affected(admitted: AdmittedConnection, config: CompiledSnapshot) -> bool:
+def _is_affected(admitted: AdmittedConnection, config: CompiledSnapshot, changed_lists: Collection[str]) -> bool:
     info = admitted.info
     listener = config.listeners.get(info.listener)
     if listener is None or (chain := listener.chains.get(info.chain)) is None:
         return False
-    return admitted.filters != chain.chain.filters or _lacks_tls(listener.listener, info)
+    if admitted.filters != chain.chain.filters or _list_filters(chain, changed_lists):
+        return True
+    return _lacks_tls(listener.listener, info)
 
 
-async def review_connection(context: DownstreamContext, admitted: AdmittedConnection, config: CompiledSnapshot) -> bool:
+def _list_filters(chain: CompiledFilterChain, sources: Collection[str]) -> tuple[AnyConnectionFilter, ...]:
+    """The filters that read one of these lists."""
+    if not sources or not chain.filters:
+        return ()
+    from meshd.policy.chain import registrations_in_order
+    from meshd.policy.review import reads_lists
+
+    pairs = zip(registrations_in_order(chain.chain.filters), chain.filters, strict=True)
+    return tuple(item for (_, specification), item in pairs if reads_lists(specification, sources))
+
+
+async def review_connection(
+    context: DownstreamContext,
+    admitted: AdmittedConnection,
+    config: CompiledSnapshot,
+    changed_lists: Collection[str] = (),
+) -> bool:
     """Reset a connection that the configuration refuses. Returns whether it stays open."""
     info = admitted.info
     listener = config.listeners.get(info.listener)
@@ -102,7 +188,9 @@ async def review_connection(context: DownstreamContext, admitted: AdmittedConnec
         context.refuse(admitted.connection, info.listener, "no_filter_chain", REMOVED_REASON)
         return False
     before, admitted.filters = admitted.filters, chain.chain.filters
-    denial = None if before == admitted.filters else await find_denial(chain, info, config)
+    if before == admitted.filters:
+        chain = attrs.evolve(chain, filters=_list_filters(chain, changed_lists))
+    denial = await find_denial(chain, info, config)
     if denial is not None:
         context.refuse(admitted.connection, info.listener, "denied", denial, info)
     return denial is None

@@ -67,8 +67,7 @@ class ReroutingAction:
 def _current_plan(exchange: Exchange) -> RoutePlan | None:
     assert isinstance(exchange, ProxyExchange)
     if exchange.reroute:
-        exchange.reroute = False
-        exchange.find_route()
+        exchange.update_route()
     return None if exchange.entry is None else exchange.entry.plan
 
 

@@ -75,6 +75,7 @@ def forward(
     requests = count_requests(exchange) if exchange.grpc else None
     authority = exchange.request.authority
     if target.edits_requests:
+        exchange.keep_head()
         target.edit_request(exchange, exchange.request)
     upstream = config.upstreams.get(target.cluster) or config.upstream(target.cluster)
     called = exchange.connection.local

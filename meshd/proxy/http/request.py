@@ -36,6 +36,7 @@ from meshd.request.exchange import (
     Exchange,
     Reply,
     Response,
+    RouteRewrite,
     SpoolSpace,
     Subrequest,
     SubrequestResult,
@@ -69,6 +70,7 @@ class ProxyExchange(Exchange):
     __slots__ = (
         "_idle_timeout_override",
         "_timeout_error",
+        "checked_head",
         "client_id",
         "config",
         "current",
@@ -109,6 +111,8 @@ class ProxyExchange(Exchange):
         self.client_id: bytes | None = None
         """Separates the clients of one connection (``proxy/http/logins.py``): b"" if the peer is the client itself, the
         value that another proxy has sent, or None if the client is unknown."""
+        self.checked_head: tuple[bytes, bytes, bytes, list[bytes]] | None = None
+        """The method, authority, target and header lines that the policies saw; None if ``request`` still has them."""
         self.overrides = False
         """Whether the application of this proxy may set timeouts and retries with headers (``proxy/http/attempts.py``)."""
         self.request_body = RequestBody()
@@ -196,7 +200,36 @@ class ProxyExchange(Exchange):
 
     def update_route(self) -> None:
         self.reroute = False
+        rewrite = self.get_state(RouteRewrite)
+        if rewrite is None:
+            self.find_route()
+        else:
+            self._find_route_before(rewrite)
+
+    def _find_route_before(self, rewrite: RouteRewrite) -> None:
+        """Select the route without the changes of the present one. The changes of later filters count."""
+        head, entry = self.request, self.entry
+        authority, target = head.authority, head.target
+        path, separator, query = target.partition(b"?")
+        if path == rewrite.target.partition(b"?")[0]:
+            if rewrite.routed_target is None:
+                return
+            head.target = rewrite.routed_target
+            if target != rewrite.target:
+                head.target = head.path + separator + query
+        if authority == rewrite.authority:
+            head.authority = rewrite.routed_authority
         self.find_route()
+        if self.entry is entry:
+            head.authority, head.target = authority, target
+        else:
+            # The new route makes its own changes.
+            self.pop_state(RouteRewrite)
+
+    def keep_head(self) -> None:
+        if self.checked_head is None:
+            head = self.request
+            self.checked_head = (head.method, head.authority, head.target, head.headers.lines.copy())
 
     def rewrite_reply(self, reply: Reply) -> Reply:
         rewriter = self.manager.reply_rewriter

@@ -12,7 +12,7 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.gateway_api.annotations import CREDENTIAL
 from meshd.config.model.mesh import Mesh
 from meshd.net.tls.connection import wrap_client
-from meshd.policy.nginx.request import MAX_ADDRESSES
+from meshd.policy.nginx.client import MAX_ADDRESSES
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
 from meshd.protocol.snapshot.formats import FORMAT

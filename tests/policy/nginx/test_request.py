@@ -11,7 +11,7 @@ from meshd.net.address import Address
 from meshd.net.http.h1.parser import parse_request_with_h11
 from meshd.policy.context import FilterContext
 from meshd.policy.nginx.request import NginxRequest, leaves_root
-from meshd.protocol.snapshot.nginx import NginxLocation
+from meshd.protocol.snapshot.nginx import Forwarding, NginxLocation
 from tests.support.builders.exchanges import exchange
 from tests.support.mesh.nginx import (
     SETTING,
@@ -145,7 +145,7 @@ def test_the_client_that_the_mesh_has_found_has_priority_over_the_proxy_protocol
     found = request.exchange
     found.connection = attrs.evolve(found.connection, direct=Address("192.0.2.1", 1))
     found.remote_host = "192.0.2.2"
-    request.find_client((), lambda _: False, recursive=False)
+    request.find_client(Forwarding(trusted=("10.0.0.0/8",)), ())
     assert request.address == "192.0.2.2"
 
 
