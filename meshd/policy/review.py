@@ -25,6 +25,10 @@ class AccessFilter:
     specification: Authorization | AccessLists | ExternalAuthorization | Scoped | TokenRules
     item: Any = attrs.field(eq=False)
 
+    def reads(self, sources: Collection[str]) -> bool:
+        """See ``reads_lists``."""
+        return reads_lists(self.specification, sources)
+
 
 def access_filters(filters: Iterable[NamedFilter]) -> Iterator[AccessFilter]:
     """Those of a chain or route, in their order."""
@@ -36,9 +40,10 @@ def access_filters(filters: Iterable[NamedFilter]) -> Iterator[AccessFilter]:
                     yield AccessFilter(scope.specification, scope)
         elif isinstance(specification, Authorization | AccessLists | TokenRules):
             yield AccessFilter(specification, named.item)
-        # An EnvoyFilter has no policies, and the body of a running request is gone.
-        elif isinstance(specification, ExternalAuthorization) and specification.policies:
-            if not specification.max_body_size:
+        elif isinstance(specification, ExternalAuthorization):
+            # An EnvoyFilter has no policies, and the body of a running request is gone.
+            can_decide = specification.policies and not specification.max_body_size
+            if can_decide:
                 yield AccessFilter(specification, named.item)
 
 
@@ -49,13 +54,6 @@ def reads_lists(specification: object, sources: Collection[str]) -> bool:
     if not isinstance(specification, AccessLists):
         return False
     return any(name in sources for listed in specification.lists for name in (listed.file, listed.url, listed.secret))
-
-
-def changed_filters(
-    filters: Iterable[AccessFilter], passed: Sequence[AccessFilter], changed_lists: Collection[str]
-) -> list[AccessFilter]:
-    """The filters that may decide differently from those that a request has passed."""
-    return [new for new in filters if new not in passed or reads_lists(new.specification, changed_lists)]
 
 
 async def find_refusal(

@@ -102,7 +102,7 @@ class Engine:
         self._acceptors = Acceptors(context)
         self._upstreams = Upstreams(deps)
         self._overload = Overload(context, self._upstreams.limit_idle)
-        self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock)
+        self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock, deps.registry)
         """Runs in ``run``. With another data plane, that one must run it."""
         self.checks_certificates = True
         """False in workers, because their supervisor checks the same certificates."""

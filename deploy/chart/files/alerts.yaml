@@ -33,6 +33,9 @@ groups:
   - alert: WebsiteCertificateExpires
     annotations: {summary: "{{ $labels.certificate }} of the gateway {{ or $labels.service $labels.pod $labels.instance }} expires in less than 14 days"}
     expr: meshd_served_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+  - alert: RevocationListExpires
+    annotations: {summary: "A revocation list in {{ $labels.list }} expires soon, or has expired"}
+    expr: min by (list) (meshd_revocation_list_warning_timestamp_seconds) < time()
   - alert: CertificateNotRenewed
     annotations: {summary: "The certificate of a proxy of {{ or $labels.service $labels.pod $labels.instance }} expires in less than 6 hours"}
     expr: meshd_cert_expiry_timestamp_seconds - time() < 6 * 3600

@@ -28,6 +28,7 @@ from meshd.control.ca.signing.vault import VaultSettings
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.owners import run_job
 from meshd.telemetry.metrics.prometheus import Registry
+from meshd.telemetry.metrics.revocations import RevocationListMetrics
 
 logger = logging.getLogger(__name__)
 
@@ -164,6 +165,7 @@ def register_ca_metrics(registry: Registry, authority: Authority, issuer: Issuer
         "Time when the first certificate of the signing chain expires, in seconds since 1970.",
         lambda: authority.signer.not_after,
     )
+    authority.watch_lists(RevocationListMetrics(registry).show)
     counts = (
         ("csr_count", "Number of requested certificates.", lambda: issuer.issued + issuer.refused),
         ("success_cert_issuance_count", "Number of issued certificates.", lambda: issuer.issued),

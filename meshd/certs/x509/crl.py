@@ -14,6 +14,7 @@ import base64
 import re
 from collections.abc import Sequence
 from functools import lru_cache
+from typing import NamedTuple
 
 import attrs
 
@@ -31,6 +32,11 @@ from meshd.certs.x509.parser import (
 )
 from meshd.errors import IdentityError, TlsFault
 from meshd.pem import MAX_PEM_SIZE, REVOCATION_LIST, pem_problem
+from meshd.units import DAYS
+
+MAX_WARNING_PERIOD = 14 * DAYS
+WARNING_FRACTION = 0.2
+"""A warning covers this last part of a list's lifetime, as for a certificate that a program renews (``tls/served.py``)."""
 
 _BEGIN = "-----BEGIN X509 CRL-----"
 _BLOCK = re.compile(rf"{_BEGIN}([A-Za-z0-9+/=\s]+)-----END X509 CRL-----")
@@ -56,6 +62,32 @@ class RevocationList:
     serials: frozenset[bytes] = attrs.field(repr=False)
     next_update: float = float("inf")
     """When a newer list should exist (seconds since the epoch)."""
+    this_update: float = 0.0
+
+    @property
+    def warns_at(self) -> float:
+        """When its renewal seems to have failed."""
+        lifetime = max(0.0, self.next_update - self.this_update)
+        return self.next_update - min(MAX_WARNING_PERIOD, lifetime * WARNING_FRACTION)
+
+
+class ListExpiry(NamedTuple):
+    """When the first CA is left without a current list, and when the warning begins (seconds since the epoch)."""
+
+    expires_at: float = float("inf")
+    warns_at: float = float("inf")
+
+    def describe(self, now: float) -> str:
+        """The end of a sentence about the list; "" if it is valid for long enough."""
+        if now > self.expires_at:
+            return f"has expired (at {utc_text(self.expires_at)})"
+        return f"expires at {utc_text(self.expires_at)}" if now > self.warns_at else ""
+
+
+def expiry_of_lists(lists: Sequence[RevocationList]) -> ListExpiry:
+    """Only the newest list of each CA counts."""
+    newest = {crl.issuer: crl for crl in sorted(lists, key=lambda crl: crl.next_update)}.values()
+    return ListExpiry(min(crl.next_update for crl in newest), min(crl.warns_at for crl in newest))
 
 
 @attrs.frozen
@@ -144,4 +176,4 @@ def _read(der: bytes) -> RevocationList:
         if body[0] != INTEGER or body[1] & 0x80:
             raise ValueError("no serial number")
         serials.add(body[2 : 2 + body[1]])
-    return RevocationList(issuer, frozenset(serials), next_update)
+    return RevocationList(issuer, frozenset(serials), next_update, read_time(*fields[index + 2]))

@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
-import math
 from collections.abc import Callable, Hashable
 from pathlib import Path
 from typing import Final
@@ -26,7 +25,7 @@ from meshd.certs.authority import CertificateAuthority, IssuedChain, Lifetimes, 
 from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.ca_keys import CaMaterial
-from meshd.certs.x509.crl import list_blocks, read_lists
+from meshd.certs.x509.crl import ListExpiry, expiry_of_lists, list_blocks, read_lists
 from meshd.certs.x509.crypto import describe, load_certificates, make_key_and_request
 from meshd.certs.x509.roots import TrustBundle, der
 from meshd.control.audit import latest_expiry
@@ -65,7 +64,8 @@ class RevocationLists:
     needed: bool = False
     problem: str = attrs.field(default="", init=False)
     _warned: bool = attrs.field(default=False, init=False)
-    _due: float = attrs.field(default=math.inf, init=False)
+    expiry: ListExpiry = attrs.field(default=ListExpiry(), init=False)
+    on_change: Callable[[], None] = attrs.field(default=lambda: None, init=False)
     _reloader: Reloader[str] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -82,14 +82,21 @@ class RevocationLists:
     @property
     def overdue(self) -> str:
         """The file and the time if a list is overdue, otherwise ""."""
-        return f"{self.path}: its renewal was due at {utc_text(self._due)}" if self.wall_clock() > self._due else ""
+        due = self.expiry.expires_at
+        return f"{self.path}: its renewal was due at {utc_text(due)}" if self.wall_clock() > due else ""
+
+    @property
+    def expiring(self) -> str:
+        """The same for a list that will soon be overdue."""
+        state = self.expiry.describe(self.wall_clock())
+        return f"{self.path}: it {state}" if state and not self.overdue else ""
 
     def warn_if_overdue(self) -> None:
         """Log one warning when a list is overdue."""
         if self.overdue and not self._warned:
             log.warning(
                 "a revocation list is overdue for renewal; it stays in force",
-                extra={"file": str(self.path), "due": utc_text(self._due)},
+                extra={"file": str(self.path), "due": utc_text(self.expiry.expires_at)},
             )
             self._warned = True
 
@@ -133,7 +140,8 @@ class RevocationLists:
             return
         issuers = {x509.load_pem_x509_crl(each.encode("ascii")).issuer for each in list_blocks(self._text)}
         if issuers.isdisjoint(each.subject for each in load_certificates(roots)):
-            self._reloader.active, self._due = None, math.inf
+            self._reloader.active, self.expiry = None, ListExpiry()
+            self.on_change()
             self._reloader.invalidate()
             self._reload(lambda: "")
 
@@ -162,7 +170,8 @@ class RevocationLists:
         log.info(
             "the revocation lists were read", extra={"file": str(self.path), "lists": len(lists), "revoked": revoked}
         )
-        self._due, self._warned = min(each.next_update for each in lists), False
+        self.expiry, self._warned = expiry_of_lists(lists), False
+        self.on_change()
         self.warn_if_overdue()
 
 
@@ -244,6 +253,16 @@ class Authority:
     @property
     def overdue(self) -> str:
         return self._lists.overdue if self._lists is not None else ""
+
+    @property
+    def expiring(self) -> str:
+        return self._lists.expiring if self._lists is not None else ""
+
+    def watch_lists(self, show: Callable[[dict[str, ListExpiry]], None]) -> None:
+        """Call a function with the expiry of the revocation lists by their file, now and after each change."""
+        if (lists := self._lists) is not None:
+            lists.on_change = lambda: show({str(lists.path): lists.expiry})
+            lists.on_change()
 
     def issue(
         self, csr_pem: str, spiffe_id: str, ttl: float = 0.0, *, dns: tuple[str, ...] = (), serial_prefix: str = ""

@@ -26,7 +26,7 @@ from meshd.policy.context import FilterContext
 from meshd.policy.nginx.auth_request import AuthService, passed_headers
 from meshd.policy.nginx.compression import Compressor
 from meshd.policy.nginx.limits import ClientLimits
-from meshd.policy.nginx.request import Blocks, NginxRequest
+from meshd.policy.nginx.request import NginxRequest
 from meshd.policy.nginx.responses import ResponseHeaders
 from meshd.policy.nginx.script import Outcome, Script
 from meshd.policy.nginx.substitutions import BodyEditor
@@ -57,6 +57,7 @@ _BAD_GATEWAY: Final = frozenset(
 _LISTED_GROUPS: Final = 8
 """Each origin is a group of the controller's expression, but ``$9`` is the last that a snippet can read."""
 
+Blocks = Callable[[str], bool]
 Login = Callable[[NginxRequest], Awaitable[Reply | None]]
 
 

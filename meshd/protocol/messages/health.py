@@ -13,6 +13,8 @@ import attrs
 
 from meshd.errors import BUG, FAILING_JOB, LOST_OUTPUT, OVERLOAD
 from meshd.protocol.messages.problems import (
+    EXPIRED_LIST,
+    EXPIRING_LIST,
     NEEDED_SERVICE,
     OPTIONAL_SERVICE,
     OWN_LISTENER,
@@ -71,6 +73,7 @@ class Check(StrEnum):
 
 REPAIR_SERVICE: Final = "check that the service is running, and that the proxies can reach its address"
 REPORT_BUG: Final = "their logs have the traceback; please report it with `meshd bug-report`"
+RENEW_LIST: Final = "replace it with a current list from the CA"
 OUTAGES: Final = {
     BUG: (Check.PROCESSES, WARNING, "hit a bug in meshd in the last 10 minutes", REPORT_BUG),
     FAILING_JOB: (
@@ -112,6 +115,13 @@ OUTAGES: Final = {
         REPAIR_SERVICE,
     ),
     OPTIONAL_SERVICE: (Check.DEPENDENCIES, WARNING, "cannot use a service, and continue without it", REPAIR_SERVICE),
+    EXPIRING_LIST: (Check.PROXIES, WARNING, "have a revocation list that needs renewal", RENEW_LIST),
+    EXPIRED_LIST: (
+        Check.PROXIES,
+        ERROR,
+        "refuse all certificates of a CA whose revocation list has expired",
+        RENEW_LIST,
+    ),
     OWN_PROCESS: (Check.PROXIES, ERROR, "have a process that is not serving traffic", "read the logs of the proxies"),
     OWN_LISTENER: (Check.PROXIES, ERROR, "have a closed listener", "read their logs, and restart them"),
 }

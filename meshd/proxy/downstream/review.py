@@ -10,10 +10,9 @@ A connection also ends if its filter chain still serves other ports, while its o
 from __future__ import annotations
 
 import itertools
-import sys
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 import trio
@@ -27,16 +26,13 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
 from meshd.proxy.downstream.dispatch import find_denial
+from meshd.proxy.downstream.streams import StreamReview, end_request, is_in_filters
 from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import AnyConnectionFilter, ConnectionInfo, Reply
-
-if TYPE_CHECKING:
-    from meshd.proxy.downstream.streams import StreamReview
 
 REMOVED_REASON: Final = "the new configuration no longer accepts this connection; it may require mutual TLS"
 MAX_PARALLEL_REVIEWS: Final = 64
 """An external authorizer must not get a request for every open connection at once."""
-_FILTERS_MODULE: Final = "meshd.policy.chain"
 _AFTER_BUG: Final = Reply(500, detail="internal_error", reason="meshd has a bug")
 
 Job = Callable[[], Awaitable[None]]
@@ -82,19 +78,10 @@ class ConnectionReview:
         kinds = {_kind_of(each): each for each in self._context.admitted.values()}
         if any(_is_affected(each, config, changed_lists) for each in kinds.values()):
             return True
-        requests = self._requests()
-        return bool(requests) and self._stream_review(changed_lists).is_needed(requests)
+        return StreamReview(self._context.active_config, changed_lists).is_needed(self._requests())
 
     def _requests(self) -> list[ProxyExchange]:
-        if _FILTERS_MODULE not in sys.modules:
-            # This proxy has never built a filter, and saves the memory of their modules.
-            return []
         return [exchange for exchange in self._context.deps.backlog.running if isinstance(exchange, ProxyExchange)]
-
-    def _stream_review(self, changed_lists: Collection[str]) -> StreamReview:
-        from meshd.proxy.downstream.streams import StreamReview
-
-        return StreamReview(self._context.active_config, changed_lists)
 
     def _begin(self) -> None:
         changed_lists, self._changed_lists, self._timer = self._changed_lists, set(), None
@@ -112,17 +99,13 @@ class ConnectionReview:
             self._context.active_config.current.start_task(partial(_run_jobs, queue))
 
     def _request_jobs(self, changed_lists: Collection[str]) -> Iterator[tuple[object, Job]]:
-        if not (requests := self._requests()):
-            return
-        from meshd.proxy.downstream.streams import end_request, is_in_filters
-
-        streams = self._stream_review(changed_lists)
+        streams = StreamReview(self._context.active_config, changed_lists)
 
         async def review(exchange: ProxyExchange) -> None:
             with Contained(Owner.REQUEST, exchange.connection.listener, lambda _: end_request(exchange, _AFTER_BUG)):
                 await streams.review(exchange)
 
-        for exchange in requests:
+        for exchange in self._requests():
             # The review of a request waits for its filters, which must not delay the others.
             group = exchange if is_in_filters(exchange) else _group_of(exchange.connection)
             yield group, partial(review, exchange)

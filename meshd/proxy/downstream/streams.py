@@ -7,19 +7,21 @@ token. Only a denied request ends, and the other streams of its connection conti
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
 from meshd.errors import Denied, StreamReset
 from meshd.net.http.headers import Headers
-from meshd.policy.authz.aliases import copy_aliases
-from meshd.policy.review import AccessFilter, access_filters, changed_filters, find_refusal
 from meshd.protocol.snapshot.chains import has_rewriting_filters
+from meshd.protocol.snapshot.route import DirectResponse
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.downstream.context import ActiveConfiguration
 from meshd.proxy.http.request import ProxyExchange
 from meshd.request.exchange import NamedFilter, Reply
+
+if TYPE_CHECKING:
+    from meshd.policy.review import AccessFilter
 
 POLL_INTERVAL: Final = 1.0
 """Seconds between two looks at a request that still waits in its filters."""
@@ -52,8 +54,11 @@ class StreamReview:
     def is_needed(self, exchanges: Collection[ProxyExchange]) -> bool:
         """Whether a filter of one of these requests has changed."""
         kinds = {_kind_of(exchange): exchange for exchange in exchanges}
-        config = self._active_config.current
-        return any(self._find_change(exchange, _copy(exchange, config)).filters for exchange in kinds.values())
+        for exchange in kinds.values():
+            copy = _copy(exchange, self._active_config.current)
+            if _refusal_of_route(copy) is not None or self._find_change(exchange, copy).filters:
+                return True
+        return False
 
     async def review(self, exchange: ProxyExchange) -> None:
         """End a request if it is denied now."""
@@ -63,13 +68,10 @@ class StreamReview:
             return
         copy = _copy(exchange, self._active_config.current)
         change = self._find_change(exchange, copy)
-        # The application has received the path of the old route.
-        copy.route = exchange.route
-        rewritten = exchange.request if has_rewriting_filters(exchange.manager.http) else None
-        refusal = await find_refusal(copy, change.filters, change.before.filters, rewritten)
+        refusal = _refusal_of_route(copy)
+        if refusal is None and change.filters:
+            refusal = await _run_filters(exchange, copy, change)
         exchange.set_state(change.after)
-        if hasattr(copy.request, "claims"):
-            exchange.request.claims = copy.request.claims
         if refusal is not None:
             end_request(exchange, refusal)
 
@@ -78,9 +80,31 @@ class StreamReview:
         if key not in self._changes:
             before = exchange.get_state(_Passed) or _filters_of(exchange)
             after = _filters_of(copy)
-            changed = changed_filters(after.filters, before.filters, self._changed_lists)
+            changed = [new for new in after.filters if new not in before.filters or new.reads(self._changed_lists)]
             self._changes[key] = _Change(before, after, changed)
         return self._changes[key]
+
+
+async def _run_filters(exchange: ProxyExchange, copy: ProxyExchange, change: _Change) -> Reply | None:
+    from meshd.policy.authz.aliases import copy_aliases
+    from meshd.policy.review import find_refusal
+
+    copy_aliases(exchange, copy)
+    # The application has received the path of the old route.
+    copy.route = exchange.route
+    rewritten = exchange.request if has_rewriting_filters(exchange.manager.http) else None
+    refusal = await find_refusal(copy, change.filters, change.before.filters, rewritten)
+    if hasattr(copy.request, "claims"):
+        exchange.request.claims = copy.request.claims
+    return refusal
+
+
+def _refusal_of_route(copy: ProxyExchange) -> Reply | None:
+    """A caller that the policies of a service deny gets a route that refuses it. A user's response has no reason."""
+    action = None if copy.route is None else copy.route.action
+    if isinstance(action, DirectResponse) and action.status == 403 and action.reason:
+        return Reply(403, detail="direct_response", reason=action.reason)
+    return None
 
 
 def is_in_filters(exchange: ProxyExchange) -> bool:
@@ -108,6 +132,11 @@ def _kind_of(exchange: ProxyExchange) -> tuple[object, ...]:
 
 def _filters_of(exchange: ProxyExchange) -> _Passed:
     of_route: tuple[NamedFilter, ...] = () if exchange.entry is None else exchange.entry.plan.filters
+    if not of_route and not exchange.manager.filters:
+        return _Passed(())
+    # Many proxies have no filters and need not load their modules.
+    from meshd.policy.review import access_filters
+
     return _Passed(tuple(access_filters((*exchange.manager.filters, *of_route))))
 
 
@@ -122,7 +151,6 @@ def _copy(exchange: ProxyExchange, config: CompiledSnapshot) -> ProxyExchange:
         head.claims = exchange.request.claims
     copy.remote_host, copy.downstream_peer = exchange.remote_host, exchange.downstream_peer
     copy.request_id, copy.metadata = exchange.request_id, exchange.metadata
-    copy_aliases(exchange, copy)
     if exchange.entry is not None:
         copy.find_route()
     return copy

@@ -306,7 +306,7 @@ class ProxyExchange(Exchange):
         self.idle = self.config.timers.after(seconds, partial(self.abort, DeadlineExceeded(what)), self)
 
     def is_running(self) -> bool:
-        return self.stream.on_abort is not None
+        return self in self.config.observers.running
 
     def abort(self, error: Exception) -> None:
         """End the exchange: the current wait raises ``error``, and so does the next one."""

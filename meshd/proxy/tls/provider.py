@@ -24,11 +24,16 @@ from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.telemetry.metrics.prometheus import Registry
 
 if TYPE_CHECKING:
     from meshd.certs.spiffe.svid import SecretMaterial
     from meshd.net.tls.connection import TlsConnection
+    from meshd.proxy.tls.expiry import ListExpiryReport
     from meshd.proxy.tls.handshakes import TlsKeys
+
+LIST_CHECK_INTERVAL = 5.0
+"""Seconds. Revocation lists expire, and their files change, without a new configuration."""
 
 _log = logging.getLogger(__name__)
 
@@ -224,8 +229,10 @@ class CertificateCheck:
     if it has changed or expired.
     """
 
-    def __init__(self, tls: TlsProvider, wall_clock: Callable[[], float]) -> None:
+    def __init__(self, tls: TlsProvider, wall_clock: Callable[[], float], registry: Registry) -> None:
         self._tls = tls
+        self._registry = registry
+        self._lists: ListExpiryReport | None = None
         self._wall_clock = wall_clock
         self._next = self._last = Snapshot()
         self._changed = trio.Event()
@@ -240,7 +247,10 @@ class CertificateCheck:
     async def run(self) -> None:
         """Check configurations until cancelled."""
         while True:
-            await self._changed.wait()
+            with trio.move_on_after(LIST_CHECK_INTERVAL if self._report_lists() else math.inf):
+                await self._changed.wait()
+            if not self._changed.is_set():
+                continue
             self._changed = trio.Event()
             try:
                 await self._examine(self._next)
@@ -249,6 +259,16 @@ class CertificateCheck:
                 self._last, self._verdicts = Snapshot(), {}
                 self._changed.set()
                 raise
+
+    def _report_lists(self) -> bool:
+        """Returns whether it must be called again after some time."""
+        settings = list(filter(_may_have_lists, self._verdicts))
+        if settings and self._lists is None:
+            # Most sidecars verify only peers of the mesh.
+            from meshd.proxy.tls.expiry import ListExpiryReport
+
+            self._lists = ListExpiryReport(self._registry, self._wall_clock)
+        return self._lists is not None and self._lists.update(settings, self._tls.secrets)
 
     async def _examine(self, snapshot: Snapshot) -> None:
         self._follow(snapshot)
@@ -287,6 +307,10 @@ class CertificateCheck:
         from meshd.certs.x509.paths import first_expiry
 
         return min(first_expiry(each, self._wall_clock()) or math.inf for each in chains)
+
+
+def _may_have_lists(tls: DownstreamTls | UpstreamTls) -> bool:
+    return has_operator_trust(tls) if isinstance(tls, DownstreamTls) else not tls.insecure_skip_verify
 
 
 def _settings(snapshot: Snapshot) -> Iterator[tuple[str, DownstreamTls | UpstreamTls]]:

@@ -12,7 +12,8 @@ import yaml
 
 from meshd.certs.x509.ca_keys import make_root
 from meshd.units import DAYS
-from tests.support.builders.resources import resource
+from tests.support.builders.pki import make_ca, make_crl
+from tests.support.builders.resources import resource, static_service
 from tests.support.servers import etcd
 from tests.support.servers.alerts import SITE, VISITOR_ALERTS, expiring_certificate, without_delays
 from tests.support.servers.prometheus import needs_prometheus, start_prometheus
@@ -124,6 +125,12 @@ def test_the_alerts_about_visitors_and_proxies(machine, tmp_path):
     url = f"http://127.0.0.1:{public}/"
     replace_file(store / "old.yaml", expiring_certificate("istio-system"))
     machine.expect(*VISITOR_ALERTS, urls=[f"{url}slow"])
+    ca = make_ca()
+    (tmp_path / "roots.pem").write_text(ca.pem + make_crl(ca, next_update=time.time() + 3600))
+    tls = {"mode": "SIMPLE", "caCertificates": str(tmp_path / "roots.pem")}
+    rule = resource("DestinationRule", "bank", {"host": "bank.test", "trafficPolicy": {"tls": tls}})
+    replace_file(store / "bank.yaml", static_service("bank.test", number=closed) + rule)
+    machine.expect("RevocationListExpires")
     replace_file(store / "rollout.yaml", resource("Rollout", "shop", ROLLOUT))
     machine.expect("RolloutFailed", urls=[url] * 10)
 

@@ -15,6 +15,7 @@ from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChainMatch
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
 from meshd.proxy.tls.provider import CertificateCheck
+from meshd.telemetry.metrics.prometheus import Registry
 from tests.support.builders.snapshots import cluster, forward, gateway, gateway_to, route
 from tests.support.builders.tls import CA, OTHER_CA, FakeSecret, IdentityHolder, issue, proxy_tls, web_secret
 from tests.support.mesh.engine import RunningProxy
@@ -95,7 +96,9 @@ async def test_a_change_loads_only_changed_certificates(nursery, autojump_clock,
 
 
 async def test_a_check_with_a_bug_is_repeated(autojump_clock, nursery, caplog, expected_bugs):
-    check = CertificateCheck(Mock(examine=Mock(side_effect=[LookupError, "no roots"])), lambda: 0.0)
+    check = CertificateCheck(
+        Mock(examine=Mock(side_effect=[LookupError, "no roots"]), secrets={}), lambda: 0.0, Registry()
+    )
     nursery.start_soon(run_job, check.run)
     check.submit(Snapshot(clusters=(Cluster("a", tls=UpstreamTls(TlsMode.SIMPLE)),)))
     await trio.sleep(1)

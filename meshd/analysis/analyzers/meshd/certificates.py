@@ -20,8 +20,7 @@ from meshd.analysis.analyzers.istio.gateways import (
     unusable_credential,
 )
 from meshd.analysis.analyzers.istio.virtual_services import gateway_key
-from meshd.certs.spiffe.svid import utc_text
-from meshd.certs.x509.crl import read_lists
+from meshd.certs.x509.crl import expiry_of_lists, read_lists
 from meshd.certs.x509.parser import certificates_of, fault_of_roots
 from meshd.config.compiler.tls import CLIENT_MODES
 from meshd.config.kinds.fields import UntypedResource, grouped, look_up, look_up_list
@@ -77,8 +76,9 @@ EXPIRES_SOON: Final = Code(
     "MD0141",
     "CertificateExpiresSoon",
     Level.WARNING,
-    "A certificate expires in less than two weeks. If cert-manager renews it, the renewal has failed.",
-    "Renew the certificate before that time. Gateways use the new one without a restart.",
+    "A certificate expires in less than two weeks. If cert-manager renews it, the renewal has failed. A revocation "
+    "list is reported in the last fifth of its lifetime, for at most two weeks.",
+    "Renew the certificate or list before that time. Gateways use the new one without a restart.",
 )
 OTHER_HOST: Final = Code(
     "MD0142",
@@ -230,20 +230,21 @@ class CertificateLookup:
         yield from (_certificate_problem(path, name, each) for each in problems)
 
     def revocation_problems(self, path: Path, name: str, *texts: str) -> Iterator[Problem]:
-        """The problem of PEM texts in which the newest revocation list of a CA has expired."""
+        """The problem of PEM texts in which the newest revocation list of a CA has expired, or soon will."""
         assert self.context.now is not None
         try:
             lists = read_lists("\n".join(texts))
         except IdentityError:
             # Most texts have no list, and proxies report an unreadable one.
             return
-        expiry = min(max(times) for times in grouped((each.issuer, each.next_update) for each in lists).values())
-        if expiry < self.context.now.timestamp():
+        expiry, now = expiry_of_lists(lists), self.context.now.timestamp()
+        if state := expiry.describe(now):
+            code, link = (UNUSABLE, "so") if now > expiry.expires_at else (EXPIRES_SOON, "and then")
             message = (
-                f"a revocation list in {name} has expired (at {utc_text(expiry)}), so all certificates of its CA are "
-                "refused; replace it with a current list from the CA"
+                f"a revocation list in {name} {state}, {link} all certificates of its CA are refused; replace it with "
+                "a current list from the CA"
             )
-            yield UNUSABLE.problem(path, message, at_value=True, level=Level.WARNING)
+            yield code.problem(path, message, at_value=True, level=Level.WARNING)
 
 
 def _certificate_problem(path: Path, name: str, problem: CertificateProblem) -> Problem:

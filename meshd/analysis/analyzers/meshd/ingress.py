@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, Final
 
+import attrs
+
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
 from meshd.analysis.analyzers.meshd.gateway_api import NOT_REACHABLE, knows_services
 from meshd.analysis.analyzers.meshd.gateways import SHADOWED_AT_GATEWAY
@@ -15,6 +17,7 @@ from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import service_host
 from meshd.config.model.routing.ingress import CLASS, CONTROLLER, controllers, nginx_controller, serves_ingress
+from meshd.config.model.settings import ROOT_NAMESPACE
 from meshd.config.yaml.document import Document, Path
 from meshd.protocol.snapshot.nginx import NginxLocation
 
@@ -30,7 +33,8 @@ ADDRESS_FROM_CLIENT: Final = Code(
     "MD0252",
     "AddressListTrustsClient",
     Level.WARNING,
-    "An Ingress of ingress-nginx allows or denies addresses, but the controller's settings accept `x-forwarded-for` from "
+    "An Ingress of ingress-nginx, or a policy of its gateway, checks the client's address, but the controller's "
+    "settings accept `x-forwarded-for` from "
     "every sender. As with nginx, a client can pass the list by naming another address in this header.",
     "Set `proxy-real-ip-cidr` in the controller's ConfigMap to the addresses of your load balancers. Suppress the finding "
     "if they replace the header, or if the gateway has its own `numTrustedProxies`.",
@@ -120,16 +124,35 @@ def shadowed_paths(context: AnalyzerContext) -> Iterable[Finding]:
                 yield finding_of(document, SHADOWED_AT_GATEWAY.problem(path, message))
 
 
-def _checks_claimed_address(location: NginxLocation) -> bool:
+def _trusts_clients(location: NginxLocation) -> bool:
     """Load balancers append to ``x-forwarded-for``, so its first entry is the client's. They replace other headers."""
     forwarding = location.forwarding
-    blocks = {*location.allowed, *location.denied, *(block for _, block in location.address_rules)}
     return (
-        "x-forwarded-for" in forwarding.address_headers
-        and "0.0.0.0/0" in forwarding.trusted
-        and forwarding.recursive
-        and not blocks <= {"all", "0.0.0.0/0", "::/0"}
+        "x-forwarded-for" in forwarding.address_headers and "0.0.0.0/0" in forwarding.trusted and forwarding.recursive
     )
+
+
+def _has_address_list(location: NginxLocation) -> bool:
+    blocks = {*location.allowed, *location.denied, *(block for _, block in location.address_rules)}
+    return not blocks <= {"all", "0.0.0.0/0", "::/0"}
+
+
+def _reads_client_address(value: Any) -> bool:
+    """Whether any field of a policy names ``remote.ip`` or has ``remoteIpBlocks``."""
+    if isinstance(value, tuple):
+        return any(map(_reads_client_address, value))
+    if not attrs.has(type(value)):
+        return bool(value == "remote.ip")
+    fields = attrs.asdict(value, recurse=False)
+    has_blocks = fields.get("remoteIpBlocks") or fields.get("notRemoteIpBlocks")
+    return bool(has_blocks) or _reads_client_address(tuple(fields.values()))
+
+
+def _is_gateway_policy(document: Document) -> bool:
+    if document.kind not in {"AuthorizationPolicy", "AccessList", "Password", "RateLimit", "Quota", "Adapter"}:
+        return False
+    labels = getattr(getattr(document.resource, "selector", None), "matchLabels", ())
+    return document.namespace == ROOT_NAMESPACE or "istio" in labels
 
 
 @analyzer("meshd.IngressAddressLists", "clients cannot choose the address that an Ingress checks", ADDRESS_FROM_CLIENT)
@@ -140,11 +163,15 @@ def lists_that_trust_clients(context: AnalyzerContext) -> Iterable[Finding]:
     if config.ingressNginx is None or (topology is not None and topology.numTrustedProxies):
         return
     locations = (each.location for route in context.mesh.virtual_services for each in route.http_additions)
-    affected = {each.resource for each in filter(None, locations) if _checks_claimed_address(each)}
+    trusting = list(filter(_trusts_clients, filter(None, locations)))
+    if not trusting:
+        return
+    affected = {location.resource for location in trusting if _has_address_list(location)}
     message = (
-        "a client can pass the address list of this Ingress with its own x-forwarded-for header: set "
+        "a client can pass the address list of this {} with its own x-forwarded-for header: set "
         "proxy-real-ip-cidr in the controller's ConfigMap to the addresses of your load balancers"
     )
-    for document in context.kind("Ingress", INGRESS):
-        if str(document.key) in affected:
-            yield finding_of(document, ADDRESS_FROM_CLIENT.problem(("metadata",), message))
+    for document in context.documents:
+        is_policy = _is_gateway_policy(document) and _reads_client_address(document.resource)
+        if is_policy or str(document.key) in affected:
+            yield finding_of(document, ADDRESS_FROM_CLIENT.problem(("metadata",), message.format(document.kind)))

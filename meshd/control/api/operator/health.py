@@ -424,9 +424,9 @@ class Health:
             CONTROL, ERROR, text, authority.unsent, "correct the file, or remove bans that are not needed"
         )
         text = "a revocation list is overdue, and may lack revoked certificates"
-        yield from report(
-            CONTROL, WARNING, text, (authority.overdue,), "replace the file with a current list from the CA"
-        )
+        hint = "replace the file with a current list from the CA"
+        yield from report(CONTROL, WARNING, text, (authority.overdue,), hint)
+        yield from report(CONTROL, WARNING, "a revocation list expires soon", (authority.expiring,), hint)
 
     async def _probe(self, max_age: float) -> tuple[Line, ...]:
         started = trio.current_time()

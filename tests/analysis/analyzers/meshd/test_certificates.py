@@ -219,7 +219,7 @@ def test_the_reader_of_files(tmp_path: Path) -> None:
         assert read_certificates_and_keys(str(tmp_path / other)) == ""
 
 
-@pytest.mark.parametrize(("days", "expected"), [((-1,), ["MD0140"]), ((1,), []), ((-1, 1), [])])
+@pytest.mark.parametrize(("days", "expected"), [((-1,), ["MD0140"]), ((0.5,), ["MD0141"]), ((1,), []), ((-1, 1), [])])
 def test_an_expired_revocation_list(days: tuple[int, ...], expected: list[str]) -> None:
     lists = "".join(make_crl(CA, now=NOW - 2 * DAY, next_update=NOW + each * DAY) for each in days)
     mutual = gateway("mode: MUTUAL, credentialName: cert")

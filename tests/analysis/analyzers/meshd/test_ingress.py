@@ -7,7 +7,7 @@ import pytest
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.meshd.ingress import lists_that_trust_clients, missing_classes
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import mesh_config, resource
+from tests.support.builders.resources import ingress_policy, mesh_config, resource
 from tests.support.mesh.nginx import config_map, ingress
 
 CLASS = resource("IngressClass", "mesh", "{controller: istio.io/ingress-controller}")
@@ -54,3 +54,18 @@ def test_an_address_list_that_trusts_the_client(annotations, keys, hops, count) 
     settings = mesh_config(f"{{ingressNginx: {{}}, defaultConfig: {{gatewayTopology: {{numTrustedProxies: {hops}}}}}}}")
     context = AnalyzerContext(documents(settings + config_map(keys) + ingress(annotations)))
     assert [each.code for each in lists_that_trust_clients(context)] == ["MD0252"] * count
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "count"),
+    [
+        ("AccessList", "entries: [192.0.2.1]", 1),
+        ("AccessList", "by: source.ip, entries: [192.0.2.1]", 0),
+        ("AuthorizationPolicy", "rules: [{from: [{source: {remoteIpBlocks: [192.0.2.1]}}]}]", 1),
+        ("AuthorizationPolicy", "rules: [{from: [{source: {ipBlocks: [192.0.2.1]}}]}]", 0),
+    ],
+)
+def test_a_policy_that_trusts_the_client(kind, fields, count) -> None:
+    text = mesh_config("ingressNginx: {}") + ingress() + ingress_policy(kind, "p", fields)
+    for keys, expected in ((FORWARDED, count), ({**FORWARDED, "proxy-real-ip-cidr": "10.0.0.0/8"}, 0)):
+        assert len([*lists_that_trust_clients(AnalyzerContext(documents(text + config_map(keys))))]) == expected

@@ -128,9 +128,12 @@ async def test_revocation_lists(mesh: Mesh) -> None:
     path.write_text("no list")
     await mesh.sleep(6)
     await expect(mesh, "error", "ca-crl.pem", "correct the file")
-    path.write_text(make_crl(ca, now=mesh.wall_clock(), next_update=mesh.wall_clock() + 20))
+    path.write_text(make_crl(ca, now=mesh.wall_clock()))
     await mesh.sleep(6)
     assert await problems(mesh) == []
+    path.write_text(make_crl(ca, now=mesh.wall_clock(), next_update=mesh.wall_clock() + 20))
+    await mesh.sleep(6)
+    await expect(mesh, "warning", "expires soon", "a current list")
     await mesh.sleep(20)
     await expect(mesh, "warning", "overdue", "a current list")
 
