@@ -8,7 +8,8 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from tests.support.builders.resources import ingress_policy, ingress_routes, static_service
-from tests.support.system.http import Handler, ThreadedServer
+from tests.support.servers.envoy import envoy_path
+from tests.support.system.http import Handler, ThreadedServer, fetch
 from tests.support.system.programs import PATIENCE, needs_linux, replace_file, running_gateway, until
 
 pytestmark = [pytest.mark.slow, needs_linux]
@@ -18,6 +19,9 @@ UPGRADE = b"connection: upgrade\r\nupgrade: websocket\r\n"
 
 class Echo(Handler):
     def do_GET(self):
+        if "upgrade" not in self.headers:
+            self.reply(200)
+            return
         self.close_connection = True
         with suppress(OSError):
             self.connection.sendall(b"HTTP/1.1 101 Switching Protocols\r\n%b\r\n" % UPGRADE)
@@ -68,3 +72,12 @@ def test_workers_end_only_the_denied_websockets(tmp_path, site):
         replace_file(tmp_path / "ingress.yaml", site + block("entries: [cal]"))
         until(lambda: not echoes(cal))
         assert echoes(ann)
+
+
+def test_envoy_keeps_a_denied_websocket_and_the_proxy_reports_it(tmp_path, site):
+    flags = ("--envoy", envoy_path(), "--workers", "1", "--drain-timeout", "0.1")
+    with running_gateway(tmp_path, *flags, config=site) as (gateway, address, _), websocket(address, b"bob") as bob:
+        replace_file(tmp_path / "ingress.yaml", site + block("entries: [bob]"))
+        gateway.wait_for("Envoy ends the running streams")
+        until(lambda: fetch(f"http://{address}/", **{"x-key": "bob"}).status == 403)
+        assert echoes(bob)

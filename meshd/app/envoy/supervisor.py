@@ -31,6 +31,7 @@ import attrs
 import trio
 
 from meshd.app.envoy.keys import KeyServer
+from meshd.app.envoy.old_streams import OldStreams
 from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
 from meshd.app.envoy.rejections import RejectionSearch, rejected_listeners
 from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator, envoy_limits
@@ -48,7 +49,7 @@ from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoySockets
 from meshd.envoy.filters.jwt import KEYS_PATH
 from meshd.envoy.resources import KINDS, Resources
-from meshd.envoy.runtime.admin import EjectionReporter, EnvoyAdmin, wait_idle
+from meshd.envoy.runtime.admin import TRAFFIC_STATISTICS, EjectionReporter, EnvoyAdmin, count_activity, wait_idle
 from meshd.envoy.runtime.binary import ENVOY_LEVELS, command, find
 from meshd.envoy.runtime.modules import load
 from meshd.envoy.runtime.patches import EnvoyPatcher
@@ -153,6 +154,7 @@ class EnvoyDataPlane:
         self.count = settings.workers
         self._snapshot: Snapshot | None = None
         self._secrets = SecretTranslator()
+        self._old_streams = OldStreams()
         self._unpatched: Resources | None = None
         self._identity: Identity | None = None
         self._is_standalone = settings.is_standalone
@@ -193,6 +195,7 @@ class EnvoyDataPlane:
     def _set_resources(self, snapshot: Snapshot, resources: Resources) -> None:
         self._snapshot, self._identity = snapshot, self._feed.identity.current
         self._metrics.adopt(snapshot)
+        self._old_streams.adopt(snapshot, trio.current_time(), self._engine.drain_timeout(stopping=False))
         self._unpatched, self._isolation = resources, self._translator.isolation
         self._snapshot_differences = self._translator.differences
         self._failed_parts.update(self._isolation.errors)
@@ -218,7 +221,8 @@ class EnvoyDataPlane:
 
     def _report_differences(self) -> None:
         of_secrets = self._secrets.differences(trio.current_time())
-        self._on_differences(self._snapshot_differences.union(self._patcher.differences, of_secrets))
+        of_streams = self._old_streams.differences()
+        self._on_differences(self._snapshot_differences.union(self._patcher.differences, of_secrets, of_streams))
 
     def _retry_without_patches(self) -> None:
         kind = next((each for each in KINDS if each in self._rejections), "")
@@ -356,9 +360,17 @@ class EnvoyDataPlane:
     async def certificate_problems(self, chains: Mapping[str, str]) -> Mapping[str, str]:
         return await self._serving.certificate_problems(chains, self._manager.process.pid)
 
+    async def _follow_old_streams(self) -> None:
+        if self._old_streams.may_exist:
+            asked_at = trio.current_time()
+            stats = await self._admin.stats(TRAFFIC_STATISTICS)
+            active, _ = count_activity(stats)
+            self._old_streams.observe(asked_at, is_idle=bool(stats) and not active)
+
     async def _watch_identity(self) -> None:
         while True:
             await trio.sleep(WATCH_INTERVAL)
+            await self._follow_old_streams()
             self._report_differences()
             if self._secrets.has_new_files(self._engine.deps.tls.secrets):
                 self._send()
