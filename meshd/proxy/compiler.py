@@ -345,7 +345,8 @@ def _compile_manager(
 
 
 def _client_finder(http: HttpManager) -> tuple[NamedFilter, ...]:
-    if not http.records_headers:
+    # Without filters, the location comes first, and searches in the same phases as nginx.
+    if not (http.records_headers and http.filters):
         return ()
     # Only gateways for ingress-nginx need this module.
     from meshd.policy.nginx.client import ClientFinder

@@ -347,7 +347,7 @@ def _early_reply(
     snapshot: Snapshot, manager: HttpManager, exchange: Exchange, decision: Decision, record: Recorder
 ) -> Reply | None:
     """Run the filters that precede the final selection of the route."""
-    if manager.records_headers:
+    if manager.records_headers and manager.filters:
         first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None)
         exchange.route = first.route if isinstance(first, RouteEntry) else None
         ClientFinder().request(exchange)

@@ -160,7 +160,7 @@ class Block:
     def address_decision(self, request: NginxRequest) -> str:
         """The action of the first rule that matches; "" if none does."""
         forwarding = self.location.forwarding
-        if forwarding.trusted:
+        if forwarding.trusted and not request.exchange.remote_host:
             request.find_client(forwarding, forwarding.address_headers[-1:])
         rules = self._method_rules if self._method_rules and self._is_other_method(request) else self._address_rules
         if request.client.has_long_chain:

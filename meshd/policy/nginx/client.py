@@ -86,8 +86,7 @@ class ClientFinder:
     decides_only = True
 
     def request(self, exchange: Exchange) -> Reply | None:
-        # Without policies, the location is the first filter, and searches in the same phases as nginx.
-        if exchange.route is not None and has_policies(exchange):
+        if exchange.route is not None:
             for specification in exchange.route.filters:
                 if isinstance(specification, NginxLocation) and specification.forwarding.trusted:
                     _find_client(exchange, specification)
@@ -101,9 +100,10 @@ def _find_client(exchange: Exchange, location: NginxLocation) -> None:
     search, read = ClientSearch(exchange), partial(_received_lines, exchange, location)
     of_server = (location.server or location).forwarding
     search.run(exchange, of_server, of_server.address_headers, read)
-    of_block = _block_of(location, exchange.request.path).forwarding
-    search.run(exchange, of_block, of_block.address_headers[-1:], read)
-    search.finished = (of_server, of_block)
+    if not exchange.remote_host:
+        of_block = _block_of(location, exchange.request.path).forwarding
+        search.run(exchange, of_block, of_block.address_headers[-1:], read)
+        search.finished = (of_server, of_block)
     exchange.set_state(search)
     if exchange.remote_host:
         # Authorizers and scripts read the client's address from this header.

@@ -158,7 +158,7 @@ class LocationFilter:
 
     def _begin(self, exchange: Exchange) -> NginxRequest:
         request, forwarding = NginxRequest(exchange, self._location, self._context), self._server_location.forwarding
-        if forwarding.trusted:
+        if forwarding.trusted and not exchange.remote_host:
             request.find_client(forwarding, forwarding.address_headers)
         return request
 
