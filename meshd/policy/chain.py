@@ -217,9 +217,6 @@ FILTERS: Final = (
     FilterRegistration("router", InsertedFilter, (), before=lambda inserted: inserted.before, build=_build_inserted),
 )
 
-_REGISTRATIONS: Final[Sequence[FilterRegistration[Any]]] = FILTERS
-_POSITIONS: Final = {registration.specification: index for index, registration in enumerate(_REGISTRATIONS)}
-_NAMED_POSITIONS: Final = {registration.name: index for index, registration in enumerate(_REGISTRATIONS)}
 _NEEDS_NO_KEEPER: Final = (RateLimits, Quotas, BodyLimit, Fault, Cors, GrpcWeb, LocalReplies)
 """These filters do not change the head of a request, or call ``Exchange.keep_head`` themselves."""
 
@@ -238,17 +235,25 @@ class _HeadKeeper:
 _HEAD_KEEPER: Final = NamedFilter("keep-head", _HeadKeeper())
 
 
-def _position(specification: FilterSpec) -> float:
-    if isinstance(specification, Scoped):
-        return _position(specification.filter)
-    position = _POSITIONS.get(type(specification))
-    if position is None:
-        raise ConfigError(f"{type(specification).__name__} is not a filter")
-    if not (before := _REGISTRATIONS[position].before(specification)):
-        return position
-    if before not in _NAMED_POSITIONS:
-        raise ConfigError(f"{before} is not a position for a filter", origin=getattr(specification, "resource", ""))
-    return _NAMED_POSITIONS[before] - 0.5
+class _Order:
+    """The positions in ``FILTERS``."""
+
+    def __init__(self, registrations: Sequence[FilterRegistration[Any]]) -> None:
+        self.registrations = registrations
+        self.by_type = {registration.specification: index for index, registration in enumerate(self.registrations)}
+        self._by_name = {registration.name: index for index, registration in enumerate(self.registrations)}
+
+    def position(self, specification: FilterSpec) -> float:
+        if isinstance(specification, Scoped):
+            return self.position(specification.filter)
+        position = self.by_type.get(type(specification))
+        if position is None:
+            raise ConfigError(f"{type(specification).__name__} is not a filter")
+        if not (before := self.registrations[position].before(specification)):
+            return position
+        if before not in self._by_name:
+            raise ConfigError(f"{before} is not a position for a filter", origin=getattr(specification, "resource", ""))
+        return self._by_name[before] - 0.5
 
 
 def registrations_in_order(
@@ -259,7 +264,11 @@ def registrations_in_order(
     Raises:
         ConfigError: a specification has no registration.
     """
-    return tuple((_REGISTRATIONS[_POSITIONS[type(each)]], each) for each in sorted(specifications, key=_position))
+    if not specifications:
+        return ()
+    order = _Order(FILTERS)
+    ordered = sorted(specifications, key=order.position)
+    return tuple((order.registrations[order.by_type[type(each)]], each) for each in ordered)
 
 
 def build_filters(specifications: Collection[FilterSpec], context: FilterContext) -> tuple[NamedFilter, ...]:
@@ -275,9 +284,12 @@ def build_filters(specifications: Collection[FilterSpec], context: FilterContext
 
 def build_proxy_filters(specifications: Collection[FilterSpec], context: FilterContext) -> tuple[NamedFilter, ...]:
     """The same, with a step that keeps the head for ``review.py`` before a filter after the policies can change it."""
-    ordered = sorted(specifications, key=_position)
+    order = _Order(FILTERS)
+    ordered = sorted(specifications, key=order.position)
     for index, specification in enumerate(ordered):
-        if _position(specification) > _POSITIONS[AccessLists] and not isinstance(specification, _NEEDS_NO_KEEPER):
+        if order.position(specification) > order.by_type.get(AccessLists, -1) and not isinstance(
+            specification, _NEEDS_NO_KEEPER
+        ):
             return (*build_filters(ordered[:index], context), _HEAD_KEEPER, *build_filters(ordered[index:], context))
     return build_filters(ordered, context)
 
