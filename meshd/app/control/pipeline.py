@@ -399,6 +399,8 @@ class ConfigPipeline:
             pending=self.store.pending,
             definitions=lambda: self._merger.in_force(self.store.source.name),
         )
+        if (reader := self.store.reader) is not None:
+            deps = attrs.evolve(deps, kept=reader.kept, drop=reader.drop)
         return ConfigurationChanger(deps, changes.history)
 
     def _findings_of_change(self, before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[Finding, ...]:

@@ -19,7 +19,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.files import permission_problem
 from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
-from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.directory import DirectoryStore, is_below
 from meshd.config.documents.files import as_typed
 from meshd.config.documents.source import Pending, Source
 from meshd.config.yaml.loader import Loader
@@ -27,7 +27,6 @@ from meshd.control.sources.files import FileSource, make_watcher
 from meshd.control.sources.kubernetes.conversion import mark_unknown_content
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.reader import FileReader
-from meshd.control.sources.volumes import is_below
 from meshd.control.staleness.stamps import SeenVersions
 from meshd.control.staleness.version_file import STORE_VERSIONS, VersionFile
 from meshd.control.store.directory import WritableDirectory
@@ -188,6 +187,7 @@ class OpenStore:
     pending: Callable[[], Pending | None] = lambda: None
     """Returns the change by hand that is not published yet."""
     seen: SeenVersions = attrs.field(factory=SeenVersions)
+    reader: FileReader | None = None
 
 
 def open_store(source: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
@@ -228,7 +228,9 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
     )
     versions = VersionHistory(history, deps.work, deps.wall_clock, log_version)
     changes = Changes(versions, folder, lambda: memory.content, folder.name_of)
-    return OpenStore(files, changes, files, lambda: files.refresh(folder.written), lambda: files.pending, saved.seen)
+    return OpenStore(
+        files, changes, files, lambda: files.refresh(folder.written), lambda: files.pending, saved.seen, reader
+    )
 
 
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:

@@ -11,6 +11,7 @@ import attrs
 from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.parser import certificates_of
+from meshd.config.model.findings import KEPT_WITHOUT_FILE
 from meshd.control.ca.signing.expiry import expired_line
 from meshd.durations import rounded_duration
 from meshd.protocol.messages.certs import CertificateReport
@@ -213,16 +214,18 @@ def hint_for(problem: str) -> str:
 def check_findings(findings: Sequence[FindingRow], part: str = CONTROL) -> Line:
     """Check the findings about the configuration."""
     for level, state in (("Error", ERROR), ("Warning", WARNING)):
-        details = [
-            ": ".join(filter(None, (each.origin or each.reference, each.message)))
-            for each in findings
-            if each.level == level
-        ]
-        if details:
-            text = f"the configuration has {format_count(len(details), level.lower())}"
+        rows = [row for row in findings if row.level == level]
+        if rows:
+            causes = (row for row in rows if row.code != KEPT_WITHOUT_FILE)
+            details = first_details(
+                [": ".join(filter(None, (row.origin or row.reference, row.message))) for row in causes]
+            )
+            # Neither the kept resources nor the errors that keep them may hide the others.
+            details += first_details([f"{row.origin}: {row.message}" for row in rows if row.code == KEPT_WITHOUT_FILE])
+            text = f"the configuration has {format_count(len(rows), level.lower())}"
             # Without a path, the command analyzes the configuration of a control plane.
             command = "meshd analyze" if part == CONTROL else "meshd analyze PATH"
-            return Line(part, state, text, first_details(details), f"`{command}` shows each location and its fix")
+            return Line(part, state, text, details, f"`{command}` shows each location and its fix")
     return Line(part, OK, "the configuration has no errors")
 
 

@@ -2,7 +2,7 @@
 
 A ``scan`` checks all files, or those that ``expect`` has named, and reads only those that changed (by time and size,
 then by content). The functions here block: call them in a thread if the storage may be slow.
-``control/sources/reader.py`` decides whether a running process may use the result.
+``readings.py`` decides whether a running process may use the result.
 
 - The files are ``*.yaml``, ``*.yml`` and ``*.json`` in any letter case, in all subdirectories that are not hidden.
   A file that was given by name is always read.
@@ -15,10 +15,12 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import hashlib
 import os
 import stat
-from collections.abc import Callable, Collection, Mapping, Sequence
+import sys
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
 from pathlib import Path
@@ -36,7 +38,15 @@ from meshd.config.documents.files import (
     read_problem,
     skipped_reason,
 )
-from meshd.config.documents.source import Entry, SourceSet, Texts, downgrade_foreign_file_findings, uncertain_files
+from meshd.config.documents.source import (
+    Entry,
+    Place,
+    SourceSet,
+    Texts,
+    downgrade_foreign_file_findings,
+    uncertain_files,
+)
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import NO_OBJECT, SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, FILE_SKIPPED, Finding
 from meshd.config.yaml.document import Origin
@@ -50,6 +60,10 @@ LASTING_ERRORS = frozenset(
     {errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ELOOP, errno.ENAMETOOLONG}
 )
 """The errors that are caused by the content of a store, and not by its file system."""
+DELETED = "deleted"
+"""The identity of a directory that is only still visible because it is mounted."""
+FS_IOC_GETVERSION = 0x80087601
+"""Source: linux/fs.h, on 64-bit systems."""
 
 
 @attrs.frozen
@@ -74,6 +88,11 @@ class _File:
     content: ParsedText = ParsedText()
     findings: tuple[Finding, ...] = ()
     uncertain: bool = False
+
+    @property
+    def has_error(self) -> bool:
+        unusable = (entry.findings for entry in self.content.entries if entry.document is None)
+        return any(finding.level is Level.ERROR for finding in chain(self.findings, *unusable))
 
 
 @attrs.frozen
@@ -100,6 +119,11 @@ class _Scan:
     links: dict[str, tuple[int, int] | None] = attrs.Factory(dict)
     """The device and inode of the target of each link that may lead to a directory."""
     dangling: list[str] = attrs.Factory(list)
+    absent: set[str] = attrs.Factory(set)
+    identities: dict[str, str] = attrs.Factory(dict)
+    empty: set[str] = attrs.Factory(set)
+    shrunk: set[str] = attrs.Factory(set)
+    """The directories that have lost a file since. No notification reports the deletion of a mounted directory."""
 
 
 @attrs.frozen(eq=False)
@@ -110,11 +134,19 @@ class Tree:
     texts: SortedMap[str, tuple[str, bytes]] = attrs.Factory(SortedMap)
     unreadable: frozenset[str] = frozenset()
     """The files without a text."""
+    invalid: frozenset[str] = frozenset()
+    """The files with an error."""
     other_files: Mapping[str, _OtherFile] = attrs.Factory(dict)
     findings: tuple[Finding, ...] = ()
     """The findings about paths that are not in ``files``."""
     uncertain: tuple[str, ...] = ()
-    directories: Mapping[str, tuple[int, int]] = attrs.Factory(dict)
+    roots: Collection[str] = ()
+    identities: Mapping[str, str] = attrs.Factory(dict)
+    """``DEVICE:INODE:GENERATION`` of each directory, or ``DELETED``."""
+    empty: Collection[str] = ()
+    """The directories that do not even have a hidden file."""
+    absent: Collection[str] = ()
+    """The roots and the links that lead to nothing."""
     links: Collection[str] = ()
     dangling: Collection[str] = ()
     """The links without a target whose names are not those of configuration files."""
@@ -124,6 +156,44 @@ class Tree:
     """Whether all paths were checked, and not only the expected ones."""
     is_torn: bool = False
     """Whether a directory or a link to one was replaced during the scan."""
+
+    def entries_of(self, path: str) -> tuple[Entry, ...]:
+        """The entries of a file, which need not exist."""
+        file = self.files.get(path)
+        return () if file is None else file.content.entries
+
+    def digest_of(self, path: str) -> str:
+        """The digest of a file; "" if it has no text."""
+        return self.texts.get(path, ("",))[0]
+
+    def has_configuration(self, path: str) -> bool:
+        """Whether a file has a resource or an error."""
+        return path in self.invalid or any(entry.key for entry in self.entries_of(path))
+
+    def all_findings(self) -> tuple[Finding, ...]:
+        """The findings that belong to no entry."""
+        findings = list(self.findings)
+        for path in sorted(self.unreadable):
+            findings += self.files[path].findings
+        for path in sorted(path for path, file in self.other_files.items() if file.warning):
+            if path not in self.roots:
+                findings.append(
+                    Finding(FILE_SKIPPED, Level.WARNING, self.other_files[path].warning, origin=Origin(path))
+                )
+        return tuple(findings)
+
+    def with_entries(self, removed: Collection[Place], added: Iterable[Entry]) -> Tree:
+        """The same texts with other entries, to publish a part of a change."""
+        added_by_file = grouped((entry.file, entry) for entry in added)
+        files = {}
+        for path in {file for _, file in removed if file in self.files}.union(added_by_file):
+            file = self.files.get(path) or _File((), b"")
+            rows = zip(file.content.entries, file.content.lines, strict=True)
+            remaining = [(entry, line) for entry, line in rows if (entry.key, path) not in removed]
+            remaining += ((entry, 0) for entry in added_by_file.get(path, ()))
+            entries, lines = tuple(entry for entry, _ in remaining), tuple(line for _, line in remaining)
+            files[path] = attrs.evolve(file, content=ParsedText(file.content.text, entries, lines, lines))
+        return attrs.evolve(self, files=self.files.updated(files))
 
     def with_files(self, files: Mapping[str, _File | None]) -> Tree:
         """The same with these files. None removes a file."""
@@ -135,23 +205,41 @@ class Tree:
             text = None
             if file is not None and file.uncertain:
                 unreadable.add(path)
-            elif file is not None:
+            elif file is not None and file.digest:
                 text = (file.digest.hex(), file.content.text)
             if text != self.texts.get(path):
                 texts[path] = text
+        invalid = self.invalid.difference(changed).union(
+            path for path, file in changed.items() if file and file.has_error
+        )
         return attrs.evolve(
-            self, files=self.files.updated(changed), texts=self.texts.updated(texts), unreadable=frozenset(unreadable)
+            self,
+            files=self.files.updated(changed),
+            texts=self.texts.updated(texts),
+            unreadable=frozenset(unreadable),
+            invalid=invalid,
         )
 
     def changes_since(self, before: Tree) -> set[str]:
-        """The paths that a writer has touched, even if their content is the same."""
-        changed = set(changed_keys(before.other_files, self.other_files))
+        """The paths that a writer has touched, even if their content is the same.
+
+        A file of another program, such as a log, counts only when it appears or vanishes.
+        """
+        changed = set()
+        for path in changed_keys(before.other_files, self.other_files):
+            is_edit = path in before.other_files and path in self.other_files
+            if not is_edit or _may_become_configuration(Path(path).name):
+                changed.add(path)
         for path in changed_keys(before.files, self.files):
             old, new = before.files.get(path), self.files.get(path)
-            if old is None or new is None or (old.stamp, old.digest) != (new.stamp, new.digest):
+            if old and new and (old.stamp, old.digest) == (new.stamp, new.digest):
+                continue
+            # A file that is being written may begin with comments, or with the objects of other programs.
+            has_grown = old and new and old.digest != new.digest and new.content.text.startswith(old.content.text)
+            if not (old and new) or has_grown or before.has_configuration(path) or self.has_configuration(path):
                 changed.add(path)
-        if before.directories is not self.directories:
-            changed.update(path for path, _ in before.directories.items() ^ self.directories.items())
+        if before.identities is not self.identities:
+            changed.update(path for path, _ in before.identities.items() ^ self.identities.items())
         return changed | set(before.uncertain).symmetric_difference(self.uncertain)
 
 
@@ -242,7 +330,10 @@ class DirectoryStore:
             other_files=dict(scan.other_files),
             findings=tuple(scan.findings),
             uncertain=tuple(scan.uncertain),
-            directories=scan.directories,
+            roots=self._named,
+            identities=scan.identities,
+            empty=scan.empty,
+            absent=scan.absent,
             links=scan.links.keys(),
             dangling=scan.dangling,
             failure=self._failure,
@@ -251,19 +342,21 @@ class DirectoryStore:
         )
         return self._tree
 
+    def parse(self, texts: Mapping[str, bytes], places: Collection[Place]) -> Tree:
+        """Some resources of earlier texts, as if a scan had found only them."""
+        files = {}
+        others: set[Place] = set()
+        for path, text in texts.items():
+            content = parse_edited(ParsedText(), text, self.loader, path, downgrade_foreign_file_findings)
+            files[path] = _File((), hashlib.sha256(text).digest(), content)
+            others.update((entry.key, path) for entry in content.entries if entry.key)
+        return Tree().with_files(files).with_entries(others.difference(places), ())
+
     def sources_of(self, tree: Tree) -> SourceSet:
         """The documents and findings of a scan."""
         entries = self._entries(tree.files.values())
-        findings = list(tree.findings)
-        for path in sorted(tree.unreadable):
-            findings += tree.files[path].findings
-        for path in sorted(path for path, file in tree.other_files.items() if file.warning):
-            if path not in self._named:
-                findings.append(
-                    Finding(FILE_SKIPPED, Level.WARNING, tree.other_files[path].warning, origin=Origin(path))
-                )
         uncertain = {*tree.uncertain, *tree.unreadable, *self._uncertain(entries)}
-        return SourceSet(self.name, entries, tuple(findings), tuple(sorted(uncertain)), stale=tree.failure)
+        return SourceSet(self.name, entries, tree.all_findings(), tuple(sorted(uncertain)), stale=tree.failure)
 
     def _read_changed(self, scan: _Scan, changed: Collection[str]) -> dict[str, _File | None] | None:
         """The present state of the files at these paths; None if other files may have changed, too."""
@@ -271,10 +364,9 @@ class DirectoryStore:
             return None
         root = self.paths[0]
         try:
-            status, real = Path(root).stat(), Path(root).resolve()
-            if scan.directories.get(root) != (status.st_dev, status.st_ino):
+            if any(scan.identities.get(path) != _identity_of(path, Path(path).stat()) for path in {root, *scan.shrunk}):
                 return None
-            bases = (real, Path(root).absolute())
+            bases = (Path(root).resolve(), Path(root).absolute())
             relative_paths = [
                 next(Path(each).relative_to(one) for one in bases if Path(each).is_relative_to(one)) for each in changed
             ]
@@ -289,6 +381,8 @@ class DirectoryStore:
             is_plain = file_status is None or (stat.S_ISREG(file_status.st_mode) and file_status.st_nlink == 1)
             if not is_plain or path in scan.directories or str(Path(path).parent) not in scan.directories:
                 return None
+            if file_status is None:
+                scan.shrunk.add(str(Path(path).parent))
             if is_config_name(Path(path).name):
                 files[path] = None if file_status is None else self._read_file(path, file_status)
             elif file_status is None:
@@ -305,6 +399,8 @@ class DirectoryStore:
             status = stat_of()
         except OSError as error:
             gone = isinstance(error, FileNotFoundError) and not has_suffix(path)
+            if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP) and (named or not gone or path in scan.links):
+                scan.absent.add(path)
             if named or not gone:
                 self._add_unreadable(scan, path, error, directory=not has_suffix(path))
             elif path in scan.links:
@@ -342,6 +438,9 @@ class DirectoryStore:
         except OSError as error:
             self._add_unreadable(scan, path, error, directory=True)
             return
+        scan.identities[path] = _identity_of(path, status)
+        if not children:
+            scan.empty.add(path)
         for each in children:
             if each.is_symlink() and not has_suffix(each.name):
                 scan.links[each.path.removeprefix("./")] = _directory_at(each.path)
@@ -425,6 +524,31 @@ def _directory_at(path: str) -> tuple[int, int] | None:
     except OSError:
         return None
     return (status.st_dev, status.st_ino) if stat.S_ISDIR(status.st_mode) else None
+
+
+def _identity_of(directory: str, status: os.stat_result) -> str:
+    if not status.st_nlink:
+        return DELETED
+    # A new directory often gets the inode of the one that was just deleted, but with another generation.
+    generation = b""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+            try:
+                generation = fcntl.ioctl(descriptor, FS_IOC_GETVERSION, bytes(8))
+            finally:
+                os.close(descriptor)
+    return f"{status.st_dev}:{status.st_ino}:{generation.hex()}"
+
+
+def prefix_of(directory: str) -> str:
+    """The beginning of the paths that a scan has for the files of a directory."""
+    return f"{directory.rstrip('/')}/".removeprefix("./")
+
+
+def is_below(path: str, directories: Iterable[str]) -> bool:
+    """Whether a path of a scan is in one of these directories."""
+    return path.startswith(tuple(map(prefix_of, directories)))
 
 
 def _status_of(path: str) -> os.stat_result | None:

@@ -46,6 +46,13 @@ class ParsedText:
         """Whether ``with_present_lines`` may change it."""
         return self.reported is not self.lines
 
+    def text_of(self, entry: Entry) -> bytes:
+        """The text from the first line of an entry to the end of its document; empty if it is from another text."""
+        line = self.lines[list(map(id, self.entries)).index(id(entry))]
+        if not line:
+            return b""
+        return self.text.split(b"\n", line - 1)[-1].partition(b"\n---")[0]
+
     def with_present_lines(self) -> ParsedText:
         """The same with correct line numbers in all entries."""
         if not self.has_old_lines:

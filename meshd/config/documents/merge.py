@@ -28,7 +28,13 @@ from meshd.config.documents.version import Change, change_between
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.mesh.installation import INSTALLATION
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import DEFINED_TWICE, LAST_GOOD_IN_FORCE, SUBSTITUTE_IN_FORCE, Finding
+from meshd.config.model.findings import (
+    DEFINED_TWICE,
+    KEPT_WITHOUT_FILE,
+    LAST_GOOD_IN_FORCE,
+    SUBSTITUTE_IN_FORCE,
+    Finding,
+)
 from meshd.config.yaml.document import Document, Key
 from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import ChunkCache, SortedMap, difference
@@ -88,11 +94,11 @@ def apply_source_set(
                 continue
             valid[slot] = last
             findings.append(_last_good_finding(invalid[slot], last))
-        elif incoming.is_uncertain(slot[1]):
+        elif incoming.kept is None and incoming.keeps(slot):
             valid[slot] = last
             if slot[1] in read_files:
                 findings.append(_unreadable_part_finding(last))
-        elif slot in incoming.kept and last.document is not None:
+        elif incoming.kept and slot in incoming.kept and last.document is not None:
             if last.document.stands_in and any(key == slot[0] for key, _ in invalid):
                 continue
             valid[slot] = last
@@ -253,10 +259,10 @@ def _unreadable_part_finding(last: Entry) -> Finding:
 
 def _vanished_finding(last: Document, invalid_file: str) -> Finding:
     return Finding(
-        LAST_GOOD_IN_FORCE,
-        Level.WARNING,
-        f"it vanished in the change that made {invalid_file} invalid: "
-        "the last valid version stays in force until you correct or remove the invalid part",
+        KEPT_WITHOUT_FILE,
+        Level.ERROR,
+        f"it is missing from its file, but its last valid version stays in force until you repair {invalid_file}; "
+        "on a control plane, `meshd delete` removes it",
         str(last.key),
         last.origin,
     )

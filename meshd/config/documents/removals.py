@@ -1,62 +1,60 @@
-"""Finds the resources that a reading of files removes, and those that stay in force although they are missing. Pure.
+"""Compares a scan of files with the published reading, and finds what vanishes and what stays in force. Pure.
 
-An invalid document may be any resource: a typo can change its name, and a syntax error hides it. So a resource that
-vanishes in the same change in which a *defect* appears is kept until that defect is gone. Older defects keep nothing
-outside their own file, so that an error of one team does not block the deletions of another.
+These are rules 3 and 4 of ``readings.py``. No time matters here.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Final, TypeAlias
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from pathlib import PurePath
+from typing import Final
 
 import attrs
 
-from meshd.config.documents.source import Entry, Place, SourceSet, Texts
-from meshd.config.documents.version import changes_only_endpoints
-from meshd.config.extensions.registry import KINDS
-from meshd.config.kinds.fields import grouped
-from meshd.config.kinds.problems import Level
+from meshd.config.documents.directory import DELETED, Tree
+from meshd.config.documents.source import Entry, Place, uncertain_files
 from meshd.config.kinds.registry import EXTENSIONS, MESHD, MIXER, SECURITY
 from meshd.config.yaml.document import Key
+from meshd.incremental.persistent import changed_keys, difference
 
 POLICY_GROUPS: Final = frozenset({SECURITY, EXTENSIONS, MESHD, MIXER})
 POLICY_KINDS: Final = ("Policy", "EnvoyFilter", "Sidecar", "DestinationRule")
 """The endings of the other kinds that can restrict traffic."""
-_POLICY_NAMES: Final = frozenset(each.name for each in KINDS if each.group in POLICY_GROUPS)
-DANGLING_LINK: Final = "link"
-UNFINISHED_GIT: Final = "git"
+
+GONE: Final = "this directory is gone"
+REPLACED: Final = "an empty directory has taken the place of this one"
+MOUNT_DELETED: Final = "the directory that is mounted here was deleted"
+
+_WORD: Final = re.compile(rb"[\w./-]+")
 
 
-@attrs.frozen
-class Defect:
-    """An invalid document, a file that cannot be read, a link without a target, or an unfinished Git operation."""
+@attrs.frozen(eq=False)
+class Reading:
+    """The files, and all that stays in force beside them."""
 
-    file: str
-    resource: str
-    """Its name; "" if that is unreadable; or ``DANGLING_LINK`` or ``UNFINISHED_GIT``."""
-    number: int = 0
-    """Distinguishes the defects of a file that have the same name."""
-    digest: str = ""
-    """That of the file, to recognize it after a rename."""
-
-    @property
-    def identities(self) -> tuple[tuple[str, str, int], ...]:
-        """A defect of another reading is the same one if it shares one of these."""
-        return tuple((each, self.resource, self.number) for each in (self.file, self.digest) if each)
+    tree: Tree = attrs.Factory(Tree)
+    kept: Mapping[Place, str] = attrs.Factory(dict)
+    """The resources that their files do not have, each with the path whose error keeps it; "" if its removal waits."""
+    identities: Mapping[str, str] = attrs.Factory(dict)
+    """As in ``Tree``, for the directories from which the resources came."""
+    losses: Mapping[str, str] = attrs.Factory(dict)
+    """What has happened to each lost directory."""
 
 
-Kept: TypeAlias = Mapping[Place, frozenset[Defect]]
-"""The resources that are in force although their files do not have them, with the defects that are the reason."""
+@attrs.frozen(eq=False)
+class Change:
+    """A new reading, and its difference from the published one."""
 
-
-@attrs.frozen
-class Removals:
-    """The resources that are missing in a reading."""
-
-    kept: Kept
+    reading: Reading
+    old_entries: Sequence[Entry]
+    new_entries: Sequence[Entry]
     removed: frozenset[Place]
+    truncated: Mapping[Place, str]
+    """The resources that have lost their end, each with its new file."""
+    missing: frozenset[Place]
+    """The resources that a running writer may still bring back."""
 
 
 def is_policy(key: Key) -> bool:
@@ -66,124 +64,187 @@ def is_policy(key: Key) -> bool:
 
 def places_of(entries: Iterable[Entry]) -> set[Place]:
     """The resources of valid and invalid entries."""
-    return {(each.key, each.file) for each in entries if each.key is not None}
+    return {(entry.key, entry.file) for entry in entries if entry.key is not None}
 
 
-def find_defects(unusable: Iterable[Entry], sources: SourceSet, texts: Texts) -> list[Defect]:
-    """The defects of a reading. ``unusable`` are its entries without a document."""
-    counts = Counter((each.origin.file, "") for each in sources.findings if each.level is Level.ERROR)
-    for entry in unusable:
-        _, text = texts.get(entry.file, ("", b""))
-        # A resource with a typo in ``apiVersion`` or ``kind`` looks like a file of another tool, which is no error.
-        may_be_resource = entry.key is None and sources.is_uncertain(entry.file) and b"metadata" in text
-        # With a typo in its group, it looks like a kind of another program.
-        may_be_resource |= any(each.resource.partition(" ")[0] in _POLICY_NAMES for each in entry.findings)
-        if may_be_resource or any(each.level is Level.ERROR for each in entry.findings):
-            counts[entry.file, str(entry.key or "")] += 1
-    defects = []
-    for (file, resource), count in counts.items():
-        digest, _ = texts.get(file, ("", b""))
-        defects += [Defect(file, resource, number, digest) for number in range(count)]
-    return defects
+def compare(published: Reading, tree: Tree) -> Change:
+    """What would be in force with a scan. Without errors and losses, this works only on the files that differ."""
+    old_entries: list[Entry] = []
+    new_entries: list[Entry] = []
+    for path in changed_keys(published.tree.files, tree.files):
+        old, new = difference(published.tree.entries_of(path), tree.entries_of(path))
+        old_entries += old
+        new_entries += new
+    vanished = places_of(old_entries).union(published.kept) - places_of(new_entries)
+    moved = {key for key, _ in _valid_places(new_entries) - _valid_places(old_entries)}
+
+    search = _Search(tree, published.identities)
+    kept, removed = {}, set()
+    for key, file in vanished:
+        if path := search.holder_of(key, file, has_moved=key in moved):
+            kept[key, file] = path
+        elif key not in moved:
+            removed.add((key, file))
+
+    identities = tree.identities
+    if kept:
+        # A directory that cannot be seen now must be recognized later.
+        parents = {parent for _, file in kept for parent in _parents_of(file)}
+        earlier = {path: published.identities[path] for path in parents if path in published.identities}
+        identities = {**earlier, **identities, **dict.fromkeys(search.losses, "")}
+
+    hidden = kept.keys() - published.kept.keys()
+    if hidden and not _changes_documents(old_entries, new_entries):
+        # A mistake alone changes nothing that is in force, so it is reported without the wait of a removal.
+        shortened = {file for file in {file for _, file in hidden} if _has_lost_lines(file, published.tree, tree)}
+        hidden = {place for place in hidden if place[1] in shortened}
+    truncated = _find_truncated(old_entries, new_entries, published.tree, tree)
+    missing = frozenset(removed.union(hidden, truncated))
+    reading = Reading(tree, kept, identities, search.losses)
+    return Change(reading, old_entries, new_entries, frozenset(removed), truncated, missing)
 
 
-def date_defects(defects: Iterable[Defect], before: Mapping[Defect, float], now: float) -> dict[Defect, float]:
-    """The time at which each defect has appeared."""
-    known = {identity: since for defect, since in before.items() for identity in defect.identities}
-    return {defect: min((known.get(each, now) for each in defect.identities), default=now) for defect in defects}
+class _Search:
+    """Finds the path of a scan that could hold a vanished resource. Each part of the scan is examined at most once."""
+
+    def __init__(self, tree: Tree, identities: Mapping[str, str]) -> None:
+        self._tree = tree
+        self._identities = identities
+        self.losses: dict[str, str] = {}
+        """The lost directories that ``holder_of`` has returned."""
+
+    def holder_of(self, key: Key, file: str, *, has_moved: bool) -> str:
+        """The lost directory, or the path with an error, that keeps a resource of this file; "" if there is none."""
+        if file in self._partly_read_files:
+            # The file may still define the resource, and take precedence over another definition.
+            return file
+        if has_moved:
+            return ""
+        parents = _parents_of(file)
+        for directory in parents:
+            if problem := self._loss_of(directory):
+                self.losses[directory] = problem
+                return directory
+        for path in (file, *parents):
+            if path in self._paths_with_errors:
+                return path
+        holder = next(self._other_holders(key, file), "")
+        if holder and key in self._valid_keys:
+            return ""
+        return holder
+
+    def _other_holders(self, key: Key, file: str) -> Iterator[str]:
+        tree = self._tree
+        for path, words in self._words.items():
+            if key.name.encode(errors="replace") in words:
+                yield path
+        for path in sorted(self._paths_with_errors.union(tree.absent).difference(self._words)):
+            name = PurePath(path).name
+            if path in tree.absent:
+                # A relative link loses its target when it is moved.
+                if name in PurePath(file).parts:
+                    yield path
+            elif name != "lost+found" and (path in tree.files or path in self._unread_paths):
+                # Nobody knows which names it has.
+                yield path
+
+    def _loss_of(self, directory: str) -> str:
+        tree = self._tree
+        if directory in tree.absent:
+            return GONE
+        old, new = self._identities.get(directory), tree.identities.get(directory)
+        if new is None or (old == new != DELETED) or directory in self._filled_directories:
+            return ""
+        if new == DELETED:
+            return MOUNT_DELETED
+        if directory in tree.roots or directory in tree.links or self._was_unmounted(directory):
+            return REPLACED
+        return ""
+
+    def _was_unmounted(self, directory: str) -> bool:
+        """A new copy of the parent may have empty directories, and Git creates a directory anew for a ``.gitkeep``."""
+        old, new = self._identities, self._tree.identities
+        parent = str(PurePath(directory).parent)
+        if directory not in old or not old.get(parent):
+            return False
+        had_own_device = old[directory].partition(":")[0] != old[parent].partition(":")[0]
+        return had_own_device or (directory in self._tree.empty and old[parent] == new.get(parent))
+
+    @cached_property
+    def _unread_paths(self) -> set[str]:
+        return {path.removesuffix("/") for path in self._tree.uncertain}
+
+    @cached_property
+    def _paths_with_errors(self) -> set[str]:
+        return {*self._tree.invalid, *self._unread_paths, *(finding.origin.file for finding in self._tree.findings)}
+
+    @cached_property
+    def _partly_read_files(self) -> set[str]:
+        tree = self._tree
+        files = {path for path in tree.invalid if path in tree.unreadable or uncertain_files(tree.entries_of(path))}
+        return files | self._unread_paths
+
+    @cached_property
+    def _words(self) -> dict[str, set[bytes]]:
+        """The words of each readable file with an error. UTF-16 has zeros between the letters."""
+        paths = sorted(self._tree.invalid - self._tree.unreadable)
+        return {path: set(_WORD.findall(self._tree.files[path].content.text.replace(b"\0", b""))) for path in paths}
+
+    @cached_property
+    def _valid_keys(self) -> set[Key | None]:
+        return {entry.key for file in self._tree.files.values() for entry in file.content.entries if entry.document}
+
+    @cached_property
+    def _filled_directories(self) -> set[str]:
+        files = filter(self._tree.has_configuration, self._tree.files)
+        return {parent for file in files for parent in _parents_of(file)}
 
 
-def find_removals(
-    earlier: Kept,
-    replaced: Sequence[Entry],
-    added: Sequence[Entry],
-    sources: SourceSet,
-    *,
-    defects: Collection[Defect],
-    recent: frozenset[Defect],
-) -> Removals:
-    """Decide about the resources that may be missing.
-
-    Args:
-        earlier: The resources that were kept so far.
-        replaced: The entries that the reading no longer has.
-        added: The new entries of the reading.
-        sources: The whole reading.
-        defects: Its defects.
-        recent: Those that belong to this change.
-    """
-    before = {**dict.fromkeys(places_of(replaced), frozenset[Defect]()), **earlier}
-    missing = before.keys() - places_of(added)
-    if not missing:
-        return Removals({}, frozenset())
-    moved = {key for key, _ in _valid_places(added) - _valid_places(replaced)}
-    by_identity = grouped((identity, each) for each in defects for identity in each.identities)
-    by_resource = grouped((each.resource, each) for each in defects)
-    by_file = grouped((each.file, each) for each in defects)
-    valid = _valid_keys(sources, missing) if defects else set()
-    kept: dict[Place, frozenset[Defect]] = {}
-    removed = set()
-    for place in missing:
-        key, file = place
-        if sources.is_uncertain(file):
-            kept[place] = frozenset(by_file.get(file, ()))
-            continue
-        if key in moved:
-            continue
-        reasons = _remaining(before[place], by_identity) or frozenset(by_resource.get(str(key), recent))
-        if key in valid:
-            # Another file defines it, too. That definition takes over, unless the mistake is in this file.
-            reasons = reasons.intersection(by_file.get(file, ()))
-        if reasons:
-            kept[place] = reasons
-        else:
-            removed.add(place)
-    return Removals(kept, frozenset(removed))
+def _parents_of(file: str) -> list[str]:
+    """The outermost directory comes first."""
+    return [str(parent) for parent in reversed(PurePath(file).parents)]
 
 
 def _valid_places(entries: Iterable[Entry]) -> set[Place]:
-    return places_of(each for each in entries if each.document)
+    return places_of(entry for entry in entries if entry.document)
 
 
-def _valid_keys(sources: SourceSet, wanted: Iterable[Place]) -> set[Key | None]:
-    # Names are much faster to compare than keys.
-    names = {key.name for key, _ in wanted}
-    return {each.key for each in sources.entries if each.document and each.document.name in names}
+def _changes_documents(old_entries: Sequence[Entry], new_entries: Sequence[Entry]) -> bool:
+    """Whether a valid resource is new or different."""
+    old = {entry.key: entry.document.resource for entry in old_entries if entry.document}
+    return any(entry.document and entry.document.resource != old.get(entry.key) for entry in new_entries)
 
 
-def _remaining(
-    earlier: Iterable[Defect], present: Mapping[tuple[str, str, int], Iterable[Defect]]
-) -> frozenset[Defect]:
-    """The present form of those earlier defects that are not repaired."""
-    identities = [identity for each in earlier for identity in each.identities]
-    return frozenset(each for identity in identities for each in present.get(identity, ()))
+def _has_lost_lines(file: str, before: Tree, after: Tree) -> bool:
+    if file not in after.texts:
+        return file not in after.files
+    return after.files[file].content.text.count(b"\n") < before.files[file].content.text.count(b"\n")
 
 
-def likely_cause(place: Place, defects: Collection[Defect]) -> str:
-    """The file that most likely has the invalid version of a kept resource; "" if there is none."""
-    key, file = place
-    defects = [each for each in defects if each.resource != UNFINISHED_GIT]
-    with_name = [each for each in defects if each.resource.endswith(f"/{key.name}")]
-    in_file = [each for each in defects if each.file == file]
-    return min((each.file for each in with_name or in_file or defects), default="")
-
-
-def find_truncated(removed: Iterable[Entry], added: Iterable[Entry], before: Texts, after: Texts) -> set[Place]:
+def _find_truncated(
+    old_entries: Iterable[Entry], new_entries: Collection[Entry], before: Tree, after: Tree
+) -> dict[Place, str]:
     """The resources at the end of a file that have lost their last lines. The rest may be valid, and allow more."""
-    old_entries = {each.key: each for each in removed if each.key is not None and each.document is not None}
-    last_entries = {each.file: each for each in added}
-    truncated = []
-    for file, entry in last_entries.items():
-        if entry.key is None or (old := old_entries.get(entry.key)) is None:
+    valid = {entry.key: entry for entry in old_entries if entry.document}
+    truncated = {}
+    for file, entry in {entry.file: entry for entry in new_entries}.items():
+        old = valid.get(entry.key)
+        if entry.key is None or old is None or entry is not after.entries_of(file)[-1]:
             continue
-        last_document = after[file][1].rpartition(b"\n---")[2]
-        # Comments before the resource often change with each release.
-        last_document = last_document[max(last_document.find(b"apiVersion"), 0) :]
-        _, old_text = before[old.file]
-        start = old_text.rfind(last_document)
-        if start < 0:
+        if (
+            entry.document
+            and old.document
+            and entry.document == attrs.evolve(old.document, origin=entry.document.origin)
+        ):
             continue
-        lost_lines = old_text[start:].partition(b"\n---")[0][len(last_document) :]
-        if lost_lines.strip() and not changes_only_endpoints([old.document], [entry.document]):
-            truncated.append(entry)
-    return places_of(truncated)
+        old_text, new_text = before.files[old.file].content.text_of(old), after.files[file].content.text_of(entry)
+        is_cut = len(new_text) < len(old_text) and old_text.startswith(new_text)
+        if is_cut or (is_policy(entry.key) and _ends_earlier(old_text, new_text)):
+            truncated[entry.key, old.file] = file
+    return truncated
+
+
+def _ends_earlier(old_text: bytes, new_text: bytes) -> bool:
+    """Whether a text has lost its last line, also if it was edited above it."""
+    old, new = old_text.rstrip().splitlines(), new_text.rstrip().splitlines()
+    return len(new) < len(old) and new[-1:] != old[-1:]

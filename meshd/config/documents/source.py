@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -74,6 +75,8 @@ class Pending:
     """The resources that it changes."""
     is_first: bool = False
     """Whether there is no earlier reading, so that nothing can be published."""
+    since: float = -math.inf
+    """All that was read before this time is published."""
 
 
 @attrs.frozen
@@ -98,11 +101,17 @@ class SourceSet:
     """The name of its Kubernetes cluster, "" for the control plane's own; None for other sources."""
     listed: bool = False
     """Whether it has all Pods and Services of that cluster, from the API server."""
-    kept: Mapping[Place, str] = attrs.field(factory=dict, hash=False)
-    """The missing objects that stay in force, each with the invalid file that is the reason, or "" (``removals.py``)."""
+    kept: Mapping[Place, str] | None = attrs.field(default=None, hash=False)
+    """``Reading.kept`` of a directory. If it is None, all objects of uncertain files stay in force."""
     stale: str = ""
     """Why the set may be older than the source; "" if it is not."""
     pending: Pending | None = attrs.field(default=None, eq=False)
+
+    def keeps(self, place: Place) -> bool:
+        """Whether an object that is missing in the set stays in force."""
+        if self.kept is None:
+            return self.is_uncertain(place[1])
+        return place in self.kept
 
     def is_uncertain(self, file: str) -> bool:
         """Whether an object from this file may still exist."""
@@ -185,17 +194,19 @@ class SourceLost(MeshdError):
     """A source has lost its content, and has nothing to publish. It runs again when the loss is accepted."""
 
     def __init__(self, source: str, problem: str) -> None:
-        super().__init__(f"{problem}: {_loss_hint(source)}")
+        super().__init__(f"{problem}: restore it, {_loss_hint(source)}")
 
 
-def loss_finding(source: str, problem: str, *, file: str = "", flags: Sequence[str] = ()) -> Finding:
+def loss_finding(
+    source: str, problem: str, *, file: str = "", flags: Sequence[str] = (), repair: str = "restore it"
+) -> Finding:
     """The error of a source that still publishes what it has lost. ``flags`` belong to the command in its hint."""
-    message = f"{problem}, so its last content stays in force: {_loss_hint(source, *flags)}"
+    message = f"{problem}, so its last content stays in force: {repair}, {_loss_hint(source, *flags)}"
     return Finding(CANNOT_BE_READ, Level.ERROR, message, origin=Origin(file or source))
 
 
 def _loss_hint(*arguments: str) -> str:
-    return f"restore it, or run `meshd accept-loss {shlex.join(arguments)}`"
+    return f"or run `meshd accept-loss {shlex.join(arguments)}`"
 
 
 def read_entries(loader: Loader, text: bytes | str, file: str, rank: float = OPERATOR_RANK) -> tuple[Entry, ...]:

@@ -155,9 +155,17 @@ CONFIG_CODES: Final = (
         "MD0008",
         "LastGoodInForce",
         Level.INFO,
-        "A resource is invalid. Its last valid version stays in effect. It is a warning if the resource "
-        "vanished in a change that made a document invalid, or if a change of files waits for Git.",
-        "Correct the resource, or finish the Git operation.",
+        "A resource is invalid. Its last valid version stays in effect. It is a warning if a change of files "
+        "waits for Git or another writer.",
+        "Correct the resource, or let the writer finish.",
+    ),
+    Code(
+        "MD0275",
+        "KeptWithoutFile",
+        Level.ERROR,
+        "A resource is missing from its file, but stays in effect: a file with an error could hold it, its directory "
+        "is lost, or the files do not come to rest.",
+        "Repair the file or directory that the message names, or remove the resource with `meshd delete`.",
     ),
     Code(
         "MD0067",

@@ -10,6 +10,7 @@ object, and findings name the path of the field.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import cached_property
@@ -43,6 +44,7 @@ from meshd.config.kinds.registry import (
     CORE_KINDS,
     FOREIGN_KINDS,
     GATEWAY_API,
+    INGRESS,
     MESHD,
     OLD_SECURITY_GROUPS,
     PROTECTING_KINDS,
@@ -58,9 +60,10 @@ from meshd.config.yaml.document import Document, Key, Origin, Path
 from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Tree, parse
 from meshd.config.yaml.positions import Node, Positions, pack_mark
 from meshd.errors import BUG
-from meshd.text import printable, read_text
+from meshd.text import printable, read_text, similar_names
 
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
+_API_VERSION = re.compile(r"[a-z0-9][a-z0-9.-]*/[a-z][a-z0-9-]*")
 
 
 def bug_message(bug: Exception) -> str:
@@ -439,15 +442,30 @@ class Loader:
         if group in UNSUPPORTED_GROUPS:
             return _no_effect(name)
         groups = sorted({kind.api_version for kind in (*KINDS, *FOREIGN_KINDS) if kind.name == name})
-        if groups and (not group or "istio" in group or "meshd" in group):
+        if groups and _is_misspelt(group, version, groups):
             return error(("apiVersion",), f"{name} does not belong to {group or version}; write {' or '.join(groups)}")
         known_kinds = self._kinds_in(group)
         is_known_group = (
             group == MESHD or group.endswith("istio.io") or (group == CORE and closest_name(name, known_kinds))
         )
+        if group in (GATEWAY_API, INGRESS) and not name.endswith("Policy"):
+            # These groups get new kinds, and the names of their policies differ in only a few letters.
+            is_known_group = bool(similar_names(name, sorted(known_kinds), cutoff=0.85))
         if is_known_group and known_kinds and name not in known_kinds:
             return error(("kind",), f"unknown kind {name} in {group or 'v1'}{suggestion(name, known_kinds)}")
         return info(("kind",), f"the kind {name} is not mesh configuration: meshd skips it", code=IRRELEVANT_KIND)
+
+
+def _is_misspelt(group: str, version: str, api_versions: Iterable[str]) -> bool:
+    """Whether the ``apiVersion`` of a known kind is malformed or a near miss, and not that of another tool."""
+    if "istio" in group or "meshd" in group or not _API_VERSION.fullmatch(f"{group}/{version}"):
+        return True
+    if group.endswith(".x-k8s.io"):
+        # Kubernetes names its experimental groups after the stable ones.
+        return False
+    known_groups = [api_version.rpartition("/")[0] for api_version in api_versions]
+    is_shortened = any(set(group.split(".")) < set(known.split(".")) for known in known_groups)
+    return is_shortened or bool(similar_names(group, known_groups, cutoff=0.8))
 
 
 def _redacted(problem: Problem, secret: dict[str, Any]) -> Problem:

@@ -282,8 +282,10 @@ class FileSource:
         """Read and publish all that the store holds now."""
         self.refresh()
         await wait_until(lambda: not self.refreshing)
-        finished_waits = self._finished_waits
-        await wait_until(lambda: self.pending is None or self._finished_waits > finished_waits)
+        finished_waits, read_at = self._finished_waits, trio.current_time()
+        await wait_until(
+            lambda: self.pending is None or self.pending.since > read_at or self._finished_waits > finished_waits
+        )
 
     async def accept_loss(self) -> bool:
         """See ``LosableSource``."""

@@ -8,38 +8,27 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from meshd.readings import MAX_WRITER_WAIT
+from meshd.config.documents.readings import MAX_WAIT
 
-LOCK: Final = "index.lock"
-"""Git holds it while it writes to the work tree."""
-SEQUENCES: Final = ("rebase-merge", "rebase-apply", "sequencer")
-"""They exist during operations with several steps, between which the work tree has neither the old nor the new state."""
+MARKERS: Final = ("rebase-merge", "rebase-apply", "sequencer", "index.lock")
+"""Git holds the lock while it writes to the work tree. The others exist during operations with several steps."""
 MAX_LINK_SIZE: Final = 8192
 
 
-def running_operations(paths: Iterable[str], now: float) -> list[Path]:
-    """The files that show an operation in a repository with one of these paths, unless they are stale."""
-    found = []
-    for repository in _repositories_of(paths):
-        for name in (*SEQUENCES, LOCK):
+def running_operation(paths: Iterable[str], now: float) -> str:
+    """A file that shows an operation in the repository of one of these paths, and is not stale; "" if there is none."""
+    for repository in dict.fromkeys(filter(None, map(_repository_of, paths))):
+        for name in MARKERS:
             with suppress(OSError, ValueError):
-                if now - (repository / name).stat().st_mtime < MAX_WRITER_WAIT:
-                    found.append(repository / name)
-    return found
+                if now - (repository / name).stat().st_mtime < MAX_WAIT:
+                    return str(repository / name)
+    return ""
 
 
-def unfinished_sequences(paths: Iterable[str]) -> list[str]:
-    """The directories of ``SEQUENCES`` of any age. A rebase that has stopped at a conflict can wait for days."""
-    candidates = (str(repository / name) for repository in _repositories_of(paths) for name in SEQUENCES)
-    return list(filter(os.path.isdir, candidates))
-
-
-def _repositories_of(paths: Iterable[str]) -> list[Path]:
-    directories: set[Path] = set()
-    for path in paths:
-        real = Path(os.path.realpath(path))
-        directories.update((real, *real.parents))
-    return list(filter(None, map(_repository_at, sorted(directories))))
+def _repository_of(path: str) -> Path | None:
+    """As for Git, only the nearest repository counts."""
+    real = Path(os.path.realpath(path))
+    return next(filter(None, map(_repository_at, (real, *real.parents))), None)
 
 
 def _repository_at(directory: Path) -> Path | None:

@@ -23,11 +23,9 @@ from pathlib import Path
 import attrs
 
 from meshd.certs import files
-from meshd.config.documents.removals import Defect
 from meshd.config.documents.source import Entry, Place, SourceSet, Texts, read_entries
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
-from meshd.control.sources.volumes import Volume
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, changed_keys, difference, update_groups
 from meshd.protocol.snapshot.codec import read_json
@@ -45,12 +43,10 @@ Versions = dict[Place, str]
 
 
 @attrs.frozen
-class KeptResource:
-    """A resource that is missing in its file, and the defects because of which it stays in force."""
+class Volume:
+    """A directory of the store, with its value in ``Reading.identities``."""
 
-    key: Key
-    file: str
-    defects: tuple[Defect, ...]
+    identity: str = ""
 
 
 @attrs.frozen
@@ -59,10 +55,6 @@ class ReaderRecord:
 
     roots: tuple[str, ...] = ()
     volumes: tuple[tuple[str, Volume], ...] = ()
-    defects: tuple[Defect, ...] = ()
-    kept: tuple[KeptResource, ...] = ()
-    inode: str = attrs.field(default="", eq=False)
-    """That of the directory in which it was saved."""
 
 
 class _Index:
@@ -89,8 +81,9 @@ class _Index:
         removed, added = ([(each.file, each) for each in some] for some in difference(last.entries, found.entries))
         self._entries = update_groups(self._entries, removed, added)
         changed = {*changed_keys(self.texts, texts), *(file for file, _ in (*removed, *added))}
-        if self._last is None or last.uncertain != found.uncertain or last.kept != found.kept:
+        if self._last is None or last.uncertain != found.uncertain:
             changed.update(self.versions)
+        changed.update(file for _, file in set(last.kept or ()).symmetric_difference(found.kept or ()))
         self._last, self.texts = found, texts
         for file in sorted(changed):
             entries = self._entries.get(file, ())
@@ -142,11 +135,19 @@ class LastValidResourceStore:
         self._problem = ""
         """Why the index or the record is unreadable."""
 
-    def recall(self) -> tuple[list[Place], ReaderRecord]:
+    def recall(self) -> tuple[Versions, ReaderRecord]:
         """The resources that were in force before the start, and the record. Call it before ``keep``."""
         if self._saved is None or self._problem:
             self._saved = self._read()
-        return list(self._saved), self._saved_record
+        return self._saved, self._saved_record
+
+    def texts_of(self, places: Iterable[Place], loader: Loader) -> dict[str, bytes]:
+        """The readable copies of the files of some recalled resources."""
+        saved, texts = self._saved or {}, {}
+        for place in places:
+            with suppress(OSError):
+                texts[place[1]] = self._read_copy(saved[place], loader)
+        return texts
 
     def load_copies(self, places: Iterable[Place], loader: Loader) -> str:
         """Read the last valid versions of some recalled resources for ``keep``. Return what is unreadable, or ""."""
@@ -232,7 +233,7 @@ class LastValidResourceStore:
             versions = {(Key(*map(str, key)), str(file)): _check_digest(digest) for key, file, digest, _ in rows}
             path = self._directory / RECORD
             if (data := files.read(path, limit=MAX_INDEX_SIZE)) is not None:
-                self._saved_record = self._parse_record(data)
+                self._saved_record = read_json(data, ReaderRecord)
         except (OSError, ValueError, TypeError, RecursionError, ConfigError) as error:
             if not self._problem:
                 log.warning(
@@ -243,13 +244,6 @@ class LastValidResourceStore:
         else:
             self._problem = ""
         return versions
-
-    def _parse_record(self, data: bytes) -> ReaderRecord:
-        record = read_json(data, ReaderRecord)
-        if record.inode == str(self._directory.stat().st_ino):
-            return record
-        # The state was restored or copied, perhaps to a machine with other mount points.
-        return attrs.evolve(record, volumes=tuple((path, Volume()) for path, _ in record.volumes))
 
     def _set_aside(self, wanted: Iterable[str]) -> None:
         """Move an unreadable index away, with the copies that it may name."""
@@ -276,9 +270,7 @@ class LastValidResourceStore:
             fresh = {digest: texts[digest] for digest in sorted(texts.keys() - stored)}
             files.write_all(self._directory, fresh)
             if self.record != self._saved_record:
-                # After a crash, an older record would not say why the index has a missing resource.
-                record = attrs.evolve(self.record, inode=str(self._directory.stat().st_ino))
-                files.write(self._directory / RECORD, json.dumps(attrs.asdict(record)).encode())
+                files.write(self._directory / RECORD, json.dumps(attrs.asdict(self.record)).encode())
                 self._saved_record = self.record
             files.write(self._directory / INDEX, index.to_json())
             for name in stored - wanted:
@@ -300,7 +292,7 @@ class LastValidResourceStore:
 def may_lose_versions(before: SourceSet, after: SourceSet) -> bool:
     """Whether a version that only the first set has may stay in force after the second one."""
     removed, added = difference(before.entries, after.entries)
-    if before.uncertain != after.uncertain or before.kept != after.kept:
+    if before.uncertain != after.uncertain or (before.kept or {}) != (after.kept or {}):
         return True
     if any(each.document is None for each in (*removed, *added)):
         return True
@@ -324,7 +316,7 @@ def _valid_versions(before: Versions, entries: Iterable[Entry], found: SourceSet
         elif entry.file in texts:
             now[place] = texts[entry.file][0]
     for place, digest in before.items():
-        if place not in now and (place in invalid or place in found.kept or found.is_uncertain(place[1])):
+        if place not in now and (place in invalid or found.keeps(place)):
             now[place] = digest
     return now
 

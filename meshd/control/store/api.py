@@ -12,6 +12,7 @@ import trio
 
 from meshd.config.documents.version import VERSION_LENGTH
 from meshd.config.kinds.aliases import kinds_named
+from meshd.config.model.findings import KEPT_WITHOUT_FILE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Key
@@ -282,7 +283,11 @@ class ChangeApi:
         pending = self.changer.deps.pending()
         if not request.version and pending is not None and trio.current_time() >= started + MAX_WAIT:
             response = attrs.evolve(response, done=False)
-        return attrs.evolve(response, errors=tuple(self.changer.deps.errors()[:MAX_LISTED_ERRORS]))
+        errors = self.changer.deps.errors()
+        # Neither the kept resources nor the errors that keep them may hide the others.
+        causes = [error for error in errors if KEPT_WITHOUT_FILE not in error]
+        kept = [error for error in errors if KEPT_WITHOUT_FILE in error]
+        return attrs.evolve(response, errors=(*causes[:MAX_LISTED_ERRORS], *kept[:MAX_LISTED_ERRORS]))
 
     async def _change_response(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:
         """Return the result of a change.

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, Protocol
 
 import attrs
 import trio
 
-from meshd.config.documents.source import Pending, downgrade_foreign_file_findings
+from meshd.config.documents.source import Pending, Place, downgrade_foreign_file_findings
 from meshd.config.documents.text import WrittenResource, read_written, stamp_of
 from meshd.config.documents.version import pause_after_move
 from meshd.config.kinds.fields import grouped
@@ -149,6 +149,10 @@ class ChangeDependencies:
     """``Supervisor.accept_loss``."""
     pending: Callable[[], Pending | None] = lambda: None
     """Returns the change by hand that is not published yet."""
+    kept: Callable[[], Collection[Place]] = tuple
+    """``FileReader.kept``."""
+    drop: Callable[[Collection[Key]], None] = lambda _keys: None
+    """``FileReader.drop``."""
 
     def read_text(self, name: str) -> bytes | None:
         """Read a text of the store. Return None if it does not exist, or the store has no texts."""
@@ -280,7 +284,11 @@ class ConfigurationChanger:
         """Delete resources. Raises as ``apply``."""
         wanted = dict.fromkeys(keys)
         others = {each.key: each.origin for each in self.deps.documents() if each.key in wanted}
-        make = partial(plan_delete, wanted, missing=missing, others=others)
+
+        def make(present: StoreView) -> Plan:
+            kept = {key: self.deps.name_of(file) for key, file in self.deps.kept() if key in others}
+            return plan_delete(wanted, present, missing=missing, others=others, kept=kept)
+
         return await self._change(options, wanted, make)
 
     async def rollback(self, index: int, options: ChangeOptions) -> ChangeResult:
@@ -367,7 +375,7 @@ class ConfigurationChanger:
             for entry in content.entries
             if entry.document is None and any(each.level is Level.ERROR for each in entry.findings)
         }
-        # A typo in the API group is no error, but leaves the last valid version in force, too.
+        # An error in another file can leave the last valid version in force, too.
         valid = {(entry.key, entry.file) for entry in content.entries if entry.document is not None}
         defined = {(each.key, each.origin.file) for each in self.deps.definitions() if not each.derived}
         invalid.update(file for _, file in defined - valid)
@@ -448,7 +456,8 @@ class ConfigurationChanger:
             await self.wait_ready()
             # A large store relies on its notifications.
             if not (options.whole or options.dry_run or pause_after_move(len(self.deps.content().entries))):
-                await self.read_edits(force=options.force, keys=keys)
+                kept = {key for key, _ in self.deps.kept()}
+                await self.read_edits(force=options.force, keys=set(keys) - kept)
             if options.since and not self.history.version.startswith(options.since):
                 now = f"the current version is {self.history.version}, not {options.since}"
                 raise ChangeNotPossible("conflict", [f"{now}: check the latest changes, then try again"])
@@ -475,7 +484,7 @@ class ConfigurationChanger:
                 raise ChangeRefused(
                     "refused", "nothing was changed, because the change would cause these errors", reported
                 )
-            if not plan.texts:
+            if not plan.texts and not plan.dropped:
                 return ChangeResult(plan, reported)
             previous = self.history.version
             return ChangeResult(plan, (*reported, *await self._write(result, options)), previous)
@@ -543,10 +552,22 @@ class ConfigurationChanger:
     async def _write(self, result: DryRunResult, options: ChangeOptions) -> tuple[Finding, ...]:
         """Write a plan. Without a confirmation, return a warning, because an error means that nothing has changed."""
         plan = result.plan
-        digests = {name: digest_of(text) for name, text in plan.texts.items()}
         objects = [f"{step.action} {step.key}" for step in plan.steps if step.action is not Action.UNCHANGED]
         # A change without an audit record must not happen.
         self.deps.record("configuration_changed", by=options.operator.name, how=options.how, objects=", ".join(objects))
+        if plan.texts:
+            await self._write_texts(result, options)
+        self.deps.drop(plan.dropped)
+        self.deps.refresh()
+        if await self._wait_settled():
+            return ()
+        log.warning("a change is written, but the store has not been read since")
+        message = f"the change is written, but may not be in force yet: it was not read back within {APPLY_TIMEOUT:g} s"
+        return (Finding(NOT_CONFIRMED, Level.WARNING, message),)
+
+    async def _write_texts(self, result: DryRunResult, options: ChangeOptions) -> None:
+        plan = result.plan
+        digests = {name: digest_of(text) for name, text in plan.texts.items()}
         before = {name: digest for name, digest in plan.expected.items() if name in digests or options.whole}
         announced = AnnouncedChange(options.operator.name, options.how, digests, before)
         try:
@@ -560,12 +581,6 @@ class ConfigurationChanger:
         except (ConcurrentChange, NotWritable) as error:
             self.deps.record("configuration_not_changed", by=options.operator.name, how=options.how, reason=str(error))
             raise
-        self.deps.refresh()
-        if await self._wait_settled():
-            return ()
-        log.warning("a change is written, but the store has not been read since")
-        message = f"the change is written, but may not be in force yet: it was not read back within {APPLY_TIMEOUT:g} s"
-        return (Finding(NOT_CONFIRMED, Level.WARNING, message),)
 
 
 def _raise_on_errors(findings: tuple[Finding, ...]) -> None:

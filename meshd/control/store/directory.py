@@ -27,10 +27,10 @@ from typing import Final
 import attrs
 
 from meshd.certs import files
+from meshd.config.documents.directory import is_below
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.files import Store
 from meshd.control.sources.reader import FileReader
-from meshd.control.sources.volumes import is_below
 from meshd.control.store.plan import APPLIED_PREFIX, ConcurrentChange, NotWritable, digest_of
 from meshd.errors import describe_os_error
 from meshd.net.abc import Work
@@ -358,6 +358,9 @@ def _write_error_message(root: Path, error: OSError) -> str:
     message = f"the directory {root} cannot be written: {describe_os_error(error)}"
     if error.errno == errno.EBUSY:
         return f"{message}. {error.filename2 or error.filename} is a mount point: change it at its source, or mount its directory"
+    if error.errno == errno.EROFS:
+        # systemd makes only the directory writable that exists at the start of the unit.
+        message += ". If it was replaced under systemd, restart the control plane"
     if error.errno in (errno.EROFS, errno.EACCES, errno.EPERM):
         return f"{message}. Change its files at their source, or give the control plane's user write access to the directory"
     if error.errno in (errno.ENOSPC, errno.EDQUOT):

@@ -26,10 +26,12 @@ def outcome_of(plan: Plan, present: StoreView) -> dict[Key, Document | None]:
         if (name := present.name_of(entry.file)) not in plan.texts
     ]
     entries += (entry for name, text in plan.texts.items() for entry in present.entries_of(name, text))
+    written = {(entry.key, entry.file) for entry in entries}
     previous = {
         (each.key, name): Entry(each.key, each, rank=OPERATOR_RANK, file=name)
         for name, documents in present.last_valid.items()
         for each in documents
+        if each.key not in plan.dropped or (each.key, name) in written
     }
     untouched = (name for name in present.last_valid if name not in plan.texts)
     sources = SourceSet("", entries, uncertain=(*untouched, *uncertain_files(entries)))

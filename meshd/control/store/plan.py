@@ -184,6 +184,8 @@ class Plan:
     steps: tuple[Step, ...] = ()
     texts: Mapping[str, bytes | None] = attrs.field(factory=dict, repr=False)
     expected: Mapping[str, str] = attrs.field(factory=dict)
+    dropped: frozenset[Key] = frozenset()
+    """The deleted resources that were in force although their texts did not have them."""
 
 
 class StoredResource(NamedTuple):
@@ -389,7 +391,12 @@ def _write_problem(
 
 
 def plan_delete(
-    keys: Iterable[Key], present: StoreView, *, missing: bool = False, others: Mapping[Key, Origin] | None = None
+    keys: Iterable[Key],
+    present: StoreView,
+    *,
+    missing: bool = False,
+    others: Mapping[Key, Origin] | None = None,
+    kept: Mapping[Key, str] | None = None,
 ) -> Plan:
     """Plan to delete resources.
 
@@ -398,18 +405,23 @@ def plan_delete(
         present: The store.
         missing: Whether to ignore resources that do not exist.
         others: The origins of all resources, including those outside the store.
+        kept: Those of the resources that are in force without a text, each with the name of its last one.
 
     Raises:
         ChangeNotPossible: one of them does not exist, or is written by hand in a file.
     """
     steps: list[Step] = []
     problems: dict[str, list[str]] = {}
+    kept = kept or {}
+    dropped: list[Step] = []
     for key in dict.fromkeys(keys):
         if elsewhere := present.read_only_reason(key):
             problems.setdefault("elsewhere", []).append(f"{key} {elsewhere}")
             continue
         name, before, by_hand = present.find(key, applied_first=True)
-        if before is None:
+        if key in kept and (before is None or by_hand is not None):
+            dropped.append(Step(key, Action.DELETED, kept[key]))
+        elif before is None:
             if not missing:
                 origin = (others or {}).get(key)
                 reason = f": it comes from {origin}, so remove it there" if origin else ""
@@ -419,7 +431,7 @@ def plan_delete(
         else:
             steps.append(Step(key, Action.DELETED, name, before))
     _raise_on_problems(problems)
-    return _build_plan(steps, present)
+    return attrs.evolve(_build_plan(steps, present), steps=(*steps, *dropped), dropped=frozenset(kept))
 
 
 def plan_texts(texts: Mapping[str, bytes | None], present: StoreView) -> Plan:

@@ -15,7 +15,6 @@ import trio
 
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.merge import apply_source_set, combine_sources
-from meshd.config.documents.removals import find_removals
 from meshd.config.documents.source import SourceLost, SourceSet, read_entries
 from meshd.config.model.findings import LAST_GOOD_IN_FORCE
 from meshd.config.yaml.loader import Loader
@@ -433,11 +432,6 @@ def test_another_definition_takes_over_although_a_third_file_is_invalid(root):
 def test_a_path_with_the_length_of_a_digest_is_refused():
     with pytest.raises(ValueError, match="not a digest"):
         _check_digest("../" + "a" * 61)
-
-
-def test_a_resource_that_has_moved_is_no_removal():
-    old, new = (read_entries(Loader(), policy(), each) for each in ("a.yaml", "b.yaml"))
-    assert not find_removals({}, old, new, SourceSet("", new), defects=(), recent=frozenset()).removed
 
 
 def test_a_reading_that_keeps_other_resources_may_lose_versions():

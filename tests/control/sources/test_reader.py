@@ -12,7 +12,6 @@ import pytest
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.documents.source import SourceLost
 from meshd.config.yaml.loader import Loader
-from meshd.control.sources import volumes
 from meshd.control.sources.last_valid import RECORD, LastValidResourceStore
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.reader import FileReader
