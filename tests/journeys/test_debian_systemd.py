@@ -12,7 +12,7 @@ import pytest
 
 from meshd import __version__
 from tests.support.servers.node import RELEASE
-from tests.support.system import canary_scenario
+from tests.support.system import canary_scenario, store_scenario
 from tests.support.system.debian import REASON_AGAINST_SYSTEMD, boot
 from tests.support.system.releases import LAST_COMMIT, LAST_VERSION, built
 from tools.artefacts.architectures import NATIVE
@@ -183,6 +183,39 @@ echo published >site/api/index.html
 python3 -m http.server --bind 127.0.0.1 --directory site 4000 >/dev/null 2>&1 &
 until curl --silent --fail --header 'Host: example.com' http://127.0.0.1/api/; do sleep 0.2; done
 """
+REPLACE = """
+cd /run/test
+STORE=store
+arrives() { until [ "$(policies)" = "$1" ]; do sleep 1; done; }
+dpkg --force-unsafe-io --install first.deb >&2
+mkdir /etc/systemd/system/meshd-.service.d
+printf '[Service]\\nTimeoutStartSec=infinity\\n' >/etc/systemd/system/meshd-.service.d/slow.conf
+systemctl daemon-reload
+release 1.yaml a b
+git init -q -b main /etc/meshd
+git -C /etc/meshd pull -q $PWD/origin
+systemctl start meshd-control
+arrives "p-a p-b"
+
+# Git deletes the emptied directory, and creates it again.
+release 2.yaml a b c
+git -C /etc/meshd pull -q --ff-only $PWD/origin
+arrives "p-a p-b p-c"
+
+# Each start makes the store a mount point again.
+systemctl restart meshd-control
+release 3.yaml a c
+rm -r /etc/meshd/store; cp -r origin/store /etc/meshd/
+arrives "p-a p-c"
+
+systemctl restart meshd-control
+release 4.yaml a
+cp -r origin/store /etc/meshd/new; mv /etc/meshd/store /etc/meshd/old; mv /etc/meshd/new /etc/meshd/store
+arrives p-a
+meshd analyze >&2
+journalctl --sync
+journalctl --unit meshd-control | grep 'a policy was removed' | grep -o '/p-.'
+"""
 HELLO = "Hello, spiffe://cluster.local/ns/istio-system/sa/istio-ingressgateway!"
 
 
@@ -247,3 +280,8 @@ def test_the_everyday_jobs(tmp_path: Path) -> None:
         "public",
         "published",
     ], logs
+
+
+def test_a_replaced_store_is_read_and_loses_no_policy(tmp_path: Path) -> None:
+    output, logs = boot(tmp_path, store_scenario.FUNCTIONS + REPLACE, first=__version__)
+    assert output == ["/p-b", "/p-c"], logs

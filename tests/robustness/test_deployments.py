@@ -130,3 +130,20 @@ def test_a_lost_store_stays_in_force_until_the_loss_is_accepted(tmp_path, mesh):
         code, text = program.run_meshd("accept-loss", "files", *flags)
         assert code == 0, text
         program.wait_for("a policy was removed.*istio-system/z")
+
+
+def test_a_kept_resource_is_named_and_can_be_deleted(tmp_path, mesh):
+    control, alone, ports = mesh
+    (tmp_path / "store/team0/z.yaml").write_text("kind: [")
+    name = "AuthorizationPolicy istio-system/z"
+    for program in (control, alone):
+        program.wait_for("MD0275")
+        code, text = program.run_meshd("check")
+        assert code, text
+        assert name in " ".join(text.split())
+    assert name in control.run_meshd("wait")[1]
+    assert get(ports[0], "/admin")[0] == 403
+    code, text = control.run_meshd("delete", "authorizationpolicy", "z", "-n", "istio-system")
+    assert code == 0, text
+    until(lambda: get(ports[0], "/admin")[0] == 200)
+    assert (tmp_path / "store/team0/z.yaml").read_text() == "kind: ["

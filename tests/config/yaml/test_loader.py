@@ -376,3 +376,28 @@ def test_what_cannot_be_an_object(text: str, words: str) -> None:
     (loaded,) = ObjectLoader(limits).load(text, PLACE)
     assert words in loaded.problems[0].message
     assert loaded.document is None
+
+
+@pytest.mark.parametrize(
+    ("api_version", "kind", "is_error"),
+    [
+        ("networking.isito.io/v1", "VirtualService", True),
+        ("security/v1", "AuthorizationPolicy", True),
+        ("mehsd.dev/v1alpha1", "Password", True),
+        ("gateway.networking.k8s.io/v1/", "HTTPRoute", True),
+        ("gateway.k8s.io/v1", "HTTPRoute", True),
+        ("$GROUP/v1", "HTTPRoute", True),
+        ("gateway.networking.k8s.io/v1", "HTTPRoue", True),
+        ("argoproj.io/v1alpha1", "Rollout", False),
+        ("policy.linkerd.io/v1alpha1", "AuthorizationPolicy", False),
+        ("gateway.solo.io/v1", "VirtualService", False),
+        ("serving.knative.dev/v1", "Service", False),
+        ("networking.internal.knative.dev/v1alpha1", "Ingress", False),
+        ("networking.x-k8s.io/v1alpha1", "Gateway", False),
+        ("networking.k8s.io/v1", "NetworkPolicy", False),
+        ("skaffold/v4beta1", "Config", False),
+    ],
+)
+def test_a_near_miss_is_an_error_and_another_tools_kind_is_none(loader, api_version, kind, is_error):
+    (loaded,) = loader.load(f"apiVersion: {api_version}\nkind: {kind}\nmetadata: {{name: a}}\n", "f.yaml")
+    assert any(problem.level is Level.ERROR for problem in loaded.problems) == is_error

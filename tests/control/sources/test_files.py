@@ -88,7 +88,7 @@ async def test_a_half_written_file_changes_nothing(mesh: Mesh, autojump_clock: M
     file.write_text(whole[: whole.rindex("}")])
     await mesh.settle()
     assert mesh.names == ["a", "b", "c"]
-    assert mesh.codes == ["MD0001", "MD0008"]
+    assert sorted(mesh.codes) == ["MD0001", "MD0275"]
     file.write_text(whole + "# saved\n")
     await mesh.settle()
     assert (mesh.names, mesh.codes) == (["a", "b", "c"], [])
@@ -102,7 +102,7 @@ async def test_a_broken_document_never_takes_down_what_worked(mesh: Mesh, autoju
         "kind: [",
         "\x00",
         "a: " + "[" * 100_000,
-        "a: " + "x" * 10_000_000,
+        "apiVersion: " + "x" * 10_000_000,
         namespace("b").replace("{", "{x: 1, "),
     ):
         (mesh.root / "a.yaml").write_text(text)
@@ -122,7 +122,7 @@ async def test_a_directory_that_went_away_takes_nothing_with_it(mesh: Mesh, auto
     moved = mesh.root.rename(mesh.root.with_name("moved"))
     await mesh.settle()
     assert mesh.names == ["a"]
-    assert mesh.codes == ["MD0007"]
+    assert mesh.codes == ["MD0007", "MD0275"]
     moved.rename(mesh.root)
     await mesh.settle()
     assert (mesh.names, mesh.codes) == (["a"], [])

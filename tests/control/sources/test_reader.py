@@ -1,6 +1,7 @@
 """No resource is missing while other programs change the files, and every intended change arrives."""
 
 import errno
+import json
 import logging
 import os
 import shutil
@@ -10,18 +11,26 @@ from pathlib import Path
 import pytest
 
 from meshd.config.documents.directory import DirectoryStore
+from meshd.config.documents.removals import is_policy
 from meshd.config.documents.source import SourceLost
+from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.last_valid import RECORD, LastValidResourceStore
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.reader import FileReader
 from meshd.control.store.plan import digest_of
+from tests.support.system.programs import needs_linux
 
 
 def policy(name="p", *paths):
     rules = "".join(f"  - to: [{{operation: {{paths: [{each}], ports: ['80']}}}}]\n" for each in paths or ["/admin"])
     metadata = f"metadata:\n  name: {name}\n  namespace: shop\n"
     return f"---\napiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\n{metadata}spec:\n  action: DENY\n  rules:\n{rules}"
+
+
+def instance(name, host=1):
+    head = f"---\napiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {{name: {name}}}\n"
+    return f"{head}spec:\n  address: 10.0.0.{host}\n  labels: {{app: web}}\n"
 
 
 class Process:
@@ -44,7 +53,9 @@ class Process:
     def _note(self, merged, _change):
         self.names = "".join(sorted(each.name for each in merged.documents))
         self.messages = " ".join(map(str, merged.findings))
-        self.seen.append({rule.to[0].operation.paths[0] for each in merged.documents for rule in each.resource.rules})
+        self.resources = {document.name: document.resource for document in merged.documents}
+        rules = (rule for resource in self.resources.values() for rule in getattr(resource, "rules", ()))
+        self.seen.append({rule.to[0].operation.paths[0] for rule in rules})
 
     def read(self):
         self.sources = self.reader.read()
@@ -97,13 +108,68 @@ def test_a_removal_waits_and_is_logged(process, step, caplog):
     assert removed == ["AuthorizationPolicy shop/p", "AuthorizationPolicy shop/q"]
 
 
-def test_additions_and_edits_arrive_despite_a_lock_and_a_busy_file(process):
-    process.write(".git/index.lock")
+def test_an_addition_arrives_despite_busy_instances(process):
     process.write("r.yaml", policy("r"))
     for number in range(8):
-        process.write("q.yaml", policy("q", f"/{number}"))
+        process.write("w.yaml", instance("w", number + 1))
         process.after(0.1)
-    assert process.names == "pqr"
+    assert process.names == "pqrw"
+
+
+def test_an_edit_waits_for_git(process):
+    process.write(".git/index.lock")
+    process.write("r.yaml", policy("r"))
+    assert process.after(2) == "pq"
+    process.delete(".git/index.lock")
+    assert process.after(1) == "pqr"
+
+
+@pytest.mark.parametrize("is_one_file", [False, True])
+@pytest.mark.parametrize("removes_policy", [False, True])
+def test_a_rolling_update_of_instances(process, is_one_file, removes_policy):
+    names = "abcdef"
+    if removes_policy:
+        process.delete("p.yaml")
+    for index, name in enumerate(names):
+        process.write("all.yaml" if is_one_file else f"{name}.yaml", instance(name))
+        if index and not is_one_file:
+            process.delete(f"{names[index - 1]}.yaml")
+        assert name in process.after(0.4)
+        assert process.after(1.6) == names[max(index - 1, 0) : index + 1] + "pq"
+    assert process.after(3) == ("fq" if removes_policy else "fpq")
+    assert (process.messages, process.sources.pending) == ("", None)
+
+
+def test_only_the_instances_of_a_file_overtake_a_removal(process):
+    process.write("p.yaml", policy("p") + instance("a") + instance("c"))
+    process.after(4)
+    process.write(".git/index.lock")
+    process.write("p.yaml", instance("a", 2) + instance("b") + policy("r"))
+    assert process.after(5) == "abcpq"
+    assert process.resources["a"].address == "10.0.0.2"
+    process.delete(".git/index.lock")
+    assert process.after(4) == "abqr"
+
+
+def test_a_half_written_instance_keeps_its_labels(process):
+    process.write("a.yaml", instance("a"))
+    assert process.after(0) == "apq"
+    process.write("a.yaml", instance("a").partition("  labels")[0])
+    process.after(2.9)
+    assert process.resources["a"].labels
+    process.after(0.2)
+    assert not process.resources["a"].labels
+
+
+@with_restart
+@pytest.mark.parametrize("first_path", ["/p", "/new"])
+def test_a_policy_that_has_lost_its_end_waits_like_a_removal(process, step, first_path):
+    process.write("p.yaml", policy("p", first_path))
+    step(process)
+    process.after(2.9)
+    assert "/admin" in process.always_denied
+    process.after(0.2)
+    assert process.seen[-1] == {first_path, "/q"}
 
 
 def test_a_rule_moves_between_files(process):
@@ -164,22 +230,69 @@ def test_a_stale_lock_is_reported_and_then_ignored(process):
     assert process.after(3.1) == ""
 
 
-def test_a_busy_file_does_not_hold_a_removal(process):
+def test_a_repository_above_the_own_one_does_not_count(process):
+    process.write(".git/HEAD")
+    process.write("../.git/rebase-apply/a")
     process.delete("p.yaml")
-    for number in range(6):
-        process.write("q.yaml", policy("q", f"/{number}"))
-        process.after(2)
+    assert process.after(3.1) == "q"
+
+
+@pytest.mark.parametrize("name", ["meshd.log", "status.json"])
+def test_a_busy_file_of_another_program_does_not_hold_a_removal(process, name):
+    process.delete("p.yaml")
+    for number in range(4):
+        process.write(name, f'{{"count": {number}}}')
+        process.after(1)
     assert process.names == "q"
 
 
 def test_endless_changes_remove_only_what_has_been_missing_for_long(process):
     process.delete("p.yaml")
-    for number in range(15):
-        process.write(f"{number}.txt")
+    for number in range(30):
+        process.write("r.yaml", policy("r", f"/{number}"))
         assert process.after(1.99) == "pq"
+    assert "error MD0275 AuthorizationPolicy shop/p" in process.messages
     process.delete("q.yaml")
-    assert process.after(1) == "q"
-    assert process.after(3) == ""
+    assert process.after(1) == "qr"
+    assert (process.after(3), process.messages) == ("r", "")
+
+
+@pytest.mark.parametrize("cause", ["own file", "other file", "loss", "git"])
+def test_a_kept_resource_is_reported_and_can_be_dropped(process, cause):
+    process.delete("p.yaml")
+    if cause == "loss":
+        shutil.rmtree(process.root)
+    else:
+        process.write({"own file": "p.yaml", "other file": "x.yaml", "git": ".git/index.lock"}[cause], "name: [p")
+    assert process.after(5) == "pq"
+    assert "error MD0275 AuthorizationPolicy shop/p" in process.messages
+    process.reader.drop([key for key, _ in process.reader.kept() if key.name == "p"])
+    assert process.after(0) == "q"
+    process.now += 60
+    process.restart()
+    assert process.after(5) == "q"
+    assert "shop/p" not in process.messages
+
+
+def test_no_error_keeps_what_a_command_deletes(process):
+    process.write("x.yaml", "name: [p")
+    process.after(1)
+    process.delete("p.yaml")
+    process.reader.note_written({f"{process.root}/p.yaml": ""})
+    assert process.after(0) == "q"
+
+
+def test_a_file_that_cannot_be_read_could_hold_any_resource(process, monkeypatch):
+    real_open = Path.open
+
+    def open_or_refuse(path, *arguments, **options):
+        if path.name == "renamed.yaml":
+            raise PermissionError(errno.EACCES, "permission denied")
+        return real_open(path, *arguments, **options)
+
+    (process.root / "p.yaml").rename(process.root / "renamed.yaml")
+    monkeypatch.setattr(Path, "open", open_or_refuse)
+    assert process.after(10) == "pq"
 
 
 def test_a_command_neither_waits_nor_releases_a_held_removal(process):
@@ -249,11 +362,11 @@ def test_what_vanishes_with_a_mistake_stays_until_that_is_gone(process, file, ty
 
 
 def test_the_invalid_file_may_come_first_and_a_repair_may_fail(process):
-    process.write("new.yaml", "kind: [")
-    process.after(1)
+    process.write("new.yaml", "name: p\nkind: [")
+    process.after(100)
     process.delete("p.yaml")
     assert process.after(10) == "pq"
-    assert "new.yaml invalid" in process.messages
+    assert f"repair {process.root}/new.yaml" in process.messages
     process.write("new.yaml", policy().replace("action", "acton"))
     assert process.after(10) == "pq"
     assert "/p" in process.always_denied
@@ -262,9 +375,19 @@ def test_the_invalid_file_may_come_first_and_a_repair_may_fail(process):
     assert (process.seen[-1], process.messages) == ({"/new", "/q"}, "")
 
 
-def test_a_new_file_of_another_tool_keeps_nothing(process):
-    process.write("values.yaml", "replicas: 1\n")
+@with_restart
+@pytest.mark.parametrize(
+    "text",
+    [
+        "pod: {metadata: {name: p}}",
+        "{apiVersion: argoproj.io/v1alpha1, kind: Rollout, metadata: {name: p}}",
+        "name: p-2\nkind: [",
+    ],
+)
+def test_another_tools_file_and_an_error_without_its_name_keep_nothing(process, step, text):
+    process.write("values.yaml", text)
     process.delete("p.yaml")
+    step(process)
     assert process.after(4) == "q"
 
 
@@ -301,23 +424,56 @@ def test_removing_a_link_is_a_deletion(process):
     assert process.after(4) == "pq"
 
 
-def test_an_old_copy_under_a_mount_point_is_ignored(process, monkeypatch):
-    mounts = process.home / "mounts"
-    mounts.write_text(f"disk {process.root.resolve()} ext4\n")
-    monkeypatch.setattr(volumes, "MOUNTS", mounts)
-    process.read()
-    mounts.write_text("")
+@with_restart
+def test_another_directory_with_resources_is_simply_read(process, step):
     process.root.rename(process.home / "away")
-    process.write("p.yaml", policy("p", "/old"))
-    process.restart()
-    process.after(10)
-    assert "no longer mounted" in process.messages
-    assert process.always_denied == {"/p", "/q", "/admin"}
-    # A restored state directory expects no mount point.
-    state = process.home / "state"
-    shutil.copytree(state.rename(process.home / "backup"), state)
+    process.write("r.yaml", policy("r"))
+    step(process)
+    assert (process.after(4), process.messages) == ("r", "")
+
+
+@pytest.mark.parametrize(("file", "names"), [("", "pqr"), (".gitkeep", "pq")])
+def test_a_subdirectory_is_lost_if_an_empty_one_takes_its_place(process, file, names):
+    process.write("team/r.yaml", policy("r"))
+    process.after(1)
+    (process.root / "team").rename(process.home / "away")
+    (process.root / "team").mkdir()
+    (process.root / "team" / file).touch()
+    assert process.after(10) == names
+
+
+@needs_linux
+def test_a_deleted_directory_that_is_still_visible_is_lost(process, monkeypatch):
+    """The working directory stays visible in the same way as the source of a bind mount."""
+    real = process.root
+    monkeypatch.chdir(real)
+    process.root = Path("/proc/self/cwd")
     process.start()
-    assert (process.after(4), process.messages) == ("p", "")
+    shutil.rmtree(real)
+    assert process.after(10) == "pq"
+    assert "restart the container" in process.messages
+    process.reader.accept_loss()
+    assert process.after(1) == ""
+    assert "restart the container" in process.messages
+
+
+def test_the_record_of_release_0_5_opens(process):
+    process.memory.save()
+    file = str(process.root / "p.yaml")
+    defect = {"file": file, "resource": "", "number": 0, "digest": digest_of(b"kind: [")}
+    key = {"group": "security.istio.io", "kind": "AuthorizationPolicy", "namespace": "shop", "name": "p"}
+    record = {
+        "roots": [str(process.root)],
+        "volumes": [[str(process.root), {"identity": "1:2:", "real_path": str(process.root), "mount_point": "/srv"}]],
+        "defects": [defect],
+        "kept": [{"key": key, "file": file, "defects": [defect]}],
+        "inode": "7",
+    }
+    (process.home / "state" / RECORD).write_text(json.dumps(record))
+    process.write("p.yaml", "kind: [")
+    process.start()
+    assert process.after(10) == "pq"
+    assert "MD0275" in process.messages
 
 
 def test_an_empty_store_is_lost_with_the_state_of_an_older_release(process):
@@ -349,19 +505,6 @@ def test_an_error_of_the_file_system_makes_the_set_stale(process, monkeypatch):
     assert (process.after(1), process.sources.stale) == ("pq", "")
 
 
-@with_restart
-def test_a_stopped_rebase_removes_nothing(process, step):
-    process.write(".git/rebase-merge/a")
-    process.delete("p.yaml")
-    process.read()
-    process.now += 100
-    step(process)
-    assert process.after(10) == "pq"
-    assert "continue or abort" in process.messages
-    shutil.rmtree(process.root / ".git")
-    assert (process.after(4), process.messages) == ("q", "")
-
-
 @pytest.mark.parametrize("moved", ["link", "store"])
 def test_a_move_breaks_a_relative_link(process, moved):
     process.write("../volume/r.yaml", policy("r"))
@@ -378,3 +521,16 @@ def test_a_move_breaks_a_relative_link(process, moved):
         assert "teams/team: error" in process.messages
         process.delete("teams/team")
         assert process.after(4) == "pq"
+
+
+@pytest.mark.parametrize(
+    ("group", "kind", "expected"),
+    [
+        ("meshd.dev", "Password", True),
+        ("networking.istio.io", "Sidecar", True),
+        ("meshd.dev", "Rollout", False),
+        ("", "Service", False),
+    ],
+)
+def test_which_kinds_can_restrict_traffic(group, kind, expected):
+    assert is_policy(Key(group, kind, "default", "a")) == expected

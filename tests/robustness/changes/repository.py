@@ -23,7 +23,13 @@ spec:
 """
 SETTINGS = "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {data}}}\n"
 TYPOS = (("metadata:", "metdata:"), ("  name:", "  nme:"), ("kind:", "knd:"), ("  action:", "   action: ["))
+TYPOS += (("istio.io", "isito.io"),)
 FILES = ("a.yaml", "m.yaml", "z.yaml", "team/b.yaml", "team/y.yaml", "x/y/c.yaml")
+FOREIGN_TEXTS = (
+    "pod: {metadata: {name: NAME}}\n",
+    "{apiVersion: argoproj.io/v1alpha1, kind: Rollout, metadata: {name: NAME}}\n",
+    "{apiVersion: policy.linkerd.io/v1alpha1, kind: AuthorizationPolicy, metadata: {name: NAME}}\n",
+)
 CHANGES = ("add", "edit", "delete", "move", "rename", "root")
 
 
@@ -75,6 +81,11 @@ class Repository:
                 commit = self._changed(commit, change)
         self.commits.append(commit)
         return commit
+
+    def without_first_policy(self) -> Commit:
+        commit = self.commits[-1]
+        self.commits.append(attrs.evolve(commit, policies=(*commit.policies[1:], self._new_policy())))
+        return self.commits[-1]
 
     def with_typo(self) -> Commit:
         """Return the last commit with one invalid policy, which may also move. The next commit repairs it."""

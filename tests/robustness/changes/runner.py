@@ -17,11 +17,12 @@ import trio
 from trio.testing import MockClock
 
 from meshd.certs import files
+from meshd.config.documents import offline
 from meshd.control.replicas.sync import LOCK
 from meshd.internals.scheduler import seeded_scheduler
 from meshd.testing.machines import wires_of
 from tests.robustness.changes.mesh import PROXIES, ObservedMesh, extra_roots, holds_within, write_etcd
-from tests.robustness.changes.repository import Repository
+from tests.robustness.changes.repository import FOREIGN_TEXTS, Repository
 from tests.robustness.changes.stores import SharedDirectory, SharedEtcd
 
 STEPS = 14
@@ -193,6 +194,7 @@ class EtcdRun(Run):
 
 class DirectoryRun(Run):
     events = (*COMMON_EVENTS, "change_and_restart", "stop", "heal", "typo", "unmount", "store_errors")
+    events += ("bind_mount", "foreign_file", "long_downtime")
 
     async def start_controls(self, texts) -> None:
         mesh = self.mesh
@@ -232,6 +234,58 @@ class DirectoryRun(Run):
             await trio.sleep(self.rng.choice(PAUSES))
             await self.restart()
             await trio.sleep(SAVE_TIME)
+
+    async def bind_mount(self) -> None:
+        async with self.directory.deleted_below_mount():
+            await trio.sleep(SAVE_TIME + self.rng.choice(PAUSES))
+
+    async def foreign_file(self) -> None:
+        """Another tool's file arrives with a deletion, and even has the name of the deleted policy."""
+        name = self.repository.commits[-1].policies[0].name
+        self.directory.extra_files["values.yaml"] = self.rng.choice(FOREIGN_TEXTS).replace("NAME", name).encode()
+        await self._deploy(self.repository.without_first_policy())
+
+    async def long_downtime(self) -> None:
+        """A replica misses a deletion, and starts with its old record when another team's file has an error."""
+        await self.settle()
+        await trio.sleep(SAVE_TIME)
+        stopped, other = self.rng.sample(self.mesh.controls, 2)
+        await stopped.stop()
+        record, old_record = stopped.state / "last-good", self.mesh.directory / "old-record"
+        shutil.copytree(record, old_record)
+        await self._deploy(self.repository.without_first_policy())
+        await holds_within(RECOVERY_TIME, lambda: not self.mesh.lagging())
+        self.directory.extra_files["other-team.yaml"] = b"kind: [\n"
+        await self._deploy(self.repository.commits[-1])
+        await trio.sleep(SAVE_TIME)
+        await other.stop()
+        # The replicas share their state directory.
+        shutil.rmtree(record)
+        old_record.rename(record)
+        start_process(stopped)
+        await trio.sleep(SAVE_TIME * 4)
+        del self.directory.extra_files["other-team.yaml"]
+        await self._deploy(self.repository.commits[-1])
+
+    async def settle(self) -> None:
+        """Without writers and errors, each control plane must have what a fresh start would read."""
+        await super().settle()
+        fresh = offline.load([self.directory.path])
+        assert not fresh.errors
+
+        def content(documents) -> set:
+            return {(document.key, document.origin.file, repr(document.resource)) for document in documents}
+
+        def stuck() -> list[str]:
+            names = []
+            for control in self.usable_controls():
+                pipeline = control.program.pipeline
+                if pipeline._store_errors() or content(pipeline._merger.in_force("files")) != content(fresh.documents):
+                    names.append(control.name)
+            return names
+
+        await holds_within(RECOVERY_TIME, lambda: not stuck())
+        self.mesh.violations += [f"no progress: {name} differs from a fresh start" for name in stuck()]
 
     async def store_errors(self) -> None:
         self.directory.error_rate = self.rng.choice((0.02, 0.3, 1))

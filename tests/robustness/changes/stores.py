@@ -6,7 +6,7 @@ import errno
 import io
 import os
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -113,7 +113,9 @@ class SharedDirectory:
         self.is_atomic = rng.random() < 0.2
         self._files: dict[str, bytes] = {}
         self._calls = iter(())
-        self._is_writing = False
+        self._is_writing = self._is_deleted = False
+        self.extra_files: dict[str, bytes] = {}
+        """Those of other teams and tools. They arrive with the next deployment."""
         self._overtake_rate = 0.0
         self._notifiers: list[Notifier] = []
         self._disk = str(self.path.parent)
@@ -131,6 +133,7 @@ class SharedDirectory:
         return "swap" if self.is_atomic else self.rng.choice(WRITERS)
 
     async def deploy(self, files: dict[str, bytes], writer: str) -> None:
+        files = files | self.extra_files
         self._calls = getattr(Deployment(self.path, self._files, files, self.rng, self._wall_clock), writer)()
         self._files = files
         # With a high rate, the writer finishes during the first scan, and never pauses.
@@ -154,6 +157,20 @@ class SharedDirectory:
             real.mkdir()
         yield
         hidden.rename(real)
+
+    @asynccontextmanager
+    async def deleted_below_mount(self):
+        """A bind mount still shows a directory that Git has deleted: it is empty, and has no links."""
+        files = self._files
+        self._calls = Deployment(self.path, files, {}, self.rng, self._wall_clock).recreate()
+        while self._step():  # noqa: ASYNC110 - the pauses are part of the scenario
+            await trio.sleep(0.02)
+        self._is_deleted = True
+        yield
+        # This is the new mount.
+        self._files = {}
+        await self.deploy(files, "swap")
+        self._is_deleted = False
 
     def _make_watcher(self, _paths):
         if self.rng.random() < 0.3:
@@ -179,7 +196,10 @@ class SharedDirectory:
                     self._step()
             if self.rng.random() < self.error_rate:
                 raise OSError(errno.EIO, os.strerror(errno.EIO), str(path))
-        return function(path, *arguments, **options)
+        result = function(path, *arguments, **options)
+        if self._is_deleted and isinstance(result, os.stat_result) and str(path) == str(self.path):
+            return os.stat_result((*result[:3], 0, *result[4:]))
+        return result
 
     def _scandir(self, scandir, path):
         if not self._is_scan(path):

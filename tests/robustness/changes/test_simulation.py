@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import secrets
 
 import pytest
@@ -12,14 +11,19 @@ from tests.robustness.changes.model import Timeline
 from tests.robustness.changes.runner import simulate
 
 ETCD_SEEDS, DIRECTORY_SEEDS = range(0, 80, 2), range(1, 80, 2)
-READER = "meshd.control.sources.reader"
-NO_WAIT = {f"{READER}.publish_time": lambda *_: -math.inf}
+SEARCH = "meshd.config.documents.removals._Search"
+NO_WAIT = {f"meshd.config.documents.readings.{name}": -1 for name in ("REST", "REMOVAL_REST")}
+NO_GIT = {"meshd.control.sources.git.running_operation": lambda *_: ""}
+NO_LOSS = {f"{SEARCH}._loss_of": lambda *_: ""}
+ANY_ERROR_KEEPS = {f"{SEARCH}._other_holders": lambda search, *_: iter(search._tree.invalid)}
 NO_GATE = {"meshd.control.staleness.copies.Copy.covers": lambda *_: True}
 REVERTS = {
     "a half-written file or a git pull": (NO_WAIT, DIRECTORY_SEEDS, "change change change"),
-    "a slow git pull": ({f"{READER}.git.running_operations": lambda *_: []}, DIRECTORY_SEEDS, "change " * 8),
-    "a typo": ({f"{READER}.find_defects": lambda *_: []}, DIRECTORY_SEEDS, "typo typo"),
-    "an unmounted store": ({f"{READER}.find_losses": lambda *_: {}}, DIRECTORY_SEEDS, "unmount"),
+    "a slow git pull": (NO_GIT, DIRECTORY_SEEDS, "change " * 8),
+    "a typo": ({f"{SEARCH}._other_holders": lambda *_: iter(())}, DIRECTORY_SEEDS, "typo typo"),
+    "an unmounted store": (NO_LOSS, DIRECTORY_SEEDS, "unmount"),
+    "a deleted directory below a bind mount": (NO_LOSS, DIRECTORY_SEEDS, "bind_mount"),
+    "an old record and another team's error": (ANY_ERROR_KEEPS, DIRECTORY_SEEDS, "long_downtime"),
     "a stale replica undoes a policy": (NO_GATE, ETCD_SEEDS, "cut change change restart restart"),
     "a stale replica lifts a ban": (NO_GATE, ETCD_SEEDS, "cut ban restart restart restart"),
     "a new replica takes a lost etcd for empty": (
@@ -47,6 +51,11 @@ def test_fixed_seeds(seed):
     check_seed(seed)
 
 
+@pytest.mark.slow
+def test_nobody_stays_stuck():
+    assert not simulate(1, ["bind_mount", "long_downtime", "foreign_file"]).violations
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("part", range(100))
 def test_new_seeds(part):
@@ -64,7 +73,8 @@ def test_finds_a_fault_without_its_fix(fault, monkeypatch):
 
 @pytest.mark.long
 def test_finds_a_swap_that_is_read_half_old(monkeypatch):
-    monkeypatch.setattr(*next(iter(NO_WAIT.items())))
+    for target, value in NO_WAIT.items():
+        monkeypatch.setattr(target, value)
     monkeypatch.setattr(Tree, "is_torn", property(lambda _: False, lambda *_: None))
     monkeypatch.setattr("tests.robustness.changes.stores.WRITERS", ("swap",))
     assert is_found(DIRECTORY_SEEDS, "change " * 12)
