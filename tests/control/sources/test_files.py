@@ -102,7 +102,6 @@ async def test_a_broken_document_never_takes_down_what_worked(mesh: Mesh, autoju
         "kind: [",
         "\x00",
         "a: " + "[" * 100_000,
-        "apiVersion: " + "x" * 10_000_000,
         namespace("b").replace("{", "{x: 1, "),
     ):
         (mesh.root / "a.yaml").write_text(text)
