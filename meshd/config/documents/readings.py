@@ -79,6 +79,8 @@ class State:
     pending: Pending | None = None
     is_starting: bool = False
     """Whether ``published`` is only the record of the last process."""
+    losses: Collection[str] = ()
+    """The lost directories of the change that waits."""
 
     @property
     def overdue(self) -> set[Place]:
@@ -128,7 +130,7 @@ def decide(state: State, scan: Scan) -> State:
         published = attrs.evolve(published, identities={**published.identities, **gone})
     places = places_of((*change.old_entries, *change.new_entries)) | change.missing
     pending = _pending(wait, scan, rested_at, places, is_first=state.is_starting)
-    return State(published, scan, wait, pending, state.is_starting)
+    return State(published, scan, wait, pending, state.is_starting, change.reading.losses.keys())
 
 
 def _differs(published: Reading, change: Change) -> bool:

@@ -202,7 +202,9 @@ class _Search:
 
 def _parents_of(file: str) -> list[str]:
     """The outermost directory comes first."""
-    return [str(parent) for parent in reversed(PurePath(file).parents)]
+    # ``PurePath`` is too slow for all files of a lost store.
+    parents = [file[: slash.start()] or "/" for slash in re.finditer("/", file)]
+    return parents if file.startswith("/") else [".", *parents]
 
 
 def _valid_places(entries: Iterable[Entry]) -> set[Place]:

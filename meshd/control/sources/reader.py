@@ -79,8 +79,8 @@ class FileReader:
 
     @property
     def lost_directories(self) -> Collection[str]:
-        """The directories whose last content is in force."""
-        return self._state.published.losses.keys()
+        """The directories whose last content is in force. A file that is written there would replace all of it."""
+        return {*self._state.published.losses, *self._state.losses}
 
     @property
     def dangling_links(self) -> Collection[str]:

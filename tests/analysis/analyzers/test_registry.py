@@ -20,6 +20,7 @@ from tests.support.builders.resources import document, resource
 
 FOLDER = Path(analyzers.__file__).parent
 OF_READING = {"IST0106", "IST0133", "MD0002", "MD0005", "MD0006", "MD0007", "MD0008", "MD0070", "MD0072"} | {
+    "MD0275",
     KIND_NOT_SUPPORTED,
     IRRELEVANT_KIND,
     LARGE_TABLE,

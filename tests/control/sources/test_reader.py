@@ -405,6 +405,8 @@ def test_a_lost_directory_stays_until_the_loss_is_accepted(process, step, is_lin
     volume.rename(process.home / "away")
     if is_replaced:
         volume.mkdir()
+    process.read()
+    assert process.reader.lost_directories
     for _ in range(2):
         step(process)
         assert process.after(100) == "pq"
