@@ -45,7 +45,10 @@ def deviations(plan: Plan, outcome: Mapping[Key, Document | None]) -> Iterator[D
     """Yield the resources that will be in force, although the plan reports another content or their deletion."""
     for step in plan.steps:
         wanted, found = step.after.entry.document if step.after else None, outcome[step.key]
-        if found is None or step.problem or (wanted is None and step.name not in plan.texts):
+        if found is None or step.problem:
+            continue
+        is_dropped = step.key in plan.dropped and not found.stands_in
+        if wanted is None and step.name not in plan.texts and not is_dropped:
             continue
         if wanted is None or _content(wanted) != _content(found):
             yield found

@@ -489,7 +489,6 @@ def test_a_command_fails_if_a_broken_file_keeps_another_definition_in_force(stor
     store.edit("z.yaml", {"a": "y"})
     store.append(1, "  a: [")
     store.apply({"a": "z"})
-    store.delete({"a"})
     assert store.model == {"a": "y"}
 
 
@@ -529,12 +528,22 @@ def test_a_rollback_removes_a_dangling_link_whose_last_valid_version_is_overridd
     assert store.model == {}
 
 
-def test_a_deletion_fails_if_an_overridden_last_valid_version_would_return(store):
+def test_a_deletion_also_removes_an_overridden_last_valid_version(store):
     store.apply({"a": "x"})
     store.edit("a.yaml", {"a": "y"})
     store.append(0, "  a: [")
     store.delete({"a"})
-    assert store.model == {"a": "x"}
+    assert store.model == {}
+
+
+@pytest.mark.parametrize("other", [{}, {"a": "y"}])
+def test_a_kept_resource_is_deleted_unless_another_file_defines_it(store, other):
+    store.edit("a.yaml", {"a": "x"})
+    store.edit("z.yaml", other)
+    store.append(0, "  a: [")
+    store.delete({"a"})
+    store.restart()
+    assert store.model == other
 
 
 def test_a_rollback_removes_a_chain_of_links(store):
