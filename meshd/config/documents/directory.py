@@ -164,7 +164,7 @@ class Tree:
 
     def digest_of(self, path: str) -> str:
         """The digest of a file; "" if it has no text."""
-        return self.texts.get(path, ("",))[0]
+        return self.texts[path][0] if path in self.texts else ""
 
     def has_configuration(self, path: str) -> bool:
         """Whether a file has a resource or an error."""
