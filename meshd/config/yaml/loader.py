@@ -439,18 +439,19 @@ class Loader:
                 "the rest are installation settings: set them as values of meshd's Helm chart"
             )
             return info(("kind",), message)
+        known_kinds = self._kinds_in(group)
+        # These groups get new kinds, and the names of their policies differ in only a few letters.
+        may_be_typo = group in (GATEWAY_API, INGRESS) and not name.endswith("Policy")
+        if may_be_typo and similar_names(name, sorted(known_kinds), cutoff=0.85):
+            return error(("kind",), f"unknown kind {name} in {group}{suggestion(name, known_kinds)}")
         if group in UNSUPPORTED_GROUPS:
             return _no_effect(name)
         groups = sorted({kind.api_version for kind in (*KINDS, *FOREIGN_KINDS) if kind.name == name})
         if groups and _is_misspelt(group, version, groups):
             return error(("apiVersion",), f"{name} does not belong to {group or version}; write {' or '.join(groups)}")
-        known_kinds = self._kinds_in(group)
         is_known_group = (
             group == MESHD or group.endswith("istio.io") or (group == CORE and closest_name(name, known_kinds))
         )
-        if group in (GATEWAY_API, INGRESS) and not name.endswith("Policy"):
-            # These groups get new kinds, and the names of their policies differ in only a few letters.
-            is_known_group = bool(similar_names(name, sorted(known_kinds), cutoff=0.85))
         if is_known_group and known_kinds and name not in known_kinds:
             return error(("kind",), f"unknown kind {name} in {group or 'v1'}{suggestion(name, known_kinds)}")
         return info(("kind",), f"the kind {name} is not mesh configuration: meshd skips it", code=IRRELEVANT_KIND)
