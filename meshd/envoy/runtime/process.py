@@ -283,6 +283,7 @@ class EnvoyManager:
         immediate = {key: each for key, each in all_resources.items() if key not in delayed}
         first = {key: each for key, each in immediate.items() if key[0] in {"endpoints", "secrets"}}
         changed = [name for name, each in clusters.items() if sent_clusters.get(name) != each]
+        used_secrets = [key for key in wanted.secrets if xds.is_requested(key)]
         xds.show(first | {CLUSTERS: discovery_response("clusters", clusters.values())})
         accepted = await self._wait_accepted(xds, [CLUSTERS])
         if not accepted:
@@ -301,6 +302,10 @@ class EnvoyManager:
         if delayed:
             xds.show({key: all_resources[key] for key in delayed})
         accepted &= await self._wait_accepted(xds, [key for key in all_resources if key[0] == "routes"])
+        with trio.move_on_after(APPLY_TIMEOUT):
+            await xds.endpoints.wait_acknowledged()
+            for key in used_secrets:
+                await xds.wait_acknowledged(key)
         if accepted:
             # Otherwise the remaining resources could still lead to removed ones.
             sent.clusters = dict(wanted.resources.clusters)

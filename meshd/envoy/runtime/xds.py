@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
 KIND: Final = b"type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment"
-_NAMES, _KIND, _ERROR_DETAIL = 3, 4, 6
+_NAMES, _KIND, _NONCE, _ERROR_DETAIL = 3, 4, 5, 6
 """Fields of a ``DiscoveryRequest``."""
 PATH = "/v3/discovery:"
 MAX_REQUEST_SIZE = 1 * MIB
@@ -60,6 +60,8 @@ class Endpoints:
     _sends_singly: bool = attrs.field(default=False, init=False)
     """Set after a rejection, because Envoy then also drops the endpoints of other clusters in the same message."""
     _ended: bool = attrs.field(default=False, init=False)
+    _unanswered_nonce: bytes = attrs.field(default=b"", init=False)
+    _answered: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def wake(self) -> None:
         """The endpoints may have changed."""
@@ -71,9 +73,24 @@ class Endpoints:
             self._sent_versions.pop(name, None)
         self._changed.set()
 
+    async def wait_acknowledged(self) -> None:
+        """Wait until Envoy has accepted or rejected the current endpoints of the clusters that it has asked for."""
+        while self._unanswered_nonce or self._unsent():
+            self._answered = trio.Event()
+            await self._answered.wait()
+
+    def _unsent(self) -> dict[str, Resource]:
+        unsent = {}
+        for name in self._wanted:
+            resource = self.shown.get(("endpoints", name))
+            if resource is not None and resource.version != self._sent_versions.get(name):
+                unsent[name] = resource
+        return unsent
+
     async def serve(self, call: ServerCall) -> None:
         """Send changes until Envoy ends the stream (a ``Method``)."""
         self._sent_versions, self._ended, self._failure = {}, False, None
+        self._unanswered_nonce = b""
         # A task that reads requests, and ends with this one.
         async with trio.open_nursery() as receive_nursery:
             receive_nursery.start_soon(self._receive_loop, call)
@@ -89,14 +106,12 @@ class Endpoints:
     async def _send_loop(self, call: ServerCall) -> None:
         while not self._ended:
             self._changed = trio.Event()
-            found = {name: self.shown[key] for name in self._wanted if (key := ("endpoints", name)) in self.shown}
-            fresh = {name: each for name, each in found.items() if self._sent_versions.get(name) != each.version}
-            if fresh:
+            if fresh := self._unsent():
                 resources = [field(2, field(1, KIND) + field(2, fresh[name].body)) for name in sorted(fresh)]
                 self._sent_versions |= {name: each.version for name, each in fresh.items()}
                 for content in resources if self._sends_singly else (b"".join(resources),):
                     self._sent += 1
-                    number = str(self._sent).encode()
+                    number = self._unanswered_nonce = str(self._sent).encode()
                     await call.send(field(1, number) + content + field(4, KIND) + field(5, number))
                 continue
             await self._changed.wait()
@@ -120,8 +135,11 @@ class Endpoints:
                 names.add(value.decode("utf-8", "replace"))
             elif number == _KIND:
                 kind = value
+            elif number == _NONCE and value == self._unanswered_nonce:
+                self._unanswered_nonce = b""
             elif number == _ERROR_DETAIL:
                 problem = value
+        self._answered.set()
         if problem:
             reason = b"".join(value for number, _, value in read(problem) if number == 2 and isinstance(value, bytes))
             logger.warning("Envoy rejects endpoints: %s", reason.decode("utf-8", "replace"))
@@ -143,7 +161,9 @@ class _ResourceState:
     sent: str = ""
     """The version of the last response."""
     accepted: str = ""
+    """The same, once Envoy has confirmed it."""
     refusals: int = 0
+    open_requests: int = 0
 
     def notify(self) -> None:
         self.changed.set()
@@ -170,11 +190,16 @@ class XdsServer:
 
     def keep_only(self, wanted: Mapping[Key, Resource]) -> None:
         """Remove resources that Envoy no longer requests."""
-        for key in [key for key in self._shown if key not in wanted]:
+        for key in self._shown.keys() - wanted.keys():
             del self._shown[key]
-            state = self._states.pop(key, None)
-            if state is not None:
-                state.changed.set()
+        for key in self._states.keys() - wanted.keys():
+            # A draining listener keeps its routes and secrets, and shares them with a later one of the same name.
+            if not self._states[key].open_requests:
+                del self._states[key]
+
+    def is_requested(self, key: Key) -> bool:
+        """Whether Envoy is waiting for the next version of a resource."""
+        return key in self._states and self._states[key].open_requests > 0
 
     async def wait_acknowledged(self, key: Key) -> bool:
         """Wait until Envoy has accepted or rejected the current version. Returns whether it accepted it."""
@@ -214,6 +239,13 @@ class XdsServer:
     async def next_version(self, key: Key, version: str) -> Resource:
         """The current version, as soon as it differs from Envoy's."""
         state = self._state(key)
+        state.open_requests += 1
+        try:
+            return await self._wait_version(key, state, version)
+        finally:
+            state.open_requests -= 1
+
+    async def _wait_version(self, key: Key, state: _ResourceState, version: str) -> Resource:
         if state.sent and version == state.sent:
             state.accepted, state.refusals = version, 0
             state.notify()
@@ -221,23 +253,25 @@ class XdsServer:
             # A new subscriber also needs it, for example after a cluster was created again. The pauses between
             # repetitions grow.
             state.refusals += 1
-            if key in SINGLE_SUBSCRIBER_TYPES or key[0] == "routes":
-                state.notify()
+            state.notify()
             await self._wait_other(key, state)
         # Envoy keeps the valid parts of a rejected response, so it needs its old version again, too.
         partly_applied = key in SINGLE_SUBSCRIBER_TYPES and state.sent not in {"", version}
         while (resource := self._shown.get(key)) is None or (resource.version == version and not partly_applied):
-            await self._state(key).changed.wait()
-        state = self._state(key)
+            if resource is not None and state.accepted != version:
+                # Only Envoy knows what it has. The configuration has returned to this version.
+                state.accepted, state.sent, state.refusals = version, version, 0
+                state.notify()
+            await state.changed.wait()
         if state.sent != resource.version:
-            state.sent, state.refusals = resource.version, 0
+            state.sent, state.accepted, state.refusals = resource.version, "", 0
         return resource
 
     async def _wait_other(self, key: Key, state: _ResourceState) -> None:
         refused = state.sent
         with trio.move_on_after(restart_delay(state.refusals, FIRST_RETRY_DELAY)):
             while (shown := self._shown.get(key)) is not None and shown.version == refused:
-                await self._state(key).changed.wait()
+                await state.changed.wait()
         if shown is not None and shown.version != refused:
             state.refusals = 0
 

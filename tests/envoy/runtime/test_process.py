@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from functools import partial
 from typing import Any, cast
 
+import attrs
 import trio
 from trio.testing import MockClock
 
@@ -72,3 +74,37 @@ async def test_new_clusters_come_first_and_old_ones_go_last(autojump_clock: Mock
         assert refused["listeners"] == ""
         assert envoy.has[-1] == ("clusters", ["d"])
         nursery.cancel_scope.cancel()
+
+
+async def start_following(nursery, *more_keys):
+    """An Envoy, and a function that changes its configuration."""
+    envoy = Envoy()
+    for key in (CLUSTERS, LISTENERS, ("routes", "r"), *more_keys):
+        nursery.start_soon(envoy.follow, key)
+    return envoy, partial(EnvoyManager(envoy, list, lambda *_: None).change, envoy.xds, SentConfiguration())
+
+
+async def test_routes_return_while_a_draining_listener_still_has_them(autojump_clock, nursery):
+    _, change = await start_following(nursery)
+    without_routes = wanted(1, ["a"], "l2", "to-a")
+    del without_routes.resources.others["routes", "r"]
+    for configuration in (wanted(0, ["a"], "l1", "to-a"), without_routes, wanted(2, ["a"], "l1", "to-a")):
+        assert await change(configuration)
+
+
+async def test_a_cluster_that_returns_during_its_removal_comes_before_its_route(autojump_clock, nursery):
+    envoy, change = await start_following(nursery)
+    await change(wanted(0, ["a", "b"], "l1", "to-b"))
+    await change(wanted(1, ["a"], "l1", "to-a"))
+    await trio.sleep(0.001)
+    envoy.has.clear()
+    await change(wanted(2, ["a", "b"], "l1", "to-b"))
+    assert envoy.has == [("clusters", ["a"]), ("clusters", ["a", "b"]), ("routes", ["to-b"])]
+
+
+async def test_a_change_ends_when_envoy_has_the_renewed_secret(autojump_clock, nursery):
+    envoy, change = await start_following(nursery, ("secrets", "s"))
+    for name in ("old", "new"):
+        secrets = {("secrets", "s"): discovery_response("secrets", [json.dumps({"name": name}).encode()])}
+        await change(attrs.evolve(wanted(0, ["a"], "l1", "to-a"), secrets=secrets))
+        assert ("secrets", [name]) in envoy.has

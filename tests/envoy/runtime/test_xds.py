@@ -193,3 +193,15 @@ def test_a_load_assignment_in_bytes() -> None:
         "0a016112360a070a017212001a0012250a0c0a0a0a0812033a3a3118ac02"
         "1a110a0f0a016d120a0a080a016b12031a0176220208021a0208032801"
     )
+
+
+async def test_endpoints_count_as_applied_only_after_envoys_answer(autojump_clock, nursery):
+    endpoints, envoy = Endpoints(dict([endpoint("a", 1)])), Envoy()
+    nursery.start_soon(endpoints.serve, envoy)
+    envoy.want("a")
+    await envoy.hear()
+    with pytest.raises(trio.TooSlowError), trio.fail_after(1):
+        await endpoints.wait_acknowledged()
+    envoy._say.send_nowait(field(3, b"a") + field(4, KIND) + field(5, b"1"))
+    with trio.fail_after(1):
+        await endpoints.wait_acknowledged()
