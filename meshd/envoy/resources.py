@@ -39,6 +39,8 @@ Key = tuple[str, str]
 CLUSTERS: Final[Key] = ("clusters", "")
 LISTENERS: Final[Key] = ("listeners", "")
 MAX_UNUSED_NETWORKS: Final = 16
+NAMES_PER_SWEEP: Final = 1024
+"""After this number of new workload versions, the names of removed ones are forgotten. They need about 1 MB."""
 KINDS: Final = {
     "clusters": "envoy.config.cluster.v3.Cluster",
     "listeners": "envoy.config.listener.v3.Listener",
@@ -106,6 +108,9 @@ class Translator:
         self._previous: dict[Key, tuple[tuple[object, ...], Any]] = {}
         self._current: dict[Key, tuple[tuple[object, ...], Any]] = {}
         self._names: dict[EndpointIdentity, str] = {}
+        self._next_name = 0
+        self._next_sweep = NAMES_PER_SWEEP
+        self._unused_identities: set[EndpointIdentity] = set()
         self._networks: list[RemoteNetwork] = []
 
     def translate(
@@ -162,6 +167,8 @@ class Translator:
             configuration = with_refusals(routes.make(context), chains.get(routes.http.route_table, ()), context.peers)
             others["routes", name] = discovery_response("routes", [encode_resource("routes", configuration)])
         self._previous = self._current
+        if self._next_name >= self._next_sweep:
+            self._sweep_names(snapshot)
         return Resources(snapshot.version, clusters, others, context.peers.without_generations(secrets))
 
     def _update_networks(self, snapshot: Snapshot) -> None:
@@ -195,9 +202,23 @@ class Translator:
     def _with_identities(self, assignment: Json, spec: Cluster, group: EndpointGroup) -> Json:
         def name_of(endpoint: Endpoint) -> str:
             identity = EndpointIdentity(endpoint.peer, spec.uses_mesh_mtls(endpoint))
-            return self._names.setdefault(identity, str(len(self._names)))
+            if identity not in self._names:
+                self._names[identity] = str(self._next_name)
+                self._next_name += 1
+            self._unused_identities.discard(identity)
+            return self._names[identity]
 
         return add_endpoint_identities(assignment, group, name_of)
+
+    def _sweep_names(self, snapshot: Snapshot) -> None:
+        """An unused name stays until the next sweep, because Envoy may still count requests for it."""
+        for identity in self._unused_identities:
+            del self._names[identity]
+        peers = {Peer()}
+        for group in snapshot.endpoints:
+            peers.update(endpoint.peer for endpoint in group.endpoints)
+        self._unused_identities = {identity for identity in self._names if identity.peer not in peers}
+        self._next_sweep = self._next_name + NAMES_PER_SWEEP
 
     @property
     def known(self) -> dict[str, EndpointIdentity]:

@@ -86,7 +86,9 @@ def read(page: str) -> dict[Series, SeriesCounts]:
 
 
 def counts_since(latest: SeriesCounts, before: SeriesCounts) -> SeriesCounts:
-    """The difference to an earlier read. A restarted Envoy begins at zero."""
+    """The difference to an earlier read. A series begins at zero again after Envoy has dropped it."""
+    if any(latest.numbers.get(name, 0) < before.numbers.get(name, 0) for name in (stats.REQUESTS, stats.CONNECTIONS)):
+        before = SeriesCounts()
     numbers = {name: value - before.numbers.get(name, 0.0) for name, value in latest.numbers.items()}
     buckets: dict[str, list[int]] = {}
     for name, counts in latest.buckets.items():

@@ -76,3 +76,7 @@ async def test_requests_are_counted_once(autojump_clock: object) -> None:
     envoy.count(1, 1, 503, "UF,URX")
     await counting.poll()
     assert totals(registry) == {(*reviews, "200", "-"): 5, (*reviews, "503", "UF,URX"): 1}, "another Envoy begins anew"
+    for requests in (4, 2):
+        envoy.count(requests, 1)
+        await counting.poll()
+    assert totals(registry)[*reviews, "200", "-"] == 11, "so does a series that Envoy has dropped"
