@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
-from meshd.agent.client import Channel, ControlClient, ControlPlaneRequest, Reply, Unreachable
+from meshd.agent.client import Channel, ControlClient, ControlError, ControlPlaneRequest, Reply, Unreachable
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.certs.storage import Keystore
@@ -130,7 +130,9 @@ class Poller:
         self._fetched_secrets: dict[str, SecretMaterial] = {}
         self._packs: PackStore | None = None
         self._lacks_secrets = False
-        """Whether the stored secrets are damaged. Polls then name no version, so that everything is fetched again."""
+        """Whether secrets are damaged or outdated. Polls then name no version, so that everything is applied again."""
+        self._unmatched_secrets: tuple[SecretRef, ...] = ()
+        """Those that had changed again when they were fetched. If that change is undone, no new configuration follows."""
         self._max_parts = 0
         """With more parts, unused ones are searched for."""
         self._memo = decoder.DecodeMemo()
@@ -168,7 +170,7 @@ class Poller:
         if self._packs is not None:
             self._packs.adopt(snapshot)
         self.saved = snapshot
-        self._lacks_secrets = any(ref.version and ref.name not in self.secrets for ref in snapshot.secrets)
+        self._lacks_secrets = bool(_find_unmatched(snapshot.secrets, self.secrets))
         return True
 
     def use_saved(self, *, is_current: bool = False) -> None:
@@ -222,8 +224,8 @@ class Poller:
             with trio.fail_after(limits.fetch_timeout):
                 if changed:
                     await self._update(channel, manifest, version, included, packs)
-                elif self._packs is not None and version == self.applied:
-                    await self._packs.repair(channel)
+                elif version == self.applied:
+                    await self._repair(channel)
         except trio.TooSlowError as error:
             raise Unreachable(f"the configuration did not arrive within {limits.fetch_timeout:.0f} s") from error
         finally:
@@ -311,11 +313,26 @@ class Poller:
         self.applied, self.refused, self.refused_reason = version, "", ""
         self._parts, self.saved, self._lacks_secrets = parts, None, False
         self._fetched_parts, self._fetched_secrets = {}, {}
+        self._unmatched_secrets = _find_unmatched(snapshot.secrets, secrets)
         if self._packs is not None:
             self._packs.adopt(snapshot)
         self._unsaved = manifest
         await self.save()
         await self._settled()
+
+    async def _repair(self, channel: Channel) -> None:
+        """Fetch what the applied configuration lists, but this proxy does not have."""
+        if self._packs is not None:
+            await self._packs.repair(channel)
+        if not self._unmatched_secrets:
+            return
+        try:
+            fetched = await self._fetch_secrets(channel, self._unmatched_secrets)
+        except ControlError:
+            # A configuration that is held back may name a secret that no longer exists.
+            return
+        if len(_find_unmatched(self._unmatched_secrets, fetched)) < len(self._unmatched_secrets):
+            self._lacks_secrets = True
 
     def _refuse(self, version: str, reason: str) -> None:
         self.refused, self.refused_reason = version, reason[:MAX_REASON_LENGTH]
@@ -422,6 +439,16 @@ class Poller:
                 await keystore.write(partial(keystore.prune_parts, names))
             else:
                 await keystore.write(partial(keystore.remove_parts, before - names))
+
+
+def _find_unmatched(refs: tuple[SecretRef, ...], secrets: Mapping[str, SecretMaterial]) -> tuple[SecretRef, ...]:
+    """Return the references whose secret is missing or has another version."""
+    unmatched = []
+    for ref in refs:
+        secret = secrets.get(ref.name)
+        if ref.version and (secret is None or secret.version != ref.version):
+            unmatched.append(ref)
+    return tuple(unmatched)
 
 
 def _used_parts(manifest: bytes, find_part: Callable[[str], bytes | None]) -> dict[str, bytes]:

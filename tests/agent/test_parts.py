@@ -146,3 +146,12 @@ async def test_only_a_renewed_secret_is_fetched(start, launch, asked, autojump_c
     await trio.sleep(1)
     assert_complete(gateway, 19)
     assert asked[20:] == [renewed.name]
+
+
+async def test_a_secret_that_changes_only_during_its_download_is_fetched_again(start_control, launch, autojump_clock):
+    versions = iter(["v2"])
+    control = await start_control(secrets=lambda _scope, name: SecretResponse(name, next(versions, "v1")))
+    control.publish(reviews=with_secrets(1))
+    gateway = launch(control)
+    await trio.sleep(120)
+    assert [secret.version for secret in gateway.agent.secrets.values()] == ["v1"]
