@@ -78,6 +78,7 @@ def test_a_proxy_runs_only_the_filters_of_the_mesh(engine, namespace, label, hos
     engine.until("docker compose exec -T mesh meshd check || true", "own.py: no such file")
 
 
+@pytest.mark.usefixtures("expected_restarts")
 def test_the_filter_survives_reloads_and_outages(engine):
     apply(engine, ADAPTER)
     run_scenario(engine, "http://127.0.0.1 adapters/keys.py")

@@ -41,6 +41,7 @@ def node(tmp_path_factory):
         yield running
 
 
+@pytest.mark.usefixtures("expected_restarts")
 def test_the_filter_survives_reloads_and_outages(node):
     install, update = manual_steps("Install a filter", "Kubernetes")
     for step in (

@@ -1,10 +1,12 @@
 """A plugin: a bug that meshd survives still fails the test, and so does a restart of a worker, Envoy or filter process.
 
-Each process that inherits the environment appends these events to a file.
+Each process that inherits the environment appends these events to a file. Containers do not, so their logs are searched
+for restarts.
 """
 
 import os
 import tempfile
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -17,6 +19,31 @@ _GUARDS = {
     RESTART_FILE_VARIABLE: ("meshd restarted a process", "expected_restarts"),
 }
 """The problem, and the fixture that allows it."""
+RESTART_MESSAGES = ("a new process replaces it", "the process of an adapter is replaced")
+_log_searches = []
+
+
+@contextmanager
+def watch_logs(directory, pattern):
+    """Search these files for restarts after each test, and at the end of the block."""
+    seen = set()
+
+    def search():
+        lines = set()
+        for log in directory.glob(pattern):
+            with suppress(OSError), log.open(errors="replace") as file:
+                lines.update(f"{log}: {line}" for line in file if any(text in line for text in RESTART_MESSAGES))
+        if lines - seen:
+            with Path(os.environ[RESTART_FILE_VARIABLE]).open("a") as file:
+                file.writelines(sorted(lines - seen))
+        seen.update(lines)
+
+    _log_searches.append(search)
+    try:
+        yield
+    finally:
+        _log_searches.remove(search)
+        search()
 
 
 def pytest_configure(config):
@@ -46,6 +73,8 @@ def _take(config, variable):
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item):
     yield
+    for search in _log_searches:
+        search()
     problems = []
     for variable, (problem, fixture) in _GUARDS.items():
         text = _take(item.config, variable)

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import ClassVar
 
 from meshd import __version__
+from tests.support.bugs import watch_logs
 from tests.support.servers.node import ARCHIVE, Node, reason_against_namespaces, reason_against_programs
 from tests.support.system.pages import STEP, read_page
 from tests.support.system.paths import CACHE, DOCS
@@ -112,7 +113,8 @@ def started(
     try:
         engine.control("up")
         engine.run(f"docker load --input {(release / ARCHIVE).resolve()}")
-        yield engine
+        with watch_logs(directory / f"node{number}", "varlib/docker/containers/*/*-json.log"):
+            yield engine
     finally:
         engine.control("down")
         shutil.rmtree(directory / f"node{number}" / "varlib", ignore_errors=True)

@@ -19,6 +19,7 @@ import attrs
 import pytest
 
 from meshd import __version__
+from tests.support.bugs import watch_logs
 from tests.support.servers.envoy import envoy_path
 
 SCRIPT = Path(__file__).with_name("node.sh")
@@ -159,7 +160,8 @@ def started(directory: Path, number: int = 1) -> Iterator[Node]:
         node.control("up")
         node.run(f"ctr -n k8s.io images import {ARCHIVE}")
         node.run(f"ctr -n k8s.io images tag docker.io/library/meshd:{__version__} {IMAGE}")
-        yield node
+        with watch_logs(directory / f"node{number}", "varlog/pods/*/*/*.log"):
+            yield node
     finally:
         node.control("down")
         # The files of the containers need several hundred megabytes.
