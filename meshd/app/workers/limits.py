@@ -270,6 +270,8 @@ class SharedCounts(trio.abc.Instrument):
             # Other workers may still have this cluster.
             for index in range(slot, slot + len(THRESHOLDS)):
                 self._local_row[index] = 0
+        # A cluster may have another slot now, which the others read as soon as the configuration is confirmed.
+        self._write_row()
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's form
         """Write this worker's row. Trio calls this at the end of each cycle."""
@@ -277,6 +279,9 @@ class SharedCounts(trio.abc.Instrument):
         if engine is not None and (engine.upstreams is not self._watched or len(self._watched) != self._watched_count):
             # The engine has loaded or removed clusters of packs.
             self.watch(engine, self._slots)
+        self._write_row()
+
+    def _write_row(self) -> None:
         row = self._local_row
         if self._engine is not None:
             row[TOTAL_SLOT] = self._engine.open_connections()

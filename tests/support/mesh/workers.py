@@ -5,12 +5,15 @@ from __future__ import annotations
 import math
 import os
 import socket
+import weakref
 from contextlib import asynccontextmanager, closing
 from types import SimpleNamespace
 
+import attrs
 import trio
 
 from meshd.app.limits import GATEWAY
+from meshd.app.proxy import data_plane
 from meshd.app.proxy.engine import make_engine
 from meshd.app.settings import ProxySettings
 from meshd.app.workers import messages
@@ -19,7 +22,7 @@ from meshd.app.workers.program import Worker
 from meshd.app.workers.sockets import SharedListener, SharedNetwork
 from meshd.app.workers.supervisor import WorkerSupervisor
 from meshd.net.handover import BoundSocket, TransferableResources
-from meshd.proxy.addresses import Bindings
+from meshd.net.owners import SIMULATED_PROBLEMS, Problems
 from meshd.telemetry.metrics.prometheus import Registry
 
 
@@ -43,59 +46,76 @@ class UnboundNetwork(SharedNetwork):
 
     def listen(self, address, *, backlog=1024):
         def bind(address):
-            return BoundSocket(address, socket.socket(socket.AF_UNIX))
+            bound = BoundSocket(address, socket.socket(socket.AF_UNIX))
+            weakref.finalize(bound, bound.sock.close)
+            return bound
 
         self._listeners.append(SharedListener([bind(address)], bind, ()))
         return self._listeners[-1]
 
 
-class SupervisedWorker:
-    """``feed`` has the identity and the secrets. The worker listens on the network of ``deps``."""
+class InProcessWorker:
+    """Takes the place of a handle's process. The worker listens on the network of ``deps``."""
 
-    def __init__(self, deps, feed, bindings):
-        self.network = UnboundNetwork(TransferableResources(), 1)
-        options = {"reserved": {}, "registry": Registry(), "log_writer": None, "bindings": bindings}
-        self._engine = make_engine(deps, self.network, feed.identity, feed.secrets, GATEWAY, **options)
-        self.supervisor = WorkerSupervisor(self._engine, self.network, ProxySettings(workers=1), feed, 1)
-        (self.handle,) = self.supervisor._workers
-        self.deps = deps
+    def __init__(self, handle, deps):
+        self.handle, self.deps = handle, attrs.evolve(deps, resources=TransferableResources())
 
-    async def start(self, nursery):
+    async def run(self, task_status=trio.TASK_STATUS_IGNORED):
         orders, reports = trio.open_memory_channel(math.inf), trio.open_memory_channel(math.inf)
         supervisor_end = MemoryChannel(orders[0], reports[1])
         self.channel = MemoryChannel(reports[0], orders[1])
-        nursery.start_soon(self.handle._send_loop, supervisor_end)
-        nursery.start_soon(self._forbid_replacement, supervisor_end)
-        first = await self.channel.receive()
-        counts = SharedCounts(first.descriptors[0], self.handle.position)
-        os.close(first.descriptors[0])
-        self.worker = Worker(self.channel, self.deps, counts, messages.read_order(first.data)[0])
-        nursery.start_soon(self.worker.run)
+        self.handle.pid = os.getpid()
+        SIMULATED_PROBLEMS.set(Problems())
+        with closing(self.deps.resources):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.handle._send_loop, supervisor_end)
+                first = await self.channel.receive()
+                counts = SharedCounts(first.descriptors[0], self.handle.position)
+                os.close(first.descriptors[0])
+                self.worker = Worker(self.channel, self.deps, counts, messages.read_order(first.data)[0])
+                nursery.start_soon(self.worker.run)
+                task_status.started()
+                raise AssertionError(f"the worker would be replaced: {await self.handle._receive_loop(supervisor_end)}")
 
-    async def _forbid_replacement(self, channel):
-        raise AssertionError(f"the supervisor would replace its worker: {await self.handle._receive_loop(channel)}")
 
-    def apply_nowait(self, snapshot):
+def run_workers_in_memory(monkeypatch):
+    """A proxy with ``--workers`` then has one worker, because addresses in memory cannot be shared."""
+
+    def create_supervisor(settings, engine, deps, feed, *, network, **_):
+        supervisor = WorkerSupervisor(engine, network, attrs.evolve(settings, workers=1), feed, 1)
+        supervisor._supervise = lambda handle: InProcessWorker(handle, deps).run()
+        return supervisor
+
+    monkeypatch.setattr(data_plane, "network_of", lambda _, deps: UnboundNetwork(deps.resources, 1))
+    monkeypatch.setattr(data_plane, "create_data_plane", create_supervisor)
+    monkeypatch.setattr("meshd.app.workers.sockets.listeners_of_supervisor", lambda *_: [])
+
+
+class SupervisedWorker(InProcessWorker):
+    """A worker with a supervisor that gets its snapshots from the test. ``feed`` has the identity and the secrets."""
+
+    def __init__(self, deps, feed):
+        self.network = UnboundNetwork(TransferableResources(), 1)
+        options = {"reserved": {}, "registry": Registry(), "log_writer": None}
+        self._engine = make_engine(deps, self.network, feed.identity, feed.secrets, GATEWAY, **options)
+        self.supervisor = WorkerSupervisor(self._engine, self.network, ProxySettings(workers=1), feed, 1)
+        super().__init__(self.supervisor._workers[0], deps)
+
+    async def apply(self, snapshot):
         encoded = self.supervisor.pack(snapshot)
         self._engine.commit(self._engine.prepare(snapshot))
         self.supervisor.adopt(snapshot, encoded)
-
-    async def apply(self, snapshot):
-        self.apply_nowait(snapshot)
         await self.handle.wait_done(self.supervisor.wanted.serial)
 
     def close(self):
         os.close(self.supervisor.shared_memory)
-        self.deps.resources.close()
-        for listener in self.network.listeners:
-            listener.close()
 
 
 @asynccontextmanager
-async def open_worker(deps, feed, bindings=Bindings()):
-    with closing(SupervisedWorker(deps, feed, bindings)) as supervised:
+async def open_worker(deps, feed):
+    with closing(SupervisedWorker(deps, feed)) as supervised:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(deps.timers.run)
-            await supervised.start(nursery)
+            await nursery.start(supervised.run)
             yield supervised
             nursery.cancel_scope.cancel()

@@ -1,0 +1,110 @@
+"""A gateway and two sidecars take random changes under steady requests, with the real thresholds.
+
+It fails if a process restarts, an answer is wrong, or the memory of a process does not level off.
+"""
+
+# ruff: noqa: T201
+from __future__ import annotations
+
+import argparse
+import gc
+import logging
+import os
+import sys
+import tempfile
+from contextlib import closing
+from itertools import islice
+from pathlib import Path
+
+import trio
+
+from meshd.app.process.runtime import open_dependencies
+from tests.robustness.sizes.meshes import ProcessMesh
+from tests.robustness.sizes.model import KINDS
+from tests.robustness.sizes.scenario import Scenario
+from tests.robustness.sizes.thresholds import PROXIES
+
+ENVOY_INTERVAL = 2
+"""Envoy keeps each replaced listener for ten minutes, so its memory can level off only in a longer run."""
+ROUNDS = 10
+"""Requests stay open for a round, and the memory is measured after it."""
+LAST_ROUNDS = 3
+MAX_GROWTH = 1.05
+"""Of the last rounds over the peak of the earlier ones."""
+
+
+def find_process_problems(samples):
+    if any(sample.keys() != samples[0].keys() for sample in samples):
+        return [f"a process has restarted: {list(samples[0])} became {list(samples[-1])}"]
+    problems = []
+    for name in samples[0]:
+        sizes = [sample[name] for sample in samples]
+        print(f"{name:28} MiB", *(f"{size / 1024:6.1f}" for size in sizes))
+        if sizes[-1] > MAX_GROWTH * max(sizes[:-LAST_ROUNDS]):
+            problems.append(f"the memory of {name} still grows")
+    return problems
+
+
+def shuffled_kinds(rng):
+    while True:
+        yield from rng.sample(KINDS, len(KINDS))
+
+
+async def change_often(mesh, options):
+    scenario = Scenario(mesh, options.seed, rarity=options.rarity)
+    await scenario.start(options.services)
+    await scenario.check_all_services()
+    kinds = shuffled_kinds(scenario.rng)
+    samples, started = [mesh.measure_memory()], trio.current_time()
+    async with scenario.send_steadily(0.1):
+        for _ in range(ROUNDS):
+            async with scenario.hold_requests():
+                for kind in islice(kinds, options.changes // ROUNDS):
+                    next_change = trio.current_time() + options.interval
+                    scenario.model.change(kind)
+                    await scenario.check_change(kind)
+                    await trio.sleep_until(next_change)
+            samples.append(mesh.measure_memory())
+            print(
+                f"{len(scenario.steps) - 1} changes in {trio.current_time() - started:.0f} s,",
+                f"{scenario.steady_requests} steady requests, {len(scenario.failures)} wrong answers,",
+                f"{sum(samples[-1].values()) // 1024} MiB",
+                flush=True,
+            )
+    await scenario.check_all_services()
+    await scenario.compare_with_new_proxies()
+    bugs = [f"{name} has logged a traceback" for name, proxy in mesh.proxies.items() if "Traceback" in proxy.text]
+    return find_process_problems(samples) + bugs + scenario.failures
+
+
+async def run(home, options):
+    os.environ["SSL_CERT_FILE"] = str(home / "issuer-ca.pem")
+    async with open_dependencies() as deps, trio.open_nursery() as nursery:
+        with closing(ProcessMesh(options.mode, home, deps, nursery)) as mesh:
+            problems = await change_often(mesh, options)
+        nursery.cancel_scope.cancel()
+    return problems
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("mode", choices=PROXIES)
+    parser.add_argument("--services", type=int, default=200)
+    parser.add_argument("--changes", type=int, default=500)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--interval", type=float, help="minimum seconds between two changes")
+    parser.add_argument("--rarity", type=int, default=20, help="one in so many services has a TLS server")
+    options = parser.parse_args()
+    if options.interval is None:
+        options.interval = ENVOY_INTERVAL if options.mode == "envoy" else 0
+    gc.set_threshold(50_000, 20, 20)
+    # The control plane would log findings about each short-lived certificate.
+    logging.getLogger("meshd.app").setLevel(logging.CRITICAL)
+    with tempfile.TemporaryDirectory(prefix="meshd-sizes-") as home:
+        problems = trio.run(run, Path(home), options)
+    print("\n".join(problems[:50]) or "No process has restarted, all answers were right, and the memory levels off.")
+    return bool(problems)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
