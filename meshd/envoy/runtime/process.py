@@ -283,7 +283,7 @@ class EnvoyManager:
         immediate = {key: each for key, each in all_resources.items() if key not in delayed}
         first = {key: each for key, each in immediate.items() if key[0] in {"endpoints", "secrets"}}
         changed = [name for name, each in clusters.items() if sent_clusters.get(name) != each]
-        used_secrets = [key for key in wanted.secrets if xds.is_requested(key)]
+        used_secrets = list(filter(xds.is_requested, wanted.secrets))
         xds.show(first | {CLUSTERS: discovery_response("clusters", clusters.values())})
         accepted = await self._wait_accepted(xds, [CLUSTERS])
         if not accepted:
@@ -302,10 +302,7 @@ class EnvoyManager:
         if delayed:
             xds.show({key: all_resources[key] for key in delayed})
         accepted &= await self._wait_accepted(xds, [key for key in all_resources if key[0] == "routes"])
-        with trio.move_on_after(APPLY_TIMEOUT):
-            await xds.endpoints.wait_acknowledged()
-            for key in used_secrets:
-                await xds.wait_acknowledged(key)
+        await _wait_endpoints_and_secrets(xds, used_secrets)
         if accepted:
             # Otherwise the remaining resources could still lead to removed ones.
             sent.clusters = dict(wanted.resources.clusters)
@@ -346,6 +343,14 @@ class EnvoyManager:
     def reasons(self, kind: str) -> list[str]:
         """Envoy's log lines about rejected resources of a kind, the newest last."""
         return [each for each in self.process.errors if f"discovery:{kind} rejected" in each]
+
+
+async def _wait_endpoints_and_secrets(xds: XdsServer, secrets: list[Key]) -> None:
+    """Without this, ``meshd wait`` could return while Envoy still uses the old ones."""
+    with trio.move_on_after(APPLY_TIMEOUT):
+        await xds.endpoints.wait_acknowledged()
+        for key in secrets:
+            await xds.wait_acknowledged(key)
 
 
 def _delayed_endpoints(wanted: EnvoyConfiguration, sent_clusters: Mapping[str, bytes]) -> set[Key]:
