@@ -165,7 +165,8 @@ class MemoryMesh(Mesh):
         await super().wait_applied()
         if self.mode != "envoy":
             return
-        for name, process in self.proxies.items():
+        for name in self.proxies.keys() & {"gateway", "client"}:
+            process = self.proxies[name]
             engine = process.program.engine
             inputs = (engine.config.snapshot, engine.addresses, process.program.feed.identity.current)
             running, new = self._translators[name], _create_translator()

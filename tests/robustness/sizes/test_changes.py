@@ -114,7 +114,7 @@ def test_the_table_has_the_real_values():
 
 
 @pytest.mark.usefixtures("no_recompilation")
-@pytest.mark.parametrize("mode", ["workers", pytest.param("envoy", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", ["workers", pytest.param("envoy", marks=pytest.mark.long)])
 async def test_a_sample_in_memory(mode, watch, memory_mesh, autojump_clock):
     crossings, scenario = watch(mode), Scenario(memory_mesh(mode), 1)
     await play(scenario, plan_sample(scenario.rng), crossings, compare_every=12)
