@@ -73,9 +73,10 @@ PARTS = {
     "control.kubernetes.injection": "protocol.messages config.yaml",
     "control": f"{MODEL} control.kubernetes.injection telemetry.calls certs net net.http net.clients",
     "analysis.analyzers": f"{MODEL} {EXCHANGE} config.compiler control.kubernetes.injection policy certs",
-    "analysis.repository": f"{MODEL} analysis.analyzers control policy",
+    "analysis.repository": f"{MODEL} analysis.analyzers analysis.protections control policy",
     "analysis.explain": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers proxy policy certs",
-    "analysis.describe": f"{MODEL} config.compiler analysis.explain",
+    "analysis.protections": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers analysis.explain proxy policy",
+    "analysis.describe": f"{MODEL} config.compiler analysis.explain analysis.protections",
     "analysis.traffic": f"{MODEL} {EXCHANGE} analysis.explain telemetry.calls policy certs",
 }
 # These packages connect the parts, so only ORDER limits them.

@@ -120,7 +120,7 @@ def describe_from_files(name: str, namespace: str, paths: Sequence[Path]) -> Des
     config, _ = load_mesh_configuration(paths, None, None)
     if registered:
         config = MeshConfiguration.of(join_groups(drop_redeclared_services((*config.documents, *registered))))
-    report = analyse(Request(paths=tuple(paths)), datetime.now(UTC), registered, registrations.gateways)
+    report = analyse(Request(paths=tuple(paths)), datetime.now(UTC), registered, registrations.proxies)
     try:
         return describe(config, name, namespace, report.findings)
     except ConfigError as error:

@@ -9,7 +9,7 @@ import pytest
 from meshd.analysis.repository.runner import analyse
 from meshd.analysis.repository.selection import Request
 from meshd.config.documents.starter import starter_files
-from meshd.config.kinds.fields import Map
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import StartError
 from tests.support.system.commands import invoke
 
@@ -56,5 +56,5 @@ def test_a_directory_that_cannot_be_created(tmp_path):
 @pytest.mark.parametrize(("label", "codes"), [("ingressgateway", []), ("other", ["IST0162"])])
 def test_a_registered_gateway_needs_no_service(tmp_path, label, codes):
     (tmp_path / "app.yaml").write_text(re.sub(r".*analyze-suppress.*\n", "", starter_files()["config/app.yaml"]))
-    report = analyse(Request(paths=(tmp_path,)), gateways=(Map({"istio": label}),))
+    report = analyse(Request(paths=(tmp_path,)), proxies=(ProxyAttributes("gateway", labels=[("istio", label)]),))
     assert [each.code for each in report.findings] == codes

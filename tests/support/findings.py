@@ -18,8 +18,12 @@ import attrs
 import pytest
 
 from meshd.analysis.analyzers.delayed import DelayedAnalysis
+from meshd.analysis.analyzers.meshd.protections import without_explained
 from meshd.analysis.analyzers.registry import analyze
 from meshd.analysis.analyzers.suppression import without_suppressed_findings
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.protections.coverage import Coverage
+from meshd.analysis.protections.findings import running_findings
 from meshd.app.settings import Workload as Account
 from meshd.config.documents.offline import merge_entries, read_paths
 from meshd.config.documents.source import Entry
@@ -28,6 +32,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
+from meshd.control.registry.status import scope_of
 from meshd.control.sources.sidecars import workloads
 from meshd.protocol.messages.proxy import Registration
 from meshd.testing import Mesh as MemoryMesh
@@ -70,6 +75,8 @@ def analyzed(entries: Iterable[Entry], members: Sequence[Member] | None) -> tupl
     if members is not None:
         delayed = DelayedAnalysis().update(documents, mesh, map(_attributes, known))
         found += (each for each in delayed if each.origin != workloads.ORIGIN)
+    config = MeshConfiguration(tuple(documents), mesh, proxies=tuple(scope_of(each, "cluster.local") for each in known))
+    found += without_explained(running_findings(Coverage(config)), found)
     return mesh, without_suppressed_findings(found, documents)
 
 

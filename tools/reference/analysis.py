@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from meshd.analysis.analyzers.context import Analyzer
-from meshd.analysis.analyzers.registry import ALL_ANALYZERS, CODES
+from meshd.analysis.analyzers.registry import CODES
+from meshd.analysis.repository.runner import FILE_ANALYZERS
 from meshd.config.model.codes import Code
 
 HEAD = """# Finding codes
@@ -97,7 +98,7 @@ def _section(code: Code) -> Iterator[str]:
 
 def _found_by(code: Code) -> list[str]:
     """The analyzers that report a code: Istio's by name, then meshd's own."""
-    reporting = [analyzer for analyzer in ALL_ANALYZERS if code in analyzer.codes]
+    reporting = [analyzer for analyzer in FILE_ANALYZERS if code in analyzer.codes]
     reporting.sort(key=lambda each: (True, "") if each.name.startswith("meshd.") else (False, each.name))
     return [f"`{analyzer.name}`{_mark(analyzer)}" for analyzer in reporting]
 

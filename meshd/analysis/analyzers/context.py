@@ -16,7 +16,6 @@ import attrs
 
 from meshd.analysis.analyzers.groups import GroupIndex, Grouping, LastMembers, Resources, one_group
 from meshd.analysis.analyzers.index import HostIndex, IstioHostIndex, PodLookup, WorkloadLookup
-from meshd.config.kinds.fields import Labels
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.problems import Problem
 from meshd.config.kinds.registry import CORE, GATEWAY_API, NETWORKING
@@ -25,6 +24,8 @@ from meshd.config.model.findings import Finding, problem_finding
 from meshd.config.model.gateway_api.infrastructure import proxy_labels
 from meshd.config.model.gateway_api.listeners import WAYPOINT_CLASS
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.replacement import selects_labels
 from meshd.config.yaml.document import Document, Key
 
 Result = TypeVar("Result")
@@ -63,8 +64,8 @@ class AnalyzerContext:
     """For a context that follows changes: the mesh with which it starts."""
     is_delayed: bool = False
     """Whether findings count only after a grace period, and the documents describe all running proxies."""
-    registered_gateways: tuple[Labels, ...] = ()
-    """For the files of a running control plane: the labels of its gateways, which no resource may describe."""
+    registered_proxies: tuple[ProxyAttributes, ...] = ()
+    """For the files of a running control plane: its proxies, which no resource may describe."""
 
     @classmethod
     def of(
@@ -129,8 +130,16 @@ class AnalyzerContext:
         """A Gateway of Istio."""
         return self.by_key.get(Key(NETWORKING, "Gateway", namespace, name))
 
+    @cached_property
+    def registered_gateways(self) -> tuple[ProxyAttributes, ...]:
+        """The gateways among ``registered_proxies``."""
+        return tuple(proxy for proxy in self.registered_proxies if proxy.kind == GATEWAY)
+
     def selects_gateway(self, selector: Mapping[str, str], namespace: str | None) -> bool:
-        """Whether the proxies of a Gateway of the Gateway API have these labels. None means all namespaces."""
+        """Whether a registered gateway, or one of the Gateway API, has these labels. None means all namespaces."""
+        for proxy in self.registered_gateways:
+            if namespace in {None, proxy.namespace} and selects_labels(selector.items(), dict(proxy.labels)):
+                return True
         gateways = (each for each in self.kind("Gateway", GATEWAY_API) if namespace in {None, each.namespace})
         with_proxies = (each for each in gateways if each.resource.gatewayClassName != WAYPOINT_CLASS)
         return any(selector.items() <= proxy_labels(each).items() for each in with_proxies)

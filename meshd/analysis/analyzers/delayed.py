@@ -13,8 +13,8 @@ from typing import Final
 import attrs
 
 from meshd.analysis.analyzers.incremental import Checks
-from meshd.analysis.analyzers.istio.selectors import NO_WORKLOADS, check_sidecars
-from meshd.analysis.analyzers.meshd.policies import PROTECTS_NO_WORKLOAD, SELECTS_NOTHING
+from meshd.analysis.analyzers.istio.selectors import check_sidecars
+from meshd.analysis.analyzers.meshd.protections import PROTECTS_NO_WORKLOAD, SELECTOR_CODES
 from meshd.analysis.analyzers.registry import ANALYZERS
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.entries import WorkloadEntry
@@ -87,5 +87,5 @@ def without_repetitions(delayed: Iterable[Finding], others: Sequence[Finding]) -
         each
         for each in delayed
         if (each.resource, each.message) not in messages
-        and not (each.code in {NO_WORKLOADS.code, SELECTS_NOTHING.code} and each.resource in unused)
+        and not (each.code in SELECTOR_CODES and each.resource in unused)
     )

@@ -32,6 +32,8 @@ class IncrementalAnalysis:
         self._without_substitutes: ChunkCache[Document, Document] = ChunkCache(_without_substitutes)
         self._mesh_builder: MeshBuilder | None = None
         self._checks: Checks | None = None
+        self.mesh = Mesh()
+        """That of the last update."""
 
     def update(
         self, documents: Sequence[Document], now: datetime | None = None, published: Mesh | None = None
@@ -52,6 +54,7 @@ class IncrementalAnalysis:
             mesh = self._mesh_builder.build(originals)
         if self._checks is None or self._checks.config != mesh.config:
             self._checks = Checks(mesh, _IMMEDIATE, self._read_file)
+        self.mesh = mesh
         return self._checks.update(originals, mesh, now)
 
 

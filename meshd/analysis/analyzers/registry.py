@@ -52,7 +52,6 @@ from meshd.analysis.analyzers.meshd import (
     published,
     rate_limits,
     replacement,
-    rewrites,
     rollouts,
     secrets,
     services,
@@ -61,6 +60,7 @@ from meshd.analysis.analyzers.meshd import (
     unsupported,
     visibility,
 )
+from meshd.analysis.analyzers.meshd.protections import PROTECTION_CODES
 from meshd.analysis.analyzers.meshd.routes import delegates, hosts, matches, paths, settings, shadowing
 from meshd.config.kinds.problems import Level
 from meshd.config.model.codes import CONFIG_CODES, Code
@@ -86,7 +86,6 @@ MODULES: Final = (
     replacement,
     rate_limits,
     published,
-    rewrites,
     rollouts,
     delegates,
     hosts,
@@ -125,7 +124,12 @@ ANALYZERS: Final = tuple(analyzer for analyzer in ALL_ANALYZERS if not analyzer.
 
 CODES: Final[dict[str, Code]] = {
     each.code: each
-    for each in (*CONFIG_CODES, *UNUSED_CODES, *(code for analyzer in ALL_ANALYZERS for code in analyzer.codes))
+    for each in (
+        *CONFIG_CODES,
+        *UNUSED_CODES,
+        *PROTECTION_CODES,
+        *(code for analyzer in ALL_ANALYZERS for code in analyzer.codes),
+    )
 }
 """All codes in use, by code."""
 

@@ -15,7 +15,7 @@ import attrs
 
 from meshd.config.kinds.fields import grouped
 from meshd.durations import hours_or_minutes
-from meshd.text import format_count, printable
+from meshd.text import first_names, format_count, printable
 
 DETECTED_PROTOCOL = "detected automatically"
 """The protocol of a port without a declared one."""
@@ -171,6 +171,10 @@ class PolicyLine:
     only: tuple[str, ...] = ()
     whom: tuple[str, ...] = ()
     """All workloads to which it applies, by the names of their endpoints."""
+    in_force: tuple[str, ...] = ()
+    """The ports and hosts at which it checks traffic."""
+    missed: tuple[str, ...] = ()
+    """Other ports and hosts of the same proxies."""
 
 
 @attrs.frozen
@@ -342,4 +346,11 @@ def _format_overridden(description: Description) -> Iterator[str]:
 
 def _format_policy(line: PolicyLine) -> str:
     only = f", only at {', '.join(line.only)}" if line.only else ""
-    return f"{line.resource}{f' {line.does}' if line.does else ''}{only}{_file_suffix(line.file)}"
+    return f"{line.resource}{f' {line.does}' if line.does else ''}{only}{_file_suffix(line.file)}{_format_places(line)}"
+
+
+def _format_places(line: PolicyLine) -> str:
+    if not line.in_force:
+        return f": not in force at {first_names(line.missed)}" if line.missed else ""
+    missed = f"; not at {first_names(line.missed)}" if line.missed else ""
+    return f": in force at {first_names(line.in_force)}{missed}"

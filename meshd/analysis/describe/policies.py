@@ -8,6 +8,7 @@ from operator import itemgetter
 from typing import Any
 
 from meshd.analysis.describe.format import MtlsLine, PolicyLine
+from meshd.analysis.describe.protections import with_places
 from meshd.analysis.describe.workloads import PolicySubject
 from meshd.analysis.explain.config import REFUSAL_NAME, Labels, MeshConfiguration
 from meshd.config.compiler.patches import inserted_positions
@@ -71,7 +72,8 @@ def policies_of(config: MeshConfiguration, workloads: Iterable[PolicySubject]) -
     ranked: list[tuple[float, PolicyLine]] = [(order.get(kind, len(order)), line) for kind, line in lines]
     for before, line in _patch_lines(config, subjects, {kind for kind, _ in lines}):
         ranked.append((order.get(before, len(order) + 1) - 0.5, line))
-    return (*_refusal_lines(config, subjects), *(line for _, line in sorted(ranked, key=itemgetter(0))))
+    ordered = [line for _, line in sorted(ranked, key=itemgetter(0))]
+    return (*_refusal_lines(config, subjects), *with_places(config, subjects, ordered))
 
 
 def _refusal_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ...]) -> Iterator[PolicyLine]:

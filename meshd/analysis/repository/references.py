@@ -16,7 +16,7 @@ from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import Level, MissingKind
 from meshd.config.model.findings import Finding
 
-_WITHOUT_TARGET: Final = frozenset({"IST0127", "IST0174", "MD0049", "MD0068", "MD0170"})
+_WITHOUT_TARGET: Final = frozenset({"IST0127", "IST0174", "MD0049", "MD0068", "MD0170", "MD0260"})
 """The codes for a rule whose workload or service is unknown."""
 _NOT_ON_GATEWAY: Final = "IST0132"
 """Istio also reports this code if the gateway is missing."""

@@ -12,8 +12,10 @@ from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_of
 from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
 from meshd.analysis.analyzers.meshd.ingress import NO_CLASS
+from meshd.analysis.analyzers.meshd.protections import with_likely_causes, without_explained
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, run
 from meshd.analysis.analyzers.suppression import suppressions_from_annotations
+from meshd.analysis.protections.findings import check_protections
 from meshd.analysis.repository.content import read_content, read_store
 from meshd.analysis.repository.lists import findings_of_lists
 from meshd.analysis.repository.references import downgrade_external_references
@@ -29,10 +31,11 @@ from meshd.analysis.repository.skipped import SkippedInput
 from meshd.analysis.repository.variants import configures_mesh
 from meshd.config.documents.offline import LoadedConfig, merge_entries, offline_loader
 from meshd.config.extensions.registry import KINDS
-from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Labels
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import SCHEMA_ERROR, SCHEMA_WARNING, SYNTAX_ERROR, Level
 from meshd.config.kinds.registry import INGRESS
 from meshd.config.model.findings import DEFINED_TWICE, Finding
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.ingress import CLASS, controllers, serves_ingress
 from meshd.config.yaml.document import Document, Key
 from meshd.control.sources.sidecars.workloads import (
@@ -42,6 +45,7 @@ from meshd.control.sources.sidecars.workloads import (
 )
 from meshd.text import format_count
 
+FILE_ANALYZERS: Final = (*ALL_ANALYZERS, check_protections)
 VALIDATION_PREFIX: Final = "schema.ValidationAnalyzer."
 """The prefix of Istio's names for the validation of a kind."""
 
@@ -52,18 +56,19 @@ ISTIOCTL_NAMES: Final = {
     "deployment.MultiServiceAnalyzer": "deployment.ServiceAssociationAnalyzer",
     "deprecation.DeprecationAnalyzer": "deprecation.FieldAnalyzer",
     "destinationrule.SubsetSelectPodAnalyzer": "destinationrule.PodNotSelectedAnalyzer",
+    "meshd.Rewrites": "meshd.Protection",
     "meshnetworks.MeshNetworksAnalyzer": "multicluster.MeshNetworksAnalyzer",
     "serviceentry.Analyzer": "serviceentry.ProtocolAddressesAnalyzer",
     "sidecar.DefaultSelectorAnalyzer": "sidecar.SelectorAnalyzer",
 }
-"""Analyzers for which istioctl has another name."""
+"""Analyzers for which istioctl or an earlier release has another name."""
 
 
 def analyse(
     request: Request,
     now: datetime | None = None,
     registered: tuple[Document, ...] = (),
-    gateways: tuple[Labels, ...] = (),
+    proxies: tuple[ProxyAttributes, ...] = (),
     additional: tuple[Analyzer, ...] = (),
 ) -> Report:
     """Read, validate and analyze.
@@ -72,7 +77,7 @@ def analyse(
         request: What to analyze.
         now: The current time, to find expired certificates.
         registered: The services that proxies have registered at the control plane of these files.
-        gateways: The labels of the gateways that have registered there.
+        proxies: The proxies that have registered there.
         additional: Analyzers of other packages.
     """
     loader = offline_loader(request.namespace or DEFAULT_NAMESPACE)
@@ -89,8 +94,8 @@ def analyse(
     analyzers = (*_select_analyzers(request.analyzers), *additional)
     for variant in content.variants():
         loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
-        context = _build_context(loaded, now, registered, gateways, envoy=request.envoy)
-        of_analyzers: Iterable[Finding] = filter(is_user_actionable, run(context, analyzers))
+        context = _build_context(loaded, now, registered, proxies, envoy=request.envoy)
+        of_analyzers: Iterable[Finding] = filter(is_user_actionable, _run(context, analyzers))
         if of_repository:
             of_analyzers = downgrade_external_references(of_analyzers, context, content.skipped_words)
         all_findings = (*_validation_findings(loaded, request), *findings_of_lists(loaded.documents), *of_analyzers)
@@ -130,6 +135,12 @@ def analyse(
     )
 
 
+def _run(context: AnalyzerContext, analyzers: tuple[Analyzer, ...]) -> tuple[Finding, ...]:
+    others = run(context, (analyzer for analyzer in analyzers if analyzer is not check_protections))
+    of_protections = run(context, [check_protections]) if check_protections in analyzers else ()
+    return (*with_likely_causes(others, of_protections), *without_explained(of_protections, others))
+
+
 def _unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:
     """The Ingresses of other controllers. They are valid, so only the verdict shows them."""
     classes = controllers(context.kind("IngressClass", INGRESS))
@@ -150,7 +161,7 @@ def _build_context(
     loaded: LoadedConfig,
     now: datetime | None,
     registered: tuple[Document, ...],
-    gateways: tuple[Labels, ...],
+    proxies: tuple[ProxyAttributes, ...],
     *,
     envoy: bool,
 ) -> AnalyzerContext:
@@ -166,7 +177,7 @@ def _build_context(
         now=now,
         read_file=read_certificates_and_keys,
     )
-    return attrs.evolve(context, expected=loaded.expected, registered_gateways=gateways)
+    return attrs.evolve(context, expected=loaded.expected, registered_proxies=proxies)
 
 
 def _validation_findings(loaded: LoadedConfig, request: Request) -> tuple[Finding, ...]:
@@ -190,8 +201,8 @@ def _validation_findings(loaded: LoadedConfig, request: Request) -> tuple[Findin
 
 def _select_analyzers(names: tuple[str, ...]) -> tuple[Analyzer, ...]:
     if not names:
-        return ANALYZERS
-    return tuple(analyzer for analyzer in ALL_ANALYZERS if analyzer.name in names)
+        return (*ANALYZERS, check_protections)
+    return tuple(analyzer for analyzer in FILE_ANALYZERS if analyzer.name in names)
 
 
 def catalog() -> tuple[Analyzer, ...]:
@@ -204,7 +215,7 @@ def catalog() -> tuple[Analyzer, ...]:
         for name in dict.fromkeys(kind.name for kind in KINDS)
         if f"{VALIDATION_PREFIX}{name}" not in names
     ]
-    return tuple(sorted((*ALL_ANALYZERS, *validations), key=lambda analyzer: analyzer.name))
+    return tuple(sorted((*FILE_ANALYZERS, *validations), key=lambda analyzer: analyzer.name))
 
 
 def resolve_analyzer_name(name: str) -> str | None:

@@ -140,6 +140,15 @@ def _without_position(finding: Finding) -> tuple[str, str, str, str]:
     return finding.code, finding.resource, finding.path, finding.message
 
 
+@attrs.frozen(eq=False)
+class PlannedMeshes:
+    """The meshes before and after a change, with the resources of the latter."""
+
+    documents: tuple[Document, ...]
+    before: Mesh
+    after: Mesh
+
+
 @attrs.define(eq=False)
 class BackgroundAnalysis:
     """Analyzes the current resources in a separate thread. Publishing does not wait for the result."""
@@ -161,6 +170,7 @@ class BackgroundAnalysis:
     _analyzed_updates: int = attrs.field(default=0, init=False)
     _analyzed_at: float = attrs.field(default=0.0, init=False)
     """When the analyzed resources were the current ones."""
+    _planned: PlannedMeshes | None = attrs.field(default=None, init=False)
     _plan_analysis: IncrementalAnalysis | None = attrs.field(default=None, init=False)
     """Follows the changes that operators plan. It needs memory, so it lasts only until the next full analysis."""
 
@@ -201,9 +211,16 @@ class BackgroundAnalysis:
         """``findings_of_change``, in the caller's thread."""
         # An analysis that has raised an exception, or that a cancelled caller still uses, must not be used again.
         analysis, self._plan_analysis = self._plan_analysis or IncrementalAnalysis(read_certificates_and_keys), None
+        analysis.update(before)
+        old_mesh = analysis.mesh
         findings = findings_of_change(analysis, before, after)
-        self._plan_analysis = analysis
+        self._plan_analysis, self._planned = analysis, PlannedMeshes(after, old_mesh, analysis.mesh)
         return findings
+
+    def take_planned_meshes(self, after: tuple[Document, ...]) -> PlannedMeshes | None:
+        """Those of the last ``check_plan``; None if that was for other resources."""
+        planned, self._planned = self._planned, None
+        return planned if planned is not None and planned.documents is after else None
 
     async def run(self, work: Work, is_relevant: Callable[[Finding], bool], wall_clock: Callable[[], float]) -> None:
         """Analyze after each change, until cancelled. Findings that do not concern this mesh are removed."""

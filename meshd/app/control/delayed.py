@@ -10,8 +10,10 @@ import attrs
 import trio
 
 from meshd.analysis.analyzers.delayed import DelayedAnalysis, FindingAges, without_repetitions
+from meshd.analysis.analyzers.meshd.protections import without_explained
 from meshd.app.control.changes import BackgroundAnalysis
 from meshd.app.control.components import Components
+from meshd.app.control.protections import ProtectionFindings
 from meshd.app.findings import FindingLog
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
@@ -28,12 +30,13 @@ PAUSE_FACTOR: Final = 30
 
 @attrs.define(eq=False)
 class DelayedFindings:
-    """The findings of ``DelayedAnalysis`` whose grace period is over."""
+    """The findings of ``DelayedAnalysis`` whose grace period is over, and those about protections."""
 
     _components: Components
     _background: BackgroundAnalysis
     _work: Work
-    findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _protections: ProtectionFindings
+    _lasting: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _present: tuple[Finding, ...] = attrs.field(default=(), init=False)
     _ages: FindingAges = attrs.field(factory=FindingAges, init=False)
     _analysis: DelayedAnalysis | None = attrs.field(default=None, init=False)
@@ -41,18 +44,27 @@ class DelayedFindings:
     _proxies: frozenset[ProxyAttributes] = attrs.field(default=frozenset(), init=False)
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """Those that say something new."""
+        others = self._background.findings
+        of_protections = without_explained(self._protections.findings, others)
+        return (*of_protections, *without_repetitions(self._lasting, (*others, *of_protections)))
+
     async def run(self) -> None:
         """Analyze regularly, until cancelled."""
         log, duration = FindingLog(), 0.0
         while True:
             await trio.sleep(max(CHECK_INTERVAL, PAUSE_FACTOR * duration))
             started = trio.current_time()
+            await self._protections.update()
             await self._update()
             duration = trio.current_time() - started
             log.update(self.findings)
 
     async def catch_up(self) -> None:
-        """Remove the findings that a change has just corrected."""
+        """Analyze the protections, and remove the other findings that a change has just corrected."""
+        await self._protections.update()
         if self._present:
             await self._update()
 
@@ -73,5 +85,4 @@ class DelayedFindings:
                     each for each in found if each.origin not in (workloads.ORIGIN, tombstones.ORIGIN)
                 )
                 self._analysis, self._documents, self._proxies = analysis, documents, proxies
-            lasting = self._ages.update(self._present, trio.current_time())
-            self.findings = without_repetitions(lasting, self._background.findings) if lasting else ()
+            self._lasting = self._ages.update(self._present, trio.current_time())

@@ -29,6 +29,7 @@ from meshd.app.control.delayed import DelayedFindings
 from meshd.app.control.envoy import EnvoyWarnings
 from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics
 from meshd.app.control.mesh_flags import FlagSettings
+from meshd.app.control.protections import ProtectionFindings
 from meshd.app.control.rollouts import deployment_findings
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import OpenStore
@@ -115,6 +116,7 @@ class ConfigPipeline:
     _merger: SourceMerger = attrs.field(init=False)
     _sidecar_cache: SidecarMergeCache = attrs.field(init=False)
     _analysis: BackgroundAnalysis = attrs.field(init=False)
+    _protections: ProtectionFindings = attrs.field(init=False)
     _envoy_warnings: EnvoyWarnings = attrs.field(init=False)
     _trust_changed: trio.Event = attrs.field(factory=trio.Event, init=False)
 
@@ -125,7 +127,8 @@ class ConfigPipeline:
         self._sidecar_cache = SidecarMergeCache(components.services.sidecars)
         self._analysis = BackgroundAnalysis(self._delivery_time, self.on_loaded)
         self._envoy_warnings = EnvoyWarnings(components, deps.wall_clock)
-        self.delayed = DelayedFindings(components, self._analysis, deps.work)
+        self._protections = ProtectionFindings(components, self._analysis, deps.work)
+        self.delayed = DelayedFindings(components, self._analysis, deps.work, self._protections)
         self.store.changes.history.pause = self._delivery_time
         store, others = self.store.source, (*self.registries, ProxySource(components.nodes))
         # The store has the security policies, so nothing is published without it.
@@ -384,6 +387,7 @@ class ConfigPipeline:
             name_of=changes.name_of,
             documents=lambda: self._analysis.merged.documents,
             analyze=self._findings_of_change,
+            warn=self._warnings_of_change,
             refresh=self.store.read_written or self.refresh,
             rescan=self.refresh,
             settled=lambda: self.settled,
@@ -410,6 +414,11 @@ class ConfigPipeline:
             changed = {str(each.key) for each in added}
             return tuple(each for each in existing if each.resource in changed)
         return (*self._analysis.check_plan(before, after), *self._envoy_warnings.of_change(before, after))
+
+    async def _warnings_of_change(
+        self, before: tuple[Document, ...], after: tuple[Document, ...], known: tuple[Finding, ...]
+    ) -> tuple[Finding, ...]:
+        return await self._protections.of_change(before, after, known)
 
     def _audit(self, event: str, **fields: Any) -> None:
         self._components.audit.write(event, **fields)

@@ -205,7 +205,7 @@ def _analyze_files(request: Request) -> _Analysis:
         from meshd.app.envoy.preview import check_switch
 
         additional = (check_switch,)
-    report = analyse(request, datetime.now(UTC), registered.documents, registered.gateways, additional)
+    report = analyse(request, datetime.now(UTC), registered.documents, registered.proxies, additional)
     services = sum(document.kind == "Service" for document in registered.documents)
     suffix = f" and {format_count(services, 'service')} registered with the control plane" if services else ""
     return _Analysis(report, documents_text(report) + suffix)

@@ -13,7 +13,6 @@ import attrs
 
 from meshd.analysis.repository.selection import Report, Request, is_unreadable, select_findings
 from meshd.cli.clients.control import CONTROL_LIMITS, api_service, find_local_control_plane, query_control_plane
-from meshd.config.kinds.fields import Labels, Map
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.origins import Origin
@@ -23,6 +22,7 @@ from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import RegistrationsResponse, read
 
 if TYPE_CHECKING:
+    from meshd.config.model.proxy import ProxyAttributes
     from meshd.config.yaml.document import Document
 
 logger = logging.getLogger(__name__)
@@ -54,8 +54,7 @@ class Registrations:
 
     documents: tuple[Document, ...] = ()
     """The services and workloads of the sidecars."""
-    gateways: tuple[Labels, ...] = ()
-    """The labels of each gateway."""
+    proxies: tuple[ProxyAttributes, ...] = ()
 
 
 def fetch_registrations(paths: Iterable[Path]) -> Registrations:
@@ -67,6 +66,7 @@ def fetch_registrations(paths: Iterable[Path]) -> Registrations:
     descriptor = find_local_control_plane()
     if descriptor is None:
         return Registrations()
+    from meshd.control.registry.status import scope_of
     from meshd.control.sources.sidecars.workloads import Workload, documents
 
     try:
@@ -77,8 +77,8 @@ def fetch_registrations(paths: Iterable[Path]) -> Registrations:
                 Workload(each.namespace, each.service_account, each.node, each.registration, each.home)
                 for each in response.workloads
             )
-            gateways = tuple(Map(dict(each.labels)) for each in workloads if each.registration.kind == "gateway")
-            return Registrations(documents(workloads), gateways)
+            proxies = tuple(scope_of(workload, "cluster.local") for workload in workloads)
+            return Registrations(documents(workloads), proxies)
     except MeshdError as error:
         logger.debug("the control plane does not return the registered services", extra={"error": str(error)})
     return Registrations()

@@ -106,6 +106,14 @@ class ProxyStatus:
 
 
 @attrs.frozen
+class SelectingPolicies:
+    """The configuration paths of a standalone proxy, and the policies there that select it."""
+
+    paths: tuple[str, ...] = ()
+    resources: tuple[str, ...] = ()
+
+
+@attrs.frozen
 class LocalProxy:
     """A proxy of this user on this machine."""
 
@@ -116,6 +124,7 @@ class LocalProxy:
     status: ProxyStatus = ProxyStatus()
     findings: tuple[FindingRow, ...] | None = None
     """The findings about its configuration files; None if it is meant to have a control plane."""
+    policies: SelectingPolicies = attrs.field(default=SelectingPolicies(), kw_only=True)
     application: str = ""
     """The problem of its application."""
     identity: str = ""
@@ -227,6 +236,21 @@ def check_findings(findings: Sequence[FindingRow], part: str = CONTROL) -> Line:
             command = "meshd analyze" if part == CONTROL else "meshd analyze PATH"
             return Line(part, state, text, details, f"`{command}` shows each location and its fix")
     return Line(part, OK, "the configuration has no errors")
+
+
+def local_findings(proxies: Sequence[LocalProxy]) -> tuple[FindingRow, ...]:
+    """Each finding once. A policy that does not select one proxy (MD0068) may be for another one with the same files."""
+    findings: dict[object, FindingRow] = {}
+    for proxy in proxies:
+        paths = set(proxy.policies.paths)
+        sharing = (other.policies for other in proxies if not paths.isdisjoint(other.policies.paths))
+        used = {resource for policies in sharing for resource in policies.resources}
+        for finding in proxy.findings or ():
+            if finding.code != "MD0068":
+                findings[finding] = finding
+            elif finding.origin not in used:
+                findings.setdefault((finding.origin, finding.reference), finding)
+    return tuple(findings.values())
 
 
 def check_clock(offset: float) -> Iterator[Line]:
@@ -365,7 +389,7 @@ def check_local_proxies(machine: Machine, reported: Container[str], *, reachable
             problems.setdefault((summary, hint), []).append(f"{proxy.name}: {detail}")
     for (summary, hint), details in problems.items():
         yield Line(HERE, ERROR, summary.about(len(details), len(proxies)), first_details(details), hint)
-    if findings := tuple(dict.fromkeys(finding for each in proxies for finding in each.findings or ())):
+    if findings := local_findings(proxies):
         for origin, (_, state, text, hint) in OUTAGES.items():
             outages = (each.message for each in findings if each.origin == origin)
             yield from report(HERE, state, f"some proxies {text}", outages, hint)

@@ -21,7 +21,7 @@ from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.cli.cert.acme import PAGE
 from meshd.cli.check.certs import certificates_of_orders, certificates_of_proxy, certificates_of_report
-from meshd.cli.check.machine import Link, LocalProxy, Machine, Membership, ProxyStatus
+from meshd.cli.check.machine import Link, LocalProxy, Machine, Membership, ProxyStatus, SelectingPolicies
 from meshd.cli.clients.control import count_processes, hot_restart_directory
 from meshd.cli.clients.proxy import (
     Proxy,
@@ -103,6 +103,7 @@ async def _inspect_proxy(deps: ProcessDependencies, proxy: Proxy, now: float) ->
             state = attrs.evolve(state, status=await client.fetch_json(ProxyStatus, "status"))
         with suppress(ServiceError):
             state = attrs.evolve(state, findings=await client.fetch_json(tuple[FindingRow, ...], "findings"))
+            state = attrs.evolve(state, policies=await client.fetch_json(SelectingPolicies, "policies"))
         with suppress(ServiceError):
             state = attrs.evolve(state, application=await fetch_application_problem(client))
         with suppress(ServiceError):

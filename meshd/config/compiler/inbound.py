@@ -14,7 +14,7 @@ filter chain matches), ``cluster_builder.go`` and ``pilot/pkg/security/authn``.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import attrs
@@ -268,20 +268,26 @@ class ChainBuilder:
 
     def chains(self, served: InboundPort, port: int) -> tuple[FilterChain, ...]:
         """The chains of one port (0: of all ports without chains of their own)."""
+        return tuple(self._chains(served, port))
+
+    def first_chain(self, served: InboundPort, port: int) -> FilterChain:
+        """The chain with the most checks: for HTTP and for mutual TLS, as far as the port has them."""
+        return next(self._chains(served, port))
+
+    def _chains(self, served: InboundPort, port: int) -> Iterator[FilterChain]:
         effective = effective_mtls_mode(self.inbound_policies.policies, self.scope.namespace, self.scope.labels, port)
         mode = effective.mode
         if served.tls is not None and mode is _DISABLE:
-            return (self._ingress_tls_chain(served, port),)
+            yield self._ingress_tls_chain(served, port)
+            return
         chain_types = (
             SNIFFED_CHAINS if served.protocol is Protocol.AUTO else HTTP_CHAINS if served.protocol.http else TCP_CHAINS
         )
         mesh = self._mesh_tls()
-        chains = tuple(
-            self._chain(served, port, chain_type, mesh if chain_type.mesh else None) for chain_type in chain_types[mode]
-        )
-        if mode is not _STRICT or effective.policy is None:
-            return chains
-        return tuple(attrs.evolve(each, strict=str(effective.policy)) for each in chains)
+        is_strict = mode is _STRICT and effective.policy is not None
+        for chain_type in chain_types[mode]:
+            chain = self._chain(served, port, chain_type, mesh if chain_type.mesh else None)
+            yield attrs.evolve(chain, strict=str(effective.policy)) if is_strict else chain
 
     def _ingress_tls_chain(self, served: InboundPort, port: int) -> FilterChain:
         """TLS with the settings of a Sidecar's ingress listener: its own certificates, and no mesh mTLS."""

@@ -66,27 +66,12 @@ class GatewayServerOnPort:
     @cached_property
     def hosts(self) -> tuple[tuple[str, str], ...]:
         """For each host, the namespace of the accepted VirtualServices (``*`` for any) and the name."""
-        hosts = []
-        for entry in self.server.hosts:
-            namespace, slash, host = entry.rpartition("/")
-            if namespace == ".":
-                namespace = self.gateway.namespace
-            hosts.append((namespace if slash else "*", host))
-        # "*/*" accepts everything, whatever the other entries are (Istio).
-        return (("*", "*"),) if "*/*" in self.server.hosts else tuple(hosts)
+        return server_hosts(self.server, self.gateway.namespace)
 
     @cached_property
     def kind(self) -> str:
         """``http`` (plain), ``https`` (terminated), ``tls`` (terminated, then TCP), ``sni`` (passthrough) or ``tcp``."""
-        protocol = self.server.port.protocol.upper()
-        tls = self.server.tls
-        if protocol in PLAIN_HTTP:
-            return HTTP
-        if tls is None:
-            return TCP
-        if tls.mode in PASSTHROUGH_MODES:
-            return SNI
-        return HTTPS if protocol == "HTTPS" else TLS
+        return server_kind(self.server)
 
     @cached_property
     def table(self) -> str:
@@ -119,6 +104,38 @@ class GatewayServerOnPort:
     def shares_host(self, bound: VisibleVirtualService) -> bool:
         """Whether a VirtualService has any host of this server."""
         return any(self.common_hosts(bound))
+
+
+def server_kind(server: Server) -> str:
+    """See ``GatewayServerOnPort.kind``."""
+    protocol = server.port.protocol.upper()
+    tls = server.tls
+    if protocol in PLAIN_HTTP:
+        return HTTP
+    if tls is None:
+        return TCP
+    if tls.mode in PASSTHROUGH_MODES:
+        return SNI
+    return HTTPS if protocol == "HTTPS" else TLS
+
+
+def server_hosts(server: Server, owner: str) -> tuple[tuple[str, str], ...]:
+    """See ``GatewayServerOnPort.hosts``. ``owner`` is the namespace of the Gateway."""
+    # "*/*" accepts everything, whatever the other entries are (Istio).
+    entries = ("*/*",) if "*/*" in server.hosts else server.hosts
+    return tuple([_split_host(entry, owner) for entry in entries])
+
+
+def _split_host(entry: str, owner: str) -> tuple[str, str]:
+    namespace, slash, host = entry.rpartition("/")
+    if not slash:
+        return "*", host
+    return owner if namespace == "." else namespace, host
+
+
+def admits_namespace(entry: str, owner: str, namespace: str) -> bool:
+    """Whether one host of a server accepts the VirtualServices of a namespace."""
+    return _split_host(entry, owner)[0] in {"*", namespace}
 
 
 def servers_of(

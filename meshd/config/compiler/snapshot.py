@@ -294,10 +294,15 @@ def _cluster_of(view: ProxyView) -> str:
     return "" if name == view.mesh.home else name
 
 
+def compile_inbound_policies(view: ProxyView) -> tuple[InboundPolicies, CompiledAuthorizers]:
+    """The filters for the traffic that a proxy receives, and what they need."""
+    if view.is_gateway or view.mesh.waypoints is None:
+        return _compile_policies(view)
+    return _compile_port_policies(view)
+
+
 def _compile_sidecar(view: ProxyView) -> Snapshot:
-    inbound_policies, authorizers = (
-        _compile_policies(view) if view.mesh.waypoints is None else _compile_port_policies(view)
-    )
+    inbound_policies, authorizers = compile_inbound_policies(view)
     inbound = compile_inbound(view, inbound_policies, view.own_sidecar)
     policy = policy_of(view.config, view.own_sidecar)
     inbound = attrs.evolve(inbound, listeners=bindable_listeners(inbound.listeners))
@@ -318,7 +323,7 @@ def _with_unready_reason(snapshot: Snapshot, view: ProxyView) -> Snapshot:
 
 def _compile_gateway(view: ProxyView) -> tuple[Snapshot, frozenset[str]]:
     """The configuration without the parts of ``endpoint_updates.py``, and the clusters that its routes use."""
-    inbound_policies, authorizers = _compile_policies(view)
+    inbound_policies, authorizers = compile_inbound_policies(view)
     gateway = compiled_gateway(view, inbound_policies)
     part = gateway.part
     return _assemble(view, part, authorizers, special_clusters(), gateway.passwords), part.routed
@@ -351,8 +356,9 @@ def _compile_policies(
     """Authorization and rate limits, for HTTP requests and for TCP connections, and the external authorizer."""
     scope, mesh = view.scope, view.mesh
     workload = (scope.namespace, scope.labels, mesh.root_namespace)
-    policies = authz.policies_for(mesh.authorization_policies, *workload)
-    rules = rules_for(mesh.request_authentications, *workload)
+    candidates = view.candidates or mesh
+    policies = authz.policies_for(candidates.authorization_policies, *workload)
+    rules = rules_for(candidates.request_authentications, *workload)
     rules = (
         tuple(dict.fromkeys((*rules, *(rule for each in attached for rule in each.token_rules)))) if attached else rules
     )

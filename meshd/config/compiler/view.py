@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import cached_property, partial
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
@@ -241,6 +241,16 @@ class _DestinationCache:
     """By the id of the rule object; the entry keeps a reference to it."""
 
 
+@attrs.frozen
+class PolicyCandidates:
+    """The fields of a mesh with policies, without those that cannot apply to one proxy."""
+
+    peer_authentications: tuple[NamedResource[Any], ...]
+    request_authentications: tuple[NamedResource[Any], ...]
+    authorization_policies: tuple[NamedResource[Any], ...]
+    extensions: tuple[NamedResource[Any], ...]
+
+
 @attrs.define
 class ProxyView:
     """The context of one compilation. It looks up data, so that cached functions get only the values that they read."""
@@ -250,6 +260,8 @@ class ProxyView:
     flow: MeshDataflow
     shared: SharedView | None = None
     """Set if the outbound side is compiled for several proxies at once; ``scope`` is then their common part."""
+    candidates: PolicyCandidates | None = None
+    """Set by a caller that compiles all proxies, whose time would otherwise grow with proxies times policies."""
     external_hosts: list[VirtualHost] | None = attrs.field(default=None, init=False)
     """The result of ``external_virtual_hosts``."""
     _route_counts: dict[NamedResource[VirtualService], RouteCount] = attrs.field(factory=dict, init=False)
@@ -618,7 +630,8 @@ class ProxyView:
 
     def policies(self, namespace: str) -> tuple[authn.Policy, ...]:
         """The PeerAuthentications that may apply to a workload of a namespace."""
-        policies = authn.peer_authentications_for(self.mesh.peer_authentications, namespace, self.mesh.root_namespace)
+        candidates = (self.candidates or self.mesh).peer_authentications
+        policies = authn.peer_authentications_for(candidates, namespace, self.mesh.root_namespace)
         return self._for_ambient(policies, namespace)
 
     def _policies_of_others(self, namespace: str, labels: Iterable[tuple[str, str]] = ()) -> tuple[authn.Policy, ...]:

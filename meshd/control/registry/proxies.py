@@ -55,6 +55,9 @@ DEBOUNCE_DELAY = 0.02 * SECONDS
 RETURN_PERIOD = Backoff().maximum + 2 * SECONDS
 """The time in which all running proxies register at a control plane that has started: their longest pause, and a
 handshake."""
+RECENTLY_GONE = 60.0
+"""Seconds for which a policy may wait for its stopped proxy without a warning: twice the start period of a proxy."""
+_MAX_GONE = 4096
 
 
 @attrs.frozen
@@ -118,6 +121,7 @@ class Nodes:
         """The proxies of the other control planes behind the same Service; see ``set_remote``."""
         self.remote_connected: Collection[NodeKey] = ()
         self.sites = sites or PublishedSites()
+        self._gone: dict[NodeKey, tuple[float, ProxyAttributes]] = {}
         self.service_refusal: Callable[[str], str] = lambda _host: ""
         """Returns why the service with this host can have no sidecars; "" if it can."""
         self._pods = PodIndex()
@@ -151,11 +155,31 @@ class Nodes:
         """The proxies of this control plane and of the others."""
         return (*self._nodes.values(), *self._only_remote())
 
+    def recently_gone(self) -> list[ProxyAttributes]:
+        """The proxies that have left and may only be restarting, unless an equal one still runs."""
+        start = trio.current_time() - RECENTLY_GONE
+        absent = (entry for key, entry in self._gone.items() if key not in self._nodes and key not in self.remote)
+        gone = [scope for left_at, scope in absent if left_at > start]
+        running = {(node.scope.namespace, node.scope.labels) for node in self.local_and_remote} if gone else ()
+        return [scope for scope in gone if (scope.namespace, scope.labels) not in running]
+
+    def _note_gone(self, node: Node) -> None:
+        now = trio.current_time()
+        self._gone.pop(node.key, None)
+        self._gone[node.key] = now, node.scope
+        while True:
+            oldest, (left_at, _) = next(iter(self._gone.items()))
+            if left_at > now - RECENTLY_GONE and len(self._gone) <= _MAX_GONE:
+                return
+            del self._gone[oldest]
+
     def _only_remote(self) -> Iterator[Node]:
         return (node for key, node in self.remote.items() if key not in self._nodes)
 
     def set_remote(self, nodes: Mapping[NodeKey, Node], connected: Collection[NodeKey]) -> None:
         """Replace the proxies of other control planes. Those that are ``connected`` there are not missing here."""
+        for key in self.remote.keys() - nodes.keys():
+            self._note_gone(self.remote[key])
         before, self.remote, self.remote_connected = self.endpoints, nodes, connected
         now = trio.current_time()
         for key in connected:
@@ -458,6 +482,7 @@ class Nodes:
         node = self._nodes.pop(key, None)
         if node is None:
             return
+        self._note_gone(node)
         self._identity_counts[key.spiffe_id] -= 1
         if not self._identity_counts[key.spiffe_id]:
             del self._identity_counts[key.spiffe_id]

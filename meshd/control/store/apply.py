@@ -109,6 +109,9 @@ class ValidatingStore(Protocol):
         ...
 
 
+_Documents = tuple[Document, ...]
+
+
 @attrs.frozen
 class ChangeDependencies:
     """The parts of the control plane that are necessary for changes of the configuration."""
@@ -129,6 +132,8 @@ class ChangeDependencies:
     record: Callable[..., None]
     """Writes a line of the audit log. If this fails, the change is rejected."""
     work: Work
+    warn: Callable[[_Documents, _Documents, tuple[Finding, ...]], Awaitable[tuple[Finding, ...]]] | None = None
+    """Returns warnings beyond the given findings. They refuse no change, so it is called after the write."""
     validating: ValidatingStore | None = None
     """A store with its own validation, instead of ``writable``."""
     registered: Callable[[], tuple[Document, ...]] = tuple
@@ -476,10 +481,13 @@ class ConfigurationChanger:
             plan, resource_findings = result.plan, (*resource_findings, *result.refused)
             _raise_on_errors(resource_findings)
             unintended = await self.deps.work(partial(self._verify, plan, present, options))
-            cross_findings = (*result.found, *unintended, *await self._analyze(plan))
+            before = as_tuple(self.deps.documents())
+            after = self._documents_after(plan, before)
+            analyzed = () if after is before else await self.deps.work(partial(self.deps.analyze, before, after))
+            cross_findings = (*result.found, *unintended, *analyzed)
             reported = (*resource_findings, *cross_findings)
             if options.dry_run:
-                return ChangeResult(plan, reported)
+                return ChangeResult(plan, await self._with_warnings(before, after, reported))
             if _has_errors(cross_findings) and not options.force:
                 raise ChangeRefused(
                     "refused", "nothing was changed, because the change would cause these errors", reported
@@ -487,7 +495,13 @@ class ConfigurationChanger:
             if not plan.texts and not plan.dropped:
                 return ChangeResult(plan, reported)
             previous = self.history.version
-            return ChangeResult(plan, (*reported, *await self._write(result, options)), previous)
+            reported += await self._write(result, options)
+            return ChangeResult(plan, await self._with_warnings(before, after, reported), previous)
+
+    async def _with_warnings(
+        self, before: _Documents, after: _Documents, findings: tuple[Finding, ...]
+    ) -> tuple[Finding, ...]:
+        return findings if self.deps.warn is None else (*findings, *await self.deps.warn(before, after, findings))
 
     def _verify(self, plan: Plan, present: StoreView, options: ChangeOptions) -> tuple[Finding, ...]:
         """Return an error for each resource that would not be as the plan reports it.
@@ -527,9 +541,8 @@ class ConfigurationChanger:
         assert store is not None
         return DryRunResult(plan, lambda: store.replace(plan.texts, plan.expected))
 
-    async def _analyze(self, plan: Plan) -> tuple[Finding, ...]:
-        """Return the errors that the plan would add, with all other resources taken into account."""
-        before = as_tuple(self.deps.documents())
+    def _documents_after(self, plan: Plan, before: _Documents) -> _Documents:
+        """Return all resources after a plan; ``before`` itself if it changes none."""
         existing = {document.key for document in before} if any(step.problem for step in plan.steps) else set()
         # References to resources of a store that meshd cannot write to are allowed. An operator may create them later.
         changed = [
@@ -538,7 +551,7 @@ class ConfigurationChanger:
             if step.action is not Action.UNCHANGED or (step.problem and step.key not in existing)
         ]
         if not changed:
-            return ()
+            return before
         keys = {step.key for step in changed}
         fresh = [step.after.entry.document for step in changed if step.after and step.after.entry.document]
         # Names are much faster to compare than keys.
@@ -547,7 +560,7 @@ class ConfigurationChanger:
         if len(fresh) < len(changed):
             # A deleted Service can have replaced the generated Service of a sidecar.
             after = restore_generated_services(after, self.deps.registered())
-        return await self.deps.work(lambda: self.deps.analyze(before, after))
+        return after
 
     async def _write(self, result: DryRunResult, options: ChangeOptions) -> tuple[Finding, ...]:
         """Write a plan. Without a confirmation, return a warning, because an error means that nothing has changed."""

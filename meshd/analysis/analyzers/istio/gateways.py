@@ -111,7 +111,7 @@ def check_workload_ports(context: AnalyzerContext, document: Document) -> Iterat
     """Finds Gateways without a workload, and ports that no Service of the workload has."""
     gateway: Gateway = document.resource
     workloads = context.pods.select(gateway.selector)
-    is_registered = any(selects(gateway.selector.items(), each) for each in context.registered_gateways)
+    is_registered = any(selects(gateway.selector.items(), dict(proxy.labels)) for proxy in context.registered_gateways)
     is_running = is_registered or not context.complete
     if is_running:
         # Clients reach other gateways directly, and `meshd check` reports a Gateway without a proxy.

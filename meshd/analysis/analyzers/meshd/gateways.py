@@ -26,7 +26,18 @@ from meshd.analysis.analyzers.meshd.routes.shadowing import (
     covered_matches_of_route,
 )
 from meshd.analysis.analyzers.meshd.visibility import gateway_names
-from meshd.config.compiler.servers import HTTP, HTTPS, PLAIN_HTTP, TCP, TLS, GatewayServerOnPort, merge_servers
+from meshd.config.compiler.routes.matches import MatchContext, connection_match_applies
+from meshd.config.compiler.servers import (
+    HTTP,
+    HTTPS,
+    SNI,
+    TCP,
+    TLS,
+    GatewayServerOnPort,
+    admits_namespace,
+    merge_servers,
+    server_kind,
+)
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import VirtualService
@@ -96,31 +107,22 @@ class RuleType(Enum):
 
 def rule_type_of(server: Server) -> RuleType | None:
     """The type of rules that a gateway's server uses; None if it uses none."""
-    protocol = server.port.protocol.upper()
-    if protocol in PLAIN_HTTP:
-        return RuleType.HTTP
-    mode = server.tls.mode if server.tls is not None else ServerTLSmode.PASSTHROUGH
-    if mode is ServerTLSmode.AUTO_PASSTHROUGH:
-        return None
-    if protocol == "HTTPS" and mode is not ServerTLSmode.PASSTHROUGH:
-        return RuleType.HTTP
-    if protocol in {"HTTPS", "TLS"} and mode is ServerTLSmode.PASSTHROUGH:
-        return RuleType.TLS
-    return RuleType.TCP
+    kind = server_kind(server)
+    if kind != SNI:
+        return RuleType.HTTP if kind in {HTTP, HTTPS} else RuleType.TCP
+    return None if server.tls and server.tls.mode is ServerTLSmode.AUTO_PASSTHROUGH else RuleType.TLS
 
 
 def _redirects(server: Server) -> bool:
     """Whether a server redirects all requests. On a server for HTTPS, ``httpsRedirect`` has no effect."""
-    return server.tls is not None and server.tls.httpsRedirect and server.port.protocol.upper() in PLAIN_HTTP
+    return server.tls is not None and server.tls.httpsRedirect and server_kind(server) == HTTP
 
 
 def _uses_rule(gateway: Document, server: Server, document: Document, rule: Route) -> bool:
     """Whether the ports and gateways in the matches of a rule include a server."""
-    return not rule.match or any(
-        match.port in {0, server.port.number}
-        and (not match.gateways or (gateway.namespace, gateway.name) in gateway_names(document, match.gateways))
-        for match in rule.match
-    )
+    # The labels of the proxies are unknown here, and this comparison ignores them at a gateway.
+    place = MatchContext(server.port.number, (gateway.qualified_name,), gateway.namespace, ())
+    return not rule.match or any(connection_match_applies(match, document.namespace, place) for match in rule.match)
 
 
 def _uses_any_rule(gateway: Document, server: Server, document: Document) -> bool:
@@ -151,7 +153,7 @@ def _bound_servers(context: AnalyzerContext, document: Document) -> list[_BoundS
         for host in document.resource.hosts:
             for server, written in index.overlapping(host):
                 bound = by_server.setdefault(id(server), _BoundServer(gateway, server))
-                bound.admitted |= _admits(written, gateway.namespace, document.namespace)
+                bound.admitted |= admits_namespace(written, gateway.namespace, document.namespace)
                 bound.common_hosts.add(hosts.narrower_host(written.rpartition("/")[2], host) or host)
         servers += by_server.values()
     return servers
@@ -161,12 +163,6 @@ def _servers_by_host(context: AnalyzerContext, name: tuple[str, str]) -> NameInd
     gateway = context.gateway(*name)
     servers = gateway.resource.servers if gateway is not None else ()
     return NameIndex((host.rpartition("/")[2], (server, host)) for server in servers for host in server.hosts)
-
-
-def _admits(host: str, owner: str, namespace: str) -> bool:
-    """Whether ``ns/host`` of a server accepts VirtualServices of a namespace."""
-    prefix, slash, _ = host.rpartition("/")
-    return not slash or prefix == "*" or (prefix == "." and owner == namespace) or prefix == namespace
 
 
 @analyzer("meshd.GatewayHosts", "every host of a gateway has routes", HOST_WITHOUT_ROUTES)
@@ -219,12 +215,12 @@ def _merged_servers(
     """The servers for plain HTTP that share their routes with this one and cover a host, each with that host."""
     host, port = written.rpartition("/")[2], server.port.number
     index = context.by(_by_port_and_host, Gateway)
-    keys = covering_keys(host) if server.port.protocol.upper() in PLAIN_HTTP else ()
+    keys = covering_keys(host) if server_kind(server) == HTTP else ()
     for gateway in {
         each.key: each for key in keys for each in index.get((document.resource.selector, port, key))
     }.values():
         for other, name in context.derived(_servers_by_host, (gateway.namespace, gateway.name)).covering(host):
-            if (other.port.number, other.bind) == (port, server.bind) and other.port.protocol.upper() in PLAIN_HTTP:
+            if (other.port.number, other.bind) == (port, server.bind) and server_kind(other) == HTTP:
                 namespace, slash, _ = name.rpartition("/")
                 yield gateway, other, f"{namespace}{slash}{host}"
 
@@ -237,7 +233,7 @@ def _with_host(bound: GroupIndex[Document], document: Document, written: str) ->
         each
         for key in keys
         for each in bound.get(key)
-        if _admits(written, gateway[0], each.namespace)
+        if admits_namespace(written, gateway[0], each.namespace)
         and any(hosts.overlaps(host, route_host) for route_host in each.resource.hosts)
     )
 
@@ -296,7 +292,7 @@ def _is_redirected(bound: _BoundServer, servers: list[_BoundServer]) -> bool:
 
     A server redirects its hosts even if it does not admit the namespace of the VirtualService.
     """
-    if bound.server.port.protocol.upper() not in PLAIN_HTTP:
+    if server_kind(bound.server) != HTTP:
         return False
     place = (bound.gateway, bound.server.port.number, bound.server.bind)
     redirected = (
@@ -450,7 +446,7 @@ def _virtual_hosts(context: AnalyzerContext, document: Document, name: tuple[str
         for server, written in index.overlapping(host)
         if rule_type_of(server) is RuleType.HTTP
         and not _redirects(server)
-        and _admits(written, name[0], document.namespace)
+        and admits_namespace(written, name[0], document.namespace)
     }
 
 
@@ -511,10 +507,7 @@ def _terminating_servers(context: AnalyzerContext, bound: _BoundServer, name: st
         (bound.gateway.resource.selector, place[0], host_key(name))
     ):
         for server, host in context.derived(_servers_by_host, (gateway.namespace, gateway.name)).covering(name):
-            terminates = server.port.protocol.upper() in {"HTTPS", "TLS"} and rule_type_of(server) not in {
-                None,
-                RuleType.TLS,
-            }
+            terminates = server_kind(server) in {HTTPS, TLS}
             if terminates and (server.port.number, server.bind) == place and host.rpartition("/")[2] == name:
                 yield gateway, server
 

@@ -4,30 +4,26 @@ Source: Istio's ``ComposePeerAuthentication`` (the oldest of each scope applies)
 kind uses its selector).
 
 For files, Istio's own codes already report an AuthorizationPolicy, a Sidecar or a Telemetry that selects nothing.
-``check_selectors`` reports the selectors of other policies, and ``policies_without_workloads`` adds namespaces without workloads. In a
-control plane, where workloads come and go, only ``policies_without_workloads`` checks policies: there, a Service stands for the
-workloads that it will select.
+``check_selectors`` reports the selectors of other kinds. ``analysis/protections`` says more about protections.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
 from meshd.analysis.analyzers.index import WORKLOAD_KINDS
 from meshd.config.extensions.registry import POLICY_KINDS
 from meshd.config.kinds.fields import UntypedResource, grouped
-from meshd.config.kinds.kubernetes import Service
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.networking.proxies import ProxyConfig
 from meshd.config.kinds.problems import Level, Problem
-from meshd.config.kinds.security import AuthorizationPolicy, PeerAuthentication, RequestAuthentication
+from meshd.config.kinds.security import PeerAuthentication, RequestAuthentication
 from meshd.config.model.codes import Code
-from meshd.config.model.discovery.kubernetes import labels_text
 from meshd.config.model.findings import Finding
-from meshd.config.model.resource import selector_labels, target_refs
+from meshd.config.model.resource import selector_labels
 from meshd.config.yaml.document import Document, Path
 
 SELECTS_NOTHING: Final = Code(
@@ -50,13 +46,6 @@ OVERRIDDEN: Final = Code(
     Level.WARNING,
     "Several PeerAuthentications select the same workloads, but only the oldest applies.",
     "Merge them into one.",
-)
-PROTECTS_NO_WORKLOAD: Final = Code(
-    "MD0068",
-    "ProtectsNobody",
-    Level.WARNING,
-    "A security policy selects no known workload: its namespace has none, or none with its labels.",
-    "Correct its namespace or its selector. For the whole mesh, put it into the root namespace without a selector.",
 )
 
 
@@ -146,63 +135,3 @@ def duplicate_peer_authentications(context: AnalyzerContext) -> Iterable[Finding
                 "the same workloads and is older (or first by name), and only that one applies; merge the two"
             )
             yield finding_of(document, OVERRIDDEN.problem(("metadata", "name"), message, at_value=True))
-
-
-ServiceSelectors: TypeAlias = dict[str, dict[tuple[str, ...], set[tuple[str, ...]]]]
-"""Selectors of Services by namespace: the names of the labels, and all their values."""
-
-
-@analyzer("meshd.Protection", "security policies apply to some workload", PROTECTS_NO_WORKLOAD)
-@for_each(PeerAuthentication, RequestAuthentication, AuthorizationPolicy)
-def policies_without_workloads(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    """Finds policies for workloads that do not exist."""
-    if not context.workloads.has_any() or context.has_unreadable(*WORKLOAD_KINDS):
-        return  # The workloads are unknown.
-    if context.complete and isinstance(document.resource, AuthorizationPolicy):
-        return
-    policy: Any = document.resource
-    if not isinstance(policy, PeerAuthentication) and target_refs(policy):
-        return
-    labels = selector_labels(policy)
-    namespace = document.namespace
-    everywhere = namespace == context.mesh.root_namespace
-    scope = None if everywhere else namespace
-    if everywhere and (not labels or isinstance(policy, PeerAuthentication)):
-        return
-    if context.complete and context.workloads.knows(namespace):
-        return
-    if (
-        (not labels and context.workloads.knows(namespace))
-        or context.workloads.selected(namespace, labels)
-        or context.pods.select(labels, scope)
-    ):
-        return
-    expected = {} if context.complete else context.derived(_service_selectors)
-    if _service_may_select(expected, namespace, labels) or context.selects_gateway(labels, scope):
-        return
-    subject = f"no workload with {labels_text(labels)}" if labels else "no workload"
-    where = "in any namespace" if everywhere else f"in namespace {namespace}"
-    path = ("spec", "selector") if labels else ("metadata", "namespace")
-    yield PROTECTS_NO_WORKLOAD.problem(
-        path,
-        f"this policy protects no workload: {subject} is known {where}; correct the policy, or move it to "
-        "the namespace of its workloads",
-    )
-
-
-def _service_selectors(context: AnalyzerContext) -> ServiceSelectors:
-    selectors: ServiceSelectors = {}
-    for document in context.all(Service):
-        selector = sorted(document.resource.selector.items())
-        if selector:
-            names, values = zip(*selector, strict=True)
-            selectors.setdefault(document.namespace, {}).setdefault(names, set()).add(values)
-    return selectors
-
-
-def _service_may_select(expected: ServiceSelectors, namespace: str, labels: Mapping[str, str]) -> bool:
-    """Whether some Service expects workloads to which a policy may apply: its selector does not contradict the policy's."""
-    return any(
-        not set(names) <= labels.keys() or tuple(labels[name] for name in names) in values
-        for names, values in expected.get(namespace, {}).items()
-    )

@@ -13,6 +13,7 @@ from meshd.app.control.components import Components
 from meshd.app.control.envoy import EnvoyWarnings
 from meshd.app.control.kubernetes.remotes import RemoteClusters
 from meshd.app.control.kubernetes.store import own_cluster, server_for_access, server_for_url
+from meshd.app.control.protections import admission_warnings
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.contexts import TlsContexts
@@ -70,7 +71,11 @@ async def serve_webhooks(
         partial(proxy_settings, settings, components),
         deps.work,
         lambda: Controllers.of(documents(), settings.revision),
-        lambda document: unsupported_findings(document, documents()) + envoy.of_admission(document, documents()),
+        lambda document: [
+            *unsupported_findings(document, documents()),
+            *envoy.of_admission(document, documents()),
+            *admission_warnings(components, document, documents()),
+        ],
     )
 
     def loaded_settings() -> Sidecar | None:

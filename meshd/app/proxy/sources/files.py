@@ -22,6 +22,7 @@ import trio
 from meshd.analysis.analyzers.differences import ProxyDifferences, reported_findings
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
+from meshd.analysis.analyzers.meshd.protections import without_explained
 from meshd.analysis.analyzers.meshd.rollouts import without_control_plane
 from meshd.app.findings import FindingLog, error_lines, without_applied_trust_domain
 from meshd.app.mesh_config import with_settings_of
@@ -32,7 +33,7 @@ from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import IdentitySource, SecretMaterial
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.origins import Origins
-from meshd.config.compiler.policies.selection import policies_in_other_namespaces
+from meshd.config.compiler.policies.selection import policies_in_other_namespaces, protections_of
 from meshd.config.compiler.quarantine import Quarantine
 from meshd.config.compiler.snapshot import compile_halves, compile_snapshot
 from meshd.config.documents.directory import DirectoryStore, unreadable_finding
@@ -68,6 +69,8 @@ if TYPE_CHECKING:
     from meshd.app.proxy.program import Proxy
 
 logger = logging.getLogger(__name__)
+MAX_CHECKED_AT_ONCE = 1000
+"""With more resources, a proxy examines its protections only for `meshd check`, because requests wait meanwhile."""
 MAX_LOGGED_POLICIES = 5
 """Maximum number of policies in a log line."""
 
@@ -153,6 +156,9 @@ class StaticFeed:
     _version: str = attrs.field(default="", init=False)
     _running: MergeResult = attrs.field(factory=MergeResult, init=False)
     _cross_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _protection_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _unchecked: tuple[Sequence[Document], Mesh] | None = attrs.field(default=None, init=False)
+    _selecting: tuple[str, ...] = attrs.field(default=(), init=False)
     _missed: tuple[str, ...] = attrs.field(default=(), init=False)
     _reader: FileReader = attrs.field(init=False)
     _store: Store = attrs.field(init=False)
@@ -185,6 +191,7 @@ class StaticFeed:
         proxy.pages = {
             **proxy.pages,
             "/findings": Action(lambda _query: self._page(proxy.differences)),
+            "/policies": Action(self._policies_page),
             "/accept_loss": Action(self._accept_loss, changes=True),
         }
         proxy.on_problem = self._on_problem
@@ -219,7 +226,9 @@ class StaticFeed:
         """The findings in the format of `meshd analyze`."""
         unread = self._supervisor.findings if self._supervisor is not None else ()
         of_envoy = reported_findings([ProxyDifferences("", self.scope, differences)], self._origins())
-        rows = [each.to_json() for each in (*self._all_findings, *unread, *of_envoy) if each.level is not Level.INFO]
+        self._check_protections()
+        findings = (*self._all_findings, *self._protection_findings, *unread, *of_envoy)
+        rows = [each.to_json() for each in findings if each.level is not Level.INFO]
         errors = [("", self._apply_error), *self._named_problems()]
         rows += [{"code": "", "level": "Error", "origin": origin, "message": text} for origin, text in errors if text]
         return Page(json.dumps(rows).encode(), content_type="application/json")
@@ -344,9 +353,37 @@ class StaticFeed:
         findings = without_applied_trust_domain(merged.findings, mesh.config.trustDomain, self.scope.trust_domain)
         self._source_findings = (*findings, *self._quarantine.findings, *without_control_plane(documents))
         self._all_findings, self._apply_error = (*self._source_findings, *self._cross_findings), ""
-        self._findings.update(self._all_findings)
-        if change is not Change.CONTENT:
+        try:
+            if change is Change.CONTENT:
+                self._apply_mesh(merged, mesh)
+        finally:
+            if change:
+                self._unchecked, self._protection_findings, self._selecting = (documents, mesh), (), ()
+            if len(documents) <= MAX_CHECKED_AT_ONCE:
+                self._check_protections()
+            self._findings.update((*self._all_findings, *self._protection_findings))
+
+    def _check_protections(self) -> None:
+        if self._unchecked is None:
             return
+        (documents, mesh), self._unchecked = self._unchecked, None
+        if not protections_of(mesh):
+            return
+        from meshd.analysis.protections.findings import standalone_findings
+
+        with Contained(Owner.JOB, "analysis"):
+            findings, self._selecting = standalone_findings(
+                documents, mesh, self.scope, has_identity=self.agent_identity is not None
+            )
+            self._protection_findings = without_explained(findings, self._cross_findings)
+
+    def _policies_page(self, _query: Query) -> Page:
+        """With this, `meshd check` knows that a policy in shared files is for another proxy."""
+        self._check_protections()
+        content = {"paths": [os.path.realpath(path) for path in self.paths], "resources": self._selecting}
+        return Page(json.dumps(content).encode(), content_type="application/json")
+
+    def _apply_mesh(self, merged: MergeResult, mesh: Mesh) -> None:
         before, snapshot = self._secrets.mesh, compile_snapshot(mesh, self.scope, self._flow)
         # A snapshot is prepared with its secrets. If it is rejected, the old secrets must return.
         self._secrets.mesh = mesh

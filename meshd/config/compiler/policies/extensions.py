@@ -39,7 +39,8 @@ def compile_extensions(
     ``attached`` are the policies for its waypoints.
     """
     mesh, scope = view.mesh, view.scope
-    policies = (*policies_for_workload(mesh.extensions, scope.namespace, scope.labels, mesh.root_namespace), *attached)
+    candidates = (view.candidates or mesh).extensions
+    policies = (*policies_for_workload(candidates, scope.namespace, scope.labels, mesh.root_namespace), *attached)
     compiler = _Compiler(view, trust_domains, tokens)
     compiled = CompiledFilters()
     for kind in POLICY_KINDS:

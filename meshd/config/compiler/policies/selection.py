@@ -59,6 +59,11 @@ def policies_for_workload(
             yield policy
 
 
+def protections_of(mesh: Mesh) -> tuple[NamedResource[Any], ...]:
+    """All resources that become checks of the proxies that they select."""
+    return (*mesh.peer_authentications, *mesh.request_authentications, *mesh.authorization_policies, *mesh.extensions)
+
+
 def policies_in_other_namespaces(mesh: Mesh, scope: ProxyAttributes) -> tuple[str, ...]:
     """The policies that would apply to a proxy if it were in their namespace, by name."""
     labels = dict(scope.labels)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.meshd.policies import policies_without_workloads
+from meshd.analysis.protections.findings import check_protections
 from tests.analysis.analyzers.cases import istio, join, pod, service, summaries
 
 SHOP = pod("p", "app: shop, version: v1")
@@ -31,15 +31,14 @@ def policy(kind: str, selector: str = "", namespace: str = "default") -> str:
         ("", "empty", True),
         ("app: shop", "empty", True),
         ("", "istio-system", False),
-        ("app: shop", "istio-system", False),
     ],
 )
-def test_in_a_running_mesh(kind: str, selector: str, namespace: str, alone: bool) -> None:
+def test_a_policy_needs_a_workload(kind: str, selector: str, namespace: str, alone: bool) -> None:
     source = policy(kind, selector, namespace)
     line = 4 if selector else 3
     expected = [f"MD0068 {kind} {namespace}/x {line}"] if alone else []
-    assert summaries(policies_without_workloads, source, SHOP, complete=False) == expected
-    assert summaries(policies_without_workloads, source, complete=False) == []
+    assert summaries(check_protections, source, SHOP) == expected
+    assert summaries(check_protections, source) == []
 
 
 @pytest.mark.parametrize(
@@ -49,19 +48,9 @@ def test_in_a_running_mesh(kind: str, selector: str, namespace: str, alone: bool
 def test_a_service_waits_for_its_workloads(selector: str, awaited: bool) -> None:
     cart = service("cart", "{port: 80}", selector="app: cart", namespace="new")
     source = join(policy("PeerAuthentication", selector, "new"), cart, SHOP)
-    assert (summaries(policies_without_workloads, source, complete=False) == []) is awaited
-
-
-@pytest.mark.parametrize("kind", SPECS)
-def test_of_files_others_say_the_rest(kind: str) -> None:
-    """Istio's own analyzer of AuthorizationPolicies, and MD0049 of selectors where somebody lives."""
-    expected = [] if kind == "AuthorizationPolicy" else [f"MD0068 {kind} empty/x 3"]
-    assert summaries(policies_without_workloads, policy(kind, "", "empty"), SHOP) == expected
-    assert summaries(policies_without_workloads, policy(kind, "app: other"), SHOP) == []
+    assert (summaries(check_protections, source) == []) is awaited
 
 
 def test_targets_are_no_workloads() -> None:
     spec = "{targetRefs: [{kind: Service, group: '', name: a}], jwtRules: [{issuer: i}]}"
-    assert (
-        summaries(policies_without_workloads, istio("RequestAuthentication", "x", spec, namespace="empty"), SHOP) == []
-    )
+    assert summaries(check_protections, istio("RequestAuthentication", "x", spec, namespace="empty"), SHOP) == []

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.registry import analyze
+from meshd.analysis.analyzers.context import AnalyzerContext
+from meshd.analysis.protections.findings import check_protections
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_policy, app_service, http_gateway, ingress_policy, resource
 from tests.support.builders.scopes import USERS, to
@@ -14,6 +15,10 @@ STRIP = "match: [{uri: {prefix: /v1/}}], rewrite: {uri: /}"
 WEB, API = (f"route: [{{destination: {{host: {each}}}}}]" for each in ("web", "api"))
 SERVICES = app_service("api", "{port: 80, name: http}") + http_gateway("a")
 """The sidecar of ``web`` registers itself."""
+
+
+def analyze(resources):
+    return check_protections(AnalyzerContext.of(resources))
 
 
 def routes(*rules):
@@ -29,6 +34,14 @@ REWRITES = {
     **{each: routes() + policy("HeaderPolicy", each, f"rules: [{{{STRIP}}}]") for each in ("gateway", "web", "api")},
     "regex": routes()
     + policy("HeaderPolicy", "web", "rules: [{rewrite: {uriRegexRewrite: {match: '^/v[0-9]+/', rewrite: /}}}]"),
+    "range": routes()
+    + policy("HeaderPolicy", "web", "rules: [{rewrite: {uriRegexRewrite: {match: '^/v[1-3]/', rewrite: /}}}]"),
+    "header": routes()
+    + policy(
+        "HeaderPolicy",
+        "web",
+        "rules: [{match: [{uri: {prefix: /v1/}, headers: {x-old: {exact: a}}}], rewrite: {uri: /}}]",
+    ),
     "route": routes(f"{STRIP}, {WEB}"),
     "no slash": routes(f"{STRIP.replace('/v1/', '/v1')}, {API}"),
     "host": routes(f"rewrite: {{authority: b.test}}, {WEB}"),
@@ -45,6 +58,9 @@ REWRITES = {
         ("gateway", "paths: [/admin]", "api", ""),
         ("gateway", "paths: [/admin]", "web", "also protect /v1/admin"),
         ("gateway", "paths: [/admin]", "regex", "also protect /v1/admin"),
+        ("gateway", "paths: [/admin, /v1/admin]", "range", "also protect /v2/admin"),
+        ("gateway", "paths: [/admin, /v1/admin, /v2/admin, /v3/admin]", "range", ""),
+        ("gateway", "paths: [/admin]", "header", "also protect /v1/admin"),
         ("gateway", "paths: [/admin], hosts: [b.test]", "web", ""),
         ("gateway", "paths: [/admin/*, /v1/admin/*]", "web", ""),
         ("gateway", "paths: [/admin/*, /v1/admin/*]", "gateway", ""),

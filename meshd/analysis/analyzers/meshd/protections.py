@@ -1,0 +1,94 @@
+"""The codes of ``analysis/protections``, and how its findings combine with those of the analyzers. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.istio.selectors import NO_WORKLOADS
+from meshd.analysis.analyzers.meshd.authz import AUTHORIZER_NOT_CALLED, SERVICE_PORT
+from meshd.analysis.analyzers.meshd.policies import OVERRIDDEN, ROOT_SELECTOR, SELECTS_NOTHING
+from meshd.config.kinds.problems import Level
+from meshd.config.model.codes import Code
+from meshd.config.model.findings import Finding
+
+PROTECTS_NO_WORKLOAD: Final = Code(
+    "MD0068",
+    "ProtectsNobody",
+    Level.WARNING,
+    "A security policy selects no known workload: its namespace has none, or none with its labels.",
+    "Correct its namespace or its selector. For the whole mesh, put it into the root namespace without a selector.",
+)
+REWRITE_BYPASSES: Final = Code(
+    "MD0215",
+    "RewriteBypassesProtection",
+    Level.WARNING,
+    "Because of a rewrite, a protected page also has a path that the protection does not cover.",
+    "Add that path to the protection.",
+)
+REWRITE_ENDS_EXEMPTION: Final = Code(
+    "MD0216",
+    "RewriteEndsExemption",
+    Level.WARNING,
+    "A value of `notPaths` or `notHosts` is rewritten to a protected one. A request is exempt only if both are.",
+    "Also exempt the new path or host, or list the protected ones in `paths` or `hosts` instead.",
+)
+COVERS_NO_TRAFFIC: Final = Code(
+    "MD0260",
+    "ProtectionCoversNoTraffic",
+    Level.WARNING,
+    "A protection selects proxies, but none of their traffic matches it, or one of its hosts.",
+    "Correct the hosts, ports or callers of its scope. `meshd describe` shows the hosts and ports of a workload.",
+)
+NEEDS_HTTP: Final = Code(
+    "MD0261",
+    "ProtectionNeedsHttp",
+    Level.WARNING,
+    "A protection checks only HTTP requests, but its workload or host is reached with TCP, TLS or TLS passthrough.",
+    "Declare the port as HTTP, terminate TLS at the gateway, or restrict the callers with an AuthorizationPolicy.",
+)
+UNPROTECTED_WAY: Final = Code(
+    "MD0262",
+    "UnprotectedWay",
+    Level.WARNING,
+    "A protection is in force, but another host name, gateway or workload serves the same requests without one of its "
+    "kind.",
+    "Widen the scope or the selector. If the difference is intended, suppress the finding with an annotation.",
+)
+PROTECTION_CODES: Final = (
+    PROTECTS_NO_WORKLOAD,
+    REWRITE_BYPASSES,
+    REWRITE_ENDS_EXEMPTION,
+    COVERS_NO_TRAFFIC,
+    NEEDS_HTTP,
+    UNPROTECTED_WAY,
+)
+SELECTOR_CODES: Final = (NO_WORKLOADS.code, SELECTS_NOTHING.code)
+"""The analyzers' codes for the same problem as ``PROTECTS_NO_WORKLOAD``."""
+
+_CAUSES: Final = {
+    PROTECTS_NO_WORKLOAD.code: (*SELECTOR_CODES, ROOT_SELECTOR.code),
+    COVERS_NO_TRAFFIC.code: (SERVICE_PORT.code, OVERRIDDEN.code, ROOT_SELECTOR.code),
+    NEEDS_HTTP.code: (AUTHORIZER_NOT_CALLED.code,),
+    SERVICE_PORT.code: (SERVICE_PORT.code,),
+}
+
+
+def without_explained(findings: Iterable[Finding], others: Iterable[Finding]) -> tuple[Finding, ...]:
+    """The findings about protections whose cause no other finding names."""
+    known = {(other.resource, other.code) for other in others}
+    return tuple(
+        finding
+        for finding in findings
+        if not any((finding.resource, code) in known for code in _CAUSES.get(finding.code, ()))
+    )
+
+
+def with_likely_causes(others: Iterable[Finding], findings: Iterable[Finding]) -> Iterator[Finding]:
+    """A finding about a selector keeps its code, which users may suppress, and gets the more exact message."""
+    messages = {finding.resource: finding.message for finding in findings if finding.code == PROTECTS_NO_WORKLOAD.code}
+    for other in others:
+        is_same = other.code in SELECTOR_CODES and other.resource in messages
+        yield attrs.evolve(other, message=messages[other.resource]) if is_same else other

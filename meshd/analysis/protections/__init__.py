@@ -1,0 +1,1 @@
+"""Where each protection is in force, read from the output of the compiler."""

@@ -1,0 +1,126 @@
+"""The findings about protections that a change of resources or of proxies causes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from typing import Any
+
+import attrs
+
+from meshd.analysis.analyzers.index import destinations
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.protections.coverage import CompiledProxies, Coverage, selects_proxy
+from meshd.analysis.protections.findings import running_findings
+from meshd.config.compiler.policies.selection import protections_of
+from meshd.config.compiler.view import PolicyCandidates
+from meshd.config.model.findings import Finding
+from meshd.config.model.hosts import resolve
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes, with_workload_group_labels
+from meshd.config.yaml.document import Document
+from meshd.errors import ConfigError
+from meshd.incremental.persistent import difference
+
+
+@attrs.frozen(eq=False)
+class ProtectionReport:
+    """The findings of a running mesh, with what the next analysis can reuse."""
+
+    config: MeshConfiguration
+    compiled: CompiledProxies
+    findings: tuple[Finding, ...]
+
+
+def next_coverage(
+    earlier: ProtectionReport | None, documents: tuple[Document, ...], mesh: Mesh, proxies: tuple[ProxyAttributes, ...]
+) -> Coverage:
+    """The coverage of a running mesh."""
+    if earlier is None:
+        return Coverage(MeshConfiguration(documents, mesh, complete=True, proxies=proxies))
+    config = earlier.config.changed(documents, mesh)
+    config.proxies = proxies
+    return Coverage(config, earlier.compiled)
+
+
+def next_report(
+    earlier: ProtectionReport | None, documents: tuple[Document, ...], mesh: Mesh, proxies: tuple[ProxyAttributes, ...]
+) -> ProtectionReport:
+    """Examines the policies that had a finding, and those that the changes since then can affect."""
+    coverage = next_coverage(earlier, documents, mesh, proxies)
+    policies = coverage.policies
+    if earlier is not None and earlier.config.proxies:
+        moved = set(earlier.config.proxies).symmetric_difference(proxies)
+        removed, added = difference(earlier.config.documents, documents)
+        namespaces = _affected_namespaces(coverage, [*removed, *added], earlier.config.mesh)
+        if namespaces is not None and not any(scope.kind == GATEWAY for scope in moved):
+            namespaces.update(scope.namespace for scope in moved)
+            reported = {finding.resource for finding in earlier.findings}
+            policies = tuple(policy for policy in policies if policy.namespace in namespaces or str(policy) in reported)
+    return ProtectionReport(coverage.config, coverage.compiled, running_findings(coverage, policies))
+
+
+def _affected_namespaces(coverage: Coverage, changed: Sequence[Document], old_mesh: Mesh) -> set[str] | None:
+    """The namespaces whose policies may have other findings now; None for all."""
+    mesh = coverage.mesh
+    namespaces = {document.name if document.kind == "Namespace" else document.namespace for document in changed}
+    if mesh.root_namespace in namespaces or (mesh.config, mesh.gateways) != (old_mesh.config, old_mesh.gateways):
+        return None
+    removed, added = difference(old_mesh.virtual_services, mesh.virtual_services)
+    for routes in (*removed, *added):
+        hosts = (resolve(target.host, routes.namespace) for _, target in destinations(routes.resource))
+        namespaces.update(service.namespace for host in hosts for service in mesh.by_host.get(host, ()))
+    namespaces.update(policy.namespace for gateway in coverage.gateways for policy in coverage.selecting(gateway))
+    return namespaces | {mesh.root_namespace}
+
+
+def change_findings(coverage: Coverage, before: tuple[Document, ...], old_mesh: Mesh) -> tuple[Finding, ...]:
+    """The findings that are new, or about a changed resource."""
+    removed, added = difference(before, coverage.config.documents)
+    changed = {str(document.key) for document in added}
+    namespaces = _affected_namespaces(coverage, [*removed, *added], old_mesh)
+    affected = (policy for policy in coverage.policies if namespaces is None or policy.namespace in namespaces)
+    findings = running_findings(coverage, affected)
+    others = {finding.resource for finding in findings} - changed
+    if not others:
+        return findings
+    old = Coverage(coverage.config.changed(before, old_mesh), coverage.compiled)
+    old_findings = running_findings(old, (policy for policy in old.policies if str(policy) in others))
+    existing = {(finding.code, finding.resource) for finding in old_findings if finding.resource in others}
+    return tuple(finding for finding in findings if (finding.code, finding.resource) not in existing)
+
+
+def admission_findings(
+    document: Document, cluster: Sequence[Document], mesh: Mesh, proxies: tuple[ProxyAttributes, ...]
+) -> list[Finding]:
+    """The findings that one protection would have in the mesh of a cluster."""
+    alone, resource = Mesh.of([document]), str(document.key)
+    if not protections_of(alone):
+        return []
+    policies: dict[str, Any] = {
+        field: (*(policy for policy in getattr(mesh, field) if str(policy) != resource), *getattr(alone, field))
+        for field in attrs.fields_dict(PolicyCandidates)
+    }
+    config = MeshConfiguration((document, *cluster), attrs.evolve(mesh, **policies), complete=True, proxies=proxies)
+    findings = running_findings(Coverage(config), protections_of(alone))
+    return [finding for finding in findings if finding.resource == resource]
+
+
+def without_restarting(
+    findings: tuple[Finding, ...], mesh: Mesh, gone: Collection[ProxyAttributes]
+) -> tuple[Finding, ...]:
+    """The findings without those of the policies for proxies that have just stopped."""
+    if not findings or not gone:
+        return findings
+    workloads = set()
+    for scope in gone:
+        with suppress(ConfigError):
+            workloads.add((scope.namespace, with_workload_group_labels(scope, mesh.workload_groups).labels))
+    resources = {finding.resource for finding in findings}
+    waiting = {
+        str(policy)
+        for policy in protections_of(mesh)
+        if str(policy) in resources
+        and any(selects_proxy(policy, namespace, dict(labels), mesh.root_namespace) for namespace, labels in workloads)
+    }
+    return tuple(finding for finding in findings if finding.resource not in waiting)

@@ -1,0 +1,197 @@
+"""Reads from compiled filters which resources they enforce, and for which traffic. Pure.
+
+A new kind needs no code here if its filter contains the name of its resource, and has its scope in ``Scoped`` or in a
+field ``only``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from enum import Enum, auto
+from functools import cached_property
+from typing import Any, Final
+
+import attrs
+
+from meshd.analysis.explain.config import POLICY_PATTERN
+from meshd.analysis.protections.examples import match_examples
+from meshd.net.address import Address
+from meshd.net.http.headers import RequestHead
+from meshd.policy.authz.rules import Test, compile_rule, compile_scope
+from meshd.protocol.snapshot.filters import (
+    Authorization,
+    AuthorizationPolicy,
+    ExternalAuthorization,
+    RateLimitService,
+    Scoped,
+    TokenRules,
+)
+from meshd.protocol.snapshot.matches import Direction, MatchKind
+from meshd.protocol.snapshot.rules import AuthorizationRule, Operation
+from meshd.request.exchange import ConnectionInfo, Exchange
+
+ALL_TRAFFIC: Final = AuthorizationRule()
+ANY_LABEL: Final = "any-name"
+"""Replaces the wildcard of a host in a sample request."""
+_DESTINATION_KEYS: Final = ("destination.port", "connection.sni")
+_IDENTITY_KEYS: Final = ("source.principal", "source.namespace")
+
+
+class Matching(Enum):
+    """How a proxy evaluates a rule."""
+
+    SCOPE = auto()
+    """In all spellings, and again after the rewrites of later filters."""
+    LIMIT = auto()
+    """In all spellings, once."""
+    DENY = auto()
+    ALLOW = auto()
+    """The policy judges all traffic, and the rule names what passes."""
+
+
+@attrs.frozen(eq=False)
+class Effect:
+    """One alternative of the scope of a resource. Its rule has at most one operation."""
+
+    resource: str
+    rule: AuthorizationRule = ALL_TRAFFIC
+    matching: Matching = Matching.SCOPE
+
+    @property
+    def is_unconditional(self) -> bool:
+        """Whether the resource judges all traffic of its filter chain."""
+        return self.matching is Matching.ALLOW or self.rule == ALL_TRAFFIC
+
+    @property
+    def operation(self) -> Operation:
+        """Its hosts, ports, methods and paths."""
+        return self.rule.operations[0] if self.rule.operations else Operation()
+
+    @cached_property
+    def hosts(self) -> list[str]:
+        """Examples of the hosts and server names that it names."""
+        matches = [*self.operation.hosts]
+        for condition in self.rule.conditions:
+            matches += condition.values if condition.key == "connection.sni" else ()
+        return [host.lower() for match in matches for host in match_examples(match, ANY_LABEL)[:1]]
+
+    @cached_property
+    def ports(self) -> list[int]:
+        """The ports that it names."""
+        conditions = (condition for condition in self.rule.conditions if condition.key == "destination.port")
+        texts = (match.value for condition in conditions for match in condition.values)
+        return [*filter(None, self.operation.ports), *(int(text) for text in texts if text.isdecimal())]
+
+    @cached_property
+    def has_valid_request(self) -> bool:
+        """Whether a client can send one of its methods and one of its paths."""
+        methods, paths = self.operation.methods, self.operation.paths
+        if methods and not any(match.value == match.value.upper() for match in methods):
+            return False
+        literal = [match.value for match in paths if match.kind in {MatchKind.EXACT, MatchKind.PREFIX}]
+        return not paths or len(literal) < len(paths) or any(path[:1] == "/" and "?" not in path for path in literal)
+
+    @cached_property
+    def needs_identity(self) -> bool:
+        """Whether it matches only callers with a certificate."""
+        if any(condition.values and condition.key in _IDENTITY_KEYS for condition in self.rule.conditions):
+            return True
+        return bool(self.rule.sources) and all(
+            source.principals or source.namespaces or source.service_accounts or source.trust_domains
+            for source in self.rule.sources
+        )
+
+    @cached_property
+    def matches_destination(self) -> Test:
+        """The proxy's test of the port, the host and the server name."""
+        operation = attrs.evolve(self.operation, paths=(), not_paths=(), methods=(), not_methods=())
+        conditions = tuple(condition for condition in self.rule.conditions if condition.key in _DESTINATION_KEYS)
+        return self._compile(AuthorizationRule(operations=(operation,), conditions=conditions))
+
+    @cached_property
+    def protected(self) -> Operation:
+        """The URLs that it singles out. For an ALLOW rule, these are the paths that it excludes."""
+        operation = attrs.evolve(self.operation, methods=(), not_methods=())
+        if self.matching is Matching.ALLOW:
+            return attrs.evolve(operation, paths=operation.not_paths, not_paths=())
+        return operation
+
+    @cached_property
+    def matches_url(self) -> Test:
+        """The proxy's test for ``protected``."""
+        return self._compile(AuthorizationRule(operations=(self.protected,)))
+
+    @cached_property
+    def matches_path(self) -> Test:
+        """The same at any host and port."""
+        operation = Operation(paths=self.protected.paths, not_paths=self.protected.not_paths)
+        return self._compile(AuthorizationRule(operations=(operation,)))
+
+    def _compile(self, rule: AuthorizationRule) -> Test:
+        if self.matching in {Matching.SCOPE, Matching.LIMIT}:
+            return compile_scope(rule, self.resource, 0).test
+        return compile_rule(rule, self.resource, 0, http=True, denies=True).test
+
+
+def sample_request(host: str, port: int, path: str = "/", *, is_tls: bool = False) -> Exchange:
+    """A request as the filters of a proxy get it."""
+    connection = ConnectionInfo(
+        direction=Direction.GATEWAY,
+        peer=Address("192.0.2.1", 0),
+        local=Address("", port),
+        destination_port=port,
+        server_name=host.partition(":")[0] if is_tls else "",
+        tls=is_tls,
+    )
+    head = RequestHead(b"GET", path.encode(), host.encode(), scheme=b"https" if is_tls else b"http")
+    return Exchange(connection, head, 0.0)
+
+
+def effects_of(part: Any, resources: Collection[str]) -> Iterator[Effect]:
+    """The effects of some filters, or of a part of one. ``resources`` are those that select the proxy."""
+    match part:
+        case tuple():
+            for member in part:
+                yield from effects_of(member, resources)
+        case Scoped():
+            for resource in part.resources:
+                yield from _alternatives(resource, part.rule, Matching.SCOPE)
+        case Authorization():
+            yield from _policy_effects(part.deny, Matching.DENY)
+            yield from _policy_effects(part.allow or (), Matching.ALLOW)
+        case ExternalAuthorization():
+            yield from _policy_effects(part.policies, Matching.DENY)
+        case TokenRules():
+            # The compiler merges all these resources into one filter.
+            yield from (Effect(resource) for resource in resources if resource.startswith("RequestAuthentication "))
+        case RateLimitService():
+            for descriptor in part.descriptors:
+                yield from _alternatives(part.resource, descriptor.only or ALL_TRAFFIC, Matching.LIMIT)
+        case _ if attrs.has(type(part)):
+            yield from _effects_by_name(part, resources)
+
+
+def _effects_by_name(part: Any, resources: Collection[str]) -> Iterator[Effect]:
+    values = attrs.astuple(part, recurse=False)
+    if resource := next((value for value in values if isinstance(value, str) and value in resources), ""):
+        yield from _alternatives(resource, getattr(part, "only", None) or ALL_TRAFFIC, Matching.LIMIT)
+    else:
+        yield from effects_of(values, resources)
+
+
+def _policy_effects(policies: Iterable[AuthorizationPolicy], matching: Matching) -> Iterator[Effect]:
+    for policy in policies:
+        name = POLICY_PATTERN.fullmatch(policy.name)
+        if name is None:
+            continue
+        resource = f"AuthorizationPolicy {name[1]}/{name[2]}"
+        if matching is Matching.ALLOW and not policy.rules:
+            yield Effect(resource, matching=matching)
+        for rule in policy.rules:
+            yield from _alternatives(resource, rule, matching)
+
+
+def _alternatives(resource: str, rule: AuthorizationRule, matching: Matching) -> list[Effect]:
+    if len(rule.operations) <= 1:
+        return [Effect(resource, rule, matching)]
+    return [Effect(resource, attrs.evolve(rule, operations=(operation,)), matching) for operation in rule.operations]

@@ -1,0 +1,211 @@
+"""The entrances of a proxy: each port of a sidecar, and each host and port of a gateway, with its filters. Pure.
+
+The compiler's own functions create the filter chains and routes. Clusters and the outbound side are left out, because
+they take most of its time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Final
+
+import attrs
+
+from meshd.analysis.protections.effects import ANY_LABEL, Effect, Matching, effects_of, sample_request
+from meshd.config.compiler import servers
+from meshd.config.compiler.gateway import BoundRules, GatewayListeners, compile_listeners, route_table
+from meshd.config.compiler.http import ConnectionSettings
+from meshd.config.compiler.inbound import PASSTHROUGH_PORT, ChainBuilder, served_ports
+from meshd.config.compiler.policies.authn import ports_with_mode
+from meshd.config.compiler.snapshot import compile_inbound_policies
+from meshd.config.compiler.view import ProxyView
+from meshd.config.kinds.fields import grouped
+from meshd.config.model.hosts import NameIndex, specificity
+from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.protocol.snapshot.listener import FilterChain
+from meshd.protocol.snapshot.matches import MatchKind
+from meshd.protocol.snapshot.route import Forward, VirtualHost
+
+HTTP: Final = "HTTP"
+PASSTHROUGH: Final = "TLS passthrough"
+
+
+@attrs.frozen(eq=False)
+class Entrance:
+    """One way through a proxy. The port 0 stands for all that a sidecar's services do not declare."""
+
+    port: int
+    protocol: str
+    filters: tuple[FilterSpec, ...]
+    effects: Mapping[str, Sequence[Effect]]
+    """By resource."""
+    is_tls: bool
+    identifies_callers: bool
+    host: str = ""
+    """The host or wildcard at a gateway; "" at a sidecar, which accepts any."""
+    virtual_host: VirtualHost | None = None
+    tcp_clusters: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        port = f"port {self.port}" if self.port else "undeclared ports"
+        place = port if self.host in {"", "*"} else f"{self.host} {port}"
+        return place if self.protocol == HTTP else f"{place} ({self.protocol})"
+
+    @property
+    def sample_host(self) -> str:
+        """A host that leads here."""
+        return (self.host or "*").replace("*", ANY_LABEL)
+
+    @property
+    def clusters(self) -> list[str]:
+        """The destinations at a gateway."""
+        routes = self.virtual_host.routes if self.virtual_host else ()
+        actions = (route.action for route in routes if isinstance(route.action, Forward))
+        return [*self.tcp_clusters, *(target.cluster for action in actions for target in action.clusters)]
+
+    def is_covered(self, effect: Effect, host: str, port: int = 0) -> bool:
+        """Whether an effect of this entrance applies to some requests for a host."""
+        if effect.is_unconditional:
+            return True
+        # The values of an AuthorizationPolicy have their own analyzer.
+        if effect.matching is not Matching.DENY and not effect.has_valid_request:
+            return False
+        if effect.needs_identity and not self.identifies_callers:
+            return False
+        port = port or self.port or _UNDECLARED_PORT
+        # Clients omit only the default ports.
+        authorities = (host,) if ":" in host or port in {80, 443} else (host, f"{host}:{port}")
+        return any(effect.matches_destination(sample_request(name, port, is_tls=self.is_tls)) for name in authorities)
+
+
+_UNDECLARED_PORT: Final = 65535
+
+
+@attrs.frozen(eq=False)
+class CompiledProxy:
+    """The receiving side of a proxy."""
+
+    entrances: Sequence[Entrance]
+    target_ports: Mapping[int, int]
+    """The ports of its Services, each with its own port."""
+    services: tuple[str, ...] = ()
+    other_ports: Entrance | None = None
+    """For a sidecar with declared ports that also captures all others."""
+    gateways: frozenset[str] = frozenset()
+    """The Gateways that it serves."""
+
+    @cached_property
+    def opaque(self) -> list[Entrance]:
+        """The entrances at which the proxy sees no requests."""
+        return [entrance for entrance in self.entrances if entrance.protocol != HTTP]
+
+    @cached_property
+    def effects(self) -> Mapping[str, Sequence[Effect]]:
+        """The effects at any entrance, by resource."""
+        distinct = {id(entrance.effects): entrance.effects for entrance in self.entrances}
+        return grouped(
+            (resource, effect) for listed in distinct.values() for resource in listed for effect in listed[resource]
+        )
+
+    @cached_property
+    def _by_host(self) -> NameIndex[Entrance]:
+        return NameIndex((entrance.host, entrance) for entrance in self.entrances if entrance.host)
+
+    def at_host(self, authority: str) -> list[Entrance]:
+        """The entrance that a host selects at each port of a gateway."""
+        candidates = self._by_host.covering(authority.partition(":")[0])
+        by_port = grouped(((entrance.port, entrance.is_tls), entrance) for entrance in candidates)
+        return [min(rivals, key=lambda entrance: specificity(entrance.host)) for rivals in by_port.values()]
+
+    def covered_at_gateway(self, effect: Effect) -> Iterator[tuple[Entrance, str]]:
+        """The entrances at which an effect applies, each with a host that shows this."""
+        candidates = [(entrance, host) for host in effect.hosts for entrance in self.at_host(host)]
+        matches = effect.operation.hosts
+        is_exact = matches and all(match.kind is MatchKind.EXACT or match.value.endswith(":") for match in matches)
+        if effect.is_unconditional or not is_exact:
+            candidates += [(entrance, entrance.sample_host) for entrance in self.entrances]
+        for entrance, host in candidates:
+            if effect in entrance.effects.get(effect.resource, ()) and entrance.is_covered(effect, host):
+                yield entrance, host
+
+
+class _EntranceBuilder:
+    """Reads the filters that many chains share only once."""
+
+    def __init__(self, resources: Collection[str]) -> None:
+        self._resources = resources
+        self._known: dict[int, tuple[object, Mapping[str, Sequence[Effect]]]] = {}
+
+    def build(self, chain: FilterChain, port: int, opaque_protocol: str) -> Entrance:
+        filters = chain.filters if chain.http is None else chain.http.filters
+        if id(filters) not in self._known:
+            found = effects_of(filters, self._resources)
+            self._known[id(filters)] = filters, grouped((effect.resource, effect) for effect in found)
+        _, effects = self._known[id(filters)]
+        return Entrance(
+            port,
+            opaque_protocol if chain.http is None else HTTP,
+            filters,
+            {**effects, chain.strict: [Effect(chain.strict)]} if chain.strict else effects,
+            is_tls=chain.tls is not None or bool(chain.match.server_names),
+            identifies_callers=chain.tls is not None and bool(chain.tls.validation),
+        )
+
+
+def compile_proxy(view: ProxyView, resources: Collection[str]) -> CompiledProxy:
+    """The entrances of a proxy that these resources select."""
+    builder = _EntranceBuilder(resources)
+    return _compile_gateway(view, builder) if view.is_gateway else _compile_sidecar(view, builder)
+
+
+def _compile_sidecar(view: ProxyView, builder: _EntranceBuilder) -> CompiledProxy:
+    scope = view.scope
+    policies, _ = compile_inbound_policies(view)
+    chains = ChainBuilder(policies, scope, ConnectionSettings.of(view.own_config))
+    ports = {served.port: served for served in served_ports(view, view.own_sidecar)}
+    if not scope.app_ports:
+        for number in ports_with_mode(policies.policies, scope.namespace, scope.labels):
+            ports.setdefault(number, PASSTHROUGH_PORT)
+    entrances = [
+        builder.build(chains.first_chain(served, number), number, served.protocol.value)
+        for number, served in ports.items()
+    ]
+    other_ports = None if scope.app_ports else builder.build(chains.first_chain(PASSTHROUGH_PORT, 0), 0, HTTP)
+    if other_ports is not None and not entrances:
+        entrances.append(other_ports)
+    services = tuple(dict.fromkeys(target.service.host for target in view.targets))
+    return CompiledProxy(entrances, _target_ports(view), services, other_ports)
+
+
+def _target_ports(view: ProxyView) -> dict[int, int]:
+    return {target.port.number: target.number for target in view.targets}
+
+
+def _compile_gateway(view: ProxyView, builder: _EntranceBuilder) -> CompiledProxy:
+    policies, _ = compile_inbound_policies(view)
+    rules = BoundRules(view)
+    placed = tuple(servers.servers_of(view.mesh.gateways, view.scope, view.targets))
+    compiled = compile_listeners(rules, placed, policies, GatewayListeners())
+    entrances: list[Entrance] = []
+    for listener in compiled.listeners:
+        tables = set()
+        for chain in listener.chains:
+            protocol = "TLS" if chain.tls else PASSTHROUGH if chain.match.server_names else "TCP"
+            common = builder.build(chain, listener.port, protocol)
+            if chain.tcp is not None:
+                clusters = tuple(name for name, _ in chain.tcp.clusters)
+                hosts = chain.match.server_names or ("*",)
+                entrances += [attrs.evolve(common, host=host, tcp_clusters=clusters) for host in hosts]
+            elif chain.http is not None and (name := chain.http.route_table) not in tables:
+                tables.add(name)
+                entrances += _http_entrances(common, route_table(rules, name, compiled.tables[name]).virtual_hosts)
+    return CompiledProxy(entrances, _target_ports(view), gateways=compiled.gateways)
+
+
+def _http_entrances(common: Entrance, virtual_hosts: Sequence[VirtualHost]) -> Iterator[Entrance]:
+    for virtual_host in virtual_hosts:
+        only_redirects = virtual_host.require_tls and not common.is_tls
+        if virtual_host.routes and not only_redirects:
+            for domain in virtual_host.domains:
+                yield attrs.evolve(common, host=domain, virtual_host=virtual_host)

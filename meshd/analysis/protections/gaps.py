@@ -1,0 +1,243 @@
+"""Reports a protection that selects proxies, but is in force nowhere or misses a way to what it protects. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, product
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.meshd.authz import SERVICE_PORT
+from meshd.analysis.analyzers.meshd.protections import COVERS_NO_TRAFFIC, NEEDS_HTTP, UNPROTECTED_WAY
+from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy, has_targets
+from meshd.analysis.protections.effects import ANY_LABEL, Effect
+from meshd.analysis.protections.entrances import PASSTHROUGH, Entrance
+from meshd.analysis.protections.selectors import MAX_COMPARED_NAMES
+from meshd.config.compiler.policies.authz import NEVER_MATCHING_RULE
+from meshd.config.extensions.registry import ACCESS_KINDS
+from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication
+from meshd.config.model.resource import selector_labels
+from meshd.proxy.upstream.inbound import CALLED_HOST
+from meshd.text import first_names, similar_names
+
+_SPEC: Final = ("spec",)
+_MIN_HOST_SIMILARITY: Final = 0.9
+"""It is higher than for labels, because the hosts of a gateway often share their domain."""
+_ACCESS_KINDS: Final = frozenset({"AuthorizationPolicy", "RequestAuthentication", *(name for _, name in ACCESS_KINDS)})
+"""A limit or a header often differs by version, host name or gateway on purpose."""
+
+
+def restricts_traffic(policy: Policy) -> bool:
+    """Whether its author expects it to act on some traffic."""
+    spec = policy.resource
+    if isinstance(spec, PeerAuthentication):
+        return any(mtls and mtls.mode is MutualTLSMode.STRICT for mtls in (spec.mtls, *spec.portLevelMtls.values()))
+    is_audit = isinstance(spec, AuthorizationPolicy) and spec.action is Action.AUDIT
+    return not (is_audit or policy.dry_run or policy.stands_in)
+
+
+@attrs.frozen(eq=False)
+class GapCheck:
+    """The check of one policy at the proxies that it selects."""
+
+    _coverage: Coverage
+    _policy: Policy
+    _proxies: Sequence[KnownProxy]
+
+    def problem(self) -> Problem | None:
+        """The most important problem."""
+        resource = str(self._policy)
+        for proxy in self._proxies:
+            if next(self._coverage.covered(resource, proxy), None) and not self._only_sends(proxy):
+                return next(self._partial_problems(), None)
+        return next(self._causes(), None)
+
+    def _only_sends(self, proxy: KnownProxy) -> bool:
+        """Whether it is a sidecar that receives nothing, such as that of a client."""
+        scope = proxy.scope
+        has_no_port = not proxy.is_gateway and not scope.app_ports and scope.app_host != CALLED_HOST
+        return proxy.evidence is Evidence.RUNNING and has_no_port and not self._coverage.compile(proxy).services
+
+    def _effects(self, proxy: KnownProxy) -> Sequence[Effect]:
+        return self._coverage.compile(proxy).effects.get(str(self._policy), ())
+
+    @property
+    def _is_for_namespace(self) -> bool:
+        return not selector_labels(self._policy.resource) and not has_targets(self._policy)
+
+    def _causes(self) -> Iterator[Problem]:
+        """Why it is in force nowhere, the most likely cause first."""
+        coverage = self._coverage
+        receiving = [proxy for proxy in self._proxies if not self._only_sends(proxy)]
+        if not receiving and not self._is_for_namespace:
+            yield _nowhere(f"{self._proxies[0]} only sends requests; select the workload that receives them")
+        # A gateway without routes leaves nothing open.
+        serving = [proxy for proxy in receiving if coverage.compile(proxy).entrances]
+        if isinstance(self._policy.resource, PeerAuthentication):
+            yield from () if self._is_for_namespace else map(self._mtls_cause, serving)
+            return
+        if self._is_for_namespace and not any(map(self._effects, serving)) and not coverage.config.proxies:
+            return  # Files need not describe all workloads of a namespace.
+        for proxy in serving:
+            yield from self._value_problems(proxy)
+        for proxy in serving:
+            yield from (_nowhere(self._scope_cause(proxy, effect)) for effect in self._effects(proxy))
+        for proxy in serving:
+            compiled = coverage.compile(proxy)
+            if len(compiled.opaque) == len(compiled.entrances):
+                yield _needs_http(proxy, compiled.opaque[0])
+        if serving and not self._is_for_namespace:
+            yield _nowhere("it has no rules; add one")
+
+    def _mtls_cause(self, proxy: KnownProxy) -> Problem:
+        if proxy.is_gateway:
+            return _nowhere("a gateway ignores it; set tls.mode to MUTUAL or ISTIO_MUTUAL in its Gateway")
+        ports = first_names(map(str, self._coverage.compile(proxy).entrances))
+        return _nowhere(f"it does not set the mode of {ports} of {proxy}; `meshd describe` shows what does")
+
+    def _scope_cause(self, proxy: KnownProxy, effect: Effect) -> str:
+        compiled = self._coverage.compile(proxy)
+        entrances = compiled.entrances
+        if effect.rule == NEVER_MATCHING_RULE:
+            return f"no request can match it, because {proxy} verifies no tokens; add a RequestAuthentication"
+        if effect.needs_identity and not any(entrance.identifies_callers for entrance in entrances):
+            return f"the clients of {proxy} have no identity without mutual TLS; select them by their address"
+        if not effect.has_valid_request:
+            return "no request has its path or method; write a path as /login, without a query, and a method as POST"
+        named = [*effect.hosts, *(f"port {port}" for port in effect.ports)]
+        scope = f"its scope ({first_names(named).replace(ANY_LABEL, '*')})" if named else "its scope"
+        served = first_names(dict.fromkeys(map(str, entrances[:MAX_COMPARED_NAMES])))
+        if effect.hosts and compiled.services:
+            served = f"{compiled.services[0]} at {served}"
+        return f"{scope} matches no request of {proxy}, which serves {served}; correct the scope"
+
+    def _partial_problems(self) -> Iterator[Problem]:
+        if isinstance(self._policy.resource, PeerAuthentication):
+            return
+        for proxy in self._proxies:
+            if proxy.is_gateway:
+                yield from self._value_problems(proxy)
+                yield from self._gateway_gaps(proxy)
+            elif not self._is_for_namespace and proxy is self._proxies[-1]:
+                yield from self._value_problems(proxy)
+                yield from self._routed_ports(proxy)
+                yield from self._other_versions(proxy)
+
+    def _value_problems(self, proxy: KnownProxy) -> Iterator[Problem]:
+        """The hosts and ports of its scope that were meant for an entrance at which it is not in force."""
+        effects = [effect for effect in self._effects(proxy) if not effect.is_unconditional]
+        if not any(effect.hosts or effect.ports for effect in effects):
+            return
+        compiled = self._coverage.compile(proxy)
+        covered = set(self._coverage.covered(str(self._policy), proxy))
+        covered_ports = {entrance.port for entrance in covered}
+        for effect in effects:
+            for port in sorted(set(effect.ports) - covered_ports):
+                target = compiled.target_ports.get(port, port)
+                if target not in covered_ports and target not in effect.ports:
+                    message = f"{port} is the port of a Service, but policies apply to the port of the workload"
+                    yield SERVICE_PORT.problem(
+                        _SPEC, f"{message}, so this never matches; use {target} (its targetPort)"
+                    )
+            for entrance in compiled.opaque:
+                is_named = entrance.host not in {"", "*"} if effect.hosts else entrance.port in effect.ports
+                if is_named and entrance not in covered and entrance.is_covered(effect, entrance.sample_host):
+                    yield _needs_http(proxy, entrance)
+            yield from self._misspelt_hosts(proxy, effect, covered) if proxy.is_gateway else ()
+
+    def _misspelt_hosts(self, proxy: KnownProxy, effect: Effect, covered: set[Entrance]) -> Iterator[Problem]:
+        """A host that no gateway serves is no mistake by itself: its route may follow."""
+        entrances = self._coverage.compile(proxy).entrances
+        gateways = [self._coverage.compile(other) for other in self._proxies if other.is_gateway]
+        for host in effect.hosts if len(entrances) <= MAX_COMPARED_NAMES else ():
+            if ANY_LABEL in host or any(found.host != "*" for gateway in gateways for found in gateway.at_host(host)):
+                continue
+            open_hosts = {entrance.host for entrance in entrances} - {entrance.host for entrance in covered}
+            for similar in similar_names(host, sorted(open_hosts), cutoff=_MIN_HOST_SIMILARITY):
+                message = f"its scope names {host}, which {proxy} does not serve; did you mean {similar}?"
+                yield COVERS_NO_TRAFFIC.problem(_SPEC, message)
+
+    def _gateway_gaps(self, proxy: KnownProxy) -> Iterator[Problem]:
+        compiled = self._coverage.compile(proxy)
+        if self._policy.kind not in _ACCESS_KINDS or any(effect.ports for effect in self._effects(proxy)):
+            return
+        covered = dict.fromkeys(self._coverage.covered(str(self._policy), proxy))
+        hosts = {entrance.host for entrance in covered} - {"*"}
+        clusters = {cluster for entrance in covered for cluster in entrance.clusters} if compiled.opaque else set()
+        for entrance in compiled.opaque:
+            if not entrance.effects and (entrance.host in hosts or not clusters.isdisjoint(entrance.clusters)):
+                yield _needs_http(proxy, entrance)
+        if any(effect.hosts and not effect.is_unconditional for effect in self._effects(proxy)):
+            for entrance in covered:
+                yield from self._other_names(proxy, entrance)
+        for other in self._coverage.gateways:
+            if other not in self._proxies and other.evidence is not Evidence.ASSUMED:
+                yield from self._other_gateway(proxy, other, covered)
+
+    def _other_names(self, proxy: KnownProxy, entrance: Entrance) -> Iterator[Problem]:
+        virtual_host = entrance.virtual_host
+        if virtual_host is None or any(route.match.authority for route in virtual_host.routes):
+            return
+        if any(effect.operation.not_hosts for effect in self._effects(proxy)):
+            return
+        for domain in virtual_host.domains:
+            if not self._has_same_kind(entrance, domain.replace("*", ANY_LABEL)):
+                name = "any other host" if domain == "*" else domain
+                yield _open_way(f"{proxy} has the same routes for {name}; add it to the scope, or remove it there")
+
+    def _other_gateway(self, proxy: KnownProxy, other: KnownProxy, covered: Iterable[Entrance]) -> Iterator[Problem]:
+        compiled = self._coverage.compile(other)
+        if compiled.gateways.isdisjoint(self._coverage.compile(proxy).gateways):
+            return
+        for entrance in covered:
+            for twin in compiled.at_host(entrance.sample_host):
+                is_same = (twin.port, twin.clusters) == (entrance.port, entrance.clusters)
+                if is_same and not self._has_same_kind(twin, entrance.sample_host):
+                    yield _open_way(f"{other} in {other.scope.namespace} also serves {twin}; select it too")
+
+    def _has_same_kind(self, entrance: Entrance, host: str) -> bool:
+        """Whether this resource or another one of its kind is in force for a host."""
+        others = (resource for resource in entrance.effects if resource.startswith(f"{self._policy.kind} "))
+        resources = chain([str(self._policy)], others)
+        effects = (effect for resource in resources for effect in entrance.effects.get(resource, ()))
+        return any(entrance.is_covered(effect, host) for effect in effects)
+
+    def _routed_ports(self, proxy: KnownProxy) -> Iterator[Problem]:
+        """A port without HTTP is usually a database's, but not if a route sends requests to it."""
+        compiled = self._coverage.compile(proxy)
+        for entrance in compiled.opaque:
+            is_meant = any(effect.rule.includes_port(entrance.port) for effect in self._effects(proxy))
+            if is_meant and str(self._policy) not in entrance.effects:
+                ports = [port for port, target in compiled.target_ports.items() if target == entrance.port]
+                if not self._coverage.http_destinations.isdisjoint(product(compiled.services, ports)):
+                    yield _needs_http(proxy, entrance)
+
+    def _other_versions(self, proxy: KnownProxy) -> Iterator[Problem]:
+        coverage, kind = self._coverage, self._policy.kind
+        for host in coverage.compile(proxy).services if kind in _ACCESS_KINDS else ():
+            service = coverage.mesh.service(host, proxy.scope.namespace)
+            for other in coverage.sidecars_of(service) if service else ():
+                if not any(policy.kind == kind for policy in coverage.selecting(other)):
+                    yield _open_way(f"{other} also serves {host}, and has no {kind}; select it too")
+
+
+def _nowhere(cause: str) -> Problem:
+    return COVERS_NO_TRAFFIC.problem(_SPEC, f"this policy is in force nowhere: {cause}")
+
+
+def _open_way(way: str) -> Problem:
+    return UNPROTECTED_WAY.problem(_SPEC, f"requests can bypass this policy: {way}")
+
+
+def _needs_http(proxy: KnownProxy, entrance: Entrance) -> Problem:
+    if proxy.is_gateway:
+        hint = "terminate TLS there" if entrance.protocol == PASSTHROUGH else "use a server for HTTP or HTTPS"
+    else:
+        hint = "name the port http-... if it uses plain HTTP"
+    return NEEDS_HTTP.problem(
+        _SPEC,
+        f"this policy checks only HTTP requests, so {entrance} of {proxy} stays open; {hint}, or restrict its callers "
+        "with an AuthorizationPolicy",
+    )

@@ -1,0 +1,155 @@
+"""Reports a protection that selects no proxy, with the likely cause. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cached_property
+from typing import Final
+
+import attrs
+
+from meshd.analysis.analyzers.meshd.protections import PROTECTS_NO_WORKLOAD
+from meshd.analysis.explain.config import no_sidecar_reason
+from meshd.analysis.protections.coverage import (
+    Coverage,
+    Evidence,
+    KnownProxy,
+    Label,
+    Policy,
+    has_targets,
+    is_default_gateway,
+)
+from meshd.config.kinds.fields import PolicyTargetReference, grouped
+from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.registry import GATEWAY_API
+from meshd.config.model.discovery.kubernetes import labels_text
+from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.replacement import replaced_labels, selects_labels
+from meshd.config.model.resource import selector_labels, target_refs
+from meshd.config.model.unsupported.search import POLICIES
+from meshd.text import similar_names
+
+MIN_SIMILARITY: Final = 0.8
+"""The ratio of ``difflib`` from which a name counts as misspelt."""
+MAX_COMPARED_NAMES: Final = 200
+"""Among more names, none is suggested, because the comparison is slow."""
+
+
+@attrs.frozen(eq=False)
+class SelectorCheck:
+    """The check for one configuration."""
+
+    _coverage: Coverage
+
+    def problem(self, policy: Policy) -> Problem | None:
+        """The problem of a policy that selects no known proxy; None if it may select an unknown one."""
+        if has_targets(policy):
+            causes = [self._target_cause(policy, target) for target in target_refs(policy.resource)]
+            message = f"this policy protects no workload: {causes[0]}"
+            return PROTECTS_NO_WORKLOAD.problem(("spec",), message) if all(causes) else None
+        labels = selector_labels(policy.resource)
+        is_mesh_wide = policy.namespace == self._coverage.mesh.root_namespace
+        if is_mesh_wide and not labels:
+            return None
+        cause = self._cause(policy, labels, None if is_mesh_wide else policy.namespace)
+        if not cause:
+            return None
+        path = ("spec", "selector") if labels else ("metadata", "namespace")
+        return PROTECTS_NO_WORKLOAD.problem(path, f"this policy protects no workload: {cause}")
+
+    def _target_cause(self, policy: Policy, target: PolicyTargetReference) -> str:
+        if target.kind == "GatewayClass":
+            return ""
+        name, mesh = f"{target.kind} {target.name}", self._coverage.mesh
+        namespaces = self._target_namespaces.get(name, [])
+        if policy.namespace not in namespaces:
+            if namespaces:
+                return f"its target {name} is in another namespace; set metadata.namespace to {min(namespaces)}"
+            api = " of the Gateway API" if target.kind == "Gateway" else ""
+            cause = f"namespace {policy.namespace} has no {name}{api}; correct the target, or use a selector"
+            return cause if self._coverage.config.proxies else ""
+        # For a kind that decides about access, the proxies of an existing target refuse its traffic instead.
+        if any(kind == policy.kind for _, kind in POLICIES) or mesh.waypoints is not None:
+            return ""
+        if target.kind != "Gateway":
+            return f"only a waypoint applies it to {name}; use a selector"
+        flags = f"--namespace {policy.namespace} --label {GATEWAY_NAME}={target.name}"
+        return f"{name} has no proxy of its own; start one with {flags}, or use a selector"
+
+    @cached_property
+    def _target_namespaces(self) -> Mapping[str, list[str]]:
+        return grouped(
+            (f"{document.kind} {document.name}", document.namespace)
+            for document in self._coverage.config.documents
+            if document.key.group == GATEWAY_API or document.kind in {"Service", "ServiceEntry"}
+        )
+
+    def _cause(self, policy: Policy, labels: Mapping[str, str], namespace: str | None) -> str:
+        config = self._coverage.config
+        for workload in config.pods.select(labels, namespace):
+            if reason := no_sidecar_reason(config, workload):
+                return f"{workload.name} has no sidecar, because {reason}; add it to the mesh"
+        visible = self._proxies if namespace is None else self._by_namespace.get(namespace, [])
+        is_awaited = any(_may_have(proxy, labels) for proxy in visible)
+        candidates = self._by_label.get(next(iter(labels.items())), []) if labels else []
+        for proxy in candidates:
+            if not selects_labels(labels.items(), dict(proxy.scope.labels)) or (is_awaited and not proxy.is_gateway):
+                continue
+            if proxy.evidence is not Evidence.ASSUMED or is_default_gateway(proxy):
+                return (
+                    f"it applies only in namespace {policy.namespace}, but {proxy} with {labels_text(labels)} is in "
+                    f"{proxy.scope.namespace}; set metadata.namespace to {proxy.scope.namespace}"
+                )
+            if proxy.is_gateway:
+                return ""  # A Gateway does not say in which namespace its proxies run.
+        running = [proxy for proxy in visible if proxy.evidence is Evidence.RUNNING]
+        if not self._knows_workloads or (is_awaited and not _has_misspelt_name(labels, running)):
+            return ""
+        subject = f"no workload with {labels_text(labels)}" if labels else "no workload"
+        place = "any namespace" if namespace is None else f"namespace {namespace}"
+        return f"{subject} is known in {place}; {_hint(labels, visible)}"
+
+    @cached_property
+    def _proxies(self) -> list[KnownProxy]:
+        coverage = self._coverage
+        return [*coverage.gateways, *(proxy for name in coverage.namespaces for proxy in coverage.sidecars(name))]
+
+    @cached_property
+    def _by_namespace(self) -> Mapping[str, list[KnownProxy]]:
+        return grouped((proxy.scope.namespace, proxy) for proxy in self._proxies)
+
+    @cached_property
+    def _by_label(self) -> Mapping[Label, list[KnownProxy]]:
+        return grouped(
+            (label, proxy)
+            for proxy in self._proxies
+            for label in {*proxy.scope.labels, *replaced_labels(dict(proxy.scope.labels)).items()}
+        )
+
+    @cached_property
+    def _knows_workloads(self) -> bool:
+        """Files for plain machines describe none."""
+        config = self._coverage.config
+        return bool(config.proxies) or any(workload.document for workload in config.pods.everything)
+
+
+def _may_have(proxy: KnownProxy, labels: Mapping[str, str]) -> bool:
+    """Whether the future workloads of a Service or a Gateway may have these labels."""
+    if proxy.evidence is not Evidence.ASSUMED:
+        return False
+    shared = [labels[name] == value for name, value in proxy.scope.labels if name in labels]
+    return all(shared) and (bool(shared) or not proxy.is_gateway)
+
+
+def _has_misspelt_name(labels: Mapping[str, str], proxies: list[KnownProxy]) -> bool:
+    """Whether a proxy has the value of the only label, but under another name."""
+    return len(labels) == 1 and any(value in labels.values() for proxy in proxies for _, value in proxy.scope.labels)
+
+
+def _hint(labels: Mapping[str, str], proxies: list[KnownProxy]) -> str:
+    if len(proxies) <= MAX_COMPARED_NAMES:
+        known = {f"{name}={value}" for proxy in proxies for name, value in proxy.scope.labels}
+        for label in sorted({f"{name}={value}" for name, value in labels.items()} - known):
+            for similar in similar_names(label, sorted(known), cutoff=MIN_SIMILARITY):
+                return f"did you mean {similar}?"
+    return "correct the policy, or move it to the namespace of its workloads"

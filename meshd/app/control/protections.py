@@ -1,0 +1,86 @@
+"""Finds the protections that are not in force at the proxies of a control plane, in a separate thread."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+import attrs
+import trio
+
+from meshd.analysis.analyzers.meshd.protections import without_explained
+from meshd.analysis.protections.changes import (
+    ProtectionReport,
+    admission_findings,
+    change_findings,
+    next_coverage,
+    next_report,
+    without_restarting,
+)
+from meshd.app.control.changes import BackgroundAnalysis
+from meshd.app.control.components import Components
+from meshd.app.control.envoy import MAX_ADMISSION_DOCUMENTS
+from meshd.config.compiler.policies.selection import protections_of
+from meshd.config.model.findings import Finding
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.document import Document
+from meshd.net.abc import Work
+from meshd.net.owners import Contained, Owner
+
+
+@attrs.define(eq=False)
+class ProtectionFindings:
+    """The findings for the published resources. Nothing is analyzed until ``update`` is called."""
+
+    _components: Components
+    _background: BackgroundAnalysis
+    _work: Work
+    findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    _report: ProtectionReport | None = attrs.field(default=None, init=False)
+    _documents: Sequence[Document] | None = attrs.field(default=None, init=False)
+    _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
+
+    async def update(self) -> None:
+        """Analyze again if the resources or the proxies have changed."""
+        async with self._lock:
+            documents, mesh = self._background.merged.documents, self._components.publisher.mesh
+            if mesh is None or not protections_of(mesh):
+                self.findings, self._report, self._documents = (), None, None
+                return
+            report, proxies = self._report, _running_proxies(self._components)
+            if report is None or documents is not self._documents or proxies != report.config.proxies:
+                with Contained(Owner.JOB, "analysis"):
+                    self._report = await self._work(partial(next_report, report, tuple(documents), mesh, proxies))
+                    self._documents = documents
+            if self._report is not None:
+                self.findings = without_restarting(self._report.findings, mesh, self._components.nodes.recently_gone())
+
+    async def of_change(
+        self, before: tuple[Document, ...], after: tuple[Document, ...], known: tuple[Finding, ...]
+    ) -> tuple[Finding, ...]:
+        """The further warnings for a change that ``BackgroundAnalysis.check_plan`` has just checked."""
+        meshes = self._background.take_planned_meshes(after)
+        if meshes is None or not protections_of(meshes.after):
+            return ()
+        proxies = _running_proxies(self._components)
+
+        def analyze() -> tuple[Finding, ...]:
+            return change_findings(next_coverage(self._report, after, meshes.after, proxies), before, meshes.before)
+
+        findings: tuple[Finding, ...] = ()
+        # The change is already written, so it must not seem to have failed.
+        with Contained(Owner.JOB, "analysis"):
+            findings = without_explained(await self._work(analyze), known)
+        return without_restarting(findings, meshes.after, self._components.nodes.recently_gone())
+
+
+def admission_warnings(components: Components, document: Document, cluster: tuple[Document, ...]) -> list[Finding]:
+    """The warnings for a protection at `kubectl apply`. It runs in a thread."""
+    mesh = components.publisher.mesh
+    if mesh is None or len(cluster) > MAX_ADMISSION_DOCUMENTS:
+        return []
+    return admission_findings(document, cluster, mesh, _running_proxies(components))
+
+
+def _running_proxies(components: Components) -> tuple[ProxyAttributes, ...]:
+    return tuple(node.scope for node in components.nodes.local_and_remote)

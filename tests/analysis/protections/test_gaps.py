@@ -1,0 +1,165 @@
+"""The other ways to a protected host or workload, and the ordinary cases that get no warning."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from meshd.analysis.describe.subject import describe
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.protections.changes import admission_findings, change_findings, next_coverage, next_report
+from meshd.analysis.protections.coverage import Coverage
+from meshd.analysis.protections.findings import running_findings, standalone_findings
+from meshd.cli.check.machine import LocalProxy, SelectingPolicies, local_findings
+from meshd.config.model.mesh import Mesh
+from meshd.control.registry.proxies import RECENTLY_GONE
+from meshd.protocol.messages.operator import FindingRow
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import (
+    app_policy,
+    app_service,
+    deployment,
+    gateway,
+    http_gateway,
+    ingress_policy,
+    resource,
+    route_to,
+)
+from tests.support.builders.scopes import USERS, to
+from tests.support.mesh.proxies import GATEWAY, SIDECAR
+
+WEB = app_service("web", "{name: http, port: 80}, {name: tcp-db, port: 5432}")
+DATABASE = app_service("db", "{name: tcp, port: 5432}")
+SHOP = http_gateway("a") + route_to("shop", "shop.example.com", "web", gateway="a", port=80)
+BLOG = route_to("blog", "blog.example.com", "web", gateway="a", port=80)
+VERSIONS = deployment("v1", "app: web, version: v1") + deployment("v2", "app: web, version: v2")
+TARGET = "targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: a}]"
+TO_DATABASE = "route: [{destination: {host: db}}]"
+
+
+def passthrough(host):
+    server = f"{{port: {{number: 443, name: tls, protocol: TLS}}, hosts: [{host}], tls: {{mode: PASSTHROUGH}}}}"
+    routes = f"{{hosts: [{host}], gateways: [gw], tls: [{{match: [{{sniHosts: [{host}]}}], {TO_DATABASE}}}]}}"
+    return gateway(server) + resource("VirtualService", "tls", routes)
+
+
+def at_gateway(hosts=""):
+    return ingress_policy("Password", "a", USERS, *([to(f"hosts: [{hosts}]")] if hosts else []))
+
+
+def selecting(labels, namespace="default"):
+    return resource("Password", "a", f"{{selector: {{matchLabels: {{{labels}}}}}, {USERS}}}", namespace=namespace)
+
+
+def coverage(text, proxies=(GATEWAY,), earlier=None):
+    config = MeshConfiguration.of(documents(text), complete=True)
+    config.proxies = proxies
+    return Coverage(config, earlier)
+
+
+def codes(*arguments):
+    return " ".join(finding.code for finding in running_findings(coverage(*arguments)))
+
+
+CASES = {
+    "database port": (app_policy("Password", "web", USERS), ""),
+    "named database port": (app_policy("Password", "web", USERS, to("ports: ['80', '5432']")), "MD0261"),
+    "requests for a TCP port": (route_to("b", "web", "web", port=5432) + selecting("app: web"), "MD0261"),
+    "missing target": (SHOP + resource("Password", "a", f"{{{TARGET}, {USERS}}}"), "MD0068"),
+    "namespace": (resource("Password", "a", f"{{{USERS}}}"), ""),
+    "only TCP": (app_policy("Password", "db", USERS), "MD0261"),
+    "other site": (SHOP + BLOG + at_gateway("shop.example.com"), ""),
+    "future host": (SHOP + BLOG + at_gateway("shop.example.com, wiki.example.com"), ""),
+    "second host misspelt": (SHOP + BLOG + at_gateway("shop.example.com, blog.exmaple.com"), "MD0260"),
+    "wildcard scope": (SHOP + at_gateway("'*.example.com'"), ""),
+    "wildcard route": (http_gateway("a") + route_to("b", "*", "web", gateway="a") + at_gateway("a.test"), "MD0262"),
+    "other host passes through": (SHOP + passthrough("db.test") + at_gateway(), ""),
+    "same host passes through": (SHOP + passthrough("shop.example.com") + at_gateway(), "MD0261"),
+    "named host passes through": (SHOP + passthrough("db.test") + at_gateway("db.test"), "MD0261"),
+    "all versions": (VERSIONS + selecting("app: web"), ""),
+    "one version": (VERSIONS + selecting("app: web, version: v1"), "MD0262"),
+    "no tokens": (app_policy("Password", "web", USERS, "from: [{source: {requestPrincipals: ['*']}}]"), "MD0260"),
+    "no identity": (SHOP + ingress_policy("Password", "a", USERS, "from: [{source: {namespaces: [a]}}]"), "MD0260"),
+    "no path": (
+        app_policy("RateLimit", "web", f"limits: [{{requests: 1, per: hour, {to('paths: [login]')}}}]"),
+        "MD0260",
+    ),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_findings(case):
+    text, expected = CASES[case]
+    assert codes(WEB + DATABASE + text) == expected
+
+
+def test_a_second_gateway_for_the_same_host():
+    public = attrs.evolve(GATEWAY, labels=(*GATEWAY.labels, ("tier", "public")))
+    text = WEB + SHOP + selecting("tier: public", "istio-system")
+    assert (codes(text, (public,)), codes(text, (public, GATEWAY))) == ("", "MD0262")
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "policy"),
+    [
+        (DATABASE.replace("tcp", "http"), DATABASE, selecting("app: db")),
+        (SHOP + BLOG, SHOP, at_gateway("blog.example.com")),
+    ],
+    ids=["port", "route"],
+)
+def test_earlier_results_do_not_hide_a_change(before, after, policy):
+    earlier = coverage(before + policy)
+    assert not running_findings(earlier)
+    assert codes(after + policy, (GATEWAY,), earlier.compiled)
+
+
+def test_describe_shows_the_ports():
+    (line,) = describe(coverage(WEB + selecting("app: web")).config, "web", "default").policies
+    assert (line.in_force, line.missed) == (("port 80",), ("port 5432 (TCP)",))
+
+
+def test_admission_names_the_namespace():
+    cluster, (policy,) = documents(WEB + SHOP), documents(selecting("istio: ingressgateway"))
+    (finding,) = admission_findings(policy, cluster, Mesh.of(cluster), (GATEWAY,))
+    assert finding.message.endswith("set metadata.namespace to istio-system")
+
+
+@pytest.mark.parametrize(("app", "expected"), [("web", []), ("db", []), ("wbe", ["MD0068"]), ("shop", ["MD0068"])])
+def test_a_standalone_proxy_leaves_other_workloads_alone(app, expected):
+    files = documents(DATABASE + app_service("shop", "{port: 9080}") + selecting(f"app: {app}"))
+    findings, _ = standalone_findings(files, Mesh.of(files), SIDECAR, has_identity=False)
+    assert [finding.code for finding in findings] == expected
+
+
+@pytest.mark.slow
+async def test_a_control_plane_waits_only_for_a_workload_that_was_there(mesh):
+    async def reported():
+        findings = await mesh.control.program.pipeline.current_findings()
+        return sorted(finding.resource for finding in findings if finding.code == "MD0068")
+
+    await mesh.service("other")
+    web = await mesh.service("web")
+    await mesh.apply(app_policy("Password", "web", USERS) + app_policy("Password", "wbe", USERS))
+    await web.sidecar.stop()
+    assert await reported() == ["Password default/wbe"]
+    await mesh.sleep(RECENTLY_GONE + 1)
+    assert await reported() == ["Password default/wbe", "Password default/web"]
+
+
+@pytest.mark.parametrize(("app", "expected"), [("web", []), ("db", ["MD0261"])])
+def test_a_change_gets_only_its_own_warnings(app, expected):
+    before = coverage(WEB + DATABASE + app_policy("Password", "missing", USERS)).config
+    report = next_report(None, before.documents, before.mesh, before.proxies)
+    after = (*before.documents, *documents(selecting(f"app: {app}")))
+    change = (report, after, Mesh.of(after), before.proxies)
+    warnings = change_findings(next_coverage(*change), before.documents, before.mesh)
+    assert [finding.code for finding in warnings] == expected
+    assert set(next_report(*change).findings) == {*report.findings, *warnings}
+
+
+@pytest.mark.parametrize(("path", "count"), [("/mesh", 0), ("/other", 1)])
+def test_check_knows_which_standalone_proxies_share_files(path, count):
+    row = FindingRow("MD0068", "Warning", "", "Password default/a")
+    unselected = LocalProxy("a", "a", findings=(row,), policies=SelectingPolicies(("/mesh",)))
+    selected = LocalProxy("b", "b", findings=(), policies=SelectingPolicies((path,), (row.origin,)))
+    assert len(local_findings([unselected, selected])) == count
