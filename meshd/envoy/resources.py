@@ -14,6 +14,7 @@ from meshd.envoy.context import TranslationContext
 from meshd.envoy.differences import Difference
 from meshd.envoy.endpoints import encode_load_assignment, load_assignment
 from meshd.envoy.filters.counters import counter_cluster, counter_listener, counter_routes, counters_of
+from meshd.envoy.filters.ext_authz import authorizer_clusters
 from meshd.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
 from meshd.envoy.grpc import extra_clusters
 from meshd.envoy.http import identity_header_options
@@ -28,6 +29,7 @@ from meshd.envoy.values import Json, typed
 from meshd.envoy.withdrawals import with_refusals
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer, RemoteNetwork
+from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
@@ -128,6 +130,9 @@ class Translator:
         """
         self._current = {}
         snapshot = attrs.evolve(snapshot, listeners=addressed_listeners(snapshot))
+        if authorizers := authorizer_clusters(_all_filters(snapshot), context.clusters):
+            context = attrs.evolve(context, clusters={**context.clusters, **authorizers})
+            snapshot = attrs.evolve(snapshot, clusters=tuple(context.clusters.values()))
         clusters: dict[str, bytes] = {}
         others: dict[Key, Resource] = {}
         dns_caches: dict[str, Json] = {}
@@ -244,11 +249,22 @@ def all_clusters(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup | 
         yield from (
             (result, None) for each in snapshot.clusters if (result := dynamic_forward_proxy_cluster(each)) is not None
         )
-    filters = [one for each in chains for one in (*each.filters, *(each.http.filters if each.http is not None else ()))]
-    hosts = (host for table in snapshot.route_tables for host in table.virtual_hosts)
-    filters += (each for host in hosts for route in host.routes for each in route.filters)
     logs = snapshot.telemetry.access_logs
-    yield from extra_clusters(filters, clusters, groups, () if logs is None else (*logs.client, *logs.server))
+    yield from extra_clusters(
+        _all_filters(snapshot), clusters, groups, () if logs is None else (*logs.client, *logs.server)
+    )
+
+
+def _all_filters(snapshot: Snapshot) -> list[FilterSpec]:
+    filters: list[FilterSpec] = []
+    for chain in (chain for spec in snapshot.listeners for chain in spec.every_chain):
+        filters += chain.filters
+        if chain.http is not None:
+            filters += chain.http.filters
+    for host in (host for table in snapshot.route_tables for host in table.virtual_hosts):
+        for route in host.routes:
+            filters += route.filters
+    return filters
 
 
 def _own_ports(snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]]) -> Iterator[tuple[Cluster, EndpointGroup]]:

@@ -122,7 +122,7 @@ def check_cluster(cluster: Cluster, report: ReportDifference) -> None:
 
 def check_server_names(tables: Iterable[RouteTable], clusters: Mapping[str, Cluster], report: ReportDifference) -> None:
     """Report routes that send another host to a TLS server. meshd accepts a certificate for either name."""
-    verified = {name: cluster.service for name, cluster in clusters.items() if _verifies_request_host(cluster)}
+    verified = {name: cluster.service for name, cluster in clusters.items() if verifies_request_host(cluster)}
     if not verified:
         return
     routes = ((host, route) for table in tables for host in table.virtual_hosts for route in host.routes)
@@ -139,7 +139,8 @@ def check_server_names(tables: Iterable[RouteTable], clusters: Mapping[str, Clus
                 report(Difference(problem, hint, route.origin.resource))
 
 
-def _verifies_request_host(cluster: Cluster) -> bool:
+def verifies_request_host(cluster: Cluster) -> bool:
+    """Whether Envoy accepts only a certificate for the host of the request."""
     if cluster.tls is None or not cluster.named_by_calls or cluster.service.startswith("*"):
         return False
     return not (cluster.tls.subject_alt_names or cluster.tls.insecure_skip_verify)

@@ -9,6 +9,7 @@ keep their old listener. So a route that only named a filter of the listener cou
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import attrs
@@ -17,7 +18,7 @@ from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, rbac_filter
 from meshd.envoy.filters.rbac_matchers import PERMISSIONS
 from meshd.envoy.formats import remove_underscored, request_mutations, value_format
 from meshd.envoy.grpc import grpc_service
-from meshd.envoy.unsupported import check_authorizer, foreign_setting_error
+from meshd.envoy.unsupported import check_authorizer, foreign_setting_error, verifies_request_host
 from meshd.envoy.values import (
     HEADER_MUTATION,
     Json,
@@ -29,7 +30,8 @@ from meshd.envoy.values import (
     typed,
 )
 from meshd.policy.ext_authz.result import trusted_headers
-from meshd.protocol.snapshot.filters import ExternalAuthorization, RouteAuthorization
+from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.filters import ExternalAuthorization, FilterSpec, RouteAuthorization
 from meshd.protocol.snapshot.matches import StringMatch
 
 HTTP_FILTER: Final = "envoy.filters.http.ext_authz"
@@ -99,6 +101,22 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
     forged = remove_underscored(trusted_headers(spec))
     removal = [request_mutation_filter("meshd.forged_headers", forged)] if forged else []
     return [*removal, selector, extension(HTTP_FILTER, _HTTP, **settings, **_request_settings(spec))]
+
+
+def authorizer_clusters(filters: Iterable[FilterSpec], clusters: Mapping[str, Cluster]) -> dict[str, Cluster]:
+    """The TLS clusters of HTTP authorizers, with their service as the server name.
+
+    A check has the host of the client's request, for which the authorizer has no certificate.
+    """
+    result = {}
+    for spec in filters:
+        authorizer = spec.authorization if isinstance(spec, RouteAuthorization) else spec
+        if not isinstance(authorizer, ExternalAuthorization) or authorizer.grpc:
+            continue
+        cluster = clusters.get(authorizer.cluster)
+        if cluster is not None and cluster.tls is not None and verifies_request_host(cluster):
+            result[cluster.name] = attrs.evolve(cluster, tls=attrs.evolve(cluster.tls, sni=cluster.service))
+    return result
 
 
 def _request_settings(spec: ExternalAuthorization) -> Json:

@@ -2,9 +2,12 @@
 
 import pytest
 
+from meshd.envoy.bootstrap import bootstrap
+from meshd.envoy.context import EnvoyLimits, EnvoySockets
 from meshd.envoy.filters.admission import Admission, plan_admission
 from meshd.envoy.filters.chain import network_filters
 from meshd.envoy.sans import AcceptedIdentities, revoked_certificate_filters
+from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.filters import (
     Authorization,
     AuthorizationRule,
@@ -53,3 +56,8 @@ def test_an_authorizer_needs_the_first_byte_at_its_ports():
 @pytest.mark.parametrize("source", [Source(namespaces=exact("n" * 90)), Source(principals=exact("p" * 100_000))])
 def test_rules_beyond_the_limits_of_cel_need_the_first_byte(source):
     assert plan(Authorization((policy(AuthorizationRule((source,))),))).waits_for_client
+
+
+def test_envoy_selects_the_cluster_after_the_handshake():
+    [layer] = bootstrap("a", Peer(), EnvoySockets("/run"), EnvoyLimits())["layered_runtime"]["layers"]
+    assert layer["static_layer"]["envoy.reloadable_features.tcp_proxy_delay_route_selection"] is True
