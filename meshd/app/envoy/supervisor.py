@@ -308,7 +308,7 @@ class EnvoyDataPlane:
                 envoy_nursery.start_soon(run_job, self._send_commands)
                 envoy_nursery.start_soon(run_job, self._poll_counters)
                 envoy_nursery.start_soon(run_job, self._probe)
-                envoy_nursery.start_soon(self._key_tasks.run)
+                envoy_nursery.start_soon(run_job, self._key_tasks.run)
                 envoy_nursery.start_soon(run_job, self._engine.certificate_check.run)
                 envoy_nursery.start_soon(run_job, self._manager.run, self._restarted.inc)
                 task_status.started()
