@@ -142,11 +142,16 @@ def object_problems(value: Any) -> tuple[Problem, ...]:
     return (ignored_changes or _not_an_object(value),)
 
 
+def is_foreign(value: Any) -> bool:
+    """Whether a document belongs to a tool such as Compose or Ansible."""
+    return any(problem.code == NO_OBJECT for problem in object_problems(value))
+
+
 def _could_be_an_object(value: dict[str, Any]) -> bool:
     if not value or any(key.lower() in _OBJECT_FIELDS for key in value):
         return True
-    # The description of a chart has an apiVersion too, and always a version.
-    return "apiVersion" in value and "version" not in value
+    # The description of a chart has an apiVersion too, and always a version. That of Grafana is a number.
+    return "apiVersion" in value and "version" not in value and not isinstance(value["apiVersion"], int)
 
 
 def kustomization_problem(value: dict[str, Any]) -> Problem | None:

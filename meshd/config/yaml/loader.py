@@ -244,7 +244,9 @@ class Loader:
             file: The name of the file in origins.
             lines_before: The number of lines before the text, if it is a part of the file.
         """
-        parsed = parse(source, self.limits, lines_before, lambda bug: self.report_bug(bug, file).message)
+        parsed = parse(
+            source, self.limits, lines_before, lambda bug: self.report_bug(bug, file).message, hints.is_foreign
+        )
         self._settings.forget()
         text = _Text(file, source, lines_before)
         results = [self._object(*each, text) for each in objects_of(parsed.trees, file)]

@@ -22,6 +22,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 import attrs
@@ -277,16 +278,21 @@ class _InvalidWholeDocument(_InvalidDocument):
     """An error that can only be found in a complete document."""
 
 
+class _TaggedDocument(_InvalidDocument):
+    """The document has a tag, which is valid in the files of other tools."""
+
+
 def parse(
     source: bytes | str,
     limits: Limits = DEFAULT_LIMITS,
     lines_before: int = 0,
     on_bug: Callable[[Exception], str] | None = None,
+    may_have_tags: Callable[[Any], bool] = lambda _value: False,
 ) -> ParseResult:
     """Read all documents of a text. Empty documents are skipped.
 
     ``lines_before``: in the file, if the text is a part. ``on_bug`` returns the message for an unexpected exception,
-    which then counts as a syntax error of its document.
+    which then counts as a syntax error of its document. ``may_have_tags`` gets the value of a document with tags.
     """
     size = len(source)
     if size > limits.max_bytes:
@@ -302,9 +308,7 @@ def parse(
     for line, part in split_documents(text):
         first_line = lines_before + line
         try:
-            trees.extend(
-                _read_list(part, first_line, limits, scalars) or _read_document(part, first_line, limits, scalars)
-            )
+            trees.extend(_read_part(part, first_line, limits, scalars, may_have_tags))
         except _InvalidDocument as invalid:
             problem = invalid.problem
             if is_template(part, problem.line - first_line):
@@ -353,6 +357,23 @@ def read_value(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> Any:
 def too_large_error(size: int, limit: int) -> SyntaxProblem:
     """The error for a file that is too large to be read."""
     return SyntaxProblem(1, 1, f"the file has {size} bytes, but the limit is {limit}", "split it into several files")
+
+
+def _read_part(
+    text: str, first_line: int, limits: Limits, scalars: _Scalars, may_have_tags: Callable[[Any], bool]
+) -> Iterator[Tree]:
+    count = 0
+    try:
+        for tree in _read_list(text, first_line, limits, scalars) or _read_document(text, first_line, limits, scalars):
+            count += 1
+            yield tree
+    except _TaggedDocument:
+        trees = []
+        with suppress(_InvalidDocument):
+            trees = list(_read_document(text, first_line, limits, scalars, is_lenient=True))[count:]
+        if not trees or not all(may_have_tags(tree.value) for tree in trees):
+            raise
+        yield from trees
 
 
 def _read_list(text: str, first_line: int, limits: Limits, scalars: _Scalars) -> tuple[Tree] | None:
@@ -522,7 +543,7 @@ class _Builder:
         return None
 
     def _tagged(self, event: Any, place: Place) -> tuple[Any, Node, Place] | None:
-        raise _InvalidDocument(
+        raise _TaggedDocument(
             place, f"the tag {_tag(event.tag)} is not allowed", "remove the tag; write text in quotes"
         )
 

@@ -339,6 +339,7 @@ def test_a_link_is_swapped_during_every_scan(tmp_path, monkeypatch):
         ("name:", "nme:"),
         ("]\n", "\n"),
         ("action", "acton"),
+        ("DENY", "!not DENY"),
         ("Policy", "Polcy"),
         ("apiVersion", "apiversion"),
         ("security.", "securty."),
@@ -381,6 +382,9 @@ def test_the_invalid_file_may_come_first_and_a_repair_may_fail(process):
     [
         "pod: {metadata: {name: p}}",
         "{apiVersion: argoproj.io/v1alpha1, kind: Rollout, metadata: {name: p}}",
+        "services: {p: {ports: !reset []}}",
+        "- {hosts: p, vars: {password: !vault secret}}",
+        "apiVersion: 1\ndatasources: [{name: p}]",
         "name: p-2\nkind: [",
     ],
 )
