@@ -42,6 +42,7 @@ from meshd.config.kinds.registry import (
     ALTERNATIVES,
     CORE,
     CORE_KINDS,
+    DISCOVERY,
     FOREIGN_KINDS,
     GATEWAY_API,
     INGRESS,
@@ -443,8 +444,9 @@ class Loader:
             return info(("kind",), message)
         known_kinds = self._kinds_in(group)
         # These groups get new kinds, and the names of their policies differ in only a few letters.
-        may_be_typo = group in (GATEWAY_API, INGRESS) and not name.endswith("Policy")
-        if may_be_typo and similar_names(name, sorted(known_kinds), cutoff=0.85):
+        cutoff = 0.92 if name.endswith("Policy") else 0.85
+        lowercase_kinds = [kind.lower() for kind in known_kinds]
+        if group in (GATEWAY_API, INGRESS, DISCOVERY) and similar_names(name.lower(), lowercase_kinds, cutoff=cutoff):
             return error(("kind",), f"unknown kind {name} in {group}{suggestion(name, known_kinds)}")
         if group in UNSUPPORTED_GROUPS:
             return _no_effect(name)

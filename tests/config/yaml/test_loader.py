@@ -157,6 +157,11 @@ def test_a_broken_document_still_has_its_name(loader: Loader) -> None:
             "apiVersion: meshd.dev/v1\nkind: RateLimt",
             'kind: unknown kind RateLimt in meshd.dev; did you mean "RateLimit"?',
         ),
+        ("apiVersion: gateway.networking.k8s.io/v1\nkind: BackendTlsPolicy", "unknown kind BackendTlsPolicy"),
+        ("apiVersion: gateway.networking.k8s.io/v1\nkind: BakendTLSPolicy", "unknown kind BakendTLSPolicy"),
+        ("apiVersion: gateway.networking.k8s.io/v1\nkind: HttpRoute", "unknown kind HttpRoute"),
+        ("apiVersion: gateway.networking.k8s.io/v1alpha2\nkind: BackendLBPolicy", "does not support the kind"),
+        ("apiVersion: discovery.k8s.io/v1\nkind: EndpointSlices", "unknown kind EndpointSlices"),
         ("apiVersion: networking.istio.io/v1\nkind: Nonsense", "kind: unknown kind Nonsense in networking.istio.io"),
         (
             "apiVersion: networking.istio.io/v2\nkind: Gateway",
