@@ -185,7 +185,11 @@ class FileReader:
                 "finish its operation, or remove a lock that it has left behind"
             )
         findings = [Finding(LAST_GOOD_IN_FORCE, Level.WARNING, message, origin=Origin(wait.changed_path))]
-        message = f"it is missing from its file, but stays in force until the files rest, for at most {MAX_WAIT:g} s"
+        # `meshd check` shows no warning beside an error, so the error names the cause, too.
+        cause = f"{wait.changed_path} keeps changing"
+        if state.last_scan.git_operation:
+            cause = f"Git's {state.last_scan.git_operation} exists"
+        message = f"it is missing from its file, but stays in force for at most {MAX_WAIT:g} s, because {cause}"
         for key, file in sorted(state.overdue & self.kept(), key=str):
             findings.append(Finding(KEPT_WITHOUT_FILE, Level.ERROR, message, str(key), Origin(file)))
         return findings

@@ -223,7 +223,7 @@ def test_a_stale_lock_is_reported_and_then_ignored(process):
     process.write(".git/index.lock")
     process.delete("p.yaml")
     process.after(4)
-    assert "index.lock" in process.messages
+    assert f"because Git's {process.root}/.git/index.lock exists" in process.messages
     process.now += 55
     assert process.after(2) == "q"
     process.delete("q.yaml")
