@@ -255,6 +255,17 @@ class Coverage:
         pairs.update((label, service.namespace) for service in self.mesh.services for label in service.selector)
         return grouped(pairs)
 
+    def can_replace(self, other: str, resource: str) -> bool:
+        """Whether another resource may have the purpose of this one. A block list does not replace an allow list."""
+        if other.partition(" ")[0] != resource.partition(" ")[0]:
+            return False
+        return self._actions.get(other) in {"ALLOW", self._actions.get(resource)}
+
+    @cached_property
+    def _actions(self) -> Mapping[str, str]:
+        with_action = (policy for policy in self.policies if hasattr(policy.resource, "action"))
+        return {str(policy): policy.resource.action.name for policy in with_action}
+
     def compile(self, proxy: KnownProxy) -> CompiledProxy:
         """The entrances of a proxy; none if it gets no configuration, which has its own finding."""
         if proxy not in self._by_proxy:

@@ -127,6 +127,20 @@ class Effect:
         operation = Operation(paths=self.protected.paths, not_paths=self.protected.not_paths)
         return self._compile(AuthorizationRule(operations=(operation,)))
 
+    def includes_callers(self, other: Effect) -> bool:
+        """Whether it judges at least the callers that another effect judges."""
+        if self.is_unconditional:
+            return True
+        has_sources = not self.rule.sources or self.rule.sources == other.rule.sources
+        return has_sources and all(condition in other.rule.conditions for condition in self.rule.conditions)
+
+    def includes_paths(self, other: Effect) -> bool:
+        """Whether it judges an example of each path that another effect names."""
+        if self.is_unconditional:
+            return True
+        paths = [path for match in other.operation.paths for path in match_examples(match, f"/{ANY_LABEL}")[:1]]
+        return all(self.matches_path(sample_request("", 0, path)) for path in paths or [f"/{ANY_LABEL}"])
+
     def _compile(self, rule: AuthorizationRule) -> Test:
         if self.matching in {Matching.SCOPE, Matching.LIMIT}:
             return compile_scope(rule, self.resource, 0).test

@@ -183,7 +183,7 @@ class GapCheck:
         if any(effect.operation.not_hosts for effect in self._effects(proxy)):
             return
         for domain in virtual_host.domains:
-            if not self._has_same_kind(entrance, domain.replace("*", ANY_LABEL)):
+            if not self._is_protected(proxy, entrance, domain.replace("*", ANY_LABEL)):
                 name = "any other host" if domain == "*" else domain
                 yield _open_way(f"{proxy} has the same routes for {name}; add it to the scope, or remove it there")
 
@@ -194,15 +194,25 @@ class GapCheck:
         for entrance in covered:
             for twin in compiled.at_host(entrance.sample_host):
                 is_same = (twin.port, twin.clusters) == (entrance.port, entrance.clusters)
-                if is_same and not self._has_same_kind(twin, entrance.sample_host):
+                if is_same and not self._is_protected(proxy, twin, entrance.sample_host):
                     yield _open_way(f"{other} in {other.scope.namespace} also serves {twin}; select it too")
 
-    def _has_same_kind(self, entrance: Entrance, host: str) -> bool:
-        """Whether this resource or another one of its kind is in force for a host."""
-        others = (resource for resource in entrance.effects if resource.startswith(f"{self._policy.kind} "))
-        resources = chain([str(self._policy)], others)
-        effects = (effect for resource in resources for effect in entrance.effects.get(resource, ()))
-        return any(entrance.is_covered(effect, host) for effect in effects)
+    def _is_protected(self, proxy: KnownProxy, entrance: Entrance, host: str) -> bool:
+        """Whether this resource is in force for a host, or another one does there what this one does at ``proxy``."""
+        own = str(self._policy)
+        others = (resource for resource in entrance.effects if self._coverage.can_replace(resource, own))
+        for resource in chain([own], others):
+            for effect in entrance.effects.get(resource, ()):
+                if not entrance.is_covered(effect, host):
+                    continue
+                # An author who names the host has chosen its protection.
+                if resource == own or effect.hosts:
+                    return True
+                if any(
+                    effect.includes_callers(meant) and effect.includes_paths(meant) for meant in self._effects(proxy)
+                ):
+                    return True
+        return False
 
     def _routed_ports(self, proxy: KnownProxy) -> Iterator[Problem]:
         """A port without HTTP is usually a database's, but not if a route sends requests to it."""
@@ -219,8 +229,10 @@ class GapCheck:
         for host in coverage.compile(proxy).services if kind in _ACCESS_KINDS else ():
             service = coverage.mesh.service(host, proxy.scope.namespace)
             for other in coverage.sidecars_of(service) if service else ():
-                if not any(policy.kind == kind for policy in coverage.selecting(other)):
-                    yield _open_way(f"{other} also serves {host}, and has no {kind}; select it too")
+                if not any(
+                    coverage.can_replace(str(policy), str(self._policy)) for policy in coverage.selecting(other)
+                ):
+                    yield _open_way(f"{other} also serves {host}, and has no such {kind}; select it too")
 
 
 def _nowhere(cause: str) -> Problem:

@@ -59,7 +59,10 @@ class _Trace:
     rewritten_by: str = ""
     arrivals: dict[str, str] = attrs.field(factory=dict)
     """The resources of the proxies that it has passed, each with the path that its proxy received."""
-    covered_by: set[str] = attrs.field(factory=set)
+    covered_by: set[Effect] = attrs.field(factory=set)
+
+    def is_covered_by(self, resource: str) -> bool:
+        return any(effect.resource == resource for effect in self.covered_by)
 
     @property
     def page(self) -> tuple[str, bytes]:
@@ -122,7 +125,7 @@ class _Hop:
         exchange.reroute = False
         entry = self._router.select(exchange.request) if self._router else None
         exchange.route = entry.route if isinstance(entry, RouteEntry) else None
-        trace.covered_by.update(effect.resource for effect in self.effects if effect.matches_url(exchange))
+        trace.covered_by.update(effect for effect in self.effects if effect.matches_url(exchange))
         if entry is None:
             return ""
         if not isinstance(entry, RouteEntry) or entry.forward is None:
@@ -132,7 +135,7 @@ class _Hop:
             if not self._run_filter(location, exchange, trace):
                 return None
             repeated = (effect for effect in self.effects if effect.matching is Matching.SCOPE)
-            trace.covered_by.update(effect.resource for effect in repeated if effect.matches_url(exchange))
+            trace.covered_by.update(effect for effect in repeated if effect.matches_url(exchange))
         target, _ = main_destination(entry, entry.forward)
         target.edit_request(exchange, exchange.request)
         trace.note_url(exchange, entry.route.origin.resource)
@@ -220,7 +223,7 @@ def rewrite_problems(coverage: Coverage) -> Iterator[tuple[str, Problem]]:
         for resource, effects in by_resource.items() if by_resource and site.templates else ():
             # Validation reports invalid expressions and paths.
             with suppress(MeshdError):
-                for problem in chain(_host_problems(site, effects), _path_problems(site, resource, effects)):
+                for problem in chain(_host_problems(site, effects), _path_problems(coverage, site, resource, effects)):
                     if (resource, problem.code) not in reported:
                         reported.add((resource, problem.code))
                         yield resource, problem
@@ -235,26 +238,28 @@ def _host_problems(site: _Site, effects: Sequence[Effect]) -> Iterator[Problem]:
     for effect in effects:
         if effect.protected.not_hosts and effect in site.first.effects and not entrance.is_covered(effect, site.host):
             for trace in filter(None, (site.follow(_Sample("/")), *site.traces([effect]))):
-                if trace.host != site.host and effect.resource in trace.covered_by:
+                if trace.host != site.host and trace.is_covered_by(effect.resource):
                     message = f"{site.host} is rewritten to {trace.host}, which is not in notHosts, so it is not exempt"
                     yield REWRITE_ENDS_EXEMPTION.problem(("spec",), message)
 
 
-def _path_problems(site: _Site, resource: str, effects: Sequence[Effect]) -> Iterator[Problem]:
-    port, kind = site.first.entrance.port, resource.partition(" ")[0]
+def _path_problems(coverage: Coverage, site: _Site, resource: str, effects: Sequence[Effect]) -> Iterator[Problem]:
+    port = site.first.entrance.port
     effects = [effect for effect in effects if _is_for_host(effect, site.host, port)]
     traces = [trace for trace in site.traces(effects) if resource in trace.arrivals]
     protected = _protected_pages(traces, effects)
     for trace in traces:
         other, received = protected.get(trace.page), trace.arrivals[resource]
-        is_open = not any(name.startswith(f"{kind} ") for name in trace.covered_by)
+        similar = (effect for effect in trace.covered_by if coverage.can_replace(effect.resource, resource))
+        is_replaced = any(effect.includes_callers(meant) for effect, meant in product(similar, effects))
+        is_open = not (trace.is_covered_by(resource) or is_replaced)
         if is_open and other is not None and (trace.rewritten_by or other.rewritten_by):
             url = site.host.replace(ANY_LABEL, "*") + trace.paths[0]
             rewrite = trace if trace.rewritten_by else other
             message = f"{rewrite}, so {url} reaches the protected page: also protect {received}"
             yield REWRITE_BYPASSES.problem(("spec",), message)
         is_exempt = _exempts(effects, received) and not _names(effects, received)
-        if is_exempt and trace.rewritten_by and resource in trace.covered_by:
+        if is_exempt and trace.rewritten_by and trace.is_covered_by(resource):
             message = f"{trace}, which is not in notPaths, so the request is not exempt"
             yield REWRITE_ENDS_EXEMPTION.problem(("spec",), message)
 

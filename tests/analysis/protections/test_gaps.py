@@ -35,6 +35,21 @@ BLOG = route_to("blog", "blog.example.com", "web", gateway="a", port=80)
 VERSIONS = deployment("v1", "app: web, version: v1") + deployment("v2", "app: web, version: v2")
 TARGET = "targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: a}]"
 TO_DATABASE = "route: [{destination: {host: db}}]"
+ONLY_SHOP = to("hosts: [shop.example.com]")
+OFFICE = "action: ALLOW, entries: [192.0.2.1]"
+BLOCK_LIST = resource("AccessList", "b", "{action: DENY, entries: [203.0.113.1]}", namespace="istio-system")
+BLOCKED_CALLER = "from: [{source: {ipBlocks: [203.0.113.1]}}]"
+TO_WEB = "route: [{destination: {host: web, port: {number: 80}}}]"
+STRIP_V1 = f"{{match: [{{uri: {{prefix: /v1/}}}}], rewrite: {{uri: /}}, {TO_WEB}}}"
+TWO_NAMES = http_gateway("a") + resource(
+    "VirtualService",
+    "a",
+    f"{{hosts: [shop.example.com, www.example.com], gateways: [a], http: [{STRIP_V1}, {{{TO_WEB}}}]}}",
+)
+
+
+def deny(name, rule):
+    return ingress_policy("AuthorizationPolicy", name, f"action: DENY, rules: [{{{rule}}}]")
 
 
 def passthrough(host):
@@ -76,6 +91,29 @@ CASES = {
     "other host passes through": (SHOP + passthrough("db.test") + at_gateway(), ""),
     "same host passes through": (SHOP + passthrough("shop.example.com") + at_gateway(), "MD0261"),
     "named host passes through": (SHOP + passthrough("db.test") + at_gateway("db.test"), "MD0261"),
+    "other name with a block list": (
+        TWO_NAMES + BLOCK_LIST + ingress_policy("AccessList", "a", OFFICE, ONLY_SHOP),
+        "MD0262",
+    ),
+    "other name with a blocked caller": (TWO_NAMES + deny("a", ONLY_SHOP) + deny("b", BLOCKED_CALLER), "MD0262"),
+    "other name with one protected page": (
+        TWO_NAMES + at_gateway("shop.example.com") + ingress_policy("Password", "b", USERS, to("paths: [/stats]")),
+        "MD0262",
+    ),
+    "other name with a password": (
+        TWO_NAMES + at_gateway("shop.example.com") + ingress_policy("Password", "b", USERS),
+        "",
+    ),
+    "rewrite with a block list": (
+        TWO_NAMES + BLOCK_LIST + ingress_policy("AccessList", "a", OFFICE, to("paths: [/v1/admin]")),
+        "MD0215",
+    ),
+    "other version with a block list": (
+        VERSIONS
+        + BLOCK_LIST
+        + resource("AccessList", "a", f"{{selector: {{matchLabels: {{version: v1}}}}, {OFFICE}}}"),
+        "MD0262",
+    ),
     "all versions": (VERSIONS + selecting("app: web"), ""),
     "one version": (VERSIONS + selecting("app: web, version: v1"), "MD0262"),
     "no tokens": (app_policy("Password", "web", USERS, "from: [{source: {requestPrincipals: ['*']}}]"), "MD0260"),
