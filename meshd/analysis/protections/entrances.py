@@ -6,7 +6,7 @@ they take most of its time.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final
 
@@ -64,6 +64,12 @@ class Entrance:
         actions = (route.action for route in routes if isinstance(route.action, Forward))
         return [*self.tcp_clusters, *(target.cluster for action in actions for target in action.clusters)]
 
+    @property
+    def routes_key(self) -> Hashable:
+        """Equal for the hosts of a port to which the same resources give the same routes."""
+        routes = self.virtual_host.routes if self.virtual_host else ()
+        return self.port, tuple((route.origin.resource, route.match, route.action) for route in routes)
+
     def is_covered(self, effect: Effect, host: str, port: int = 0) -> bool:
         """Whether an effect of this entrance applies to some requests for a host."""
         if effect.is_unconditional:
@@ -111,6 +117,14 @@ class CompiledProxy:
     @cached_property
     def _by_host(self) -> NameIndex[Entrance]:
         return NameIndex((entrance.host, entrance) for entrance in self.entrances if entrance.host)
+
+    @cached_property
+    def _by_routes(self) -> Mapping[Hashable, list[Entrance]]:
+        return grouped((entrance.routes_key, entrance) for entrance in self.entrances if entrance.virtual_host)
+
+    def with_same_routes(self, entrance: Entrance) -> list[Entrance]:
+        """All names of a site. An Ingress or an HTTPRoute has a virtual host for each."""
+        return self._by_routes.get(entrance.routes_key, [])
 
     def at_host(self, authority: str) -> list[Entrance]:
         """The entrance that a host selects at each port of a gateway."""

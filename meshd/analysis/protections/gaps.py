@@ -170,7 +170,8 @@ class GapCheck:
             if not entrance.effects and (entrance.host in hosts or not clusters.isdisjoint(entrance.clusters)):
                 yield _needs_http(proxy, entrance)
         if any(effect.hosts and not effect.is_unconditional for effect in self._effects(proxy)):
-            for entrance in covered:
+            sites = {entrance.routes_key: entrance for entrance in covered}
+            for entrance in sites.values():
                 yield from self._other_names(proxy, entrance)
         for other in self._coverage.gateways:
             if other not in self._proxies and other.evidence is not Evidence.ASSUMED:
@@ -182,9 +183,9 @@ class GapCheck:
             return
         if any(effect.operation.not_hosts for effect in self._effects(proxy)):
             return
-        for domain in virtual_host.domains:
-            if not self._is_protected(proxy, entrance, domain.replace("*", ANY_LABEL)):
-                name = "any other host" if domain == "*" else domain
+        for twin in self._coverage.compile(proxy).with_same_routes(entrance):
+            if not self._is_protected(proxy, twin, twin.sample_host):
+                name = "any other host" if twin.host == "*" else twin.host
                 yield _open_way(f"{proxy} has the same routes for {name}; add it to the scope, or remove it there")
 
     def _other_gateway(self, proxy: KnownProxy, other: KnownProxy, covered: Iterable[Entrance]) -> Iterator[Problem]:

@@ -48,6 +48,15 @@ TWO_NAMES = http_gateway("a") + resource(
 )
 
 
+def ingress(**paths):
+    backend = "pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}"
+    rules = ", ".join(
+        f"{{host: {name}.example.com, http: {{paths: [{{path: {path}, {backend}}}]}}}}" for name, path in paths.items()
+    )
+    metadata = "{name: a, annotations: {kubernetes.io/ingress.class: istio}}"
+    return f"\n---\n{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {metadata}, spec: {{rules: [{rules}]}}}}\n---\n"
+
+
 def deny(name, rule):
     return ingress_policy("AuthorizationPolicy", name, f"action: DENY, rules: [{{{rule}}}]")
 
@@ -114,6 +123,8 @@ CASES = {
         + resource("AccessList", "a", f"{{selector: {{matchLabels: {{version: v1}}}}, {OFFICE}}}"),
         "MD0262",
     ),
+    "other name of an Ingress": (ingress(shop="/", www="/") + at_gateway("shop.example.com"), "MD0262"),
+    "other site of an Ingress": (ingress(shop="/", www="/static") + at_gateway("shop.example.com"), ""),
     "all versions": (VERSIONS + selecting("app: web"), ""),
     "one version": (VERSIONS + selecting("app: web, version: v1"), "MD0262"),
     "no tokens": (app_policy("Password", "web", USERS, "from: [{source: {requestPrincipals: ['*']}}]"), "MD0260"),
