@@ -327,16 +327,21 @@ class Coverage:
                     hosts.setdefault(service, []).extend(rewritten or routes.resource.hosts)
         return hosts
 
+    def gets_requests(self, service: Service, port: int) -> bool:
+        """Whether a route sends HTTP requests to a port. It need not name the only port of a service."""
+        if len(service.ports) == 1 and (service.host, 0) in self._http_destinations:
+            return True
+        return (service.host, port) in self._http_destinations
+
     @cached_property
-    def http_destinations(self) -> set[tuple[str, int]]:
-        """The services and ports to which routes send HTTP requests."""
-        return {
-            (resolve(target.destination.host, routes.namespace), target.destination.port.number)
-            for routes in self.mesh.virtual_services
-            for rule in routes.resource.http
-            for target in rule.route
-            if target.destination.port is not None
-        }
+    def _http_destinations(self) -> set[tuple[str, int]]:
+        destinations = set()
+        for routes in self.mesh.virtual_services:
+            for rule in routes.resource.http:
+                for target in rule.route:
+                    port = target.destination.port
+                    destinations.add((resolve(target.destination.host, routes.namespace), port.number if port else 0))
+        return destinations
 
     def sidecars_of(self, service: Service) -> list[KnownProxy]:
         """The sidecars that a service selects."""

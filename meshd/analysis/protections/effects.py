@@ -91,6 +91,11 @@ class Effect:
         literal = [match.value for match in paths if match.kind in {MatchKind.EXACT, MatchKind.PREFIX}]
         return not paths or len(literal) < len(paths) or any(path[:1] == "/" and "?" not in path for path in literal)
 
+    @property
+    def can_match(self) -> bool:
+        """The same, but true for an AuthorizationPolicy, whose values have their own analyzer."""
+        return self.matching in {Matching.ALLOW, Matching.DENY} or self.has_valid_request
+
     @cached_property
     def needs_identity(self) -> bool:
         """Whether it matches only callers with a certificate."""

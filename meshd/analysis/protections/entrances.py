@@ -12,7 +12,7 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.protections.effects import ANY_LABEL, Effect, Matching, effects_of, sample_request
+from meshd.analysis.protections.effects import ANY_LABEL, Effect, effects_of, sample_request
 from meshd.config.compiler import servers
 from meshd.config.compiler.gateway import BoundRules, GatewayListeners, compile_listeners, route_table
 from meshd.config.compiler.http import ConnectionSettings
@@ -74,8 +74,7 @@ class Entrance:
         """Whether an effect of this entrance applies to some requests for a host."""
         if effect.is_unconditional:
             return True
-        # The values of an AuthorizationPolicy have their own analyzer.
-        if effect.matching is not Matching.DENY and not effect.has_valid_request:
+        if not effect.can_match:
             return False
         if effect.needs_identity and not self.identifies_callers:
             return False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, product
+from itertools import chain
 from typing import Final
 
 import attrs
@@ -15,6 +15,7 @@ from meshd.analysis.protections.effects import ANY_LABEL, Effect
 from meshd.analysis.protections.entrances import PASSTHROUGH, Entrance
 from meshd.analysis.protections.selectors import MAX_COMPARED_NAMES
 from meshd.config.compiler.policies.authz import NEVER_MATCHING_RULE
+from meshd.config.compiler.view import targets_of
 from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.problems import Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication
@@ -23,6 +24,9 @@ from meshd.proxy.upstream.inbound import CALLED_HOST
 from meshd.text import first_names, similar_names
 
 _SPEC: Final = ("spec",)
+_INVALID_REQUEST: Final = (
+    "no request has its path or method; write a path as /login, without a query, and a method as POST"
+)
 _MIN_HOST_SIMILARITY: Final = 0.9
 """It is higher than for labels, because the hosts of a gateway often share their domain."""
 _ACCESS_KINDS: Final = frozenset({"AuthorizationPolicy", "RequestAuthentication", *(name for _, name in ACCESS_KINDS)})
@@ -51,7 +55,7 @@ class GapCheck:
         resource = str(self._policy)
         for proxy in self._proxies:
             if next(self._coverage.covered(resource, proxy), None) and not self._only_sends(proxy):
-                return next(self._partial_problems(), None)
+                return next(self._partial_problems(proxy), None)
         return next(self._causes(), None)
 
     def _only_sends(self, proxy: KnownProxy) -> bool:
@@ -105,7 +109,7 @@ class GapCheck:
         if effect.needs_identity and not any(entrance.identifies_callers for entrance in entrances):
             return f"the clients of {proxy} have no identity without mutual TLS; select them by their address"
         if not effect.has_valid_request:
-            return "no request has its path or method; write a path as /login, without a query, and a method as POST"
+            return _INVALID_REQUEST
         named = [*effect.hosts, *(f"port {port}" for port in effect.ports)]
         scope = f"its scope ({first_names(named).replace(ANY_LABEL, '*')})" if named else "its scope"
         served = first_names(dict.fromkeys(map(str, entrances[:MAX_COMPARED_NAMES])))
@@ -113,17 +117,20 @@ class GapCheck:
             served = f"{compiled.services[0]} at {served}"
         return f"{scope} matches no request of {proxy}, which serves {served}; correct the scope"
 
-    def _partial_problems(self) -> Iterator[Problem]:
+    def _partial_problems(self, in_force_at: KnownProxy) -> Iterator[Problem]:
         if isinstance(self._policy.resource, PeerAuthentication):
             return
+        if not all(effect.can_match for effect in self._effects(in_force_at)):
+            yield COVERS_NO_TRAFFIC.problem(_SPEC, f"a part of this policy has no effect: {_INVALID_REQUEST}")
         for proxy in self._proxies:
             if proxy.is_gateway:
                 yield from self._value_problems(proxy)
                 yield from self._gateway_gaps(proxy)
-            elif not self._is_for_namespace and proxy is self._proxies[-1]:
-                yield from self._value_problems(proxy)
-                yield from self._routed_ports(proxy)
-                yield from self._other_versions(proxy)
+            elif not self._is_for_namespace:
+                yield from self._routed_ports(proxy, self._effects(in_force_at))
+                if proxy is self._proxies[-1]:
+                    yield from self._value_problems(proxy)
+                    yield from self._other_versions(proxy)
 
     def _value_problems(self, proxy: KnownProxy) -> Iterator[Problem]:
         """The hosts and ports of its scope that were meant for an entrance at which it is not in force."""
@@ -145,16 +152,20 @@ class GapCheck:
                 is_named = entrance.host not in {"", "*"} if effect.hosts else entrance.port in effect.ports
                 if is_named and entrance not in covered and entrance.is_covered(effect, entrance.sample_host):
                     yield _needs_http(proxy, entrance)
-            yield from self._misspelt_hosts(proxy, effect, covered) if proxy.is_gateway else ()
+            yield from self._misspelt_hosts(proxy, effect) if proxy.is_gateway else ()
 
-    def _misspelt_hosts(self, proxy: KnownProxy, effect: Effect, covered: set[Entrance]) -> Iterator[Problem]:
+    def _misspelt_hosts(self, proxy: KnownProxy, effect: Effect) -> Iterator[Problem]:
         """A host that no gateway serves is no mistake by itself: its route may follow."""
-        entrances = self._coverage.compile(proxy).entrances
+        compiled = self._coverage.compile(proxy)
+        entrances = compiled.entrances
         gateways = [self._coverage.compile(other) for other in self._proxies if other.is_gateway]
         for host in effect.hosts if len(entrances) <= MAX_COMPARED_NAMES else ():
             if ANY_LABEL in host or any(found.host != "*" for gateway in gateways for found in gateway.at_host(host)):
                 continue
-            open_hosts = {entrance.host for entrance in entrances} - {entrance.host for entrance in covered}
+            # A rule for all hosts, such as a general limit, does not replace the one for this host.
+            naming = (other for other in self._effects(proxy) if other.hosts)
+            named = {entrance.host for other in naming for entrance, _ in compiled.covered_at_gateway(other)}
+            open_hosts = {entrance.host for entrance in entrances} - named
             for similar in similar_names(host, sorted(open_hosts), cutoff=_MIN_HOST_SIMILARITY):
                 message = f"its scope names {host}, which {proxy} does not serve; did you mean {similar}?"
                 yield COVERS_NO_TRAFFIC.problem(_SPEC, message)
@@ -215,14 +226,14 @@ class GapCheck:
                     return True
         return False
 
-    def _routed_ports(self, proxy: KnownProxy) -> Iterator[Problem]:
+    def _routed_ports(self, proxy: KnownProxy, effects: Sequence[Effect]) -> Iterator[Problem]:
         """A port without HTTP is usually a database's, but not if a route sends requests to it."""
-        compiled = self._coverage.compile(proxy)
-        for entrance in compiled.opaque:
-            is_meant = any(effect.rule.includes_port(entrance.port) for effect in self._effects(proxy))
-            if is_meant and str(self._policy) not in entrance.effects:
-                ports = [port for port, target in compiled.target_ports.items() if target == entrance.port]
-                if not self._coverage.http_destinations.isdisjoint(product(compiled.services, ports)):
+        for target in targets_of(self._coverage.mesh, proxy.scope):
+            if target.port.protocol.http or not self._coverage.gets_requests(target.service, target.port.number):
+                continue
+            is_meant = any(effect.rule.includes_port(target.number) for effect in effects)
+            for entrance in self._coverage.compile(proxy).opaque:
+                if is_meant and entrance.port == target.number and str(self._policy) not in entrance.effects:
                     yield _needs_http(proxy, entrance)
 
     def _other_versions(self, proxy: KnownProxy) -> Iterator[Problem]:

@@ -33,6 +33,7 @@ DATABASE = app_service("db", "{name: tcp, port: 5432}")
 SHOP = http_gateway("a") + route_to("shop", "shop.example.com", "web", gateway="a", port=80)
 BLOG = route_to("blog", "blog.example.com", "web", gateway="a", port=80)
 VERSIONS = deployment("v1", "app: web, version: v1") + deployment("v2", "app: web, version: v2")
+TIER = deployment("db", "app: db, tier: a") + deployment("web", "app: web, tier: a")
 TARGET = "targetRefs: [{group: gateway.networking.k8s.io, kind: Gateway, name: a}]"
 TO_DATABASE = "route: [{destination: {host: db}}]"
 ONLY_SHOP = to("hosts: [shop.example.com]")
@@ -55,6 +56,11 @@ def ingress(**paths):
     )
     metadata = "{name: a, annotations: {kubernetes.io/ingress.class: istio}}"
     return f"\n---\n{{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {metadata}, spec: {{rules: [{rules}]}}}}\n---\n"
+
+
+def second_limit(operation):
+    limits = f"limits: [{{requests: 100, per: hour}}, {{requests: 1, per: hour, {to(operation)}}}]"
+    return ingress_policy("RateLimit", "a", limits)
 
 
 def deny(name, rule):
@@ -125,6 +131,11 @@ CASES = {
     ),
     "other name of an Ingress": (ingress(shop="/", www="/") + at_gateway("shop.example.com"), "MD0262"),
     "other site of an Ingress": (ingress(shop="/", www="/static") + at_gateway("shop.example.com"), ""),
+    "second limit": (SHOP + second_limit("hosts: [shop.example.com], methods: [POST]"), ""),
+    "method of a second limit": (SHOP + second_limit("methods: [post]"), "MD0260"),
+    "host of a second limit": (SHOP + second_limit("hosts: [shpo.example.com]"), "MD0260"),
+    "second workload with TCP": (TIER + selecting("tier: a"), ""),
+    "requests for a second workload with TCP": (TIER + route_to("b", "db", "db") + selecting("tier: a"), "MD0261"),
     "all versions": (VERSIONS + selecting("app: web"), ""),
     "one version": (VERSIONS + selecting("app: web, version: v1"), "MD0262"),
     "no tokens": (app_policy("Password", "web", USERS, "from: [{source: {requestPrincipals: ['*']}}]"), "MD0260"),
