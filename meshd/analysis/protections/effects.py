@@ -96,6 +96,12 @@ class Effect:
         """The same, but true for an AuthorizationPolicy, whose values have their own analyzer."""
         return self.matching in {Matching.ALLOW, Matching.DENY} or self.has_valid_request
 
+    @property
+    def denies_the_rest(self) -> bool:
+        """Whether it denies all but some hosts or ports. It is correct even if the proxy serves no others."""
+        has_exceptions = bool(self.operation.not_hosts or self.operation.not_ports)
+        return self.matching is Matching.DENY and has_exceptions and not (self.hosts or self.ports)
+
     @cached_property
     def needs_identity(self) -> bool:
         """Whether it matches only callers with a certificate."""

@@ -84,6 +84,9 @@ class GapCheck:
             return
         if self._is_for_namespace and not any(map(self._effects, serving)) and not coverage.config.proxies:
             return  # Files need not describe all workloads of a namespace.
+        effects = [effect for proxy in serving for effect in self._effects(proxy)]
+        if effects and all(effect.denies_the_rest and not effect.needs_identity for effect in effects):
+            return
         for proxy in serving:
             yield from self._value_problems(proxy)
         for proxy in serving:

@@ -136,6 +136,8 @@ CASES = {
     "host of a second limit": (SHOP + second_limit("hosts: [shpo.example.com]"), "MD0260"),
     "second workload with TCP": (TIER + selecting("tier: a"), ""),
     "requests for a second workload with TCP": (TIER + route_to("b", "db", "db") + selecting("tier: a"), "MD0261"),
+    "all other hosts denied": (SHOP + deny("a", to("notHosts: [shop.example.com]")), ""),
+    "all other ports denied": (SHOP + deny("a", to("notPorts: ['80']")), ""),
     "all versions": (VERSIONS + selecting("app: web"), ""),
     "one version": (VERSIONS + selecting("app: web, version: v1"), "MD0262"),
     "no tokens": (app_policy("Password", "web", USERS, "from: [{source: {requestPrincipals: ['*']}}]"), "MD0260"),
