@@ -14,9 +14,15 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.protections.coverage import Coverage
 from meshd.analysis.protections.gaps import restricts_traffic
 from meshd.errors import ConfigError
+from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 MAX_MISSED_PLACES = 100
 """For one policy at one proxy. A gateway may have thousands of hosts, each with its own policy."""
+
+
+def _proxy_labels(subject: PolicySubject) -> frozenset[tuple[str, str]]:
+    """The control plane adds a name to the labels of a registered workload, but not to those of its proxy."""
+    return frozenset((name, value) for name, value in subject.labels if name != WORKLOAD_NAME)
 
 
 def with_places(
@@ -26,7 +32,7 @@ def with_places(
     if not lines:
         return ()
     coverage = Coverage(config)
-    workloads = dict.fromkeys((subject.namespace, frozenset(subject.labels)) for subject in subjects)
+    workloads = dict.fromkeys((subject.namespace, _proxy_labels(subject)) for subject in subjects)
     proxies = dict.fromkeys(
         proxy
         for namespace, labels in workloads

@@ -11,9 +11,14 @@ from meshd.analysis.protections.changes import admission_findings, change_findin
 from meshd.analysis.protections.coverage import Coverage
 from meshd.analysis.protections.findings import running_findings, standalone_findings
 from meshd.cli.check.machine import LocalProxy, SelectingPolicies, local_findings
+from meshd.config.kinds.fields import Map
+from meshd.config.kinds.networking.entries import WorkloadEntry
+from meshd.config.model.discovery.workloads import APP_PORT
 from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
 from meshd.control.registry.proxies import RECENTLY_GONE
 from meshd.protocol.messages.operator import FindingRow
+from meshd.protocol.messages.proxy import WORKLOAD_NAME
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import (
     app_policy,
@@ -178,6 +183,16 @@ def test_earlier_results_do_not_hide_a_change(before, after, policy):
 def test_describe_shows_the_ports():
     (line,) = describe(coverage(WEB + selecting("app: web")).config, "web", "default").policies
     assert (line.in_force, line.missed) == (("port 80",), ("port 5432 (TCP)",))
+
+
+def test_describe_shows_the_ports_of_a_running_sidecar():
+    running = attrs.evolve(SIDECAR, labels=(("app", "web"),), app_ports=(80,))
+    entry = WorkloadEntry(address="10.0.0.1", labels=Map({"app": "web", WORKLOAD_NAME: "web"}))
+    registered = Document.of(entry, "web", annotations=Map({APP_PORT: "80"}))
+    config = MeshConfiguration.of((*documents(WEB + selecting("app: web")), registered))
+    config.proxies = (running,)
+    (line,) = describe(config, "web", "default").policies
+    assert line.in_force == ("port 80",)
 
 
 def test_admission_names_the_namespace():
