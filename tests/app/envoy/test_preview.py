@@ -34,10 +34,11 @@ USERS = "users: ['admin:$2b$10$W.0i1IYfTTkww05VOSN82uucof/DfMEaVaOU5xG/whB2kDsO2
 SERVICE = app_service("shop", "{name: http, port: 8080}")
 SITE = SERVICE + http_gateway("public") + route_to("site", "*", "shop", gateway="public")
 PASSWORD = app_policy("Password", "shop", USERS)
-DELAY = virtual_service(
+RESET = virtual_service(
     "  - {fault: {abort: {http2Error: CANCEL, percentage: {value: 1}}}, route: [{destination: {host: shop}}]}", "shop"
 )
 SHOP = ProxyAttributes(name="shop", labels=[("app", "shop")], app_ports=(8080,), envoy=True)
+GATEWAY = ProxyAttributes("gateway", "istio-system", labels=[("istio", "ingressgateway")], envoy=True)
 CLIENT = ProxyAttributes(name="client", labels=[("app", "client")], envoy=True)
 
 
@@ -54,7 +55,7 @@ def named(findings):
         (resource("Password", "all", f"{{{USERS}}}", namespace="team"), "Password team/all"),
         (SITE + ingress_policy("Password", "admin", USERS), "Password istio-system/admin"),
         (ingress_policy("Password", "admin", USERS), "Password istio-system/admin"),
-        (SERVICE + DELAY, "VirtualService default/shop"),
+        (SERVICE + RESET, "VirtualService default/shop"),
     ],
     ids=["selector", "service", "deployment", "namespace", "gateway", "gateway with flags", "caller"],
 )
@@ -83,7 +84,8 @@ def test_a_change_warns_only_about_what_it_causes():
     assert warnings(SERVICE, PASSWORD, CLIENT, SHOP) == [("MD0254", "Warning", "Password default/shop")]
     assert warnings(SERVICE, PASSWORD, CLIENT) == []
     assert warnings(SERVICE + PASSWORD, app_service("other", "{name: http, port: 80}"), SHOP) == []
-    assert warnings(DELAY, SERVICE, CLIENT) == [("MD0254", "Warning", "VirtualService default/shop")]
+    unused = ingress_policy("Password", "admin", USERS)
+    assert warnings(unused, SITE, GATEWAY) == [("MD0254", "Warning", "Password istio-system/admin")]
 
 
 def test_a_change_says_when_it_has_skipped_proxies():
