@@ -24,6 +24,8 @@ _LOGIN: Final = "meshd.login"
 _WEBSOCKET: Final = "meshd.websocket"
 _REASON: Final = "meshd.reason"
 _RETRY: Final = "again"
+_COUNTER: Final = "meshd.counter"
+_RATE_LIMIT_START: Final = frozenset({"meshd.attributes", _COUNTER})
 _AFTER_CORS: Final = frozenset(
     {
         ROUTE_EDITS,
@@ -77,6 +79,10 @@ def add_network_anchors(filters: list[Json]) -> None:
 
 def add_http_anchors(filters: list[Json]) -> None:
     """Add the placeholders to HTTP filters, and the filters for faults and CORS, which patches of routes may need."""
+    index = _first_index(filters, _RATE_LIMIT_START)
+    if _first_index(filters, {_COUNTER}) < len(filters):
+        # A RateLimit consists of several filters, and patches know it by Envoy's name.
+        filters[index:index] = _placeholders(f"{HTTP}local_ratelimit")
     index = _first_index(filters, _AFTER_CORS)
     filters[index:index] = _placeholders("istio.stats")
     for kind, before in ((Cors, "istio.stats"), (Fault, f"{HTTP}cors")):

@@ -178,6 +178,12 @@ def test_a_resource_that_envoy_cannot_run_keeps_its_closure(change):
     assert (snapshot.envoy, CLOSED in repr(snapshot.listeners)) == (None, True)
 
 
+def test_a_patch_finds_a_rate_limit_by_envoy_s_name():
+    limit = guard("meshd.dev/v1", "RateLimit", {"limits": [{"requests": 1, "per": "hour", "by": ["remote.ip"]}]})
+    names = Result(limit + envoy_filter(beside(f"{HTTP}local_ratelimit"))).http()
+    assert names.index(LOGIN["name"].removeprefix(HTTP)) < names.index("meshd.attributes")
+
+
 def test_a_missing_anchor_closes_the_traffic_and_no_patch_of_the_resource_is_applied():
     timeout = patch("CLUSTER", "MERGE", {"connect_timeout": "7s"}, "GATEWAY")
     result = Result(envoy_filter(beside(f"{HTTP}jwt_authn"), timeout))
