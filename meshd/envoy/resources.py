@@ -130,7 +130,7 @@ class Translator:
         """
         self._current = {}
         snapshot = attrs.evolve(snapshot, listeners=addressed_listeners(snapshot))
-        if authorizers := authorizer_clusters(_all_filters(snapshot), context.clusters):
+        if authorizers := authorizer_clusters(all_filters(snapshot), context.clusters):
             context = attrs.evolve(context, clusters={**context.clusters, **authorizers})
             snapshot = attrs.evolve(snapshot, clusters=tuple(context.clusters.values()))
         clusters: dict[str, bytes] = {}
@@ -251,11 +251,12 @@ def all_clusters(snapshot: Snapshot) -> Iterator[tuple[Cluster, EndpointGroup | 
         )
     logs = snapshot.telemetry.access_logs
     yield from extra_clusters(
-        _all_filters(snapshot), clusters, groups, () if logs is None else (*logs.client, *logs.server)
+        all_filters(snapshot), clusters, groups, () if logs is None else (*logs.client, *logs.server)
     )
 
 
-def _all_filters(snapshot: Snapshot) -> list[FilterSpec]:
+def all_filters(snapshot: Snapshot) -> list[FilterSpec]:
+    """The filters of all chains and routes."""
     filters: list[FilterSpec] = []
     for chain in (chain for spec in snapshot.listeners for chain in spec.every_chain):
         filters += chain.filters

@@ -32,6 +32,7 @@ import trio
 
 from meshd.app.envoy.keys import KeyServer
 from meshd.app.envoy.old_streams import OldStreams
+from meshd.app.envoy.outages import CalledServices
 from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
 from meshd.app.envoy.rejections import RejectionSearch, rejected_listeners
 from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator, envoy_limits
@@ -141,11 +142,9 @@ class EnvoyDataPlane:
         self._ejections = EjectionReporter(self._admin, engine.deps.on_ejection)
         # The idle engine can neither connect nor run tasks.
         self._key_tasks = BackgroundTasks()
-        self._keys = KeyServer(
-            attrs.evolve(engine.deps, network=deps.network, tasks=self._key_tasks),
-            engine.deps.registry,
-            self._admin.stats,
-        )
+        active_deps = attrs.evolve(engine.deps, network=deps.network, tasks=self._key_tasks)
+        self._keys = KeyServer(active_deps, engine.deps.registry, self._admin.stats)
+        self._called_services = CalledServices(active_deps.outages, self._admin.stats)
         self._serving = EnvoyServing(self._admin)
         self._pages = EnvoyAdminPages(engine, self._admin, self._metrics)
         self._restarted = engine.deps.registry.counter(
@@ -195,6 +194,7 @@ class EnvoyDataPlane:
     def _set_resources(self, snapshot: Snapshot, resources: Resources) -> None:
         self._snapshot, self._identity = snapshot, self._feed.identity.current
         self._metrics.adopt(snapshot)
+        self._called_services.adopt(snapshot)
         self._old_streams.adopt(snapshot, trio.current_time(), self._engine.drain_timeout(stopping=False))
         self._unpatched, self._isolation = resources, self._translator.isolation
         self._snapshot_differences = self._translator.differences
@@ -339,6 +339,7 @@ class EnvoyDataPlane:
             await self._metrics.poll()
             if self._snapshot is not None:
                 await self._ejections.poll(self._snapshot)
+            await self._called_services.poll()
             # A page with thousands of series takes long, and must not keep the processor busy.
             await trio.sleep(max(COUNT_INTERVAL, COUNT_PAUSE_FACTOR * (trio.current_time() - started)))
 
