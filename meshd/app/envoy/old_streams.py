@@ -1,19 +1,21 @@
-"""Tells when Envoy may still serve streams that a changed AuthorizationPolicy or AccessList denies. Pure.
+"""Tells when Envoy may still serve clients that a changed policy denies. Pure.
 
 Envoy checks no running stream again. It closes all connections of a changed filter chain after its drain time. A shorter
-time would end the streams of all allowed clients sooner, at every change of a listener.
+time would end the streams of all allowed clients sooner, at every change of a listener. An idle HTTP connection keeps its
+filters too, and Envoy closes it only after it has served one more request.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import attrs
 
 from meshd.envoy.differences import Difference
+from meshd.envoy.runtime.admin import count_activity
 from meshd.envoy.runtime.binary import DRAIN_TIME
-from meshd.protocol.snapshot.filters import AccessLists, Authorization, ExternalAuthorization, Scoped
+from meshd.protocol.snapshot.filters import AccessLists, Authorization, ExternalAuthorization, Scoped, TokenRules
 from meshd.protocol.snapshot.root import Snapshot
 
 
@@ -22,6 +24,7 @@ class OldStreams:
     """Follows the policies of one snapshot after another."""
 
     _policies: dict[tuple[str, str], list[object]] = attrs.field(factory=dict, init=False)
+    _changed_listeners: set[str] = attrs.field(factory=set, init=False)
     _denied_from: float = attrs.field(default=math.inf, init=False)
     """When meshd's own proxy would have ended the streams."""
     _changed_at: float = attrs.field(default=-math.inf, init=False)
@@ -30,27 +33,32 @@ class OldStreams:
     def adopt(self, snapshot: Snapshot, now: float, drain_timeout: float) -> None:
         """Envoy gets this configuration."""
         before, self._policies = self._policies, _policies_by_chain(snapshot)
-        shared = before.keys() & self._policies.keys()
-        if any(policy not in before[chain] for chain in shared for policy in self._policies[chain]):
-            self._changed_at, self._denied_from = now, min(self._denied_from, now + drain_timeout)
+        for listener, chain in before.keys() & self._policies.keys():
+            if any(policy not in before[listener, chain] for policy in self._policies[listener, chain]):
+                self._changed_listeners.add(listener)
+                self._changed_at, self._denied_from = now, min(self._denied_from, now + drain_timeout)
 
     @property
     def may_exist(self) -> bool:
         """Whether a stream from before the last change may still run."""
         return self._denied_from < math.inf
 
-    def observe(self, now: float, *, is_idle: bool) -> None:
-        """``is_idle``: whether Envoy had no request and no TCP connection at this time."""
+    def observe(self, now: float, stats: Mapping[str, int]) -> None:
+        """``stats``: Envoy's ``TRAFFIC_STATISTICS`` at this time; empty if it has not responded."""
         self._observed_at = now
+        active, _ = count_activity(stats)
+        has_connections = any(stats.get(f"http.{name};.downstream_cx_active") for name in self._changed_listeners)
+        is_idle = bool(stats) and not active and not has_connections
         if (is_idle and now > self._changed_at) or now > self._changed_at + DRAIN_TIME:
             self._denied_from = math.inf
+            self._changed_listeners.clear()
 
     def differences(self) -> Iterator[Difference]:
         """The report, while it matters."""
         if self._observed_at >= self._denied_from:
             problem = (
-                "an AuthorizationPolicy or AccessList has changed, but Envoy ends the running streams and TCP "
-                f"connections of denied clients only after {DRAIN_TIME:g} s, together with those of all others"
+                "access rules have changed, but Envoy ends the running streams and TCP connections of denied clients "
+                f"only after {DRAIN_TIME:g} s, and an older HTTP connection can send one more request under the old rules"
             )
             yield Difference(problem, "wait, or stop and start the proxy")
 
@@ -58,13 +66,17 @@ class OldStreams:
 def _policies_by_chain(snapshot: Snapshot) -> dict[tuple[str, str], list[object]]:
     policies: dict[tuple[str, str], list[object]] = {}
     for listener in snapshot.listeners:
+        # Envoy's statistics have this name.
+        name = f"{listener.direction}_{listener.name}"
         for chain in listener.every_chain:
             of_requests = () if chain.http is None else chain.http.filters
-            policies[listener.name, chain.kind] = list(filter(_decides_access, (*chain.filters, *of_requests)))
+            policies[name, chain.kind] = list(filter(_decides_access, (*chain.filters, *of_requests)))
+            # The chains of a port share their name. STRICT removes those for clients without a certificate.
+            of_port = policies.setdefault((name, chain.name), ["client certificate"])
+            if chain.tls is None or not chain.tls.require_client_certificate:
+                of_port.clear()
     return policies
 
 
 def _decides_access(specification: object) -> bool:
-    if isinstance(specification, Scoped):
-        specification = specification.filter
-    return isinstance(specification, Authorization | AccessLists | ExternalAuthorization)
+    return isinstance(specification, Authorization | AccessLists | ExternalAuthorization | TokenRules | Scoped)

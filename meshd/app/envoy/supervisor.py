@@ -50,7 +50,7 @@ from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoySockets
 from meshd.envoy.filters.jwt import KEYS_PATH
 from meshd.envoy.resources import KINDS, Resources
-from meshd.envoy.runtime.admin import TRAFFIC_STATISTICS, EjectionReporter, EnvoyAdmin, count_activity, wait_idle
+from meshd.envoy.runtime.admin import TRAFFIC_STATISTICS, EjectionReporter, EnvoyAdmin, wait_idle
 from meshd.envoy.runtime.binary import ENVOY_LEVELS, command, find
 from meshd.envoy.runtime.modules import load
 from meshd.envoy.runtime.patches import EnvoyPatcher
@@ -365,8 +365,7 @@ class EnvoyDataPlane:
         if self._old_streams.may_exist:
             asked_at = trio.current_time()
             stats = await self._admin.stats(TRAFFIC_STATISTICS)
-            active, _ = count_activity(stats)
-            self._old_streams.observe(asked_at, is_idle=bool(stats) and not active)
+            self._old_streams.observe(asked_at, stats)
 
     async def _watch_identity(self) -> None:
         while True:

@@ -9,9 +9,10 @@ from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.envoy.runtime.binary import DRAIN_TIME
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import http_gateway, ingress_policy
-from tests.support.mesh.proxies import GATEWAY
+from tests.support.builders.resources import http_gateway, ingress_policy, peer_authentication
+from tests.support.mesh.proxies import GATEWAY, SIDECAR
 
+REQUESTS = "http.gateway_0.0.0.0_80;.downstream_rq_active"
 LIST = ingress_policy("AccessList", "p", "entries: [192.0.2.1]")
 
 
@@ -31,6 +32,23 @@ def test_the_report(before, after, was_idle, now, is_reported):
     streams = OldStreams()
     for text in (before, after):
         streams.adopt(compile_snapshot(Mesh.of(documents(http_gateway("door") + text)), GATEWAY), 0, 5)
-    streams.observe(1, is_idle=was_idle)
-    streams.observe(now, is_idle=False)
+    streams.observe(1, {REQUESTS: int(not was_idle)})
+    streams.observe(now, {REQUESTS: 1})
+    assert bool(list(streams.differences())) == is_reported
+
+
+@pytest.mark.parametrize(
+    ("modes", "listener", "is_reported"),
+    [
+        (("PERMISSIVE", "STRICT"), "inbound_virtualInbound", True),
+        (("PERMISSIVE", "STRICT"), "outbound_virtualOutbound", False),
+        (("STRICT", "PERMISSIVE"), "inbound_virtualInbound", False),
+    ],
+)
+def test_an_idle_connection_from_before_strict_mode(modes, listener, is_reported):
+    streams = OldStreams()
+    for mode in modes:
+        mesh = Mesh.of(documents(peer_authentication(f"{{mtls: {{mode: {mode}}}}}")))
+        streams.adopt(compile_snapshot(mesh, SIDECAR), 0, 5)
+    streams.observe(6, {f"http.{listener};.downstream_cx_active": 1})
     assert bool(list(streams.differences())) == is_reported
