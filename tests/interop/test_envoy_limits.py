@@ -107,6 +107,15 @@ def test_two_ports_count_as_our_own_proxy(limits: tuple[RateLimit, ...], tmp_pat
     assert set(statuses) == {200, 429}
 
 
+def test_an_unusual_method_is_counted(tmp_path: Path) -> None:
+    limits = (limit(1),)
+    listener = listener_of("a", RateLimits(limits))
+    listener["filter_chains"][0]["filters"][0]["typed_config"]["http_protocol_options"] = {"allow_custom_methods": True}
+    with real_envoy(tmp_path, with_counters([listener], limits)) as ports:
+        answers = [ask(ports["a"], b"QUERY", lines=b"content-type: text/plain"), ask(ports["a"], b"BAN")]
+    assert answers == [200, 429]
+
+
 def test_each_client_has_one_bucket(tmp_path: Path) -> None:
     limits = (limit(1, "remote.ip"),)
     pairs = [(b"::ffff:10.0.0.1", b"10.0.0.1"), (b"::ffff:10.0.0.2", b"10.0.0.2"), (b"2001:db8::1", b"2001:db8::2")]

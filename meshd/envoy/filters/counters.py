@@ -74,7 +74,8 @@ def counter_call(name: str, scopes: Sequence[tuple[RateLimit, str]], *, only_tes
         scopes: Its limits, each with a format that is empty for requests outside of its scope.
         only_tests: Whether the counter only says if a token is left.
     """
-    headers = {_REFUND: "1", LIMITED: result_format(LIMITED)}
+    # The call has the client's method, and Envoy refuses QUERY without a content type.
+    headers = {_REFUND: "1", LIMITED: result_format(LIMITED), "content-type": "text/plain"}
     if only_tests:
         headers[_ONLY_TESTS] = "1"
     for limit, scope in scopes:
@@ -128,6 +129,7 @@ def counter_listener(name: str, routes_source: Json) -> Json:
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=f"{name};",
         codec_type="HTTP1",
+        http_protocol_options={"allow_custom_methods": True},
         rds={"config_source": routes_source, "route_config_name": name},
         http_filters=[buckets, request_mutation_filter("end of test", mutations), buckets, router],
         local_reply_config={"mappers": [{"filter": is_limited, "status_code": 200}]},
