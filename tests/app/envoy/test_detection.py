@@ -60,4 +60,4 @@ def test_http_10_bypasses_no_filter(tmp_path: Path, app: int) -> None:  # noqa: 
         for text, expected in ((TOKENS, b"401"), (SCRIPT, b"402")):
             replace_file(tmp_path / "store" / "a.yaml", text)
             until(lambda wanted=expected: status(proxy, app) == wanted, text)
-        server.wait_for("declare such a port as tcp")
+        server.wait_for("declare the port as http or tcp")
