@@ -123,17 +123,21 @@ class GapCheck:
     def _partial_problems(self, in_force_at: KnownProxy) -> Iterator[Problem]:
         if isinstance(self._policy.resource, PeerAuthentication):
             return
-        if not all(effect.can_match for effect in self._effects(in_force_at)):
+        effects = self._effects(in_force_at)
+        if not all(effect.can_match for effect in effects):
             yield COVERS_NO_TRAFFIC.problem(_SPEC, f"a part of this policy has no effect: {_INVALID_REQUEST}")
+        # Without a port in the scope, the other sidecars need not be compiled.
+        names_ports = any(effect.ports and not effect.is_unconditional for effect in effects)
         for proxy in self._proxies:
             if proxy.is_gateway:
                 yield from self._value_problems(proxy)
                 yield from self._gateway_gaps(proxy)
             elif not self._is_for_namespace:
-                yield from self._routed_ports(proxy, self._effects(in_force_at))
-                if proxy is self._proxies[-1]:
+                yield from self._routed_ports(proxy, effects)
+                if names_ports:
                     yield from self._value_problems(proxy)
-                    yield from self._other_versions(proxy)
+        if self._policy.kind in _ACCESS_KINDS and not self._is_for_namespace:
+            yield from self._other_versions()
 
     def _value_problems(self, proxy: KnownProxy) -> Iterator[Problem]:
         """The hosts and ports of its scope that were meant for an entrance at which it is not in force."""
@@ -239,14 +243,15 @@ class GapCheck:
                 if is_meant and entrance.port == target.number and str(self._policy) not in entrance.effects:
                     yield _needs_http(proxy, entrance)
 
-    def _other_versions(self, proxy: KnownProxy) -> Iterator[Problem]:
+    def _other_versions(self) -> Iterator[Problem]:
         coverage, kind = self._coverage, self._policy.kind
-        for host in coverage.compile(proxy).services if kind in _ACCESS_KINDS else ():
-            service = coverage.mesh.service(host, proxy.scope.namespace)
-            for other in coverage.sidecars_of(service) if service else ():
-                if not any(
-                    coverage.can_replace(str(policy), str(self._policy)) for policy in coverage.selecting(other)
-                ):
+        scopes = (proxy.scope for proxy in self._proxies if not proxy.is_gateway)
+        services = (target.service for scope in scopes for target in targets_of(coverage.mesh, scope))
+        distinct = {(service.namespace, service.host): service for service in services}
+        for (_, host), service in distinct.items():
+            for other in coverage.sidecars_of(service):
+                enforced = (policy for policy in coverage.selecting(other) if not policy.dry_run)
+                if not any(coverage.can_replace(str(policy), str(self._policy)) for policy in enforced):
                     yield _open_way(f"{other} also serves {host}, and has no such {kind}; select it too")
 
 

@@ -145,6 +145,13 @@ CASES = {
     "all other ports denied": (SHOP + deny("a", to("notPorts: ['80']")), ""),
     "all versions": (VERSIONS + selecting("app: web"), ""),
     "one version": (VERSIONS + selecting("app: web, version: v1"), "MD0262"),
+    "other version with a dry run": (
+        VERSIONS
+        + resource("AuthorizationPolicy", "a", "{selector: {matchLabels: {version: v1}}}")
+        + resource("AuthorizationPolicy", "b", "{}", annotations="{istio.io/dry-run: 'true'}"),
+        "MD0262",
+    ),
+    "undeclared port": (app_policy("Password", "web", USERS, to("ports: ['9090']")), ""),
     "no tokens": (app_policy("Password", "web", USERS, "from: [{source: {requestPrincipals: ['*']}}]"), "MD0260"),
     "no identity": (SHOP + ingress_policy("Password", "a", USERS, "from: [{source: {namespaces: [a]}}]"), "MD0260"),
     "no path": (
@@ -158,6 +165,20 @@ CASES = {
 def test_findings(case):
     text, expected = CASES[case]
     assert codes(WEB + DATABASE + text) == expected
+
+
+@pytest.mark.parametrize("names", ["ab", "ba"])
+@pytest.mark.parametrize(
+    ("ports", "labels", "expected"),
+    [("'80', '8080'", "tier: a", ""), ("'80'", "tier: a", "MD0057"), ("'80', '8080'", "tier: b", "MD0262")],
+)
+def test_each_selected_sidecar_is_checked(names, ports, labels, expected):
+    cart = deployment(f"{names[0]}1", "app: cart, tier: a") + deployment(f"{names[0]}2", f"app: cart, {labels}")
+    workloads = sorted([cart, deployment(names[1], "app: web, tier: a")])
+    services = WEB + app_service("cart", "{name: http, port: 80, targetPort: 8080}")
+    scope = to(f"ports: [{ports}]")
+    policy = resource("Password", "a", f"{{selector: {{matchLabels: {{tier: a}}}}, {USERS}, {scope}}}")
+    assert codes(services + "".join(workloads) + policy) == expected
 
 
 def test_a_second_gateway_for_the_same_host():
