@@ -105,9 +105,31 @@ class SelectorCheck:
         running = [proxy for proxy in visible if proxy.evidence is Evidence.RUNNING]
         if not self._knows_workloads or (is_awaited and not _has_misspelt_name(labels, running)):
             return ""
+        if not labels and policy.namespace not in self._likely_wrong_namespaces:
+            if policy.namespace in self._declared_namespaces:
+                return ""
+            return (
+                f"no workload is known in namespace {namespace}; correct the namespace, or declare it with a Namespace "
+                "resource if its workloads will follow"
+            )
         subject = f"no workload with {labels_text(labels)}" if labels else "no workload"
         place = "any namespace" if namespace is None else f"namespace {namespace}"
         return f"{subject} is known in {place}; {_hint(labels, visible)}"
+
+    @cached_property
+    def _declared_namespaces(self) -> set[str]:
+        return {document.name for document in self._coverage.config.documents if document.kind == "Namespace"}
+
+    @cached_property
+    def _likely_wrong_namespaces(self) -> set[str]:
+        """Where a gateway's policy ends up by mistake: without a namespace, or beside its routes or backends."""
+        mesh = self._coverage.mesh
+        return {
+            "default",
+            *(gateway.namespace for gateway in mesh.gateways),
+            *(routes.namespace for routes in mesh.virtual_services),
+            *(service.namespace for service in mesh.services),
+        }
 
     @cached_property
     def _proxies(self) -> list[KnownProxy]:

@@ -6,6 +6,7 @@ import pytest
 
 from meshd.analysis.protections.findings import check_protections
 from tests.analysis.analyzers.cases import istio, join, pod, service, summaries
+from tests.support.builders.resources import http_gateway, route_to
 
 SHOP = pod("p", "app: shop, version: v1")
 SPECS = {
@@ -49,6 +50,26 @@ def test_a_service_waits_for_its_workloads(selector: str, awaited: bool) -> None
     cart = service("cart", "{port: 80}", selector="app: cart", namespace="new")
     source = join(policy("PeerAuthentication", selector, "new"), cart, SHOP)
     assert (summaries(check_protections, source) == []) is awaited
+
+
+@pytest.mark.parametrize(
+    ("selector", "namespace", "others", "is_reported"),
+    [
+        ("", "new", "", False),
+        ("", "default", "", True),
+        ("istio: ingressgateway", "new", "", True),
+        ("", "new", http_gateway("a", namespace="new"), True),
+        ("", "new", route_to("a", "shop.test", "shop", gateway="edge/a", namespace="new"), True),
+    ],
+    ids=["prepared", "default", "selector", "gateway", "route"],
+)
+def test_a_declared_namespace_waits_for_its_workloads(
+    selector: str, namespace: str, others: str, is_reported: bool
+) -> None:
+    declared = f"{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace}}}}}\n"
+    workload = pod("p", "app: shop", namespace="shop")
+    source = join(policy("AuthorizationPolicy", selector, namespace), declared, workload, others)
+    assert bool(summaries(check_protections, source)) is is_reported
 
 
 def test_targets_are_no_workloads() -> None:
