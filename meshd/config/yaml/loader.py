@@ -65,6 +65,7 @@ from meshd.text import printable, read_text, similar_names
 
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
 _API_VERSION = re.compile(r"[a-z0-9][a-z0-9.-]*/[a-z][a-z0-9-]*")
+_MESH_GROUPS = sorted({MESHD, *(kind.group for kind in KINDS if kind.group.endswith("istio.io"))})
 
 
 def bug_message(bug: Exception) -> str:
@@ -458,6 +459,8 @@ class Loader:
         )
         if is_known_group and known_kinds and name not in known_kinds:
             return error(("kind",), f"unknown kind {name} in {group or 'v1'}{suggestion(name, known_kinds)}")
+        if group not in _MESH_GROUPS and (meant := similar_names(group or version, _MESH_GROUPS, cutoff=0.9)):
+            return error(("apiVersion",), f"unknown apiVersion; write {meant[0]}/VERSION, and check the kind")
         return info(("kind",), f"the kind {name} is not mesh configuration: meshd skips it", code=IRRELEVANT_KIND)
 
 

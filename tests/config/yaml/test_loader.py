@@ -387,6 +387,11 @@ def test_what_cannot_be_an_object(text: str, words: str) -> None:
     ("api_version", "kind", "is_error"),
     [
         ("networking.isito.io/v1", "VirtualService", True),
+        ("security.isito.io/v1", "AuthorisationPolicy", True),
+        ("secuirty.istio.io/v1", "AuthorisationPolicy", True),
+        ("security.istio.io", "AuthorisationPolicy", True),
+        ("meshd.dev", "Ratelimit", True),
+        ("networking.gke.io/v1", "ManagedCertificate", False),
         ("security/v1", "AuthorizationPolicy", True),
         ("mehsd.dev/v1alpha1", "Password", True),
         ("gateway.networking.k8s.io/v1/", "HTTPRoute", True),
