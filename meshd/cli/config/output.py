@@ -139,9 +139,11 @@ def wait_for_proxies(control: str, version: str, timeout: float) -> None:
     if response.more:
         print(f"and {response.more} more")
     count = len(response.waiting) + response.more
+    if not count:
+        print_message("the control plane has not published the latest change yet: run `meshd check` to find the cause")
+        raise typer.Exit(NOT_DONE)
     total = format_count(response.proxies, "proxy", "proxies")
     subject = f"{count} of {total} {'does' if count == 1 else 'do'} not run"
-    subject = subject if count else "the control plane has not published"
     print_message(f"{subject} version {response.version}")
     raise typer.Exit(NOT_DONE)
 

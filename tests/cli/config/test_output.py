@@ -9,7 +9,8 @@ import pytest
 import typer
 import yaml
 
-from meshd.cli.config.output import parse_selection
+from meshd.cli.config.output import parse_selection, wait_for_proxies
+from meshd.protocol.messages.operator import WaitResponse
 from tests.support.system.commands import invoke
 from tests.support.system.programs import finished, running_control
 
@@ -109,3 +110,12 @@ def test_a_comparison_checks_as_apply_does_and_output_can_be_applied(tmp_path: P
         (tmp_path / "again.yaml").write_text(again.replace("201", "202"))
         code, text = finished(tmp_path, "apply", "-f", "again.yaml")
         assert (code, "VirtualService default/c has changed since you read it" in text) == (1, True), text
+
+
+def test_a_change_that_waits_is_not_blamed_on_the_version_in_force(monkeypatch, capsys):
+    monkeypatch.setattr("meshd.cli.config.client.wait_for_version", lambda *_: WaitResponse("868d99620d59", done=False))
+    with pytest.raises(typer.Exit):
+        wait_for_proxies("", "", 1)
+    message = capsys.readouterr().err
+    assert "meshd check" in message
+    assert "868d99620d59" not in message
