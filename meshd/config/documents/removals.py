@@ -24,7 +24,7 @@ POLICY_KINDS: Final = ("Policy", "EnvoyFilter", "Sidecar", "DestinationRule")
 """The endings of the other kinds that can restrict traffic."""
 
 GONE: Final = "this directory is gone"
-REPLACED: Final = "an empty directory has taken the place of this one"
+REPLACED: Final = "a directory without resources has taken the place of this one"
 MOUNT_DELETED: Final = "the directory that is mounted here was deleted"
 
 _WORD: Final = re.compile(rb"[\w./-]+")
@@ -196,7 +196,9 @@ class _Search:
 
     @cached_property
     def _filled_directories(self) -> set[str]:
-        files = filter(self._tree.has_configuration, self._tree.files)
+        """The directories that have a resource, valid or not, or a file that cannot be read."""
+        tree = self._tree
+        files = (file for file in tree.files if file in tree.unreadable or places_of(tree.entries_of(file)))
         return {parent for file in files for parent in _parents_of(file)}
 
 

@@ -448,6 +448,18 @@ def test_a_subdirectory_is_lost_if_an_empty_one_takes_its_place(process, file, n
     assert process.after(10) == names
 
 
+@with_restart
+def test_a_new_directory_with_only_the_output_of_a_failed_script_is_empty(process, step):
+    process.root.rename(process.home / "away")
+    process.write("release-43.yaml", "Error: template: bad")
+    step(process)
+    assert process.after(100) == "pq"
+    assert "release-43.yaml" in process.messages
+    assert "meshd accept-loss files" in process.messages
+    process.write("release-43.yaml", policy("p"))
+    assert (process.after(4), process.sources.stale) == ("p", "")
+
+
 @needs_linux
 def test_a_deleted_directory_that_is_still_visible_is_lost(process, monkeypatch):
     """The working directory stays visible in the same way as the source of a bind mount."""
