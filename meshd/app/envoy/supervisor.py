@@ -372,6 +372,7 @@ class EnvoyDataPlane:
             await trio.sleep(WATCH_INTERVAL)
             await self._follow_old_streams()
             self._report_differences()
+            self._engine.deps.on_problem("Envoy", "endpoints", self._manager.xds.endpoints.problem)
             if self._secrets.has_new_files(self._engine.deps.tls.secrets):
                 self._send()
             snapshot = self._snapshot

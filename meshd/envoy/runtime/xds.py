@@ -28,6 +28,7 @@ from meshd.net.http.abc import ServerStream, read_all
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.owners import report_bug
 from meshd.net.protobuf import field, read
+from meshd.text import first_names
 from meshd.units import MIB, SECONDS
 
 logger = logging.getLogger(__name__)
@@ -62,6 +63,20 @@ class Endpoints:
     _ended: bool = attrs.field(default=False, init=False)
     _unanswered_nonce: bytes = attrs.field(default=b"", init=False)
     _answered: trio.Event = attrs.field(factory=trio.Event, init=False)
+    _clusters_by_nonce: dict[bytes, list[str]] = attrs.field(factory=dict, init=False)
+    """The clusters of each message that Envoy has not answered, the oldest first."""
+    _rejections: dict[str, str] = attrs.field(factory=dict, init=False)
+    """Envoy's reasons, by cluster."""
+
+    @property
+    def problem(self) -> str:
+        """Which endpoints Envoy rejects, and why; "" if it accepts all."""
+        clusters = sorted(name for name in self._rejections if ("endpoints", name) in self.shown)
+        if not clusters:
+            return ""
+        # A validation error begins with a dump of the whole message.
+        reason = self._rejections[clusters[0]].strip().rpartition("\n")[2].removeprefix(": ")
+        return f"Envoy rejects the new endpoints of {first_names(clusters)}: {reason}"
 
     def wake(self) -> None:
         """The endpoints may have changed."""
@@ -91,6 +106,7 @@ class Endpoints:
         """Send changes until Envoy ends the stream (a ``Method``)."""
         self._sent_versions, self._ended, self._failure = {}, False, None
         self._unanswered_nonce = b""
+        self._clusters_by_nonce = {}
         # A task that reads requests, and ends with this one.
         async with trio.open_nursery() as receive_nursery:
             receive_nursery.start_soon(self._receive_loop, call)
@@ -107,11 +123,15 @@ class Endpoints:
         while not self._ended:
             self._changed = trio.Event()
             if fresh := self._unsent():
-                resources = [field(2, field(1, KIND) + field(2, fresh[name].body)) for name in sorted(fresh)]
                 self._sent_versions |= {name: each.version for name, each in fresh.items()}
-                for content in resources if self._sends_singly else (b"".join(resources),):
+                batches = [sorted(fresh)]
+                if self._sends_singly:
+                    batches = [[name] for name in sorted(fresh)]
+                for batch in batches:
+                    content = b"".join(field(2, field(1, KIND) + field(2, fresh[name].body)) for name in batch)
                     self._sent += 1
                     number = self._unanswered_nonce = str(self._sent).encode()
+                    self._clusters_by_nonce[number] = batch
                     await call.send(field(1, number) + content + field(4, KIND) + field(5, number))
                 continue
             await self._changed.wait()
@@ -127,7 +147,7 @@ class Endpoints:
 
     def _handle(self, message: bytes) -> None:
         names: set[str] = set()
-        kind = problem = b""
+        kind = nonce = problem = b""
         for number, _, value in read(message):
             if not isinstance(value, bytes):
                 continue
@@ -135,21 +155,37 @@ class Endpoints:
                 names.add(value.decode("utf-8", "replace"))
             elif number == _KIND:
                 kind = value
-            elif number == _NONCE and value == self._unanswered_nonce:
-                self._unanswered_nonce = b""
+            elif number == _NONCE:
+                nonce = value
             elif number == _ERROR_DETAIL:
                 problem = value
+        if nonce == self._unanswered_nonce:
+            self._unanswered_nonce = b""
         self._answered.set()
+        clusters = self._take_answered(nonce)
+        for name in clusters:
+            self._rejections.pop(name, None)
         if problem:
             reason = b"".join(value for number, _, value in read(problem) if number == 2 and isinstance(value, bytes))
             logger.warning("Envoy rejects endpoints: %s", reason.decode("utf-8", "replace"))
-            if not self._sends_singly:
+            if self._sends_singly:
+                self._rejections |= dict.fromkeys(clusters, reason.decode("utf-8", "replace"))
+            else:
                 self._sends_singly, self._sent_versions = True, {}
         if kind == KIND:
             self._wanted = frozenset(names)
             # A cluster that was removed and added again has no endpoints.
             self._sent_versions = {name: version for name, version in self._sent_versions.items() if name in names}
+            self._rejections = {name: text for name, text in self._rejections.items() if name in names}
             self._changed.set()
+
+    def _take_answered(self, nonce: bytes) -> list[str]:
+        """The clusters that an answer covers. Envoy can answer several messages at once, and repeats its last nonce."""
+        clusters = []
+        while nonce in self._clusters_by_nonce:
+            oldest = next(iter(self._clusters_by_nonce))
+            clusters += self._clusters_by_nonce.pop(oldest)
+        return clusters
 
 
 @attrs.define(eq=False)

@@ -205,3 +205,31 @@ async def test_endpoints_count_as_applied_only_after_envoys_answer(autojump_cloc
     envoy._say.send_nowait(field(3, b"a") + field(4, KIND) + field(5, b"1"))
     with trio.fail_after(1):
         await endpoints.wait_acknowledged()
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_rejected_endpoints_are_a_problem_until_they_are_corrected(autojump_clock, nursery, is_removed):
+    shown = dict([endpoint("a", 1), endpoint("b", 1)])
+    endpoints, envoy = Endpoints(shown), Envoy()
+    rejection = field(6, field(2, b"endpoints {}\n: bad weight"))
+
+    async def answer(nonce, error=b""):
+        envoy._say.send_nowait(field(3, b"a") + field(3, b"b") + field(4, KIND) + field(5, nonce) + error)
+        await trio.sleep(1)
+
+    nursery.start_soon(endpoints.serve, envoy)
+    await answer(b"")
+    await answer(b"1", rejection)
+    await answer(b"2", rejection)
+    await answer(b"2")
+    await answer(b"3")
+    assert endpoints.problem == "Envoy rejects the new endpoints of a: bad weight"
+    if is_removed:
+        envoy.want("b")
+        await trio.sleep(1)
+    else:
+        shown |= [endpoint("a", 2)]
+        endpoints.wake()
+        await trio.sleep(1)
+        await answer(b"4")
+    assert not endpoints.problem
