@@ -45,7 +45,7 @@ from meshd.protocol.snapshot.chains import (
     service_listeners_by_address,
 )
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
-from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization
+from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, FilterSpec
 from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
@@ -351,7 +351,7 @@ def _chain(
         filters.append(http_manager(chain.http, routes.name, chain_context, context))
     elif chain.tcp is not None:
         filters += tcp_filters(
-            chain.tcp, chain_context, context, _admission(spec, chain, filters, port, context.report)
+            chain.tcp, chain_context, context, _admission(spec, chain, filters, origin, context.report)
         )
     result["filters"] = filters
     if chain.tls is not None:
@@ -361,11 +361,11 @@ def _chain(
 
 
 def _admission(
-    spec: Listener, chain: FilterChain, guards: Sequence[Json], port: int, report: ReportDifference
+    spec: Listener, chain: FilterChain, guards: Sequence[Json], origin: ConnectionOrigin, report: ReportDifference
 ) -> Admission:
-    """The admission of a TCP chain. ``port``: see ``MatchedFilterChain.port``."""
+    """The admission of a TCP chain."""
     match = chain.match
-    port = port or match.destination_port
+    port = origin.port or match.destination_port
     forwards_tls = chain.tls is None and bool(match.server_names or match.transport_protocol == "tls")
     admission = plan_admission(guards, port=port, tls=chain.tls is not None, client_sends_first=forwards_tls)
     is_passthrough = spec.direction is not Direction.GATEWAY and not match.destination_port
@@ -375,11 +375,28 @@ def _admission(
     if admission.calls_authorizer:
         reason, hint = "calls the authorizer only then", "exclude the port with notPorts"
     problem = f"Envoy waits for the client's first byte at port {port}, because it {reason}. A server that sends first, such as MySQL, stalls"
-    for guard in chain.filters:
+    for guard in _stalling_filters(chain, origin, port):
         if isinstance(guard, ExternalAuthorization) is admission.calls_authorizer:
             for resource in resources_of(guard):
                 report(Difference(problem, f"{hint}, or {WITHOUT_ENVOY}", resource))
     return admission
+
+
+def _stalling_filters(chain: FilterChain, origin: ConnectionOrigin, port: int) -> list[FilterSpec]:
+    """The policies that make Envoy wait even on their own. All of them, if only their sum is too long."""
+    parts: list[FilterSpec] = []
+    for spec in chain.filters:
+        if isinstance(spec, Authorization):
+            parts += [Authorization(deny=(policy,)) for policy in spec.deny]
+            parts += [Authorization(allow=(policy,)) for policy in spec.allow or ()]
+        else:
+            parts.append(spec)
+    stalling = []
+    for part in parts:
+        guards = network_filters([part], lambda _difference: None, origin=origin)
+        if plan_admission(guards, port=port, tls=chain.tls is not None).waits_for_client:
+            stalling.append(part)
+    return stalling or parts
 
 
 def _match(match: FilterChainMatch) -> Json:

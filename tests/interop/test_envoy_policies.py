@@ -19,8 +19,10 @@ from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.values import Json
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.policy.authz.attributes import account_pattern
 from meshd.policy.authz.filter import ConnectionAuthorization, RequestAuthorization
-from meshd.protocol.snapshot.filters import AccessList, AccessLists, Authorization
+from meshd.protocol.snapshot.filters import AccessList, AccessLists, Authorization, AuthorizationRule, Source
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
 from tests.support.builders.documents import documents
 from tests.support.builders.envoy import (
@@ -36,6 +38,7 @@ from tests.support.builders.envoy import (
 from tests.support.builders.exchanges import connection
 from tests.support.builders.pki import TestCa, load_identity
 from tests.support.builders.resources import resource
+from tests.support.builders.snapshots import policy
 from tests.support.servers.envoy import fail_on_difference, read_response, real_envoy
 from tests.support.system.http import Handler, ThreadedServer
 
@@ -143,17 +146,18 @@ class Client:
         return self.context.wrap_socket(plain, server_hostname="mesh")
 
 
+def client_of(ca: TestCa, principal: str) -> Client:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if principal:
+        identity = ca.issue(f"spiffe://{principal}")
+        load_identity(context, identity)
+    return Client(principal, context)
+
+
 @pytest.fixture(scope="module")
 def clients(ca: TestCa) -> list[Client]:
-    def client(principal: str) -> Client:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        if principal:
-            identity = ca.issue(f"spiffe://{principal}")
-            load_identity(context, identity)
-        return Client(principal, context)
-
-    return [client(principal) for principal in ("", *IDS)]
+    return [client_of(ca, principal) for principal in ("", *IDS)]
 
 
 def secured(made: Json, ca: TestCa) -> Json:
@@ -265,3 +269,26 @@ def test_only_allowed_clients_are_greeted(ca: TestCa, clients: list[Client], tmp
                     assert said(connected) == greeting, f"{number} {written} {client.principal}"
                 greetings.add(greeting)
     assert len(greetings) == 2
+
+
+@pytest.mark.parametrize("action", ["allow", "deny"])
+def test_a_long_service_account_decides_who_is_greeted(ca: TestCa, tmp_path: Path, action: str) -> None:
+    namespace, name = "payments-production", "transaction-reconciliation-worker"
+    source = Source(service_accounts=(StringMatch(MatchKind.REGEX, account_pattern(namespace, name)),))
+    policies = (policy(AuthorizationRule((source,))),)
+    spec = Authorization(allow=policies) if action == "allow" else Authorization(deny=policies)
+    lists = AccessLists((AccessList("AccessList default/block", entries=("10.0.0.1",)),))
+    guards = network_filters((spec, lists), fail_on_difference, origin=ConnectionOrigin(port=PORT))
+    admission = plan_admission(guards, port=PORT, tls=True)
+    assert not admission.waits_for_client
+    proxy = tcp_listener("mail", "server", **admission.proxy_settings)
+    proxy["filter_chains"][0]["filters"][:0] = [*guards, *admission.filters]
+    matching = ("td/ns/{0}/sa/{1}", "td/x/ns/{0}/y/sa/{1}/z")
+    others = ("", "td/ns/{0}/sa/{1}x", "td/ns/{0}x/sa/{1}", "td/sa/{1}/ns/{0}", "ns/{0}/sa/{1}", "td/a")
+    with ThreadedServer(Greeter) as server:
+        resources = {"listeners": [secured(proxy, ca)], "clusters": [static_cluster("server", server.server_port)]}
+        with real_envoy(tmp_path, resources) as ports:
+            for form in (*matching, *others):
+                is_allowed = (form in matching) == (action == "allow")
+                with client_of(ca, form.format(namespace, name)).connect(ports["mail"]) as connected:
+                    assert bool(said(connected)) == is_allowed, form

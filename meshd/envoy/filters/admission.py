@@ -15,9 +15,12 @@ from typing import Any, Final
 import attrs
 import re2
 
+from meshd.certs.spiffe.id import SCHEME
 from meshd.envoy.filters import ext_authz, rbac
-from meshd.envoy.filters.attributes import PEER_IDENTITY, cel_string, string_state
+from meshd.envoy.filters.attributes import PEER_IDENTITY, STRING_FUNCTIONS, cel_string, string_state
 from meshd.envoy.values import Json, extension
+from meshd.policy.authz.attributes import accounts_of
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 
 RUNTIME_FLAGS: Final = {"envoy.reloadable_features.tcp_proxy_delay_route_selection": True}
 """Without this, Envoy selects the cluster before the TLS handshake."""
@@ -29,6 +32,8 @@ MAX_PATTERN_SIZE: Final = 90
 """Envoy's CEL accepts RE2 programs with 100 instructions. Their number depends a little on the version of RE2."""
 
 _TRUE, _FALSE = "true", "false"
+_UNKNOWN: Final = "\0"
+"""Stands for a test that CEL cannot express. No literal contains it, because ``cel_string`` escapes it."""
 _ADDRESS_OPERATORS: Final = {
     "remote_ip": "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT",
     "direct_remote_ip": "DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT",
@@ -79,13 +84,15 @@ def plan_admission(guards: Sequence[Json], *, port: int, tls: bool, client_sends
     is_denied = _any(denials)
     if is_denied == _FALSE:
         return Admission()
-    if client_sends_first or not writer.is_complete or len(is_denied) > MAX_EXPRESSION_LENGTH:
+    if client_sends_first or _UNKNOWN in is_denied or len(is_denied) > MAX_EXPRESSION_LENGTH:
         return Admission(connect_mode="ON_DOWNSTREAM_DATA")
-    cluster = {
+    cluster: Json = {
         "object_key": "envoy.tcp_proxy.cluster",
         "format_string": {"text_format_source": {"inline_string": f"%CEL({is_denied} ? 'denied' : '')%"}},
         "skip_if_empty": True,
     }
+    if writer.needs_string_functions:
+        cluster["format_string"]["formatters"] = [STRING_FUNCTIONS]
     states = [*writer.networks.values(), cluster]
     kind = "envoy.extensions.filters.network.set_filter_state.v3.Config"
     if tls:
@@ -100,7 +107,7 @@ class _ExpressionWriter:
     port: int
     networks: dict[str, Json] = attrs.field(factory=dict)
     """CEL cannot compare address ranges. So the filter state has the connection's network for each prefix length."""
-    is_complete: bool = True
+    needs_string_functions: bool = False
 
     def denial(self, rules: Json) -> str:
         """The expression for the connections that an ``RBAC`` message denies."""
@@ -145,7 +152,7 @@ class _ExpressionWriter:
                 return self._matches("connection.requested_server_name", argument)
             case "authenticated":
                 return _all([f"has({PEER_IDENTITY})", self._matches(PEER_IDENTITY, argument["principal_name"])])
-        return self._unknown()
+        return _UNKNOWN
 
     def _matches(self, text: str, matcher: Json) -> str:
         match matcher:
@@ -161,11 +168,20 @@ class _ExpressionWriter:
                 pattern = f"^(?:{value})$"
                 if re2.compile(pattern).programsize <= MAX_PATTERN_SIZE:
                     return f"{text}.matches({cel_string(pattern)})"
-        return self._unknown()
+                principal = value.removeprefix(f"{SCHEME}(?:").removesuffix(")")
+                if accounts := accounts_of([StringMatch(MatchKind.REGEX, principal)]):
+                    return _any(self._has_account(text, account.decode()) for account in accounts)
+        return _UNKNOWN
 
-    def _unknown(self) -> str:
-        self.is_complete = False
-        return "unknown"
+    def _has_account(self, identity: str, account: str) -> str:
+        """``account_pattern`` for a SPIFFE ID, without a size limit. ``account`` is ``ns/NAMESPACE/sa/NAME``."""
+        self.needs_string_functions = True
+        namespace, _, name = account.rpartition("/sa/")
+        namespace_part, name_part = cel_string(f"/{namespace}/"), cel_string(f"/sa/{name}/")
+        principal = f"({identity} + '/').substring({len(SCHEME)})"
+        after_namespace = f"{principal}.substring({principal}.indexOf({namespace_part}) + {len(namespace) + 1})"
+        has_scheme = f"{identity}.startsWith({cel_string(SCHEME)})"
+        return _all([has_scheme, f"{principal}.contains({namespace_part})", f"{after_namespace}.contains({name_part})"])
 
 
 def _alternatives(tests: Iterable[Json]) -> Iterator[tuple[str, Any]]:

@@ -27,7 +27,7 @@ _IDENTITY_PATTERNS: Final = {
     "source.principal": "^spiffe://(.*)",
     "source.namespace": "^spiffe://[^/]*/ns/([^/]*)/[^/]*/",
 }
-_STRING_FUNCTIONS: Final = extension(
+STRING_FUNCTIONS: Final = extension(
     "envoy.formatter.cel",
     "envoy.extensions.formatter.cel.v3.Cel",
     cel_config={"enable_string_conversion": True, "enable_string_concat": True, "enable_string_functions": True},
@@ -48,7 +48,7 @@ def string_state(key: str, value_format: str) -> Json:
     """A ``FilterStateValue`` that is set unless it is empty."""
     format_string: Json = {"text_format_source": {"inline_string": value_format}, "omit_empty_values": True}
     if "%CEL(" in value_format:
-        format_string["formatters"] = [_STRING_FUNCTIONS]
+        format_string["formatters"] = [STRING_FUNCTIONS]
     return {"object_key": key, "factory_key": "envoy.string", "format_string": format_string, "skip_if_empty": True}
 
 

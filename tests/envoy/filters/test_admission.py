@@ -2,20 +2,27 @@
 
 import pytest
 
+from meshd.app.envoy.preview import snapshot_differences
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoyLimits, EnvoySockets
 from meshd.envoy.filters.admission import Admission, plan_admission
 from meshd.envoy.filters.chain import network_filters
 from meshd.envoy.sans import AcceptedIdentities, revoked_certificate_filters
-from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.cluster import Cluster, Discovery, Peer
 from meshd.protocol.snapshot.filters import (
+    AccessList,
+    AccessLists,
     Authorization,
+    AuthorizationPolicy,
     AuthorizationRule,
     ExternalAuthorization,
     Operation,
     Source,
     WatchedPolicy,
 )
+from meshd.protocol.snapshot.listener import FilterChain, Listener, TcpProxy
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.snapshots import exact, policy
 
 AT_PORT_25 = policy(AuthorizationRule(operations=(Operation(ports=(25,)),)))
@@ -61,3 +68,19 @@ def test_rules_beyond_the_limits_of_cel_need_the_first_byte(source):
 def test_envoy_selects_the_cluster_after_the_handshake():
     [layer] = bootstrap("a", Peer(), EnvoySockets("/run"), EnvoyLimits())["layered_runtime"]["layers"]
     assert layer["static_layer"]["envoy.reloadable_features.tcp_proxy_delay_route_selection"] is True
+
+
+def test_a_long_rule_for_another_port_does_not_stall():
+    elsewhere = AuthorizationRule((Source(namespaces=exact("n" * 90)),), (Operation(ports=(26,)),))
+    here = AuthorizationRule((Source(namespaces=exact("a")),))
+    assert not plan(Authorization(allow=(policy(elsewhere), policy(here)))).waits_for_client
+
+
+def test_only_the_policy_that_stalls_is_reported():
+    long = AuthorizationPolicy("long", (AuthorizationRule((Source(namespaces=exact("n" * 90)),)),))
+    short = AuthorizationPolicy("short", (AuthorizationRule((Source(namespaces=exact("a")),)),))
+    lists = AccessLists((AccessList("AccessList default/block", entries=("10.0.0.1",)),))
+    chain = FilterChain("mail", filters=(lists, Authorization(allow=(long, short))), tcp=TcpProxy.to("c"))
+    listener = Listener("mail", 25, Direction.GATEWAY, (chain,))
+    snapshot = Snapshot(listeners=(listener,), clusters=(Cluster("c", Discovery.ENDPOINTS),))
+    assert {difference.resource for difference in snapshot_differences(snapshot)} == {"long"}
