@@ -43,6 +43,8 @@ UNANSWERED_PREFIXES = ("REST update for ", "REST config: initial fetch timeout f
 Envoy repeats these requests, and they fail when it ends. A certificate that does not exist yet gets no answer, and the
 supervisor itself reports missing certificates.
 """
+UNSTABLE_APIS = ("Http1ProtocolOptions.allow_custom_methods", "v3.CustomResponse", "v3.LocalResponsePolicy")
+"""The translation uses these. Envoy warns about them at each change, and users cannot act on that."""
 LEVELS = {
     "trace": logging.DEBUG,
     "debug": logging.DEBUG,
@@ -130,6 +132,8 @@ class EnvoyProcess:
         if not message.strip():
             return
         number = logging.DEBUG if message.startswith(UNANSWERED_PREFIXES) else LEVELS[level]
+        if "marked as work-in-progress" in message and any(name in message for name in UNSTABLE_APIS):
+            number = logging.DEBUG
         if number >= logging.WARNING:
             self.errors.append(message)
         logger.log(number, "Envoy: %s", message, extra={"component": name} if name else {})

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 
 from meshd.envoy.resources import CLUSTERS, LISTENERS, Key, Resources, discovery_response
 from meshd.envoy.runtime.admin import EnvoyAdmin
-from meshd.envoy.runtime.process import EnvoyConfiguration, EnvoyManager, SentConfiguration
+from meshd.envoy.runtime.process import EnvoyConfiguration, EnvoyManager, EnvoyProcess, SentConfiguration
 from meshd.envoy.runtime.xds import XdsServer
 
 
@@ -108,3 +108,10 @@ async def test_a_change_ends_when_envoy_has_the_renewed_secret(autojump_clock, n
         secrets = {("secrets", "s"): discovery_response("secrets", [json.dumps({"name": name}).encode()])}
         await change(attrs.evolve(wanted(0, ["a"], "l1", "to-a"), secrets=secrets))
         assert ("secrets", [name]) in envoy.has
+
+
+def test_only_the_unstable_apis_of_patches_cause_a_warning():
+    process = EnvoyProcess()
+    for name in ("v3.CustomResponse", "v3.Other"):
+        process._log_line(f"warning misc {name} is marked as work-in-progress")
+    assert list(process.errors) == ["v3.Other is marked as work-in-progress"]
