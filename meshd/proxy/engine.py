@@ -54,6 +54,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
+SWITCHES_PER_COLLECTION = 64
+"""A garbage collection pauses all requests, so it waits until replaced configurations hold a few megabytes."""
+
 
 FLUSH_TIMEOUT = 1.0
 """Seconds for sending the data of the last exchanges to collectors. The access log has the same time
@@ -86,6 +89,7 @@ class Engine:
 
     def __init__(self, deps: ProxyDependencies) -> None:
         self.deps = deps
+        self._switches = 0
         counters = ProxyCounters(deps.registry)
         counters.follow_pipes(deps.pipes)
         self._request_ids = RequestIds(deps.rng.getrandbits)
@@ -169,6 +173,7 @@ class Engine:
         old_secrets = () if self.config is None else self.config.snapshot.secrets
         if prepared.equivalent is None:
             self._switch(prepared)
+            self._free_old_configurations()
         else:
             # Finished exchanges are recorded with the old version.
             self.deps.backlog.catch_up()
@@ -236,6 +241,12 @@ class Engine:
             _log.info("listening now", extra={"listeners": ",".join(sockets.opened)})
         self._report_failures(config, sockets)
         return bool(sockets.opened)
+
+    def _free_old_configurations(self) -> None:
+        """Their filter chains have reference cycles, and a proxy leaves too little other garbage to start a collection."""
+        self._switches += 1
+        if self._switches % SWITCHES_PER_COLLECTION == 0 and self.deps.memory is not None:
+            self.deps.memory.shrink()
 
     def running_part(self, snapshot: Snapshot) -> Snapshot:
         """The committed snapshot for another data plane, without the failed parts. Usually it is the same object."""

@@ -17,7 +17,7 @@ from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, RouteMatch, RouteTable, VirtualHost
 from meshd.proxy.addresses import Binding, Bindings
-from meshd.proxy.limits import ProxyLimits
+from meshd.proxy.limits import Memory, ProxyLimits
 from tests.support.builders.snapshots import (
     MUTUAL,
     A,
@@ -373,3 +373,12 @@ async def test_what_is_equal_is_taken_over_as_it_is(nursery, autojump_clock):
     assert after["a"] is before["a"]
     assert after["b"] is not before["b"]
     assert (await proxy.get(host="b.example")).body == b"two"
+
+
+async def test_replaced_configurations_are_collected(nursery, monkeypatch):
+    monkeypatch.setattr("meshd.proxy.engine.SWITCHES_PER_COLLECTION", 3)
+    collections = []
+    proxy = await RunningProxy.start(nursery, memory=Memory(used=int, shrink=lambda: collections.append(1)))
+    for port in range(80, 87):
+        proxy.apply(gateway_to(f"10.0.0.1:{port}"))
+    assert len(collections) == 2
