@@ -245,7 +245,7 @@ class Engine:
     def _free_old_configurations(self) -> None:
         """Their filter chains have reference cycles, and a proxy leaves too little other garbage to start a collection."""
         self._switches += 1
-        if self._switches % SWITCHES_PER_COLLECTION == 0 and self.deps.memory is not None:
+        if self._switches % SWITCHES_PER_COLLECTION == 0:
             self.deps.memory.shrink()
 
     def running_part(self, snapshot: Snapshot) -> Snapshot:

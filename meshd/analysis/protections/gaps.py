@@ -87,12 +87,15 @@ class GapCheck:
         effects = [effect for proxy in serving for effect in self._effects(proxy)]
         if effects and all(effect.denies_the_rest and not effect.needs_identity for effect in effects):
             return
+        yield from self._causes_at(serving)
+
+    def _causes_at(self, serving: list[KnownProxy]) -> Iterator[Problem]:
         for proxy in serving:
             yield from self._value_problems(proxy)
         for proxy in serving:
             yield from (_nowhere(self._scope_cause(proxy, effect)) for effect in self._effects(proxy))
         for proxy in serving:
-            compiled = coverage.compile(proxy)
+            compiled = self._coverage.compile(proxy)
             if len(compiled.opaque) == len(compiled.entrances):
                 yield _needs_http(proxy, compiled.opaque[0])
         if serving and not self._is_for_namespace:

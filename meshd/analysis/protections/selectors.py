@@ -105,6 +105,11 @@ class SelectorCheck:
         running = [proxy for proxy in visible if proxy.evidence is Evidence.RUNNING]
         if not self._knows_workloads or (is_awaited and not _has_misspelt_name(labels, running)):
             return ""
+        return self._missing_workload(policy, labels, namespace, visible)
+
+    def _missing_workload(
+        self, policy: Policy, labels: Mapping[str, str], namespace: str | None, visible: Sequence[KnownProxy]
+    ) -> str:
         if not labels and policy.namespace not in self._likely_wrong_namespaces:
             if policy.namespace in self._declared_namespaces:
                 return ""

@@ -444,14 +444,11 @@ class Loader:
             )
             return info(("kind",), message)
         known_kinds = self._kinds_in(group)
-        # These groups get new kinds, and the names of their policies differ in only a few letters.
-        cutoff = 0.92 if name.endswith("Policy") else 0.85
-        lowercase_kinds = [kind.lower() for kind in known_kinds]
-        if group in (GATEWAY_API, INGRESS, DISCOVERY) and similar_names(name.lower(), lowercase_kinds, cutoff=cutoff):
+        if group in (GATEWAY_API, INGRESS, DISCOVERY) and _is_misspelt_kind(name, known_kinds):
             return error(("kind",), f"unknown kind {name} in {group}{suggestion(name, known_kinds)}")
         if group in UNSUPPORTED_GROUPS:
             return _no_effect(name)
-        groups = sorted({kind.api_version for kind in (*KINDS, *FOREIGN_KINDS) if kind.name == name})
+        groups = _api_versions_of(name)
         if groups and _is_misspelt(group, version, groups):
             return error(("apiVersion",), f"{name} does not belong to {group or version}; write {' or '.join(groups)}")
         is_known_group = (
@@ -462,6 +459,16 @@ class Loader:
         if group not in _MESH_GROUPS and (meant := similar_names(group or version, _MESH_GROUPS, cutoff=0.9)):
             return error(("apiVersion",), f"unknown apiVersion; write {meant[0]}/VERSION, and check the kind")
         return info(("kind",), f"the kind {name} is not mesh configuration: meshd skips it", code=IRRELEVANT_KIND)
+
+
+def _api_versions_of(name: str) -> list[str]:
+    return sorted({kind.api_version for kind in (*KINDS, *FOREIGN_KINDS) if kind.name == name})
+
+
+def _is_misspelt_kind(name: str, known_kinds: Iterable[str]) -> bool:
+    """Groups of Kubernetes get new kinds, and the names of their policies differ in only a few letters."""
+    cutoff = 0.92 if name.endswith("Policy") else 0.85
+    return bool(similar_names(name.lower(), [kind.lower() for kind in known_kinds], cutoff=cutoff))
 
 
 def _is_misspelt(group: str, version: str, api_versions: Iterable[str]) -> bool:
