@@ -7,7 +7,6 @@ from typing import Final
 import attrs
 
 from meshd.envoy.context import EnvoySockets
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.endpoints import (
     MTLS_MATCH,
     UNKNOWN_IDENTITY_MATCH,
@@ -34,6 +33,7 @@ from meshd.protocol.snapshot.cluster import (
     Warmup,
     names_of,
 )
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.names import ANY_HTTP_OFFER, H2_OFFER, HTTP1_OFFER
 
 HTTP_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"

@@ -12,11 +12,11 @@ from typing import Final
 
 import attrs
 
-from meshd.envoy.differences import ReportDifference
 from meshd.envoy.routes.servers import ServerNames
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.values import Json
 from meshd.protocol.snapshot.cluster import Cluster, Hashing, Peer
+from meshd.protocol.snapshot.differences import ReportDifference
 from meshd.protocol.snapshot.listener import HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost

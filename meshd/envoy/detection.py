@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters.substitutes import resources_of
 from meshd.protocol.snapshot.chains import ConnectionProperties, protects_only_requests, request_filters, select_chain
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.envoy import MANAGER, EnvoyPatch, current_name
 from meshd.protocol.snapshot.filters import AccessLists, FilterSpec, HeaderPolicies
 from meshd.protocol.snapshot.listener import FilterChain, Listener

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from meshd.envoy.cel import STRING_FUNCTIONS, missing_attribute
-from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.envoy.values import METADATA_NAMESPACE, Json, extension, header_option, non_empty
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import underscored_pattern
+from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.names import is_editable_header
 from meshd.telemetry.logs.operators import OPERATOR

@@ -17,7 +17,6 @@ import attrs
 from meshd.envoy.clusters import tunneling_config
 from meshd.envoy.context import TranslationContext
 from meshd.envoy.detection import checks_requests, detected_chain, report_only_http
-from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.envoy.endpoints import workload_metadata_match
 from meshd.envoy.filters.admission import Admission, plan_admission
 from meshd.envoy.filters.chain import network_filters
@@ -45,6 +44,7 @@ from meshd.protocol.snapshot.chains import (
     service_listeners_by_address,
 )
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
+from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, FilterSpec
 from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy

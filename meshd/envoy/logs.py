@@ -12,12 +12,12 @@ from typing import Any, Final
 import attrs
 
 from meshd.envoy.cel import STRING_FUNCTIONS, missing_attribute
-from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.envoy.formats import formatters, log_format
 from meshd.envoy.grpc import grpc_service
 from meshd.envoy.unsupported import check_log
 from meshd.envoy.values import Json, extension, non_empty
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import LogCollector, LogForm, LogTarget, Telemetry
 from meshd.telemetry.collectors.logs import sender_attributes

@@ -11,7 +11,6 @@ import attrs
 
 from meshd.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
 from meshd.envoy.context import TranslationContext
-from meshd.envoy.differences import Difference
 from meshd.envoy.endpoints import encode_load_assignment, load_assignment
 from meshd.envoy.filters.counters import counter_cluster, counter_listener, counter_routes, counters_of
 from meshd.envoy.filters.ext_authz import authorizer_clusters
@@ -29,6 +28,7 @@ from meshd.envoy.values import Json, typed
 from meshd.envoy.withdrawals import with_refusals
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer, RemoteNetwork
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND

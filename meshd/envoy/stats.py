@@ -15,10 +15,10 @@ from typing import Final
 from zlib import crc32
 
 from meshd.envoy.cel import attributes_of, missing_attribute, needs_string_functions
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.endpoints import address_text
 from meshd.envoy.values import Json, extension
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Measures
 from meshd.telemetry.metrics.overrides import MAX_LABEL_LENGTH

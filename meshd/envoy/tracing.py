@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.formats import escape_format, value_format
 from meshd.envoy.grpc import grpc_service
 from meshd.envoy.values import Json, duration, extension, header_option, non_empty
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.tracing import Collector, Form, Naming, Propagation, Tag, TagKind, Tracing
 from meshd.telemetry.collectors.otlp import TIMEOUT

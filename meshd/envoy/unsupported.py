@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.envoy.routes.actions import IDEMPOTENT
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster
+from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.protocol.snapshot.filters import ExternalAuthorization, TokenRule
 from meshd.protocol.snapshot.listener import HttpManager, Listener
 from meshd.protocol.snapshot.matches import MatchKind

@@ -12,9 +12,9 @@ from collections.abc import Iterator, Mapping
 
 import attrs
 
-from meshd.envoy.differences import Difference
 from meshd.envoy.runtime.admin import count_activity
 from meshd.envoy.runtime.binary import DRAIN_TIME
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.filters import AccessLists, Authorization, ExternalAuthorization, Scoped, TokenRules
 from meshd.protocol.snapshot.root import Snapshot
 

@@ -15,7 +15,6 @@ from meshd.certs.tls.system import system_trust
 from meshd.certs.tls.trust import TrustMaterial
 from meshd.certs.x509.parser import decode_certificates, read_certificate
 from meshd.envoy.context import EnvoyLimits, EnvoySockets, TranslationContext
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.listeners import listener
 from meshd.envoy.logs import LogOutput, access_loggers
 from meshd.envoy.resources import (
@@ -37,6 +36,7 @@ from meshd.net.address import Address, is_ip_literal, is_wildcard_host
 from meshd.net.http.limits import HttpLimits
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener

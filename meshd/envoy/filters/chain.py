@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters import aliases, ext_authz, headers, jwt, lists, rate_limits, rbac
 from meshd.envoy.filters.challenges import challenge_filter
 from meshd.envoy.filters.rbac import ConnectionOrigin
@@ -31,6 +30,7 @@ from meshd.envoy.values import (
     typed,
 )
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import (
     AccessLists,
     Authorization,

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters.headers import log_conditions
 from meshd.envoy.filters.lists import denial_mappers
 from meshd.envoy.filters.predicates import has_response_header, header_input, skipped_if
 from meshd.envoy.filters.rbac import challenge_mappers
 from meshd.envoy.formats import escape_format
 from meshd.envoy.values import Json, extension, header_option, non_empty
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import Authorization, ErrorPage, FilterSpec, HeaderPolicies, HeaderRule
 
 _HTML: Final = "text/html; charset=utf-8"

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Final
 
-from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.envoy.filters import rbac
 from meshd.envoy.filters.compressor import compressors
 from meshd.envoy.filters.predicates import skipped_if
@@ -20,6 +19,7 @@ from meshd.envoy.formats import header_mutations, request_mutations
 from meshd.envoy.tls import HTTP_FILTER_STATE
 from meshd.envoy.values import HEADER_MUTATION, Json, extension, header_matcher, request_mutation_filter, string_matcher
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.protocol.snapshot.filters import HeaderPolicies, HeaderRule
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, QueryMatch, RouteMatch
 

@@ -7,13 +7,13 @@ from typing import Final
 
 import attrs
 
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters import counters, rbac
 from meshd.envoy.filters.attributes import attribute_filters, cel_string, state_key
 from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, request_mark_filter
 from meshd.envoy.filters.rbac_matchers import ANY
 from meshd.envoy.grpc import grpc_service
 from meshd.envoy.values import HEADER_MUTATION, Json, duration, extension, header_option
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import (
     AuthorizationPolicy,
     AuthorizationRule,

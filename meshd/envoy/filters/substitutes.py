@@ -8,9 +8,9 @@ from typing import Final
 
 import attrs
 
-from meshd.envoy.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.policy.lists.filter import kind_of
 from meshd.policy.lists.parser import EntryType
+from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.protocol.snapshot.filters import (
     AccessList,
     AccessLists,

@@ -10,7 +10,6 @@ from typing import Final
 import attrs
 
 from meshd.envoy.detection import detected_chain, patches_check_requests, report_only_http
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters.counters import COUNTER_PREFIX
 from meshd.envoy.listeners import MatchedFilterChain, addressed_listeners, matched_chains
 from meshd.envoy.patches import listeners, routes
@@ -24,6 +23,7 @@ from meshd.envoy.resources import LISTENERS, Resource, Resources, discovery_resp
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.patches import listeners
 from meshd.envoy.patches.attempt import (
     INSERTIONS,
@@ -23,6 +22,7 @@ from meshd.envoy.patches.places import TablePlace, ports_in_name
 from meshd.envoy.routes.actions import GRPC_TIMEOUT, NO_TIMEOUT
 from meshd.envoy.routes.hosts import TLS_REDIRECT, domains_of, route_match, without_domains
 from meshd.envoy.values import Json
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.envoy import TCP_PROXY, EnvoyPatch, RouteCondition, current_name
 from meshd.protocol.snapshot.matches import Direction
 

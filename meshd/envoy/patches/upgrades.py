@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.patches.merge import get, key_of, messages
 from meshd.envoy.values import Json
 from meshd.net.http.validation import may_upgrade
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 
 
 def restrict_chain_upgrades(chain: Json, report: ReportDifference) -> None:

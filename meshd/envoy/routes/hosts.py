@@ -14,7 +14,6 @@ from typing import Final
 
 import attrs
 
-from meshd.envoy.differences import Difference, ReportDifference
 from meshd.envoy.filters.aliases import new_path_settings, route_metadata
 from meshd.envoy.filters.chain import SESSION_FILTER, route_filters, route_session
 from meshd.envoy.filters.rbac_matchers import claim_principal
@@ -44,6 +43,7 @@ from meshd.envoy.values import (
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.cluster import Hashing
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import Cors, Fault, FilterSpec
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, QueryMatch, StringMatch
 from meshd.protocol.snapshot.route import (

@@ -24,7 +24,6 @@ from typing import Final, TypeVar
 import attrs
 
 from meshd.envoy.context import TranslationContext
-from meshd.envoy.differences import ReportDifference
 from meshd.envoy.filters.forward_proxy import (
     CLUSTER_SUFFIX,
     loop_protection_host,
@@ -45,6 +44,7 @@ from meshd.envoy.tls import has_mesh_tls
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Hashing
+from meshd.protocol.snapshot.differences import ReportDifference
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener
 from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import HTTP_PROXY_TABLE

@@ -20,12 +20,12 @@ import trio
 
 from meshd.certs import files
 from meshd.children import restart_delay
-from meshd.envoy.differences import Difference
 from meshd.envoy.patches.extensions import Download, WasmModule, modules_of
 from meshd.envoy.patches.resources import APPLY_TO, apply_patches
 from meshd.envoy.resources import Resources
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.owners import Contained, Owner, run_owned
+from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.envoy import EnvoyPatch, EnvoyPatches
 from meshd.protocol.snapshot.root import Snapshot
 
