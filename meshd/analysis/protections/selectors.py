@@ -108,7 +108,7 @@ class SelectorCheck:
         return self._missing_workload(policy, labels, namespace, visible)
 
     def _missing_workload(
-        self, policy: Policy, labels: Mapping[str, str], namespace: str | None, visible: Sequence[KnownProxy]
+        self, policy: Policy, labels: Mapping[str, str], namespace: str | None, visible: list[KnownProxy]
     ) -> str:
         if not labels and policy.namespace not in self._likely_wrong_namespaces:
             if policy.namespace in self._declared_namespaces:
