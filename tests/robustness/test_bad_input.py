@@ -51,7 +51,7 @@ BAD: dict[str, tuple[str | bytes, str]] = {
     "braces": ("{a: " * 100_000, r"bad\.yaml:\d+:\d+: error MD0001"),
     "dashes": ("- " * 100_000, r"bad\.yaml:\d+:\d+: error MD0001"),
     "laughs": (LAUGHS, r"bad\.yaml:\d+:\d+: error MD0001"),
-    "tag": ("a: !!python/object/apply:os.system [id]\n", r"bad\.yaml:\d+:\d+: error MD0001"),
+    "tag": ("apiVersion: v1\nkind: Service\nspec: !!python/object/apply:os.system [id]\n", r"bad\.yaml:\d+:\d+: error MD0001"),
     "above the limit": (TOO_LARGE, r"bad\.yaml:1:1: error MD0001"),
     "no kind": ("a: b\n", r"1 document is not proxy configuration, in \S*bad\.yaml"),
     "a list": ("- a\n- b\n", r"1 document is not proxy configuration, in \S*bad\.yaml"),

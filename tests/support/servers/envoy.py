@@ -158,6 +158,8 @@ def unserved_names(resources: Resources, snapshot: Snapshot) -> set[tuple[str, s
     named = set()
 
     def visit(message):
+        if "%" in str(message.get("cluster")):
+            return message  # The fields of an access log.
         named.update(
             (kind, message[field]) for field, kind in REFERRING_FIELDS.items() if isinstance(message.get(field), str)
         )
