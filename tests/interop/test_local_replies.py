@@ -46,7 +46,7 @@ def test_envoy(tmp_path: Path) -> None:
         for call in case.calls()
         if found[call.name] != (expected := case.expected(call, envoy=True))
     }
-    assert not wrong
+    assert not wrong, "\n".join(map(str, wrong.items()))
 
 
 def test_every_difference_has_a_reason() -> None:

@@ -212,8 +212,6 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
                 detail="local_rate_limited",
             ),
             grpc=8,
-            envoy={"headers": LIMITS},
-            because="clients know when they can try again",
         ),
         # Routes.
         Case("no host", Request(host="unknown.test"), NO_ROUTE, ("gateway",), routed=False, grpc=12),
@@ -255,8 +253,6 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
             Answered(503, "fault filter abort", flags="FI", detail="fault_filter_abort"),
             to="app",
             grpc=14,
-            envoy={"status": 200},
-            because="200 is a success for HTTP clients",
         ),
         Case(
             "preflight request",
@@ -268,8 +264,6 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
             Answered(200, headers=(*PERMISSION, "vary: origin"), detail="cors_response"),
             to="app",
             routed=False,
-            envoy={"headers": PERMISSION},
-            because="caches must keep the responses for different origins apart",
         ),
         # Destinations.
         _failed(

@@ -1,719 +1,719 @@
 # Generated from the results of a real Envoy: see docs/develop/tests.md.
 504 of a backend:
-  input: 4728379b0759be78
+  input: dace6e7e8f293a3a
   lines: ['1 x 504 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:42769'}
+  places: {a: '127.0.0.1:41547'}
 '5xx: a 404':
-  input: 135e8c65b0c8669c
+  input: 60fdf538412108f9
   lines: ['1 x 404 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:36619'}
+  places: {a: '127.0.0.1:37759'}
 '5xx: a 500 of a POST':
-  input: 9a6b90dce36818eb
+  input: 74ec21339935ca7b
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:43321'}
+  places: {a: '127.0.0.1:44561'}
 '5xx: a 503':
-  input: 1d3ffb754d895ce6
+  input: c47cd89aea879692
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:40951'}
+  places: {a: '127.0.0.1:38871'}
 '5xx: a POST without an answer in time':
-  input: 7e2463abe8d737c3
+  input: abf42ff5f34cd03b
   lines: ['1 x 504 ''upstream request timeout'' [UT] upstream_per_try_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:34611'}
+  places: {a: '127.0.0.1:33539'}
 '5xx: a reset of a GET':
-  input: b892a4b00f9d3e31
+  input: 5dc560813ce0dffd
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:38053'}
+  places: {a: '127.0.0.1:35895'}
 '5xx: a reset of a POST':
-  input: eac384aedee08b2d
+  input: 1985d99bac5fa1cc
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: connection termination'' [UC] upstream_reset_before_response_started{connection_termination tries=1 a#1']
-  places: {a: '127.0.0.1:39297'}
+  places: {a: '127.0.0.1:37261'}
 '5xx: another host each time':
-  input: 93b518e88f530fdf
+  input: 19d6e463987cf3ed
   lines: ['some x 503 [URX] via_upstream tries=3 host1#1 host2#2 host3#3']
-  places: {a: '127.0.0.1:35725', b: '127.0.0.1:45953', c: '127.0.0.1:34589'}
+  places: {a: '127.0.0.1:46535', b: '127.0.0.1:42779', c: '127.0.0.1:32845'}
 '5xx: better in the end':
-  input: 48eae854a0ee303b
+  input: 22b0b525294316d5
   lines: ['1 x 200 [-] via_upstream tries=4 a#1 a#2 a#3 a#4']
-  places: {a: '127.0.0.1:45045'}
+  places: {a: '127.0.0.1:35505'}
 '5xx: never better':
-  input: fff904f32fdaa006
+  input: 4087b2843e0c0af6
   lines: ['1 x 503 [URX] via_upstream tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:42759'}
+  places: {a: '127.0.0.1:40533'}
 '5xx: resets without end':
-  input: c3c29c722876b146
+  input: 56716d1a521e9105
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: connection termination'' [UC,URX] upstream_reset_before_response_started{connection_termination tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:36395'}
+  places: {a: '127.0.0.1:37799'}
 80 to 20, and the 80 are ill:
-  input: ffe3b03b1752d055
+  input: b7ef392b07a1d2ed
   lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:40287', b: '127.0.0.1:43167'}
+  places: {a: '127.0.0.1:36327', b: '127.0.0.1:44841'}
   shares: {a: 0, b: 400}
 HEAD:
-  input: b57f115aca572115
+  input: a0ee929a26db7849
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:41393'}
+  places: {a: '127.0.0.1:36177'}
 'HTTP/2: a reset':
-  input: 0a3d92969d68a7f0
+  input: 3ff314e7f52e3e31
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:42259'}
+  places: {a: '127.0.0.1:34801'}
 'HTTP/2: a reset after the answer has begun':
-  input: 9921daf2b295ca9b
+  input: f9e2d91e6e679568
   lines: ['1 x no answer [UR] upstream_reset_after_response_started{remote_reset tries=1 a#1']
-  places: {a: '127.0.0.1:42119'}
+  places: {a: '127.0.0.1:44807'}
 'HTTP/2: a reset that stays':
-  input: 19b271a086590c66
+  input: 9b65dcaa64f987d7
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: remote reset'' [UR] upstream_reset_before_response_started{remote_reset tries=1 a#1']
-  places: {a: '127.0.0.1:39499'}
+  places: {a: '127.0.0.1:36261'}
 'HTTP/2: resets are gateway errors':
-  input: 5fe33f526322da69
+  input: 88382085f5dc0222
   lines: ['18 x 200 [-] via_upstream tries=1 b#1; 2 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: remote reset'' [UR] upstream_reset_before_response_started{remote_reset tries=1 a#1']
-  places: {a: '127.0.0.1:44501', b: '127.0.0.1:34793'}
+  places: {a: '127.0.0.1:42925', b: '127.0.0.1:43943'}
 Maglev:
-  input: c53d03722d65b32a
-  lines: ['1 x 0: 200 [-] via_upstream tries=1 d#1; 1 x 10: 200 [-] via_upstream tries=1 c#1; 1 x 11: 200 [-] via_upstream tries=1 c#1; 1 x 12: 200 [-] via_upstream tries=1 e#1; 1 x 13: 200 [-] via_upstream tries=1 b#1; 1 x 14: 200 [-] via_upstream tries=1 d#1; 1 x 15: 200 [-] via_upstream tries=1 c#1; 1 x 16: 200 [-] via_upstream tries=1 e#1; 1 x 17: 200 [-] via_upstream tries=1 b#1; 1 x 18: 200 [-] via_upstream tries=1 e#1; 1 x 19: 200 [-] via_upstream tries=1 b#1; 1 x 1: 200 [-] via_upstream tries=1 e#1; 1 x 20: 200 [-] via_upstream tries=1 c#1; 1 x 21: 200 [-] via_upstream tries=1 e#1; 1 x 22: 200 [-] via_upstream tries=1 a#1; 1 x 23: 200 [-] via_upstream tries=1 c#1; 1 x 2: 200 [-] via_upstream tries=1 b#1; 1 x 3: 200 [-] via_upstream tries=1 d#1; 1 x 4: 200 [-] via_upstream tries=1 e#1; 1 x 5: 200 [-] via_upstream tries=1 b#1; 1 x 6: 200 [-] via_upstream tries=1 d#1; 1 x 7: 200 [-] via_upstream tries=1 e#1; 1 x 8: 200 [-] via_upstream tries=1 c#1; 1 x 9: 200 [-] via_upstream tries=1 d#1']
-  places: {a: '127.0.0.1:36229', b: '127.0.0.1:44937', c: '127.0.0.1:34251', d: '127.0.0.1:37787', e: '127.0.0.1:34711'}
+  input: bcb6262c8eb72f5f
+  lines: ['1 x 0: 200 [-] via_upstream tries=1 d#1; 1 x 10: 200 [-] via_upstream tries=1 b#1; 1 x 11: 200 [-] via_upstream tries=1 c#1; 1 x 12: 200 [-] via_upstream tries=1 e#1; 1 x 13: 200 [-] via_upstream tries=1 c#1; 1 x 14: 200 [-] via_upstream tries=1 b#1; 1 x 15: 200 [-] via_upstream tries=1 c#1; 1 x 16: 200 [-] via_upstream tries=1 b#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 c#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 e#1; 1 x 22: 200 [-] via_upstream tries=1 d#1; 1 x 23: 200 [-] via_upstream tries=1 b#1; 1 x 2: 200 [-] via_upstream tries=1 d#1; 1 x 3: 200 [-] via_upstream tries=1 b#1; 1 x 4: 200 [-] via_upstream tries=1 c#1; 1 x 5: 200 [-] via_upstream tries=1 c#1; 1 x 6: 200 [-] via_upstream tries=1 d#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 b#1; 1 x 9: 200 [-] via_upstream tries=1 b#1']
+  places: {a: '127.0.0.1:36189', b: '127.0.0.1:37617', c: '127.0.0.1:35337', d: '127.0.0.1:46029', e: '127.0.0.1:35465'}
 'Maglev: keys of ejected hosts':
-  input: 28b574139fb69d0b
-  lines: ['1 x 0: 500 [-] via_upstream tries=1 b#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 d#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 e#1; 1 x 14: 200 [-] via_upstream tries=1 a#1; 1 x 15: 200 [-] via_upstream tries=1 d#1; 1 x 16: 200 [-] via_upstream tries=1 e#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 e#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 d#1; 1 x 20: 200 [-] via_upstream tries=1 d#1; 1 x 21: 200 [-] via_upstream tries=1 e#1; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 500 [-] via_upstream tries=1 c#1; 1 x 3: 200 [-] via_upstream tries=1 d#1; 1 x 4: 200 [-] via_upstream tries=1 e#1; 1 x 5: 200 [-] via_upstream tries=1 a#1; 1 x 6: 200 [-] via_upstream tries=1 d#1; 1 x 7: 200 [-] via_upstream tries=1 d#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 e#1', '1 x 0: 200 [-] via_upstream tries=1 e#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 d#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 e#1; 1 x 14: 200 [-] via_upstream tries=1 a#1; 1 x 15: 200 [-] via_upstream tries=1 d#1; 1 x 16: 200 [-] via_upstream tries=1 e#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 e#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 d#1; 1 x 20: 200 [-] via_upstream tries=1 d#1; 1 x 21: 200 [-] via_upstream tries=1 e#1; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 a#1; 1 x 3: 200 [-] via_upstream tries=1 d#1; 1 x 4: 200 [-] via_upstream tries=1 e#1; 1 x 5: 200 [-] via_upstream tries=1 a#1; 1 x 6: 200 [-] via_upstream tries=1 d#1; 1 x 7: 200 [-] via_upstream tries=1 d#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 e#1']
-  places: {a: '127.0.0.1:42463', b: '127.0.0.1:35711', c: '127.0.0.1:33761', d: '127.0.0.1:38867', e: '127.0.0.1:46473'}
+  input: d9f881eabc5eb774
+  lines: ['1 x 0: 500 [-] via_upstream tries=1 b#1; 1 x 10: 200 [-] via_upstream tries=1 d#1; 1 x 11: 200 [-] via_upstream tries=1 e#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 d#1; 1 x 14: 200 [-] via_upstream tries=1 d#1; 1 x 15: 200 [-] via_upstream tries=1 e#1; 1 x 16: 200 [-] via_upstream tries=1 d#1; 1 x 17: 200 [-] via_upstream tries=1 d#1; 1 x 18: 200 [-] via_upstream tries=1 d#1; 1 x 19: 200 [-] via_upstream tries=1 d#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 500 [-] via_upstream tries=1 c#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 d#1; 1 x 5: 200 [-] via_upstream tries=1 e#1; 1 x 6: 200 [-] via_upstream tries=1 a#1; 1 x 7: 200 [-] via_upstream tries=1 d#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 e#1', '1 x 0: 200 [-] via_upstream tries=1 d#1; 1 x 10: 200 [-] via_upstream tries=1 d#1; 1 x 11: 200 [-] via_upstream tries=1 e#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 d#1; 1 x 14: 200 [-] via_upstream tries=1 d#1; 1 x 15: 200 [-] via_upstream tries=1 e#1; 1 x 16: 200 [-] via_upstream tries=1 d#1; 1 x 17: 200 [-] via_upstream tries=1 d#1; 1 x 18: 200 [-] via_upstream tries=1 d#1; 1 x 19: 200 [-] via_upstream tries=1 d#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 a#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 d#1; 1 x 5: 200 [-] via_upstream tries=1 e#1; 1 x 6: 200 [-] via_upstream tries=1 a#1; 1 x 7: 200 [-] via_upstream tries=1 d#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 e#1']
+  places: {a: '127.0.0.1:45047', b: '127.0.0.1:39429', c: '127.0.0.1:44569', d: '127.0.0.1:34373', e: '127.0.0.1:37527'}
 PUT:
-  input: 89d9f870df3e7f2a
+  input: d4b458f8b3105149
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:41645'}
+  places: {a: '127.0.0.1:33013'}
 a body that is sent again:
-  input: db0189324bfa5c71
+  input: 9f2dadb6b353504d
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 content-length=None a#2 content-length=None']
-  places: {a: '127.0.0.1:45133'}
+  places: {a: '127.0.0.1:45097'}
 a body that is too large to be kept:
-  input: b01bc08c1d3a1d0f
+  input: 49598e51dd31e616
   lines: ['1 x 503 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:40749'}
+  places: {a: '127.0.0.1:41311'}
 a budget of half the calls:
-  input: f9e5ff5c5dce3e33
+  input: 9ff02b7962750370
   lines: ['2 x 503 [UO] via_upstream tries=1 a#1; 1 x 503 [UO] via_upstream tries=2 a#1 a#2; 1 x 503 [URX] via_upstream tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:39723'}
+  places: {a: '127.0.0.1:42493'}
 a caller that Istio does not let speak:
-  input: 20d77ae84d5d17a7
+  input: 656c8ea730e41969
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:38883'}
+  places: {a: '127.0.0.1:37401'}
 a caller that wants 204 for a timeout:
-  input: 9707786fa235f62b
+  input: bf2dc4c84ab8d117
   lines: ['1 x 204 '''' [UT] response_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:36791'}
+  places: {a: '127.0.0.1:43399'}
 a caller that wants fewer tries:
-  input: 238e312919a2aab4
+  input: 74573642797a96c1
   lines: ['1 x 503 [URX] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:43091'}
+  places: {a: '127.0.0.1:35047'}
 a caller that wants more tries:
-  input: f85b06648d4f519e
+  input: e71b5ad72ec6cb24
   lines: ['1 x 503 [URX] via_upstream tries=5 a#1 a#2 a#3 a#4 a#5']
-  places: {a: '127.0.0.1:39091'}
+  places: {a: '127.0.0.1:37361'}
 a caller that wants no retries:
-  input: c4f6be487dab4aee
+  input: 10bec5afbdc41427
   lines: ['1 x 503 [URX] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:34543'}
+  places: {a: '127.0.0.1:36241'}
 a caller whose timeout is no number:
-  input: 84a56250b91c6a96
+  input: 4fcfe2270ee45c9d
   lines: ['1 x 504 ''upstream request timeout'' [UT] response_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:39279'}
+  places: {a: '127.0.0.1:44735'}
 a caller without a timeout:
-  input: d268acc7e420a6ce
+  input: 0eaf5c7bf9a98a2f
   lines: ['1 x 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:33173'}
+  places: {a: '127.0.0.1:35759'}
 a caller's codes among the route's:
-  input: 73c6d705b53c7b4a
+  input: 94feed24a47c2672
   lines: ['1 x 200 [-] via_upstream tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:33543'}
+  places: {a: '127.0.0.1:35405'}
 a caller's own gRPC retries:
-  input: 2f5795cb52f9b217
+  input: cb654dc2a784da5a
   lines: ['1 x 200/0 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:45689'}
+  places: {a: '127.0.0.1:36201'}
 a caller's own headers to try again for:
-  input: ac74baa05ce595a2
+  input: 8cd30ab0820ed6b8
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:44443'}
+  places: {a: '127.0.0.1:42371'}
 a caller's own retries:
-  input: 0c940c32ca8d228b
+  input: 6fcc9c60b4aef1af
   lines: ['1 x 200 [-] via_upstream tries=4 a#1 x-envoy-retry-on=None x-envoy-max-retries=None a#2 x-envoy-retry-on=None x-envoy-max-retries=None a#3 x-envoy-retry-on=None x-envoy-max-retries=None a#4 x-envoy-retry-on=None x-envoy-max-retries=None']
-  places: {a: '127.0.0.1:41029'}
+  places: {a: '127.0.0.1:34107'}
 a caller's own retries without a policy:
-  input: a4c28b2f6f2e2645
+  input: b3e9890158531d07
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:41545'}
+  places: {a: '127.0.0.1:43613'}
 a caller's own status codes:
-  input: cc1aac09cefe105e
+  input: 804d8c9633d15d0a
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:36093'}
+  places: {a: '127.0.0.1:45483'}
 a caller's own time for a try:
-  input: 08ea1f40b3c69ce1
+  input: 391fa7440e3a876c
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:37435'}
+  places: {a: '127.0.0.1:45185'}
 a caller's own timeout:
-  input: 2cda016bcf2c3da5
+  input: f9ec38dd3ec20c36
   lines: ['1 x 504 ''upstream request timeout'' [UT] response_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:33003'}
+  places: {a: '127.0.0.1:44099'}
 a caller's time for a try that is longer than the timeout:
-  input: b5821b6e639f54df
+  input: 74458c7a01c3ceb2
   lines: ['1 x 504 ''upstream request timeout'' [UT] response_timeout tries=1 a#1 x-envoy-expected-rq-timeout-ms=200']
-  places: {a: '127.0.0.1:41395'}
+  places: {a: '127.0.0.1:35341'}
 a caller's unknown words:
-  input: b3895edc96ce4d2d
+  input: 3a22e35a7e68eb73
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:43829'}
+  places: {a: '127.0.0.1:41877'}
 a connection for each call:
-  input: 99daa35c0e52fbad
+  input: 6b661cbabec1def0
   lines: ['4 x 200 [-] via_upstream tries=1 a#1', 4 connections to a]
-  places: {a: '127.0.0.1:40451'}
+  places: {a: '127.0.0.1:44073'}
 a connection that its server was closing:
-  input: 832db8cf1dde4888
+  input: db55b6d1ee6da95a
   lines: ['1 x 200 [-] via_upstream tries=1 a#1', '1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: connection termination'' [UC] upstream_reset_before_response_started{connection_termination tries=1 a#1', '1 x 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:38925'}
+  places: {a: '127.0.0.1:35127'}
 a copy:
-  input: 06ce3f423eb7fea0
+  input: abc4949de41a0128
   lines: ['3 x 200 [-] via_upstream tries=1 a#1 host=a-copy.test x-envoy-internal=None x-envoy-expected-rq-timeout-ms=None copy#1 host=a-copy.test x-envoy-internal=true x-envoy-expected-rq-timeout-ms=None']
-  places: {a: '127.0.0.1:41591', copy: '127.0.0.1:33541'}
+  places: {a: '127.0.0.1:42723', copy: '127.0.0.1:41321'}
 a copy by HTTP/2:
-  input: c72aa73fa7043868
+  input: 68d28b262e6fb8a8
   lines: ['2 x 200 [-] via_upstream tries=1 a#1 host=a-copy-by-http-2.test x-envoy-internal=None x-envoy-expected-rq-timeout-ms=None copy#1 host=a-copy-by-http-2.test x-envoy-internal=true x-envoy-expected-rq-timeout-ms=None']
-  places: {a: '127.0.0.1:43639', copy: '127.0.0.1:33311'}
+  places: {a: '127.0.0.1:37721', copy: '127.0.0.1:41209'}
 a copy for nobody:
-  input: 077824c35d4731a9
+  input: 5710277a16a7e932
   lines: ['3 x 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:32963', copy: '127.0.0.1:38335'}
+  places: {a: '127.0.0.1:45503', copy: '127.0.0.1:42191'}
 a copy is not sent again:
-  input: d1ef7c9080e3a5c9
+  input: 1271e3edaff5b664
   lines: ['1 x 200 [-] via_upstream tries=1 a#1 copy#1']
-  places: {a: '127.0.0.1:37479', copy: '127.0.0.1:40153'}
+  places: {a: '127.0.0.1:46569', copy: '127.0.0.1:35409'}
 a copy of a body:
-  input: 5f012d8a1b793ead
+  input: 24392705037e924c
   lines: ['2 x 200 [-] via_upstream tries=1 a#1 content-length=None copy#1 content-length=None']
-  places: {a: '127.0.0.1:41397', copy: '127.0.0.1:42655'}
+  places: {a: '127.0.0.1:41351', copy: '127.0.0.1:41059'}
 a copy of a call for which all are ejected:
-  input: 9402704a7bf34a58
+  input: 97df084e81e8a52b
   lines: ['2 x 500 [-] via_upstream tries=1 a#1 copy#1', '1 x 503 ''no healthy upstream'' [UH] no_healthy_upstream tries=1']
-  places: {a: '127.0.0.1:40527', copy: '127.0.0.1:40859'}
+  places: {a: '127.0.0.1:41739', copy: '127.0.0.1:35411'}
 a copy of a call that has no room:
-  input: faf9d05796c10acf
+  input: 00f513078bada55d
   lines: ['1 x 200 [-] via_upstream tries=1 a#1 copy#1; 1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: overflow'' [UO] upstream_reset_before_response_started{overflow tries=1 copy#1']
-  places: {a: '127.0.0.1:37975', copy: '127.0.0.1:40625'}
+  places: {a: '127.0.0.1:45923', copy: '127.0.0.1:39513'}
 a copy of a call that is tried again:
-  input: e36aca6a0d6c7470
+  input: afc393ba4e7da861
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2 copy#1']
-  places: {a: '127.0.0.1:40979', copy: '127.0.0.1:43313'}
+  places: {a: '127.0.0.1:44531', copy: '127.0.0.1:34989'}
 a copy of a call to nobody:
-  input: 56c882e6d84ec433
+  input: 82b457f3ea9a526a
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3 copy#1']
-  places: {a: '127.0.0.1:47485', copy: '127.0.0.1:46465'}
+  places: {a: '127.0.0.1:47405', copy: '127.0.0.1:38579'}
 a copy of a gRPC call:
-  input: fd090d5aa8848d3b
+  input: 5629b917f97d9370
   lines: ['2 x 200/0 [-] via_upstream tries=1 a#1 host=a-copy-of-a-grpc-call.test x-envoy-internal=None x-envoy-expected-rq-timeout-ms=None copy#1 host=a-copy-of-a-grpc-call.test x-envoy-internal=true x-envoy-expected-rq-timeout-ms=None']
-  places: {a: '127.0.0.1:40317', copy: '127.0.0.1:33127'}
+  places: {a: '127.0.0.1:42277', copy: '127.0.0.1:42567'}
 a copy of a rewritten call:
-  input: 127155b327627340
+  input: 3e4123ec66d42cbc
   lines: ['1 x 200 [-] via_upstream tries=1 a#1 host=shop x-envoy-original-path=/old/x copy#1 host=shop x-envoy-original-path=/old/x']
-  places: {a: '127.0.0.1:33231', copy: '127.0.0.1:36365'}
+  places: {a: '127.0.0.1:43069', copy: '127.0.0.1:33229'}
 a copy of half the calls:
-  input: c111e64e37e26bd8
+  input: 532ec2ac03883d13
   lines: ['some x 200 [-] via_upstream tries=1 any#1; some x 200 [-] via_upstream tries=1 any#1 any#1']
-  places: {a: '127.0.0.1:35795', copy: '127.0.0.1:35671'}
+  places: {a: '127.0.0.1:36461', copy: '127.0.0.1:40565'}
   shares: {a: 400, copy: 212}
 a copy of no call:
-  input: 3cffd4ffcb7c849b
+  input: 005f50c48026625e
   lines: ['5 x 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:34551', copy: '127.0.0.1:45871'}
+  places: {a: '127.0.0.1:33701', copy: '127.0.0.1:44655'}
 a copy that fails:
-  input: aaeb477ea8055b36
+  input: dc5546730e938141
   lines: ['3 x 200 [-] via_upstream tries=1 a#1 copy#1']
-  places: {a: '127.0.0.1:46387', copy: '127.0.0.1:33027'}
+  places: {a: '127.0.0.1:45917', copy: '127.0.0.1:41571'}
 a copy that is reset:
-  input: ecffc0d2d37721b6
+  input: 92cc3e7cc21726e0
   lines: ['3 x 200 [-] via_upstream tries=1 a#1 copy#1']
-  places: {a: '127.0.0.1:35293', copy: '127.0.0.1:36561'}
+  places: {a: '127.0.0.1:37577', copy: '127.0.0.1:36143'}
 a copy, and a timeout:
-  input: d8422ec575031f47
+  input: 96865f73c225b3dc
   lines: ['1 x 200 [-] via_upstream tries=1 a#1 host=a-copy-and-a-timeout.test x-envoy-internal=None x-envoy-expected-rq-timeout-ms=3000 copy#1 host=a-copy-and-a-timeout.test x-envoy-internal=true x-envoy-expected-rq-timeout-ms=3000']
-  places: {a: '127.0.0.1:36871', copy: '127.0.0.1:44173'}
+  places: {a: '127.0.0.1:34351', copy: '127.0.0.1:43031'}
 a delay before an abort:
-  input: 0a8c03c3a2e571b1
+  input: cca2fdc284b528cc
   lines: ['1 x 500 ''fault filter abort'' [DI,FI] fault_filter_abort tries=0']
-  places: {a: '127.0.0.1:45043'}
+  places: {a: '127.0.0.1:42765'}
 a delay, and a timeout that is shorter:
-  input: 4997c1a894ed4122
+  input: 8199f1d66e1c82b5
   lines: ['1 x 200 [DI] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:42025'}
+  places: {a: '127.0.0.1:43571'}
 a gRPC call to nobody:
-  input: 0e5e0688afd4f282
+  input: f8f118a4d52f776d
   lines: ['1 x 200/14 '''' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3']
-  places: {a: '127.0.0.1:47219'}
+  places: {a: '127.0.0.1:51727'}
 a gRPC call's own time:
-  input: 699837a86e314e76
+  input: 24e58ea2f3cc5e07
   lines: ['1 x 200/4 '''' [-] max_duration_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:41307'}
+  places: {a: '127.0.0.1:35919'}
 a gRPC call's own time, and a longer timeout:
-  input: 4da35a03f93821ad
+  input: 9bbe53c4de9c1b9b
   lines: ['1 x 200/4 '''' [-] max_duration_timeout tries=1 a#1 grpc-timeout=200m']
-  places: {a: '127.0.0.1:42493'}
+  places: {a: '127.0.0.1:32895'}
 a gRPC call's own time, and a shorter timeout:
-  input: e6fb57fc68e866d1
+  input: bef3400519efe8db
   lines: ['1 x 200/4 '''' [-] max_duration_timeout tries=1 a#1 grpc-timeout=200m']
-  places: {a: '127.0.0.1:45893'}
+  places: {a: '127.0.0.1:41539'}
 a gRPC call's own time, heard in time:
-  input: 9b58eb7f38f3c1bf
+  input: a053d1a90cd18c0c
   lines: ['1 x 200/0 [-] via_upstream tries=1 a#1 grpc-timeout=2000m x-envoy-expected-rq-timeout-ms=None']
-  places: {a: '127.0.0.1:38257'}
+  places: {a: '127.0.0.1:40285'}
 a host comes back:
-  input: 77720f630d52af79
+  input: 22f592afbe09fd3b
   lines: ['7 x 200 [-] via_upstream tries=1 b#1; 3 x 500 [-] via_upstream tries=1 a#1', '10 x 200 [-] via_upstream tries=1 b#1', '5 x 200 [-] via_upstream tries=1 a#1; 5 x 200 [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:34487', b: '127.0.0.1:44967'}
+  places: {a: '127.0.0.1:36475', b: '127.0.0.1:37947'}
 a host that is slow gets less:
-  input: ca218a0070edb966
+  input: d84ed853a92ab7c5
   lines: ['some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:40921', b: '127.0.0.1:41275'}
+  places: {a: '127.0.0.1:44601', b: '127.0.0.1:44049'}
   shares: {a: 207, b: 193}
 a key's host fails, and another is asked:
-  input: 6256ec307b1ea822
-  lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 d#1; 1 x 12: 200 [-] via_upstream tries=2 b#1 d#2; 1 x 13: 200 [-] via_upstream tries=2 b#1 d#2; 1 x 14: 200 [-] via_upstream tries=1 a#1; 1 x 15: 200 [-] via_upstream tries=1 a#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=1 d#1; 1 x 18: 200 [-] via_upstream tries=3 c#1 b#2 e#3; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=2 c#1 d#2; 1 x 20: 200 [-] via_upstream tries=2 b#1 a#2; 1 x 21: 200 [-] via_upstream tries=1 e#1; 1 x 22: 200 [-] via_upstream tries=1 a#1; 1 x 23: 200 [-] via_upstream tries=1 e#1; 1 x 2: 200 [-] via_upstream tries=2 c#1 e#2; 1 x 3: 200 [-] via_upstream tries=1 e#1; 1 x 4: 200 [-] via_upstream tries=2 b#1 a#2; 1 x 5: 200 [-] via_upstream tries=1 d#1; 1 x 6: 200 [-] via_upstream tries=2 b#1 d#2; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=3 b#1 c#2 a#3; 1 x 9: 200 [-] via_upstream tries=1 e#1']
-  places: {a: '127.0.0.1:43455', b: '127.0.0.1:45315', c: '127.0.0.1:35655', d: '127.0.0.1:39991', e: '127.0.0.1:39959'}
+  input: aad62ab4e8fe1794
+  lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 e#1; 1 x 11: 200 [-] via_upstream tries=1 e#1; 1 x 12: 200 [-] via_upstream tries=1 a#1; 1 x 13: 200 [-] via_upstream tries=1 d#1; 1 x 14: 200 [-] via_upstream tries=2 c#1 e#2; 1 x 15: 200 [-] via_upstream tries=1 e#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=2 c#1 a#2; 1 x 18: 200 [-] via_upstream tries=2 c#1 e#2; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 e#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=3 b#1 c#2 e#3; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=2 b#1 a#2; 1 x 2: 200 [-] via_upstream tries=2 c#1 d#2; 1 x 3: 200 [-] via_upstream tries=2 c#1 d#2; 1 x 4: 200 [-] via_upstream tries=2 b#1 e#2; 1 x 5: 200 [-] via_upstream tries=1 e#1; 1 x 6: 200 [-] via_upstream tries=3 c#1 b#2 d#3; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=2 c#1 a#2']
+  places: {a: '127.0.0.1:45817', b: '127.0.0.1:34657', c: '127.0.0.1:36053', d: '127.0.0.1:36317', e: '127.0.0.1:37707'}
 a limit lets the next one in:
-  input: 378d04a6e89b68e3
+  input: d205f0362baa9473
   lines: ['1 x 200 [-] via_upstream tries=1 a#1; 1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: overflow'' [UO] upstream_reset_before_response_started{overflow tries=1', '1 x 200 [-] via_upstream tries=1 a#1; 1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: overflow'' [UO] upstream_reset_before_response_started{overflow tries=1']
-  places: {a: '127.0.0.1:41913'}
+  places: {a: '127.0.0.1:35615'}
 a query parameter:
-  input: 28e9382807297f4f
-  lines: ['1 x 0: 200 [-] via_upstream tries=1 d#1; 1 x 10: 200 [-] via_upstream tries=1 c#1; 1 x 11: 200 [-] via_upstream tries=1 e#1; 1 x 12: 200 [-] via_upstream tries=1 c#1; 1 x 13: 200 [-] via_upstream tries=1 a#1; 1 x 14: 200 [-] via_upstream tries=1 c#1; 1 x 15: 200 [-] via_upstream tries=1 c#1; 1 x 1: 200 [-] via_upstream tries=1 e#1; 1 x 2: 200 [-] via_upstream tries=1 a#1; 1 x 3: 200 [-] via_upstream tries=1 d#1; 1 x 4: 200 [-] via_upstream tries=1 d#1; 1 x 5: 200 [-] via_upstream tries=1 c#1; 1 x 6: 200 [-] via_upstream tries=1 c#1; 1 x 7: 200 [-] via_upstream tries=1 e#1; 1 x 8: 200 [-] via_upstream tries=1 b#1; 1 x 9: 200 [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:35667', b: '127.0.0.1:36271', c: '127.0.0.1:34355', d: '127.0.0.1:32807', e: '127.0.0.1:36937'}
+  input: 082baba895fd7855
+  lines: ['1 x 0: 200 [-] via_upstream tries=1 e#1; 1 x 10: 200 [-] via_upstream tries=1 c#1; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 c#1; 1 x 13: 200 [-] via_upstream tries=1 d#1; 1 x 14: 200 [-] via_upstream tries=1 d#1; 1 x 15: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 c#1; 1 x 2: 200 [-] via_upstream tries=1 a#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 a#1; 1 x 5: 200 [-] via_upstream tries=1 e#1; 1 x 6: 200 [-] via_upstream tries=1 e#1; 1 x 7: 200 [-] via_upstream tries=1 c#1; 1 x 8: 200 [-] via_upstream tries=1 e#1; 1 x 9: 200 [-] via_upstream tries=1 b#1']
+  places: {a: '127.0.0.1:39781', b: '127.0.0.1:36599', c: '127.0.0.1:39925', d: '127.0.0.1:39079', e: '127.0.0.1:37987'}
 a rate limit's answer stays:
-  input: 033316604ccf7c99
+  input: e0305938064fc313
   lines: ['1 x 503 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:39175'}
+  places: {a: '127.0.0.1:33383'}
 a rate limit's answer, when asked for:
-  input: d8f1194030e98ec1
+  input: e2c78f7d588b84ee
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:45355'}
+  places: {a: '127.0.0.1:36937'}
 a redirect is an answer:
-  input: 2254678776b1c5c4
+  input: 2306fb115f210cd4
   lines: ['1 x 302 location=/x [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:35315'}
+  places: {a: '127.0.0.1:44683'}
 a ring:
-  input: 26db32a2b32c2393
-  lines: ['1 x 0: 200 [-] via_upstream tries=1 d#1; 1 x 10: 200 [-] via_upstream tries=1 b#1; 1 x 11: 200 [-] via_upstream tries=1 b#1; 1 x 12: 200 [-] via_upstream tries=1 a#1; 1 x 13: 200 [-] via_upstream tries=1 b#1; 1 x 14: 200 [-] via_upstream tries=1 e#1; 1 x 15: 200 [-] via_upstream tries=1 d#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 b#1; 1 x 19: 200 [-] via_upstream tries=1 c#1; 1 x 1: 200 [-] via_upstream tries=1 c#1; 1 x 20: 200 [-] via_upstream tries=1 e#1; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 d#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 b#1; 1 x 3: 200 [-] via_upstream tries=1 d#1; 1 x 4: 200 [-] via_upstream tries=1 a#1; 1 x 5: 200 [-] via_upstream tries=1 b#1; 1 x 6: 200 [-] via_upstream tries=1 d#1; 1 x 7: 200 [-] via_upstream tries=1 c#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:44585', b: '127.0.0.1:36793', c: '127.0.0.1:43997', d: '127.0.0.1:40047', e: '127.0.0.1:41399'}
+  input: 69585c68482197c6
+  lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 c#1; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 e#1; 1 x 13: 200 [-] via_upstream tries=1 d#1; 1 x 14: 200 [-] via_upstream tries=1 a#1; 1 x 15: 200 [-] via_upstream tries=1 d#1; 1 x 16: 200 [-] via_upstream tries=1 c#1; 1 x 17: 200 [-] via_upstream tries=1 d#1; 1 x 18: 200 [-] via_upstream tries=1 b#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 c#1; 1 x 21: 200 [-] via_upstream tries=1 a#1; 1 x 22: 200 [-] via_upstream tries=1 a#1; 1 x 23: 200 [-] via_upstream tries=1 e#1; 1 x 2: 200 [-] via_upstream tries=1 b#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 e#1; 1 x 5: 200 [-] via_upstream tries=1 d#1; 1 x 6: 200 [-] via_upstream tries=1 b#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 c#1; 1 x 9: 200 [-] via_upstream tries=1 b#1']
+  places: {a: '127.0.0.1:34333', b: '127.0.0.1:35019', c: '127.0.0.1:42645', d: '127.0.0.1:46269', e: '127.0.0.1:32873'}
 a slow answer in time:
-  input: 6ca47230a6445700
+  input: 744340345d4bef8a
   lines: ['1 x 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:42363'}
+  places: {a: '127.0.0.1:32861'}
 a slow copy:
-  input: 704d5ff3bf1709ed
+  input: 8b51284841f60db3
   lines: ['3 x 200 [-] via_upstream tries=1 a#1 copy#1']
-  places: {a: '127.0.0.1:33759', copy: '127.0.0.1:40373'}
+  places: {a: '127.0.0.1:36145', copy: '127.0.0.1:33299'}
 a status code among words:
-  input: c04b107ff762c7fa
+  input: a75dfc31cc2b4e05
   lines: ['1 x 200 [-] via_upstream tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:40877'}
+  places: {a: '127.0.0.1:34901'}
 a status code by itself:
-  input: f7a13b061a383cdb
+  input: 315917800e5c156f
   lines: ['1 x 200 [-] via_upstream tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:43129'}
+  places: {a: '127.0.0.1:46843'}
 a timeout:
-  input: 2a4fbd03fd0059ff
+  input: 568263cd01a4b72a
   lines: ['1 x 504 ''upstream request timeout'' [UT] response_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:36977'}
+  places: {a: '127.0.0.1:44473'}
 a timeout after the answer has begun:
-  input: 641c18af66630852
+  input: dc5d619ca98cd5a6
   lines: ['1 x no answer [UT] response_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:36081'}
+  places: {a: '127.0.0.1:34131'}
 a timeout of a gRPC call:
-  input: 17a319ab5a5bb76d
+  input: 028079ca3027e2bf
   lines: ['1 x 200/14 '''' [UT] response_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:36289'}
+  places: {a: '127.0.0.1:46295'}
 a timeout of all tries together:
-  input: cf99be73eb13b3ba
+  input: 6a8aaf757409452a
   lines: ['1 x 504 ''upstream request timeout'' [UT] response_timeout tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:41035'}
+  places: {a: '127.0.0.1:46835'}
 a timeout while waiting to try again:
-  input: cc9be41a5a0ea606
+  input: b9e520387448cd96
   lines: ['1 x 504 ''upstream request timeout'' [UT] response_timeout tries=1 a#1 x-envoy-expected-rq-timeout-ms=300']
-  places: {a: '127.0.0.1:38113'}
+  places: {a: '127.0.0.1:36741'}
 a try that is as long as the timeout:
-  input: efaaa18d218cba23
+  input: 5ea981bc5fcafdc4
   lines: ['1 x 504 ''upstream request timeout'' [UT] response_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:38303'}
+  places: {a: '127.0.0.1:33037'}
 a try that nobody makes again:
-  input: 333a8a9e925f50c8
+  input: 4f85cdb7f83352c1
   lines: ['1 x 504 ''upstream request timeout'' [UT] upstream_per_try_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:37693'}
+  places: {a: '127.0.0.1:34183'}
 a try without an answer in time:
-  input: 5bc111563622d147
+  input: 09186cf09d02e159
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:40487'}
+  places: {a: '127.0.0.1:38811'}
 all to none:
-  input: 19bd0d8e3ca23a9d
+  input: 4eebd8771326be1e
   lines: ['40 x 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:40085', new: '127.0.0.1:42915'}
+  places: {a: '127.0.0.1:45403', new: '127.0.0.1:44999'}
 all words of Envoy:
-  input: 531a215cd80d0dd3
+  input: 0830e47a0a01177d
   lines: ['1 x 200 [-] via_upstream tries=4 a#1 a#2 a#3 a#4']
-  places: {a: '127.0.0.1:35697'}
+  places: {a: '127.0.0.1:35743'}
 an abort:
-  input: 346ec690eb22432f
+  input: 0d10027d23925e6a
   lines: ['1 x 418 ''fault filter abort'' [FI] fault_filter_abort tries=0']
-  places: {a: '127.0.0.1:40249'}
+  places: {a: '127.0.0.1:43299'}
 an abort is not copied:
-  input: a2f1ae1220f57d03
+  input: ff410b938ec7e0cb
   lines: ['1 x 503 ''fault filter abort'' [FI] fault_filter_abort tries=0']
-  places: {a: '127.0.0.1:42275', copy: '127.0.0.1:39771'}
+  places: {a: '127.0.0.1:44169', copy: '127.0.0.1:36891'}
 an abort is not tried again:
-  input: dfe2ed3af9a6b405
+  input: 48963477a498eac8
   lines: ['1 x 503 ''fault filter abort'' [FI] fault_filter_abort tries=0']
-  places: {a: '127.0.0.1:46103'}
+  places: {a: '127.0.0.1:46593'}
 an abort of a gRPC call:
-  input: 2b3fe9a3e9da1050
+  input: 34745e0145db5243
   lines: ['1 x 200/14 '''' [FI] fault_filter_abort tries=0']
-  places: {a: '127.0.0.1:36279'}
+  places: {a: '127.0.0.1:39889'}
 an answer before the end of a body:
-  input: 0abaffd4ca6801b2
+  input: 002e5f354e406caa
   lines: ['1 x 413 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:34767'}
+  places: {a: '127.0.0.1:46803'}
 an ejection between two tries:
-  input: a11f7137974315cc
+  input: 0531466c1c3998e9
   lines: ['some x 200 [-] via_upstream tries=1 host1#1; some x 200 [-] via_upstream tries=2 host1#1 host2#2']
-  places: {a: '127.0.0.1:45123', b: '127.0.0.1:39531'}
+  places: {a: '127.0.0.1:37655', b: '127.0.0.1:39907'}
 an old connection ends its call:
-  input: b9dc5db0f86da895
+  input: b814ea6d9bfda0f1
   lines: ['2 x 200 [-] via_upstream tries=1 a#1', 2 connections to a]
-  places: {a: '127.0.0.1:43527'}
+  places: {a: '127.0.0.1:37615'}
 both hosts have failed already:
-  input: d9df212df48829e2
+  input: f0e5e86b9bfc4b1f
   lines: ['some x 503 [URX] via_upstream tries=5 host1#1 host2#2 host2#3 host2#4 host2#5']
-  places: {a: '127.0.0.1:41843', b: '127.0.0.1:35673'}
+  places: {a: '127.0.0.1:43037', b: '127.0.0.1:34907'}
 by default a 500 is an answer:
-  input: c60b01fcb8e348db
+  input: 7e981359527966e6
   lines: ['1 x 500 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:41549'}
+  places: {a: '127.0.0.1:43785'}
 by default a 503 is an answer:
-  input: 5a9f2ef451a8de05
+  input: 2cb4a6bd06e7cce5
   lines: ['1 x 503 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:38341'}
+  places: {a: '127.0.0.1:33095'}
 by default a gRPC call that is CANCELLED:
-  input: 6031ca525f1f2a82
+  input: 7a7a1386e778cafe
   lines: ['1 x 200/0 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:41219'}
+  places: {a: '127.0.0.1:38049'}
 by default a gRPC call that is INTERNAL:
-  input: 31594e22ec6fe882
+  input: a9aa67b3d5c36374
   lines: ['1 x 200/13 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:42637'}
+  places: {a: '127.0.0.1:35105'}
 by default a gRPC call that is UNAVAILABLE:
-  input: 43ba8c12a67eeda2
+  input: f7ea36dd9251da99
   lines: ['1 x 200/0 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:46559'}
+  places: {a: '127.0.0.1:42727'}
 by default a gRPC call that is UNAVAILABLE at its end:
-  input: cef4db33af0729b5
+  input: df2095b664674680
   lines: ['1 x 200/14 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:33973'}
+  places: {a: '127.0.0.1:34705'}
 by default a refused connection is tried again:
-  input: 315e9a796d7ab3f6
+  input: 4e3568dbdaf5b282
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3']
-  places: {a: '127.0.0.1:49837'}
+  places: {a: '127.0.0.1:35205'}
 by default a refused connection leads elsewhere:
-  input: bdef9c199a6abf2c
+  input: 6ebe4bc58bb76535
   lines: ['some x 200 [-] via_upstream tries=1 host1#1; some x 200 [-] via_upstream tries=2 host1#2']
-  places: {a: '127.0.0.1:43359', b: '127.0.0.1:42719', c: '127.0.0.1:35881'}
+  places: {a: '127.0.0.1:41663', b: '127.0.0.1:34195', c: '127.0.0.1:40681'}
 by default a reset is a failure:
-  input: 858737e4b0393b28
+  input: a26f2111cc8f55a1
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: connection termination'' [UC] upstream_reset_before_response_started{connection_termination tries=1 a#1']
-  places: {a: '127.0.0.1:34153'}
+  places: {a: '127.0.0.1:43545'}
 'connect-failure: a reset':
-  input: 7fcbb173e11223bf
+  input: ec836029f590bf33
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: connection termination'' [UC] upstream_reset_before_response_started{connection_termination tries=1 a#1']
-  places: {a: '127.0.0.1:44823'}
+  places: {a: '127.0.0.1:42799'}
 errors of calls that were under way:
-  input: 287c86c3f3f2c32b
+  input: 37408acf8f8536e8
   lines: ['6 x 200 [-] via_upstream tries=1 b#1; 6 x 500 [-] via_upstream tries=1 a#1', '6 x 200 [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:35487', b: '127.0.0.1:40383'}
+  places: {a: '127.0.0.1:34759', b: '127.0.0.1:36533'}
 few near ones are well, with a least:
-  input: cdbe8f69aeeeff5f
+  input: 29085663f20eec24
   lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:33765', b: '127.0.0.1:43719', c: '127.0.0.1:35059', d: '127.0.0.1:36521', e: '127.0.0.1:37145'}
-  shares: {a: 0, b: 0, c: 141, d: 141, e: 118}
+  places: {a: '127.0.0.1:41649', b: '127.0.0.1:46027', c: '127.0.0.1:40667', d: '127.0.0.1:41637', e: '127.0.0.1:37815'}
+  shares: {a: 0, b: 0, c: 137, d: 138, e: 125}
 gRPC statuses at the end do not:
-  input: ca3156e39eb3ae5b
+  input: 975c79837a7086ae
   lines: ['6 x 200/0 [-] via_upstream tries=1 b#1; 6 x 200/14 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:40957', b: '127.0.0.1:39299'}
+  places: {a: '127.0.0.1:35211', b: '127.0.0.1:34891'}
 'gRPC: 5xx heeds no gRPC status':
-  input: e61d16eb02b58016
+  input: 24fa38a55037eccd
   lines: ['1 x 200/14 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:44843'}
+  places: {a: '127.0.0.1:34811'}
 'gRPC: a reset':
-  input: 2f878bf837545076
+  input: 581d8df6779f1800
   lines: ['1 x 200/14 '''' [UR] upstream_reset_before_response_started{remote_reset tries=1 a#1']
-  places: {a: '127.0.0.1:34029'}
+  places: {a: '127.0.0.1:34973'}
 'gRPC: an HTTP status':
-  input: bc835884fea4e9ef
+  input: 8a88ece94887d895
   lines: ['1 x 503 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:44215'}
+  places: {a: '127.0.0.1:45183'}
 'gRPC: tries without an answer in time':
-  input: 439724641bb72e37
+  input: 7448e4d8d9be888a
   lines: ['1 x 200/14 '''' [UT] upstream_per_try_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:38073'}
+  places: {a: '127.0.0.1:43277'}
 'gRPC: what a backend is told of the timeout':
-  input: 96351d1e8ba8ae79
+  input: 376c6a0c4241569d
   lines: ['1 x 200/0 [-] via_upstream tries=1 a#1 grpc-timeout=None x-envoy-expected-rq-timeout-ms=3000']
-  places: {a: '127.0.0.1:43395'}
+  places: {a: '127.0.0.1:41977'}
 'gateway errors: 500 is none':
-  input: e7998d870bb008dd
+  input: 9a454d8fc2f56dcf
   lines: ['10 x 200 [-] via_upstream tries=1 b#1; 10 x 500 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:36241', b: '127.0.0.1:33703'}
+  places: {a: '127.0.0.1:33427', b: '127.0.0.1:45863'}
 'gateway errors: timeouts':
-  input: 0b0e8e7abff3f17a
+  input: e379f3220d5cb248
   lines: ['6 x 200 [-] via_upstream tries=1 b#1; 2 x 504 ''upstream request timeout'' [UT] response_timeout tries=1 a#1']
-  places: {a: '127.0.0.1:34005', b: '127.0.0.1:36651'}
+  places: {a: '127.0.0.1:41893', b: '127.0.0.1:37797'}
 'gateway-error: 502 and 504':
-  input: 94daab91ddfa5c33
+  input: bb93df6671605e7b
   lines: ['1 x 200 [-] via_upstream tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:37853'}
+  places: {a: '127.0.0.1:33669'}
 'gateway-error: a 500':
-  input: 5f8676d30df19463
+  input: 0d4cbccc43514897
   lines: ['1 x 500 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:33295'}
+  places: {a: '127.0.0.1:36447'}
 'gateway-error: a reset':
-  input: 5d4cc8d90eebb0f0
+  input: 046392b1d5615e63
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:38499'}
+  places: {a: '127.0.0.1:41701'}
 half are healthy, which is enough:
-  input: 022cdc4ff697a054
+  input: 06c657b10eb47c50
   lines: ['7 x 200 [-] via_upstream tries=1 b#1; 3 x 500 [-] via_upstream tries=1 a#1', '10 x 200 [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:38689', b: '127.0.0.1:34219'}
+  places: {a: '127.0.0.1:41287', b: '127.0.0.1:43973'}
 hosts that have failed may be asked again:
-  input: b2c1cc88bba7f41b
+  input: fce8b949f2b9d46e
   lines: ['some x 503 [URX] via_upstream tries=4 host1#1 host2#2 host1#3 host2#4']
-  places: {a: '127.0.0.1:41971', b: '127.0.0.1:42921'}
+  places: {a: '127.0.0.1:46479', b: '127.0.0.1:40287'}
 internal:
-  input: 8c64c5b82f00ac44
+  input: 976fc02d04298d96
   lines: ['1 x 200/0 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:35521'}
+  places: {a: '127.0.0.1:39723'}
 'internal: never better':
-  input: f5163a0806b9daf2
+  input: e1d42b858256f7e3
   lines: ['1 x 200/13 [URX] via_upstream tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:36719'}
+  places: {a: '127.0.0.1:37253'}
 keys by HTTP/2:
-  input: 03cef153910d23d8
-  lines: ['1 x 0: 200 [-] via_upstream tries=1 c#1; 1 x 10: 200 [-] via_upstream tries=1 c#1; 1 x 11: 200 [-] via_upstream tries=1 b#1; 1 x 12: 200 [-] via_upstream tries=1 b#1; 1 x 13: 200 [-] via_upstream tries=1 b#1; 1 x 14: 200 [-] via_upstream tries=1 d#1; 1 x 15: 200 [-] via_upstream tries=1 d#1; 1 x 16: 200 [-] via_upstream tries=1 e#1; 1 x 17: 200 [-] via_upstream tries=1 b#1; 1 x 18: 200 [-] via_upstream tries=1 c#1; 1 x 19: 200 [-] via_upstream tries=1 d#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 b#1; 1 x 21: 200 [-] via_upstream tries=1 a#1; 1 x 22: 200 [-] via_upstream tries=1 c#1; 1 x 23: 200 [-] via_upstream tries=1 c#1; 1 x 2: 200 [-] via_upstream tries=1 b#1; 1 x 3: 200 [-] via_upstream tries=1 e#1; 1 x 4: 200 [-] via_upstream tries=1 b#1; 1 x 5: 200 [-] via_upstream tries=1 b#1; 1 x 6: 200 [-] via_upstream tries=1 d#1; 1 x 7: 200 [-] via_upstream tries=1 c#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 c#1']
-  places: {a: '127.0.0.1:41273', b: '127.0.0.1:34113', c: '127.0.0.1:39037', d: '127.0.0.1:35309', e: '127.0.0.1:41899'}
+  input: 57e1e62ce661fb77
+  lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 d#1; 1 x 11: 200 [-] via_upstream tries=1 b#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 b#1; 1 x 14: 200 [-] via_upstream tries=1 c#1; 1 x 15: 200 [-] via_upstream tries=1 b#1; 1 x 16: 200 [-] via_upstream tries=1 e#1; 1 x 17: 200 [-] via_upstream tries=1 c#1; 1 x 18: 200 [-] via_upstream tries=1 e#1; 1 x 19: 200 [-] via_upstream tries=1 e#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 b#1; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=1 c#1; 1 x 2: 200 [-] via_upstream tries=1 b#1; 1 x 3: 200 [-] via_upstream tries=1 c#1; 1 x 4: 200 [-] via_upstream tries=1 a#1; 1 x 5: 200 [-] via_upstream tries=1 b#1; 1 x 6: 200 [-] via_upstream tries=1 c#1; 1 x 7: 200 [-] via_upstream tries=1 b#1; 1 x 8: 200 [-] via_upstream tries=1 e#1; 1 x 9: 200 [-] via_upstream tries=1 b#1']
+  places: {a: '127.0.0.1:45767', b: '127.0.0.1:44283', c: '127.0.0.1:33381', d: '127.0.0.1:39613', e: '127.0.0.1:38803'}
 keys in two places:
-  input: 18a13f8d62e0deee
-  lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 b#1; 1 x 11: 200 [-] via_upstream tries=1 c#1; 1 x 12: 200 [-] via_upstream tries=1 a#1; 1 x 13: 200 [-] via_upstream tries=1 c#1; 1 x 14: 200 [-] via_upstream tries=1 c#1; 1 x 15: 200 [-] via_upstream tries=1 d#1; 1 x 16: 200 [-] via_upstream tries=1 c#1; 1 x 17: 200 [-] via_upstream tries=1 c#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 d#1; 1 x 1: 200 [-] via_upstream tries=1 d#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 b#1; 1 x 23: 200 [-] via_upstream tries=1 b#1; 1 x 2: 200 [-] via_upstream tries=1 b#1; 1 x 3: 200 [-] via_upstream tries=1 d#1; 1 x 4: 200 [-] via_upstream tries=1 d#1; 1 x 5: 200 [-] via_upstream tries=1 a#1; 1 x 6: 200 [-] via_upstream tries=1 d#1; 1 x 7: 200 [-] via_upstream tries=1 d#1; 1 x 8: 200 [-] via_upstream tries=1 d#1; 1 x 9: 200 [-] via_upstream tries=1 d#1']
-  places: {a: '127.0.0.1:40907', b: '127.0.0.1:46481', c: '127.0.0.1:38951', d: '127.0.0.1:44225', e: '127.0.0.1:33763'}
+  input: 2a390d0bc52d879c
+  lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 a#1; 1 x 14: 200 [-] via_upstream tries=1 c#1; 1 x 15: 200 [-] via_upstream tries=1 d#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 b#1; 1 x 20: 200 [-] via_upstream tries=1 d#1; 1 x 21: 200 [-] via_upstream tries=1 a#1; 1 x 22: 200 [-] via_upstream tries=1 d#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 d#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 d#1; 1 x 5: 200 [-] via_upstream tries=1 d#1; 1 x 6: 200 [-] via_upstream tries=1 c#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 b#1; 1 x 9: 200 [-] via_upstream tries=1 d#1']
+  places: {a: '127.0.0.1:45999', b: '127.0.0.1:41419', c: '127.0.0.1:33191', d: '127.0.0.1:45735', e: '127.0.0.1:42357'}
 keys when half of the near hosts are ill:
-  input: 5c5d4731c2f431b2
-  lines: [prelude, '1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 c#1; 1 x 13: 200 [-] via_upstream tries=1 a#1; 1 x 14: 200 [-] via_upstream tries=1 a#1; 1 x 15: 200 [-] via_upstream tries=1 a#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 a#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 24: 200 [-] via_upstream tries=1 a#1; 1 x 25: 200 [-] via_upstream tries=1 a#1; 1 x 26: 200 [-] via_upstream tries=1 a#1; 1 x 27: 200 [-] via_upstream tries=1 a#1; 1 x 28: 200 [-] via_upstream tries=1 a#1; 1 x 29: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 a#1; 1 x 30: 200 [-] via_upstream tries=1 a#1; 1 x 31: 200 [-] via_upstream tries=1 c#1; 1 x 32: 200 [-] via_upstream tries=1 a#1; 1 x 33: 200 [-] via_upstream tries=1 a#1; 1 x 34: 200 [-] via_upstream tries=1 a#1; 1 x 35: 200 [-] via_upstream tries=1 a#1; 1 x 36: 200 [-] via_upstream tries=1 a#1; 1 x 37: 200 [-] via_upstream tries=1 a#1; 1 x 38: 200 [-] via_upstream tries=1 c#1; 1 x 39: 200 [-] via_upstream tries=1 c#1; 1 x 3: 200 [-] via_upstream tries=1 c#1; 1 x 4: 200 [-] via_upstream tries=1 a#1; 1 x 5: 200 [-] via_upstream tries=1 a#1; 1 x 6: 200 [-] via_upstream tries=1 a#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:38843', b: '127.0.0.1:40103', c: '127.0.0.1:45531', d: '127.0.0.1:36397', e: '127.0.0.1:35993'}
+  input: 244d2222a75aa954
+  lines: [prelude, '1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 c#1; 1 x 13: 200 [-] via_upstream tries=1 a#1; 1 x 14: 200 [-] via_upstream tries=1 a#1; 1 x 15: 200 [-] via_upstream tries=1 a#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 c#1; 1 x 22: 200 [-] via_upstream tries=1 a#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 24: 200 [-] via_upstream tries=1 a#1; 1 x 25: 200 [-] via_upstream tries=1 a#1; 1 x 26: 200 [-] via_upstream tries=1 a#1; 1 x 27: 200 [-] via_upstream tries=1 a#1; 1 x 28: 200 [-] via_upstream tries=1 a#1; 1 x 29: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 a#1; 1 x 30: 200 [-] via_upstream tries=1 a#1; 1 x 31: 200 [-] via_upstream tries=1 c#1; 1 x 32: 200 [-] via_upstream tries=1 a#1; 1 x 33: 200 [-] via_upstream tries=1 a#1; 1 x 34: 200 [-] via_upstream tries=1 a#1; 1 x 35: 200 [-] via_upstream tries=1 a#1; 1 x 36: 200 [-] via_upstream tries=1 a#1; 1 x 37: 200 [-] via_upstream tries=1 a#1; 1 x 38: 200 [-] via_upstream tries=1 d#1; 1 x 39: 200 [-] via_upstream tries=1 c#1; 1 x 3: 200 [-] via_upstream tries=1 c#1; 1 x 4: 200 [-] via_upstream tries=1 a#1; 1 x 5: 200 [-] via_upstream tries=1 a#1; 1 x 6: 200 [-] via_upstream tries=1 a#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 a#1']
+  places: {a: '127.0.0.1:39361', b: '127.0.0.1:44771', c: '127.0.0.1:44719', d: '127.0.0.1:37723', e: '127.0.0.1:39661'}
 limits and one connection:
-  input: 7767de2a8122e683
+  input: 31c89b010952d3ab
   lines: ['3 x 200 [-] via_upstream tries=1 a#1; 2 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: overflow'' [UO] upstream_reset_before_response_started{overflow tries=1']
-  places: {a: '127.0.0.1:38857'}
+  places: {a: '127.0.0.1:36001'}
 nine to one:
-  input: 594fcf2892c03967
+  input: 7884a3f3f1567963
   lines: ['some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:35893', new: '127.0.0.1:33007'}
-  shares: {a: 364, new: 36}
+  places: {a: '127.0.0.1:37291', new: '127.0.0.1:41395'}
+  shares: {a: 361, new: 39}
 'no retries: a refused connection':
-  input: 490f91b9e355d6ba
+  input: 221a4f32aada48e8
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: remote connection failure'' [UF] upstream_reset_before_response_started{remote_connection_failure tries=1']
-  places: {a: '127.0.0.1:39013'}
+  places: {a: '127.0.0.1:55323'}
 nobody else is there:
-  input: fdbd5ccf12476f32
+  input: f589e0dc619f93db
   lines: ['3 x 500 [-] via_upstream tries=1 a#1; 17 x 503 ''no healthy upstream'' [UH] no_healthy_upstream tries=1']
-  places: {a: '127.0.0.1:38483'}
+  places: {a: '127.0.0.1:45309'}
 nobody is there to connect to, for several:
-  input: b947b870ba8fc2d4
+  input: 6cf3abe3fd2ab4cf
   lines: ['4 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: remote connection failure'' [UF] upstream_reset_before_response_started{remote_connection_failure tries=1']
-  places: {a: '127.0.0.1:37887'}
+  places: {a: '127.0.0.1:42875'}
 nobody stays by a cookie yet:
-  input: 04eeb2279d2b6aee
-  lines: ['1 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6MzczOTM="; Path=/; HttpOnly [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:37393'}
+  input: 277c7641d86e16d8
+  lines: ['1 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6NDAyNjc="; Path=/; HttpOnly [-] via_upstream tries=1 a#1']
+  places: {a: '127.0.0.1:40267'}
 one call may wait:
-  input: fba92f9126b94afb
+  input: cd6fad88162120c4
   lines: ['2 x 200 x-envoy-overloaded=None content-type=None [-] via_upstream tries=1 a#1; 2 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: overflow'' x-envoy-overloaded=true content-type=text/plain [UO] upstream_reset_before_response_started{overflow tries=1']
-  places: {a: '127.0.0.1:34353'}
+  places: {a: '127.0.0.1:43453'}
 'other codes: an answer that is none of them ends a row':
-  input: 1ad817382c9e6a78
+  input: 6bbf83203bcac866
   lines: ['10 x 200 [-] via_upstream tries=1 b#1; 7 x 429 [-] via_upstream tries=1 a#1; 3 x 500 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:34057', b: '127.0.0.1:42253'}
+  places: {a: '127.0.0.1:41423', b: '127.0.0.1:34611'}
 'other codes: gRPC without a status':
-  input: a4a45e4d49fd24a8
+  input: 5ced4aac9c493f39
   lines: ['6 x 200 [-] via_upstream tries=1 a#1; 6 x 200/0 [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:37133', b: '127.0.0.1:40683'}
+  places: {a: '127.0.0.1:44779', b: '127.0.0.1:45469'}
 pending calls by HTTP/2:
-  input: 399b7cc37431ca5f
+  input: 6ca7ee7f887fcc4f
   lines: ['4 x 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:36979'}
+  places: {a: '127.0.0.1:38081'}
 refused connections are errors:
-  input: 29550b2b5b40a8ac
+  input: fbcfc03383a622de
   lines: ['17 x 200 [-] via_upstream tries=1 b#1; 3 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: remote connection failure'' [UF] upstream_reset_before_response_started{remote_connection_failure tries=1']
-  places: {a: '127.0.0.1:36613', b: '127.0.0.1:43133'}
+  places: {a: '127.0.0.1:50493', b: '127.0.0.1:40487'}
 'refused-stream: a reset stream':
-  input: e6aecc7158d7f270
+  input: 8de7c1ff444b45d0
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: remote reset'' [UR] upstream_reset_before_response_started{remote_reset tries=1 a#1']
-  places: {a: '127.0.0.1:35817'}
+  places: {a: '127.0.0.1:43131'}
 'reset-before-request: a refused connection':
-  input: d1f20dc1556c4092
+  input: 964307f3309678b4
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=2']
-  places: {a: '127.0.0.1:39503'}
+  places: {a: '127.0.0.1:41931'}
 'reset-before-request: a reset after it':
-  input: 5e1aca82c56c9f24
+  input: 15cf6ef613108de5
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: connection termination'' [UC] upstream_reset_before_response_started{connection_termination tries=1 a#1']
-  places: {a: '127.0.0.1:44573'}
+  places: {a: '127.0.0.1:39359'}
 'reset: a 503':
-  input: 6a21f4e9f406edb1
+  input: 07370dea20575e68
   lines: ['1 x 503 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:44691'}
+  places: {a: '127.0.0.1:38969'}
 'reset: a refused connection':
-  input: 3e7c111ec8affdb9
+  input: dc6c84c0d9b6bf80
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=2']
-  places: {a: '127.0.0.1:46491'}
+  places: {a: '127.0.0.1:59369'}
 'reset: a reset':
-  input: b47effbc524e6a72
+  input: b19d3271d440434f
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:41151'}
+  places: {a: '127.0.0.1:39703'}
 'reset: after the answer has begun':
-  input: f01d8ddc71fbacec
+  input: 66d91535abcb1320
   lines: ['1 x no answer [UPE] upstream_reset_after_response_started{protocol_error tries=1 a#1']
-  places: {a: '127.0.0.1:45745'}
+  places: {a: '127.0.0.1:42147'}
 resource-exhausted and deadline-exceeded:
-  input: a63593c31c2be4b9
+  input: fc24c57133b5a810
   lines: ['1 x 200/0 [-] via_upstream tries=3 a#1 a#2 a#3']
-  places: {a: '127.0.0.1:43773'}
+  places: {a: '127.0.0.1:40441'}
 'retriable-4xx: a 404':
-  input: 81456e892a28eadd
+  input: 37b7fcd6bf96d9ab
   lines: ['1 x 404 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:36319'}
+  places: {a: '127.0.0.1:34071'}
 'retriable-4xx: a 409':
-  input: 08ca3f4e359e163d
+  input: 2a687c334e921a94
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:34743'}
+  places: {a: '127.0.0.1:36811'}
 retries count among requests:
-  input: b6fd1f59629d0976
+  input: 84bb4aa2bb57b69f
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:44181'}
+  places: {a: '127.0.0.1:41267'}
 'split: answers are answers':
-  input: 475a69f3c03231ef
+  input: f900159ead541e3e
   lines: ['17 x 200 [-] via_upstream tries=1 b#1; 3 x 503 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:36263', b: '127.0.0.1:36153'}
+  places: {a: '127.0.0.1:40521', b: '127.0.0.1:36171'}
 'split: nobody says how many':
-  input: 87a64fdcd07337cc
+  input: db0048302f377e77
   lines: ['15 x 200 [-] via_upstream tries=1 b#1; 5 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: remote connection failure'' [UF] upstream_reset_before_response_started{remote_connection_failure tries=1']
-  places: {a: '127.0.0.1:49537', b: '127.0.0.1:37875'}
+  places: {a: '127.0.0.1:60659', b: '127.0.0.1:43699'}
 staying by HTTP/2:
-  input: c4828a4dd6028879
+  input: 540868eb47d4b2dd
   lines: ['2 x 200 set-cookie=None [-] via_upstream tries=1 a#1', '2 x 200 set-cookie=None [-] via_upstream tries=1 b#1', '2 x 200 set-cookie=None [-] via_upstream tries=1 c#1']
-  places: {a: '127.0.0.1:40363', b: '127.0.0.1:36373', c: '127.0.0.1:39691', d: '127.0.0.1:34775', e: '127.0.0.1:36823'}
+  places: {a: '127.0.0.1:35339', b: '127.0.0.1:37933', c: '127.0.0.1:42289', d: '127.0.0.1:35133', e: '127.0.0.1:46185'}
 staying by a cookie:
-  input: 01b8384d26d8f1c2
+  input: abdd38dc813c7923
   lines: ['4 x 200 set-cookie=None [-] via_upstream tries=1 a#1', '4 x 200 set-cookie=None [-] via_upstream tries=1 b#1', '4 x 200 set-cookie=None [-] via_upstream tries=1 c#1', '4 x 200 set-cookie=None [-] via_upstream tries=1 d#1', '4 x 200 set-cookie=None [-] via_upstream tries=1 e#1']
-  places: {a: '127.0.0.1:33913', b: '127.0.0.1:38049', c: '127.0.0.1:43679', d: '127.0.0.1:35457', e: '127.0.0.1:46389'}
+  places: {a: '127.0.0.1:45569', b: '127.0.0.1:42327', c: '127.0.0.1:44269', d: '127.0.0.1:34765', e: '127.0.0.1:35651'}
 staying by a header:
-  input: 0a70091b2b986396
+  input: 612c04986c5bba17
   lines: ['4 x 200 x-stay=None [-] via_upstream tries=1 a#1', '4 x 200 x-stay=None [-] via_upstream tries=1 b#1', '4 x 200 x-stay=None [-] via_upstream tries=1 c#1', '4 x 200 x-stay=None [-] via_upstream tries=1 d#1', '4 x 200 x-stay=None [-] via_upstream tries=1 e#1']
-  places: {a: '127.0.0.1:40577', b: '127.0.0.1:40397', c: '127.0.0.1:37215', d: '127.0.0.1:43255', e: '127.0.0.1:40483'}
+  places: {a: '127.0.0.1:35887', b: '127.0.0.1:38975', c: '127.0.0.1:34063', d: '127.0.0.1:39011', e: '127.0.0.1:45461'}
 staying goes before hashing:
-  input: 87426c8a3394e252
+  input: 36f55e7001ba4d6a
   lines: ['3 x 200 [-] via_upstream tries=1 a#1', '3 x 200 [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:44505', b: '127.0.0.1:45157', c: '127.0.0.1:37739', d: '127.0.0.1:44923', e: '127.0.0.1:44031'}
+  places: {a: '127.0.0.1:35377', b: '127.0.0.1:37889', c: '127.0.0.1:43761', d: '127.0.0.1:39009', e: '127.0.0.1:37265'}
 staying with a host that fails:
-  input: c53990d8498f6540
-  lines: ['2 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6NDMzNTc="; Path=/; HttpOnly [-] via_upstream tries=2 a#1 b#2']
-  places: {a: '127.0.0.1:45171', b: '127.0.0.1:43357'}
+  input: dadaa8ef1d0125e6
+  lines: ['2 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6NDA4NzM="; Path=/; HttpOnly [-] via_upstream tries=2 a#1 b#2']
+  places: {a: '127.0.0.1:38183', b: '127.0.0.1:40873'}
 staying with a host that has gone:
-  input: 021efb688bc4f3e7
-  lines: ['2 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6NDAyMTc="; Path=/; HttpOnly [-] via_upstream tries=2 b#2']
-  places: {a: '127.0.0.1:48173', b: '127.0.0.1:40217'}
+  input: 5e568d52eafde827
+  lines: ['2 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6NDQxMzU="; Path=/; HttpOnly [-] via_upstream tries=2 b#2']
+  places: {a: '127.0.0.1:48535', b: '127.0.0.1:44135'}
 staying with a host that is ejected:
-  input: 767b1bc00ad37294
-  lines: ['2 x 503 set-cookie=None [-] via_upstream tries=1 a#1', '3 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6MzY2NzU="; Path=/; HttpOnly [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:32901', b: '127.0.0.1:36675'}
+  input: fe9a6d3952a35800
+  lines: ['2 x 503 set-cookie=None [-] via_upstream tries=1 a#1', '3 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6MzgzMjk="; Path=/; HttpOnly [-] via_upstream tries=1 b#1']
+  places: {a: '127.0.0.1:45701', b: '127.0.0.1:38329'}
 staying, and a host that nobody knows:
-  input: dd00b16e2f7539b6
-  lines: ['1 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6MzgwOTc="; Path=/; HttpOnly [-] via_upstream tries=1 a#1', '1 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6MzgwOTc="; Path=/; HttpOnly [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:38097'}
+  input: ed9553bed5dfad0a
+  lines: ['1 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6Mzg1NzU="; Path=/; HttpOnly [-] via_upstream tries=1 a#1', '1 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6Mzg1NzU="; Path=/; HttpOnly [-] via_upstream tries=1 a#1']
+  places: {a: '127.0.0.1:38575'}
 streams and requests of a connection:
-  input: 7a98851cd797871e
+  input: e43738d642f04528
   lines: ['6 x 200 [-] via_upstream tries=1 a#1', 3 connections to a]
-  places: {a: '127.0.0.1:39981'}
+  places: {a: '127.0.0.1:33659'}
 ten percent by default:
-  input: d96bef2013eef29a
+  input: 544789a0a67f841a
   lines: ['10 x 200 [-] via_upstream tries=1 b#1; 10 x 500 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:45801', b: '127.0.0.1:45091'}
+  places: {a: '127.0.0.1:43449', b: '127.0.0.1:45933'}
 the host that has failed is named again and again:
-  input: 06d1c276edde09af
-  lines: ['1 x 503 [URX] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:40757', b: '127.0.0.1:41247'}
+  input: 0463a9ed7f55c84e
+  lines: ['1 x 200 [-] via_upstream tries=2 a#1 b#2']
+  places: {a: '127.0.0.1:42601', b: '127.0.0.1:43149'}
 three errors in a row:
-  input: 8969fa3f2485de0d
+  input: 974958aeb9f68722
   lines: ['17 x 200 [-] via_upstream tries=1 b#1; 3 x 500 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:40915', b: '127.0.0.1:45383'}
+  places: {a: '127.0.0.1:43831', b: '127.0.0.1:37163'}
 three places, each half ill, and a least:
-  input: b503a8414dd02a57
+  input: f94776029439658b
   lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a1: '127.0.0.1:39707', a2: '127.0.0.1:33053', b1: '127.0.0.1:35331', b2: '127.0.0.1:38693', c1: '127.0.0.1:34627', c2: '127.0.0.1:42863'}
-  shares: {a1: 295, a2: 0, b1: 105, b2: 0}
+  places: {a1: '127.0.0.1:36069', a2: '127.0.0.1:33791', b1: '127.0.0.1:43467', b2: '127.0.0.1:37539', c1: '127.0.0.1:44407', c2: '127.0.0.1:44963'}
+  shares: {a1: 280, a2: 0, b1: 120, b2: 0}
 tries stay with the service that was chosen:
-  input: 26d9f74d08825d0c
+  input: 83630b1470bdabd2
   lines: ['some x 503 [URX] via_upstream tries=2 host1#1 host1#2']
-  places: {a: '127.0.0.1:45139', new: '127.0.0.1:36795'}
+  places: {a: '127.0.0.1:34499', new: '127.0.0.1:45857'}
 tries without an answer in time:
-  input: b5f49fc6b885823a
+  input: 9d3be1680af60afb
   lines: ['1 x 504 ''upstream request timeout'' [URX,UT] upstream_per_try_timeout tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:35217'}
+  places: {a: '127.0.0.1:40247'}
 two alike:
-  input: f420237c0734d1b0
+  input: d5065facf7119a9d
   lines: ['some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:33497', b: '127.0.0.1:41947'}
-  shares: {a: 195, b: 205}
+  places: {a: '127.0.0.1:45831', b: '127.0.0.1:45523'}
+  shares: {a: 209, b: 191}
 two copies:
-  input: 67778b834ab5837a
+  input: f6c873e3b8057b9a
   lines: ['1 x 200 [-] via_upstream tries=1 a#1 copy#1 new#1']
-  places: {a: '127.0.0.1:45511', copy: '127.0.0.1:46129', new: '127.0.0.1:34769'}
+  places: {a: '127.0.0.1:34335', copy: '127.0.0.1:33873', new: '127.0.0.1:37255'}
 two streams a connection:
-  input: 2cf3881eedea8960
+  input: 5376e5e35ea97b7c
   lines: ['4 x 200 [-] via_upstream tries=1 a#1', 2 connections to a]
-  places: {a: '127.0.0.1:40007'}
+  places: {a: '127.0.0.1:33247'}
 weights of hosts in places that weigh:
-  input: 8b841ed7c056f614
+  input: 6163c870c106a544
   lines: ['some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:43785', b: '127.0.0.1:34527', c: '127.0.0.1:41671', d: '127.0.0.1:44227'}
+  places: {a: '127.0.0.1:34595', b: '127.0.0.1:37239', c: '127.0.0.1:46619', d: '127.0.0.1:38227'}
   shares: {a: 180, b: 60, c: 80, d: 80}
 weights, and one is ejected:
-  input: 35d50094fcfa3f44
+  input: 7ad2298d3aeb146b
   lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:43543', b: '127.0.0.1:34837', c: '127.0.0.1:37571'}
+  places: {a: '127.0.0.1:33143', b: '127.0.0.1:37431', c: '127.0.0.1:45741'}
   shares: {a: 0, b: 300, c: 100}
 weights, and other hosts:
-  input: ac2facfc3aa31b14
+  input: 181f0d135af711f5
   lines: ['some x 503 [URX] via_upstream tries=2 host1#1 host2#2']
-  places: {a: '127.0.0.1:34913', b: '127.0.0.1:35427'}
+  places: {a: '127.0.0.1:33133', b: '127.0.0.1:45571'}
 what a backend is told of the time for a try:
-  input: 21569140056cd801
+  input: 3839d2e548076957
   lines: ['1 x 200 [-] via_upstream tries=1 a#1 x-envoy-expected-rq-timeout-ms=2000']
-  places: {a: '127.0.0.1:44217'}
+  places: {a: '127.0.0.1:46717'}
 what a backend is told of the timeout:
-  input: faa10b660b84e84f
+  input: a0dc9c94465040ff
   lines: ['1 x 200 [-] via_upstream tries=1 a#1 x-envoy-expected-rq-timeout-ms=3000 x-forwarded-proto=http host=what-a-backend-is-told-of-the-timeout.test']
-  places: {a: '127.0.0.1:42623'}
+  places: {a: '127.0.0.1:46861'}
 when a place is free, the next may go:
-  input: 95f86b3c48bc3554
+  input: 2a44721d81fc9cb0
   lines: ['4 x 200 [-] via_upstream tries=1 b#1; 2 x 500 [-] via_upstream tries=1 a#1; 6 x 500 [-] via_upstream tries=1 b#1', '10 x 200 [-] via_upstream tries=1 a#1; 2 x 500 [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:33121', b: '127.0.0.1:41013'}
+  places: {a: '127.0.0.1:33945', b: '127.0.0.1:37231'}
 who answers:
-  input: 466acb9fd07e0f5a
+  input: 29fe52719399a286
   lines: ['1 x 200 server=istio-envoy [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:46695'}
+  places: {a: '127.0.0.1:35671'}
 with other codes resets are errors still:
-  input: a86352ac065cfe19
+  input: 2558b4aa27921c52
   lines: ['17 x 200 [-] via_upstream tries=1 b#1; 3 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: connection termination'' [UC] upstream_reset_before_response_started{connection_termination tries=1 a#1']
-  places: {a: '127.0.0.1:37521', b: '127.0.0.1:46541'}
+  places: {a: '127.0.0.1:41939', b: '127.0.0.1:41503'}
 'zone and region are ill: another region':
-  input: 37456e766d012109
+  input: ab1496fe406aeaa3
   lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:45225', b: '127.0.0.1:40031', c: '127.0.0.1:40361', d: '127.0.0.1:39913'}
+  places: {a: '127.0.0.1:37563', b: '127.0.0.1:37131', c: '127.0.0.1:38959', d: '127.0.0.1:37205'}
   shares: {a: 0, b: 0, c: 0, d: 400}
