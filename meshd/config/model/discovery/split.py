@@ -1,8 +1,7 @@
 """How a Rollout divides the traffic of a service between its versions. Pure.
 
 The service's own clusters get the split as weights of their endpoints, so it applies to all traffic, and a sticky
-session stays with its endpoint. Other HTTP routes get it as weights of two subsets. A retry then stays with its
-version, and cannot hide the errors of the new one.
+session stays with its endpoint. Other HTTP routes get it as weights of two subsets.
 
 The control plane passes its decision to the model as the status of the Rollout.
 """
@@ -37,6 +36,8 @@ class Split:
     """The version of each known build. Without any, only labels count."""
     withheld: tuple[str, ...] = ()
     """The failed versions whose pods must not be ready, so that their Deployment keeps the stable ones."""
+    release: str = ""
+    """Differs between two releases of the same versions, so that browsers are assigned again."""
 
     def version_of(self, labels: Mapping[str, str]) -> str:
         """The version of an instance. A build without a name is one of its own, so it gets no share."""
