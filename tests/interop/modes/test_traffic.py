@@ -145,9 +145,10 @@ ROUTING = [
         *both("/grpc", {"status": 503}),
         *both("/", {"body": "shop"}),
     ]),
-    Case("timeouts", site("timeout: 0.2s, " + TO_SHOP), [
-        *both("/", {"status": 504}, headers={"x-status": "hang"}, ignore=("shop.",)),
-        *both("/", {"header.grpc-status": "14"}, headers=GRPC_HEADERS | {"x-status": "hang"}, ignore=("shop.",), **GRPC),
+    # The server has no sidecar, which would get the same deadline in `grpc-timeout`, and could answer first.
+    Case("timeouts", API + site("timeout: 0.2s, " + TO_API), [
+        *both("/", {"status": 504}, headers={"x-status": "hang"}, ignore=("api.",)),
+        *both("/", {"header.grpc-status": "14"}, headers=GRPC_HEADERS | {"x-status": "hang"}, ignore=("api.",), **GRPC),
     ]),
     Case("retries", site("timeout: 100s, retries: {attempts: 3, perTryTimeout: 50s, retryOn: '5xx,429'}, " + TO_SHOP), [
         *both("/", {"status": 500, "shop.calls": 4}, headers={"x-status": "500"}),
