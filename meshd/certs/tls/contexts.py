@@ -350,13 +350,11 @@ def _version(name: str) -> ssl.TLSVersion:
 def _set_ciphers(context: ssl.SSLContext, suites: tuple[str, ...]) -> None:
     """Set the cipher suites. Those of TLS 1.3 are fixed; their names in a list are accepted, as in Envoy."""
     chosen = [suite for suite in suites if not suite.startswith("TLS_")]
-    for suite in chosen:
-        # Check each name separately, because OpenSSL ignores unknown names if it knows at least one.
-        try:
-            context.set_ciphers(suite)
-        except ssl.SSLError as error:
-            raise ConfigError(f"the cipher suite {suite!r} is unknown: use OpenSSL's names") from error
-    context.set_ciphers(":".join([*(chosen or [CIPHERS]), SECURITY_LEVEL]))
+    try:
+        # OpenSSL ignores unknown names if it knows at least one. Validation warns about them.
+        context.set_ciphers(":".join([*(chosen or [CIPHERS]), SECURITY_LEVEL]))
+    except ssl.SSLError as error:
+        raise ConfigError(f"the cipher suite {':'.join(chosen)!r} is unknown: use OpenSSL's names") from error
 
 
 def forbid_resumption(context: ssl.SSLContext, *, server: bool) -> None:

@@ -381,7 +381,7 @@ async def test_a_resumed_session_ends_with_its_certificate(ca, clock):
             roots_pem="-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
         ),
         lambda contexts, good: server_of(contexts, good, maximum_version="TLSv1_1"),
-        lambda contexts, good: server_of(contexts, good, cipher_suites=("ECDHE-RSA-AES128-GCM-SHA256", "NO-SUCH")),
+        lambda contexts, good: server_of(contexts, good, cipher_suites=("TLS_AES_128_GCM_SHA256", "NO-SUCH")),
         lambda contexts, good: server_of(contexts, good, minimum_version="TLSv1_3", maximum_version="TLSv1_2"),
     ],
 )
@@ -405,7 +405,8 @@ def test_an_encrypted_key_asks_nobody(ca, contexts):
 
 def test_chosen_suites_are_the_only_ones_below_1_3(ca, contexts):
     identity = ca.issue(dns=["x"])
-    context = server_of(contexts, identity, cipher_suites=("TLS_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256"))
+    suites = ("TLS_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256", "NO-SUCH", "!aNULL")
+    context = server_of(contexts, identity, cipher_suites=suites)
     below = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] != "TLSv1.3"]
     assert below == ["ECDHE-ECDSA-AES128-GCM-SHA256"]
     assert context.security_level == 2
