@@ -387,7 +387,7 @@ class ConfigPipeline:
             name_of=changes.name_of,
             documents=lambda: self._analysis.merged.documents,
             analyze=self._findings_of_change,
-            warn=self._warnings_of_change,
+            warn=partial(self._warnings_of_change, work),
             refresh=self.store.read_written or self.refresh,
             rescan=self.refresh,
             settled=lambda: self.settled,
@@ -413,12 +413,17 @@ class ConfigPipeline:
         if mesh is not None and existing is not None and only_new_addresses(removed, added, mesh):
             changed = {str(each.key) for each in added}
             return tuple(each for each in existing if each.resource in changed)
-        return (*self._analysis.check_plan(before, after), *self._envoy_warnings.of_change(before, after))
+        return self._analysis.check_plan(before, after)
 
     async def _warnings_of_change(
-        self, before: tuple[Document, ...], after: tuple[Document, ...], known: tuple[Finding, ...]
+        self, work: Work, before: tuple[Document, ...], after: tuple[Document, ...], known: tuple[Finding, ...]
     ) -> tuple[Finding, ...]:
-        return await self._protections.of_change(before, after, known)
+        """The findings that need compiled proxies. They refuse nothing, so the write does not wait for them."""
+        meshes = self._analysis.take_planned_meshes(after)
+        if meshes is None:
+            return ()
+        differences = await work(partial(self._envoy_warnings.of_change, before, after))
+        return (*differences, *await self._protections.of_change(before, meshes, (*known, *differences)))
 
     def _audit(self, event: str, **fields: Any) -> None:
         self._components.audit.write(event, **fields)

@@ -17,7 +17,7 @@ from meshd.analysis.protections.changes import (
     next_report,
     without_restarting,
 )
-from meshd.app.control.changes import BackgroundAnalysis
+from meshd.app.control.changes import BackgroundAnalysis, PlannedMeshes
 from meshd.app.control.components import Components
 from meshd.app.control.envoy import MAX_ADMISSION_DOCUMENTS
 from meshd.config.compiler.policies.selection import protections_of
@@ -56,16 +56,16 @@ class ProtectionFindings:
                 self.findings = without_restarting(self._report.findings, mesh, self._components.nodes.recently_gone())
 
     async def of_change(
-        self, before: tuple[Document, ...], after: tuple[Document, ...], known: tuple[Finding, ...]
+        self, before: tuple[Document, ...], meshes: PlannedMeshes, known: tuple[Finding, ...]
     ) -> tuple[Finding, ...]:
         """The further warnings for a change that ``BackgroundAnalysis.check_plan`` has just checked."""
-        meshes = self._background.take_planned_meshes(after)
-        if meshes is None or not protections_of(meshes.after):
+        if not protections_of(meshes.after):
             return ()
         proxies = _running_proxies(self._components)
 
         def analyze() -> tuple[Finding, ...]:
-            return change_findings(next_coverage(self._report, after, meshes.after, proxies), before, meshes.before)
+            coverage = next_coverage(self._report, meshes.documents, meshes.after, proxies)
+            return change_findings(coverage, before, meshes.before)
 
         findings: tuple[Finding, ...] = ()
         # The change is already written, so it must not seem to have failed.
