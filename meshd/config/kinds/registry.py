@@ -220,6 +220,7 @@ CORE_KINDS: frozenset[str] = frozenset(
     {
         "Binding",
         "ComponentStatus",
+        "Config",
         "Event",
         "LimitRange",
         "PersistentVolume",

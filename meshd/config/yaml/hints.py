@@ -148,7 +148,11 @@ def is_foreign(value: Any) -> bool:
 
 
 def _could_be_an_object(value: dict[str, Any]) -> bool:
-    if not value or any(key.lower() in _OBJECT_FIELDS for key in value):
+    object_fields = _OBJECT_FIELDS.intersection(key.lower() for key in value)
+    if len(value) > 1 and str(value.get("kind")).islower():
+        # Kinds of Kubernetes begin with a capital letter, unlike those of tools such as Drone.
+        object_fields -= {"kind"}
+    if not value or object_fields:
         return True
     # The description of a chart has an apiVersion too, and always a version. That of Grafana is a number.
     return "apiVersion" in value and "version" not in value and not isinstance(value["apiVersion"], int)

@@ -385,6 +385,8 @@ def test_the_invalid_file_may_come_first_and_a_repair_may_fail(process):
         "services: {p: {ports: !reset []}}",
         "- {hosts: p, vars: {password: !vault secret}}",
         "apiVersion: 1\ndatasources: [{name: p}]",
+        "{apiVersion: v1, kind: Config, clusters: [{name: p}]}",
+        "{kind: pipeline, name: p, steps: []}",
         "name: p-2\nkind: [",
     ],
 )
