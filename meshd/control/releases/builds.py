@@ -77,6 +77,9 @@ class Instance:
     has_build: bool = True
     """False if only its label can tell its version, as with systemd."""
     is_ready_pod: bool = False
+    """Whether the application of a pod is ready, even if the pod is held."""
+    restarts: int = 0
+    """How often the application of a pod has crashed. An eviction is no crash."""
 
 
 def find_instances(

@@ -29,6 +29,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.audit import AuditWriteError
 from meshd.control.releases.builds import Instance, find_instances
 from meshd.control.releases.facts import Facts
+from meshd.control.releases.intent import Intent
 from meshd.control.releases.naming import (
     displaced_owners,
     follow_builds,
@@ -86,6 +87,8 @@ class _Watch:
     unready_since: Mapping[str, float] = attrs.field(factory=dict)
     """The versions that have instances, but no ready one."""
     instances: Sequence[Instance] = ()
+    intents: Sequence[Intent] | None = None
+    """None until the platform has been read."""
     withheld: tuple[str, ...] = ()
     """See ``Split.withheld``."""
     probed_at: float = -math.inf
@@ -196,6 +199,13 @@ class Rollouts:
         self._wake.set()
         rollouts = tuple(replaced.get(id(each), each) for candidates in found.values() for each in candidates)
         return concatenate(self._others(documents), rollouts)
+
+    def set_intents(self, key: ServiceKey, intents: Sequence[Intent]) -> None:
+        """Note what all Deployments of a service should run."""
+        watch = self._watches.get(key)
+        if watch is not None and watch.intents != intents:
+            watch.intents = intents
+            self._wake.set()
 
     def add_report(self, signals: Signals, at: float) -> None:
         """Count the calls in the report of a proxy. ``at``: when it arrived, in seconds since the epoch."""

@@ -24,6 +24,11 @@ ERRORS: Final = "errors"
 SERVING: Final = "serving"
 """The causes in the phase ``UNJUDGED``: its calls fail, or succeed. Until that is known, it has none."""
 
+RETURNED: Final = "returned"
+"""The cause in the phase ``STABLE`` after a return to an earlier version."""
+
+DEPLOY: Final = "deploy"
+"""The team wants this version. A new or failed one gets a release, and a formerly stable one returns without any."""
 START: Final = "start"
 PROMOTE: Final = "promote"
 ABORT: Final = "abort"
@@ -89,6 +94,8 @@ class RolloutRow:
     """The latest is the last."""
     deploy_failed_at: float = 0.0
     """The time of the last ``REPORT_FAILURE``; 0 if the phase or step has changed since."""
+    failing: str = ""
+    """The figures, if most of the last calls of the stable version have failed."""
 
     def version_of_build(self, build_id: str, label: str) -> str | None:
         """Return the version of a build; None if it does not run, or has no name yet."""
@@ -113,9 +120,11 @@ class RolloutsResponse:
 class RolloutRequest:
     """``POST /v1/rollouts``. ``name``: the Rollout or its service."""
 
-    action: str = attrs.field(validator=one_of(START, PROMOTE, ABORT, RETRY, REPORT_FAILURE))
+    action: str = attrs.field(validator=one_of(DEPLOY, START, PROMOTE, ABORT, RETRY, REPORT_FAILURE))
     name: str = attrs.field(validator=printable(MAX_NAME_LENGTH))
     namespace: str = attrs.field(default="default", validator=printable(MAX_NAME_LENGTH))
     version: str | None = None
     reason: str = attrs.field(default="", validator=printable(MAX_NAME_LENGTH))
     """Why a release is aborted, or why a deployment has failed."""
+    replicas: int = 0
+    """With ``DEPLOY``, the wanted number of instances; 0 if it is unknown."""
