@@ -19,6 +19,7 @@ from meshd.protocol.messages.builds import (
     BUILD_OWNER,
     BUILD_TAG,
     POD_CONTENT,
+    POD_RESTARTS,
     RESTARTED_AT,
     TEMPLATE_HASH,
     BuildKey,
@@ -77,7 +78,7 @@ class Instance:
     has_build: bool = True
     """False if only its label can tell its version, as with systemd."""
     is_ready_pod: bool = False
-    """Whether the application of a pod is ready, even if the pod is held."""
+    """Whether Kubernetes counts a pod as ready, which a held one is not."""
     restarts: int = 0
     """How often the application of a pod has crashed. An eviction is no crash."""
 
@@ -134,7 +135,10 @@ def _of_pod(pod: Document) -> Instance:
     is_ready = any(
         (look_up_text(each, "type"), look_up_text(each, "status")) == ("Ready", "True") for each in conditions
     )
-    return Instance(build, epoch_seconds(pod.creation_timestamp), is_ready_pod=is_ready)
+    restarts = pod.status.get(POD_RESTARTS)
+    if not isinstance(restarts, int):
+        restarts = 0
+    return Instance(build, epoch_seconds(pod.creation_timestamp), is_ready_pod=is_ready, restarts=restarts)
 
 
 def _of_labels(labels: Mapping[str, str]) -> Instance:

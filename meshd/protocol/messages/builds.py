@@ -22,6 +22,12 @@ RESTARTED_AT: Final = "kubectl.kubernetes.io/restartedAt"
 """The annotation that ``kubectl rollout restart`` writes into a pod template."""
 POD_CONTENT: Final = "contentDigest"
 """The control plane adds this field to the status of a pod: a digest of its pulled images and main settings."""
+POD_RESTARTS: Final = "applicationRestarts"
+"""Another such field: how often the kubelet has restarted the containers of the application."""
+POD_HELD: Final = "heldBySidecar"
+"""Another such field, while only the readiness probe of a running sidecar fails. It has one of the next two values."""
+SINCE_START: Final = "sinceStart"
+AFTER_READY: Final = "afterReady"
 
 ID_LENGTH: Final = 12
 """As in the short IDs of Docker."""

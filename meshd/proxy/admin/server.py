@@ -462,7 +462,8 @@ def health_server(
     """The server of the health port (15021): ``/healthz/ready`` and the pages in ``more``.
 
     With ``?wait=true``, a proxy that is not ready delays its answer. The kubelet repeats a probe only after a second.
-    ``withheld`` returns why a working proxy must not be ready. It does not fail that startup probe, which would restart it.
+    ``withheld`` returns why a working proxy must fail the kubelet's readiness probe. Other clients do not see this,
+    because applications and hooks wait for this page before they start.
     """
 
     async def wait_ready() -> Page:
@@ -471,9 +472,18 @@ def health_server(
                 await trio.sleep(READY_TIMEOUT / 100)
         return ready_page(readiness())
 
-    action = Action(
-        lambda query: wait_ready() if query.get("wait") == "true" else ready_page(readiness() or withheld())
-    )
+    def respond(query: Query) -> Page | Awaitable[Page]:
+        return wait_ready() if query.get("wait") == "true" else ready_page(readiness())
+
+    def respond_to_kubelet(query: Query) -> Page | Awaitable[Page]:
+        # A failed startup probe would restart the proxy.
+        return wait_ready() if query.get("wait") == "true" else ready_page(readiness() or withheld())
+
+    def choose_handler(headers: Headers) -> Handler:
+        user_agent = headers.get(b"user-agent") or b""
+        return respond_to_kubelet if user_agent.startswith(b"kube-probe/") else respond
+
+    action = Action(respond, for_request=choose_handler)
     return PageServer({**(more or {}), "/healthz/ready": action}, timers, names=names)
 
 

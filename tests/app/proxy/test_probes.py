@@ -86,3 +86,16 @@ async def test_a_startup_probe_waits_for_the_proxy(
     kubelet = Prober(Address("10.0.0.1", 15021), machine, StaticResolver(), timers)
     problem = await kubelet.run_probe(Probe("http", path=f"/healthz/ready{path}", timeout=3))
     assert (not problem, trio.current_time()) == (is_ready, pytest.approx(answered_at, abs=0.05))
+
+
+@pytest.mark.parametrize(
+    ("query", "user_agent", "is_ready"),
+    [("", "kube-probe/1.34", False), ("?wait=true", "kube-probe/1.34", True), ("", "curl/8", True)],
+)
+async def test_a_rollout_fails_only_the_readiness_probe(nursery, timers, query, user_agent, is_ready):
+    machine = MemoryNetwork().machine("10.0.0.1")
+    server = health_server(lambda: "", timers, withheld=lambda: "not promoted")
+    await nursery.start(server.serve, machine.listen(Address("10.0.0.1", 15021)))
+    client = Prober(Address("10.0.0.1", 15021), machine, StaticResolver(), timers)
+    probe = Probe("http", path=f"/healthz/ready{query}", headers=(("user-agent", user_agent),), timeout=1000)
+    assert (not await client.run_probe(probe)) == is_ready

@@ -337,11 +337,15 @@ class _Steps:
     def _service_of(self, key: ServiceKey, declared: Sequence[tuple[Document, Service]]) -> _HostServices:
         host, namespace = key
         parts, restrictions = [], []
+        rollout = deciding_rollout(self._rollouts.get(key))
+        split = None if rollout is None else split_of(rollout)
         for document, service in declared:
             selected, restriction = self._restrictions.of(service, document, self._select(namespace, service.selector))
             restrictions += [] if restriction is None else [restriction]
             if document.kind == "Service":
-                pods = Pods(self._find_pod, self._pod_names.get, self.settings.home)
+                pods = Pods(
+                    self._find_pod, self._pod_names.get, self.settings.home, split if service.is_balanced else None
+                )
                 listed = sorted(self._slices.get((namespace, document.name)), key=_AGE)
                 if self.settings.has_nginx and not service.selector:
                     listed = [with_target_ports(service, each) for each in listed]
@@ -352,8 +356,7 @@ class _Steps:
         if excluded := self._select(namespace, ((EXCLUDED_FROM, host),)):
             backends = without_excluded(backends, excluded)
         services = merge_services_by_visibility(service for _, service in declared)
-        if (rollout := deciding_rollout(self._rollouts.get(key))) is not None:
-            split = split_of(rollout)
+        if split is not None:
             services = tuple(attrs.evolve(each, split=split) if each.is_balanced else each for each in services)
         problem = None
         is_served = any(not each.unready for _, listed in backends for each in listed)

@@ -27,12 +27,14 @@ from meshd.config.kinds.kubernetes import EndpointPort as KubernetesPort
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.model.discovery.localities import CLUSTER, REGION, SUBZONE, ZONE, format_locality, locality_of
 from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.split import Split
 from meshd.config.model.discovery.workloads import TLS_MODE, Backend, Backends, Workload, selects, sort_backends
 from meshd.config.model.replacement import (
     replaced_labels,
     selects_labels,
 )
 from meshd.config.yaml.document import Document, Path
+from meshd.protocol.messages.builds import POD_HELD, SINCE_START
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 GATEWAY_LABELS: Final = Map({"app": "istio-ingressgateway", "istio": "ingressgateway"})
@@ -253,6 +255,7 @@ def from_pod(pod: Document, locality: str = "") -> Workload:
         node=str(look_up(spec, "nodeName") or ""),
         pod=pod.name,
         cluster=pod.cluster,
+        held=str(pod.status.get(POD_HELD) or ""),
     )
 
 
@@ -301,6 +304,18 @@ class Pods:
     """Whether the pods of a namespace are known. An endpoint there without a pod has a pod that is not known yet."""
     home: str = ""
     """The name of the cluster of the control plane."""
+    split: Split | None = None
+    """That of the service whose endpoints are wanted."""
+
+    def is_held(self, pod: Workload | None) -> bool:
+        """Whether the pod of an unready endpoint can serve, and is unready only because of the service's Rollout."""
+        if self.split is None or pod is None:
+            return False
+        if not pod.held:
+            # At the end of a hold, the pod becomes ready a moment before its endpoint does.
+            return not pod.health_problem
+        # After a promotion, the pod must keep its requests until the kubelet has probed it again.
+        return pod.held == SINCE_START or bool(self.split.unready_reason(pod.labels))
 
 
 def runs_in(sidecar: Workload, pod: Workload) -> bool:
@@ -394,9 +409,9 @@ def _rows_of(service: Service, endpoint_slice: EndpointSlice, pods: Pods) -> Ite
     labels = Map({CLUSTER: cluster}) if cluster else Map[str, str]()
     for endpoint in endpoint_slice.endpoints:
         conditions = endpoint.conditions or _NO_CONDITIONS
-        ready = conditions.ready is not False
-        terminating = not ready and conditions.terminating is True and conditions.serving is not False
         pod, pod_unknown = _pod_of(service, endpoint.targetRef, pods)
+        ready = conditions.ready is not False or (not conditions.terminating and pods.is_held(pod))
+        terminating = not ready and conditions.terminating is True and conditions.serving is not False
         if pod_unknown or not (ready or terminating or service.headless):
             continue
         row = _EndpointRow(

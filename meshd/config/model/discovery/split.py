@@ -15,7 +15,7 @@ import attrs
 
 from meshd.config.kinds.fields import Map
 from meshd.config.yaml.document import Document
-from meshd.protocol.messages.builds import BuildKey, build_key
+from meshd.protocol.messages.builds import TEMPLATE_HASH, BuildKey, build_key
 from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET
 
 T = TypeVar("T")
@@ -63,8 +63,15 @@ class Split:
 
     def unready_reason(self, labels: Mapping[str, str]) -> str:
         """Why an instance must not be ready; "" if it may."""
+        if TEMPLATE_HASH not in labels:
+            # A StatefulSet would never replace an unready pod, not even for a rollback.
+            return ""
+        if self.withholds_unnamed and build_key(labels) not in dict(self.builds):
+            return "its Rollout has not seen this build yet"
         version = self.version_of(labels)
-        return f"its Rollout has rolled back the version {version}" if version in self.withheld else ""
+        if version not in self.withheld:
+            return ""
+        return f"its Rollout has not promoted the version {version}"
 
     @property
     def subsets(self) -> dict[str, str]:

@@ -62,6 +62,8 @@ class Workload:
     """Its cluster; "" for that of the control plane."""
     last_choice: bool = False
     """Whether it gets requests only if its service or subset has no other endpoint."""
+    held: str = ""
+    """``POD_HELD`` of its pod."""
 
     @property
     def registered(self) -> bool:

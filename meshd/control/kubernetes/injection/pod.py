@@ -176,7 +176,7 @@ def inject(pod: Mapping[str, Any], sidecar: Sidecar, workload: str = "", namespa
         sidecar = attrs.evolve(sidecar, metadata={variable: "auto", **sidecar.metadata})
     proxy = _proxy_container(pod, sidecar, workload)
     if not is_gateway(annotations) and _is_released(sidecar, namespace, object_at(metadata, "labels")):
-        # The pods of a failed version must become unready before their Deployment counts them as available.
+        # A held pod must become ready soon after its promotion, or after the loss of the stable pods.
         proxy["readinessProbe"] = _ready_probe(period=2, failures=4) | readiness_timing(annotations)
     if is_gateway(annotations):
         containers = _gateway_containers(spec, proxy)

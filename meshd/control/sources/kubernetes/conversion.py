@@ -21,7 +21,16 @@ from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD
 from meshd.config.model.discovery.kubernetes import PROXY, controller_of
 from meshd.config.yaml.document import CLUSTER_PREFIX, Key
 from meshd.control.store.changes import UNKNOWN, ConfigurationHistory
-from meshd.protocol.messages.builds import ID_LENGTH, POD_CONTENT, RESTARTED_AT, TEMPLATE_HASH
+from meshd.protocol.messages.builds import (
+    AFTER_READY,
+    ID_LENGTH,
+    POD_CONTENT,
+    POD_HELD,
+    POD_RESTARTS,
+    RESTARTED_AT,
+    SINCE_START,
+    TEMPLATE_HASH,
+)
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 METADATA: Final = ("name", "namespace", "labels", "creationTimestamp")
@@ -74,14 +83,48 @@ def _trim_pod(value: Mapping[str, Any]) -> dict[str, Any]:
         | listed,
         "status": _select_fields(status, ("phase", "podIP"))
         | {"conditions": ready}
-        | _content_field(metadata, spec, status),
+        | _release_fields(metadata, spec, status),
     }
+
+
+def _release_fields(metadata: Mapping[str, Any], spec: Mapping[str, Any], status: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what a Rollout needs to know about the pod of a Deployment."""
+    if TEMPLATE_HASH not in (metadata.get("labels") or {}):
+        return {}
+    fields: dict[str, Any] = _content_field(metadata, spec, status)
+    if metadata.get("deletionTimestamp"):
+        return fields
+    listed = (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ()))
+    containers = {container.get("name"): container for container in listed}
+    sidecar = containers.pop(PROXY, {})
+    if restarts := sum(map(_crashes, containers.values())):
+        fields[POD_RESTARTS] = restarts
+    # An init container is ready once it has completed.
+    is_application_ready = bool(containers) and all(container.get("ready") for container in containers.values())
+    if is_application_ready and sidecar.get("started") and not sidecar.get("ready"):
+        fields[POD_HELD] = AFTER_READY if _was_ready(sidecar, status) else SINCE_START
+    return fields
+
+
+def _crashes(container: Mapping[str, Any]) -> int:
+    """The kubelet also counts the restart after a reboot of the node, for which it knows no reason."""
+    last_end = (container.get("lastState") or {}).get("terminated") or {}
+    if last_end.get("reason") in {None, "Unknown", "ContainerStatusUnknown"}:
+        return 0
+    return int(container.get("restartCount") or 0)
+
+
+def _was_ready(sidecar: Mapping[str, Any], status: Mapping[str, Any]) -> bool:
+    """Whether a pod has been ready since the start of its sidecar. The node writes both times, in UTC."""
+    running = (sidecar.get("state") or {}).get("running") or {}
+    for condition in status.get("conditions") or ():
+        if condition.get("type") == "Ready":
+            return str(condition.get("lastTransitionTime") or "") > str(running.get("startedAt") or "")
+    return False
 
 
 def _content_field(metadata: Mapping[str, Any], spec: Mapping[str, Any], status: Mapping[str, Any]) -> dict[str, str]:
     """A Rollout uses this to tell the restart of a Deployment from a new build with the same tag."""
-    if TEMPLATE_HASH not in (metadata.get("labels") or {}):
-        return {}
     images = {each.get("name"): each.get("imageID") for each in status.get("containerStatuses") or ()}
     # Other annotations and volumes differ between the pods of one template.
     annotations = metadata.get("annotations") or {}
