@@ -40,11 +40,14 @@ def add(
     credential: a user who can read the state directory has full access. If systemd runs the control plane, a user with
     `sudo` also needs none.
     """
-    from meshd.cli.operator.credentials import add_operator
+    from meshd.cli.operator.credentials import add_operator, has_credential
 
+    is_replaced = has_credential(state, name)
     created = add_operator(state, name, role, ttl)
     if output == "table":
         warn_if_local(created["url"])
+        if is_replaced:
+            print_message(f"the previous credential of {name} no longer works")
         print_message(
             f"{name} has the role {role} until {format_time(created['expires'])}. Run this on the operator's machine:"
         )

@@ -29,6 +29,11 @@ def list_operators(state: Path | None) -> list[dict[str, Any]]:
     return [_row(record) for record in _store(control_state(state)).list()]
 
 
+def has_credential(state: Path | None, name: str) -> bool:
+    """Whether ``add_operator`` would revoke a valid credential."""
+    return any((row["name"], row["state"]) == (name, "valid") for row in list_operators(state))
+
+
 def remove_operator(state: Path | None, name: str) -> None:
     """Remove an operator.
 

@@ -43,7 +43,7 @@ def prometheus(
     """Configure Prometheus to scrape all proxies and control planes, with meshd's alert rules.
 
     It adds the job `meshd` and the rules to DIR/prometheus.yml, or creates this file. Other settings stay, and the
-    previous file is kept as a backup. If the console needs a credential, it creates the viewer `prometheus`. With
+    previous file is kept as a backup. If the console needs a credential, it creates a viewer for this DIR. With
     `sudo` and the default DIR, it also reloads the systemd unit of Prometheus. Run it again after an upgrade.
     """
     from meshd.cli.prometheus import setup

@@ -18,7 +18,8 @@ from meshd.app.paths import SYSTEMD_MARKER
 from meshd.certs import files
 from meshd.cli.clients.control import CONTROL_LIMITS, find_local_control_plane, needs_sudo, request_error
 from meshd.cli.clients.runner import open_client, run_async
-from meshd.cli.operator.credentials import add_operator
+from meshd.cli.operator.credentials import add_operator, has_credential
+from meshd.cli.output import print_message
 from meshd.cli.prometheus.config import CREDENTIAL_FILE, RULES_FILE, add_mesh
 from meshd.cli.sudo import acting_as, find_systemd_user
 from meshd.control import discovery
@@ -53,7 +54,7 @@ def find_access(console: Address | None, credential_file: Path | None, directory
     Raises:
         StartError: Prometheus could not use it, or the directory is not writable.
     """
-    # A new credential revokes the previous one, so it must not be lost.
+    # A credential that cannot be saved would leave an unused operator.
     existing = next(each for each in (directory.absolute(), *directory.absolute().parents) if each.exists())
     if not os.access(existing, os.W_OK):
         raise StartError(f"{existing} is not writable: run this command with `sudo`, or give another directory")
@@ -71,16 +72,27 @@ def find_access(console: Address | None, credential_file: Path | None, directory
     access = next(filter(None, (_try_access(console, each) for each in credentials)), None)
     if access is None and credential_file is None and local is not None and _has_console(local, console):
         with acting_as(user) if user else nullcontext():
-            # Nothing would alert about an expired credential: Prometheus keeps its last targets.
-            credential = add_operator(Path(local.state), NAME, "viewer", MAX_TTL)["credential"]
+            credential = _add_viewer(Path(local.state))
         access = _try_access(console, credential)
     if access is None:
         raise StartError(
             f"the console at {console} needs a valid credential: run `meshd operator add {NAME} --ttl 3650d > FILE` on"
-            " the control plane's machine, and give --credential-file FILE here",
+            " the control plane's machine, and give --credential-file FILE here. A second Prometheus needs another name",
             exit_code=UNREACHABLE,
         )
     return access
+
+
+def _add_viewer(state: Path) -> str:
+    """Return a new credential. Another Prometheus may still use an existing one, so each gets its own name."""
+    name, number = NAME, 1
+    while has_credential(state, name):
+        number += 1
+        name = f"{NAME}-{number}"
+    # Nothing would alert about an expired credential: Prometheus keeps its last targets.
+    credential: str = add_operator(state, name, "viewer", MAX_TTL)["credential"]
+    print_message(f"created the viewer {name}; `meshd operator remove {name}` revokes its credential")
+    return credential
 
 
 def _console_of(local: discovery.LocalDescriptor | None) -> Address:

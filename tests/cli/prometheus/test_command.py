@@ -132,7 +132,9 @@ def test_a_credential_is_created_only_when_it_is_needed(tmp_path):
             assert not credential.exists()
             assert run()[0] == 0
             first = credential.read_text()
+            assert "created the viewer prometheus-2" in finished(tmp_path, "prometheus", "second")[1]
             assert (run()[0], credential.read_text()) == (0, first)
+            assert "no longer works" in finished(tmp_path, "operator", "add", "prometheus")[1]
         (tmp_path / "file").write_text(
             finished(tmp_path / "other", "operator", "add", "prometheus", "--ttl", "3650d")[1].split()[-1]
         )
