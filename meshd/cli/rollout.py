@@ -34,6 +34,12 @@ RESTART_TIMEOUT: Final = 60.0
 """Seconds for which ``--wait`` continues without the control plane or the Rollout. Containers may be starting."""
 
 NameArgument = Annotated[str, typer.Argument(metavar="SERVICE", help="The service, or the name of its Rollout.")]
+NamespaceOption = Annotated[
+    str | None,
+    parsers.namespace_option(
+        help="The service's namespace.", show_default="that of the Compose project in this directory, else default"
+    ),
+]
 
 
 def _version_option(help: str) -> object:
@@ -58,7 +64,7 @@ def status(
             show_default="0",
         ),
     ] = 0.0,
-    namespace: shared.NamespaceOption = "default",
+    namespace: NamespaceOption = None,
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
@@ -74,17 +80,21 @@ def status(
             "it needs a service" if wait else "it needs --wait",
             param_hint="--wait" if wait else "--version or --timeout",
         )
+    from meshd.cli.deploy.client import RolloutClient, run_with_client
+
     if wait:
-        row, problem = wait_for_verdict(lambda: _find(_fetch(control), name, namespace), version, timeout or math.inf)
+        row, problem = run_with_client(
+            lambda client: wait_for_verdict(client.fetch, version, timeout or math.inf), name, namespace, control
+        )
         if output != "table":
             emit_data(output, _plain(row))
         if problem:
             raise MeshdError(problem)
         return
-    rows = _fetch(control)
     if name:
-        _print_row(_find(rows, name, namespace), output)
+        _print_row(run_with_client(RolloutClient.fetch, name, namespace, control), output)
         return
+    rows = run_with_client(RolloutClient.fetch_all, name, namespace, control)
     empty = "meshd: there is no Rollout; docs/traffic/canary.md explains how to write one"
     emit(output, COLUMNS, [_plain(each) for each in rows], empty=empty)
     for row in rows:
@@ -95,7 +105,7 @@ def status(
 def start(
     name: NameArgument,
     version: Annotated[str | None, _version_option("Start only a release of this version.")] = None,
-    namespace: shared.NamespaceOption = "default",
+    namespace: NamespaceOption = None,
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
@@ -107,7 +117,7 @@ def start(
 def promote(
     name: NameArgument,
     version: Annotated[str | None, _version_option("Any running version, such as the previous one.")] = None,
-    namespace: shared.NamespaceOption = "default",
+    namespace: NamespaceOption = None,
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
@@ -119,7 +129,7 @@ def promote(
 def abort(
     name: NameArgument,
     version: Annotated[str | None, _version_option("Abort only a release of this version.")] = None,
-    namespace: shared.NamespaceOption = "default",
+    namespace: NamespaceOption = None,
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
@@ -131,7 +141,7 @@ def abort(
 def retry(
     name: NameArgument,
     version: Annotated[str | None, _version_option("Any running version that gets no requests.")] = None,
-    namespace: shared.NamespaceOption = "default",
+    namespace: NamespaceOption = None,
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
@@ -139,30 +149,10 @@ def retry(
     _print_row(_send("retry", name, namespace, version, control), output)
 
 
-def _fetch(control: str, request: object = None) -> tuple[RolloutRow, ...]:
-    from meshd.cli.clients.control import send_operator_request
-    from meshd.protocol.messages.rollouts import RolloutsResponse
+def _send(action: str, name: str, namespace: str | None, version: str | None, control: str) -> RolloutRow:
+    from meshd.cli.deploy.client import run_with_client
 
-    return send_operator_request(control, RolloutsResponse, "rollouts", request).rollouts
-
-
-def _send(action: str, name: str, namespace: str, version: str | None, control: str) -> RolloutRow:
-    from meshd.protocol.messages.rollouts import RolloutRequest
-
-    return _fetch(control, RolloutRequest(action, name, namespace, version))[0]
-
-
-def _find(rows: tuple[RolloutRow, ...], name: str, namespace: str) -> RolloutRow:
-    from meshd.config.model.hosts import resolve
-
-    local = [each for each in rows if each.namespace == namespace]
-    found = [each for each in local if each.name == name] or [e for e in local if e.service == resolve(name, namespace)]
-    if not found:
-        hint = "`meshd rollout status` lists them"
-        if others := [each.namespace for each in rows if each.service == resolve(name, each.namespace)]:
-            hint = f"add `-n {others[0]}`"
-        raise MeshdError(f"the namespace {namespace} has no Rollout {name}; {hint}")
-    return found[0]
+    return run_with_client(lambda client: client.send(action, version), name, namespace, control)
 
 
 def _plain(row: RolloutRow) -> dict[str, object]:

@@ -68,8 +68,8 @@ def find_service_user(
     flags = {word.partition("=")[0] for word in words}
     if not words or words[0] not in OPERATOR_COMMANDS or {"--state", "--help", "-h"} & flags:
         return None
-    if list(words[:2]) == ["rollout", "deploy"]:
-        # Docker needs the settings and credentials of root. Only ``deploy/relay.py`` changes the user.
+    if words[0] == "rollout":
+        # Docker needs the settings and credentials of root, so ``cli/deploy`` changes the user later.
         return None
     if words[0] == "join" and any(
         f"--{name}" in flags or environ.get(f"MESHD_JOIN_{name.upper()}") for name in ("upstream", "start")

@@ -14,7 +14,7 @@ from tests.support.servers.node import RELEASE
 REASON = reason_against(RELEASE)
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.skipif(bool(REASON), reason=REASON)]
 
-PAGE = "traffic/canary.md"
+PAGE = "traffic/deploy.md"
 SHOP = """
 x-python: &python
   image: busybox:local
@@ -112,8 +112,10 @@ def failures(engine):
 
 
 def test_five_releases_change_only_the_tag(engine):
+    deploy = commands_of(PAGE, "rollout deploy web\n")
+
     def release(tag, code):
-        return run_in(engine, "shop", f"echo TAG={tag} >.env; {commands_of(PAGE, 'rollout deploy')}", code)
+        return run_in(engine, "shop", f"echo TAG={tag} >.env; {deploy}", code)
 
     assert "no other version" in release(1, 0)
     engine.until("curl --silent http://shop.localhost/", "v1")

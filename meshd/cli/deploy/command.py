@@ -65,6 +65,7 @@ def deploy(
         bool, typer.Option("--renew-anon-volumes", "-V", help="Give the new version new anonymous volumes.")
     ] = False,
     build: Annotated[bool, typer.Option("--build", help="Build the image first.")] = False,
+    no_deps: Annotated[bool, typer.Option("--no-deps", help="Start no dependency, such as a migration.")] = False,
     pull: Annotated[str, _compose_option("--pull", metavar="always|missing|never")] = "",
     file: Annotated[list[str] | None, _compose_option("--file", "-f", metavar="FILE")] = None,
     project_name: Annotated[str, _compose_option("--project-name", "-p", metavar="NAME")] = "",
@@ -101,6 +102,7 @@ def deploy(
         service=service,
         compose_flags=compose_flags,
         image_flags=tuple(image_flags),
+        no_deps=no_deps,
         timeout=timeout,
         drain_timeout=drain_timeout,
         probes=tuple(probe or ()),

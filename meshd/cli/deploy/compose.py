@@ -54,6 +54,7 @@ class Compose:
     """Those that select the project."""
     image_flags: Sequence[str]
     """``--build`` and ``--pull``."""
+    no_deps: bool = False
 
     async def list_project(self) -> list[Replica]:
         return await self.docker.list_containers(f"{COMPOSE_PROJECT}={self.service.project}")
@@ -116,6 +117,27 @@ class Compose:
         words = (await self.docker.attempt("compose", *self.flags, "config", f"--hash={self.service.name}")).split()
         return next((each for each in builds if each.config_hash in words), None)
 
+    async def find_outdated(self, old: Sequence[Replica], new: Replica) -> list[Service]:
+        """Return the other services that shared their image with this one, and do not run the new one."""
+        config = json.loads(await self.docker.run("compose", *self.flags, "--profile=*", "config", "--format=json"))
+        old_images = {replica.build.image for replica in old}
+        outdated = {}
+        for replica in await self.list_others():
+            is_current = replica.build.image == new.build.image or replica.container.image == new.container.image
+            if is_current or not replica.is_running or replica.service not in config["services"]:
+                continue
+            other = Service(replica.service, config)
+            is_outdated = other.image == self.service.image or replica.build.image in old_images
+            if not is_outdated and other.has_same_source(self.service):
+                # Compose labels each image with its service, so equal builds have different IDs.
+                is_outdated = await self._read_layers(replica) != await self._read_layers(new)
+            if is_outdated:
+                outdated[other.name] = other
+        return list(outdated.values())
+
+    async def _read_layers(self, replica: Replica) -> str:
+        return await self.docker.attempt("image", "inspect", "--format={{.RootFS.Layers}}", replica.container.image)
+
     async def _update_dependencies(self, deadline: float) -> None:
         """Recreate the changed dependencies that do not run. A migration would otherwise run with its old image."""
         replicas = await self.list_project()
@@ -125,7 +147,8 @@ class Compose:
 
     async def start(self, deadline: float) -> None:
         """Start all containers of the service, after its dependencies."""
-        await self._update_dependencies(deadline)
+        if not self.no_deps:
+            await self._update_dependencies(deadline)
         await self._show(await self._up_arguments(0, "--detach", SAME_IMAGE), deadline)
 
     async def _up_arguments(self, additional: int, *flags: str) -> list[str]:
@@ -133,6 +156,9 @@ class Compose:
         counts = Counter(each.service for each in await self.list_project())
         counts[self.service.name] += additional
         names = [each.name for each in (*self.service.dependencies, self.service)]
+        if self.no_deps:
+            names = [self.service.name]
+            flags = (*flags, "--no-deps")
         scales = [f"--scale={name}={counts[name]}" for name in names if counts[name]]
         return ["up", *flags, "--no-recreate", *scales, self.service.name]
 

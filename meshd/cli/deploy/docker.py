@@ -97,7 +97,7 @@ class Docker:
                 # Without input, Compose cannot get the consent to recreate a volume.
                 return await trio.run_process([self.program, *arguments], stdin=b"", check=False, **streams)  # type: ignore[call-overload, no-any-return, arg-type, unused-ignore]
             except OSError as error:
-                hint = "run this command where you run `docker compose`. docs/traffic/canary.md shows how to install it"
+                hint = "run this command where you run `docker compose`. docs/traffic/deploy.md shows how to install it"
                 raise StartError(f"docker cannot be started ({describe_os_error(error)}): {hint}") from error
         raise DockerError(f"`docker {arguments[0]}` did not finish in time")
 

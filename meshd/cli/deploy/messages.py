@@ -42,6 +42,8 @@ class MeshState:
     """The Rollouts and proxies of a namespace, or why they are unknown."""
 
     rollouts: tuple[RolloutRow, ...] = ()
+    other_rollouts: tuple[RolloutRow, ...] = ()
+    """Those of the other namespaces."""
     sidecars: tuple[Sidecar, ...] = ()
     problem: str = ""
     is_rejected: bool = False

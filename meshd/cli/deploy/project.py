@@ -90,6 +90,12 @@ class Replica:
         return self.container.labels.get(COMPOSE_SERVICE, "")
 
     @property
+    def mesh_name(self) -> tuple[str, str]:
+        """Its service and its namespace in the mesh."""
+        labels = self.container.labels
+        return _mesh_name(labels, self.service, labels.get(containers.COMPOSE_PROJECT, ""))
+
+    @property
     def build(self) -> Build:
         labels = self.container.labels
         return Build(labels.get(CONFIG_HASH, ""), labels.get(IMAGE_DIGEST) or self.container.image)
@@ -159,8 +165,16 @@ class Service:
 
     def mesh_name(self, labels: Mapping[str, str]) -> tuple[str, str]:
         """Return the service and the namespace that a container with these labels has in the mesh."""
-        name = labels.get(containers.SERVICE) or containers.default_name(self.name)
-        return name, labels.get(containers.NAMESPACE) or containers.default_name(self.project)
+        return _mesh_name(labels, self.name, self.project)
+
+    def has_same_source(self, other: Service) -> bool:
+        """Whether Compose builds both images from the same files."""
+        return "build" in self.settings and self.settings["build"] == other.settings.get("build")
+
+
+def _mesh_name(labels: Mapping[str, str], service: str, project: str) -> tuple[str, str]:
+    name = labels.get(containers.SERVICE) or containers.default_name(service)
+    return name, labels.get(containers.NAMESPACE) or containers.default_name(project)
 
 
 def wanted_count(service: Service, replicas: Sequence[Replica]) -> int:

@@ -30,6 +30,7 @@ def relay(control: str, namespace: str, line: bytes) -> MeshState:
         return MeshState(problem=str(error), is_rejected=not isinstance(error, StartError))
     return MeshState(
         rollouts=tuple(each for each in rows if each.namespace == namespace),
+        other_rollouts=tuple(row for row in rows if row.namespace != namespace),
         sidecars=tuple(Sidecar.of(each) for each in workloads if each.namespace == namespace),
     )
 

@@ -15,7 +15,7 @@ import trio
 from meshd.capture.docker.containers import COMPOSE_SERVICE, INJECT, ROLE, ROLLOUT, has_rollout_label, is_labelled
 from meshd.capture.docker.gateway import gateway_name
 from meshd.cli.clients.runner import map_concurrently, run_async
-from meshd.cli.deploy import project, steps
+from meshd.cli.deploy import advice, project, steps
 from meshd.cli.deploy.compose import Compose, read_service
 from meshd.cli.deploy.docker import Docker, DockerError
 from meshd.cli.deploy.lock import lock_project
@@ -48,6 +48,7 @@ class Options:
     service: str
     compose_flags: tuple[str, ...] = ()
     image_flags: tuple[str, ...] = ()
+    no_deps: bool = False
     timeout: float
     drain_timeout: float
     probes: tuple[str, ...] = ()
@@ -94,7 +95,13 @@ async def deploy(options: Options, docker: Docker, confirm: Callable[[str], bool
         _, namespace = service.mesh_name(service.labels)
         control = ControlPlane.of(docker, container, options.control, namespace)
         stack.push_async_callback(control.aclose)
-        compose = Compose(docker=docker, service=service, flags=options.compose_flags, image_flags=options.image_flags)
+        compose = Compose(
+            docker=docker,
+            service=service,
+            flags=options.compose_flags,
+            image_flags=options.image_flags,
+            no_deps=options.no_deps,
+        )
         gateway = gateway_name(container.container.project if container else None)
         release = Release(options, compose, control, Prober(docker, gateway, options.probes, options.probe_rate))
         # After a reboot, the control plane may still be starting.
@@ -105,6 +112,10 @@ async def deploy(options: Options, docker: Docker, confirm: Callable[[str], bool
 
 def _format_limit(seconds: float) -> str:
     return f"{seconds:g}s" if seconds % 60 else f"{seconds / 60:g}m"
+
+
+def _join_sentences(*sentences: str) -> str:
+    return ". ".join(filter(None, sentences))
 
 
 def _is_same_directory(first: str, second: str) -> bool:
@@ -190,7 +201,16 @@ class Release:
             return self._describe_unchanged()
         if observation.old:
             await self._replace(observation.old)
+        await self._name_outdated(observation.old, new[0])
         return success.reason
+
+    async def _name_outdated(self, old: Sequence[Replica], new: Replica) -> None:
+        try:
+            for other in await self.compose.find_outdated(old, new):
+                self._print(f"warning: {advice.describe_outdated(self.compose.service, other)}")
+        except DockerError as error:
+            # The deployment itself has succeeded.
+            self._print(f"warning: other services may still run the old image: {error}")
 
     async def _wait_success(self, attempt: Attempt, deadline: float) -> tuple[Observation, Success]:
         """Return when the old containers are drained and no longer needed. Otherwise roll back, and raise."""
@@ -220,7 +240,8 @@ class Release:
             new = await self.compose.create_beside(count, deadline)
         except DockerError as error:
             await self._remove_unstarted()
-            raise MeshdError(f"{error}. The old version stays. {self._describe_file()}") from error
+            undo = advice.describe_undo(self.compose.service, before[0], None)
+            raise MeshdError(_join_sentences(str(error), "The old version stays", undo)) from error
         if not new[0].has_started:
             await self._check_files(before[0], new[0])
         return new
@@ -239,11 +260,14 @@ class Release:
                 await self.compose.remove(replica)
 
     async def _start(self, new: Sequence[Replica], deadline: float) -> Failure | None:
-        if not all(each.is_running for each in new):
-            try:
-                await self.compose.start(deadline)
-            except DockerError as error:
-                return Failure(str(error))
+        if all(replica.is_running for replica in new):
+            return None
+        before = await self.compose.list_others()
+        try:
+            await self.compose.start(deadline)
+        except DockerError as error:
+            after = await self.compose.list_others()
+            return steps.find_failed_dependency(self.compose.service, before, after) or Failure(str(error))
         return None
 
     async def _wait_verdict(self, attempt: Attempt, deadline: float) -> Success | Failure:
@@ -337,11 +361,15 @@ class Release:
                 with suppress(ConfigError, StartError):
                     await self.control.send(report)
             result = "The old version stays"
-            if jobs := self.compose.service.jobs:
+            if (jobs := self.compose.service.jobs) and not self.options.no_deps:
                 result += f", but the changes of {first_names(jobs)} are not undone"
         else:
             result = "Its containers stay, because no other version can take their place"
-        return f"{self.options.service}: {failure.reason}. {result}. {self._describe_file()}"
+        undo = ""
+        if observation.old:
+            stable = [replica for replica in observation.old if observation.is_stable([replica])]
+            undo = advice.describe_undo(self.compose.service, (stable or observation.old)[0], observation.new[0])
+        return _join_sentences(f"{self.options.service}: {failure.reason}", result, undo)
 
     async def _switch_to_virtual_address(self, old: Sequence[Replica]) -> None:
         """In the release that adds the label, nginx would otherwise send all requests to the old containers."""
@@ -380,12 +408,6 @@ class Release:
             return "nothing has changed"
         hint = "--build builds" if "build" in service.settings else "--pull always pulls"
         return f"nothing has changed; {hint} {service.image} again"
-
-    def _describe_file(self) -> str:
-        return (
-            f"The Compose file still names the new version ({self.compose.service.image}): "
-            "change it, or the next `docker compose up` starts that version"
-        )
 
     def _print_progress(self, row: RolloutRow | None, wait: Wait) -> None:
         state: object = wait.reason

@@ -13,7 +13,7 @@ from typing import Final
 import attrs
 
 from meshd.cli.deploy.messages import Sidecar
-from meshd.cli.deploy.project import Replica
+from meshd.cli.deploy.project import Replica, Service
 from meshd.protocol.messages.graph import MAX_NAME_LENGTH
 from meshd.protocol.messages.rollouts import (
     ABORT,
@@ -162,6 +162,25 @@ def _find_crash(observation: Observation, attempt: Attempt) -> Failure | None:
             return Failure(f"{replica.name} has exited {replica.restarts} times", replica)
         if replica.is_running and replica.container.health == "unhealthy":
             return Failure(f"{replica.name} fails its health check", replica)
+    return None
+
+
+def find_failed_dependency(service: Service, before: Sequence[Replica], after: Sequence[Replica]) -> Failure | None:
+    """Return why Compose has not started a service, from the project's containers before and after the attempt."""
+    earlier_runs = {(replica.id, replica.container.started_at) for replica in before if not replica.is_running}
+    conditions = set()
+    for dependent in (service, *service.dependencies):
+        for name, settings in (dependent.settings.get("depends_on") or {}).items():
+            conditions.add((name, settings["condition"]))
+    for replica in after:
+        if (replica.id, replica.container.started_at) in earlier_runs:
+            continue
+        must_complete = (replica.service, "service_completed_successfully") in conditions
+        must_be_healthy = (replica.service, "service_healthy") in conditions
+        if (must_complete or must_be_healthy) and not replica.is_running and replica.exit_code:
+            return Failure(f"its dependency {replica.name} has exited with code {replica.exit_code}", replica)
+        if must_be_healthy and replica.container.health == "unhealthy":
+            return Failure(f"its dependency {replica.name} fails its health check", replica)
     return None
 
 

@@ -12,13 +12,17 @@ from meshd.capture.docker.containers import COMPOSE_PROJECT, COMPOSE_SERVICE, IN
 from meshd.cli.deploy.docker import Docker, DockerError
 from meshd.cli.deploy.messages import MeshState, Sidecar
 from meshd.cli.deploy.project import CONFIG_HASH, Replica, Service
-from meshd.control.releases.progress import Progress, apply_request
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.rollouts import (
-    ERRORS,
+    ABORT,
+    FAILED,
     PROGRESSING,
+    PROMOTED,
     REPORT_FAILURE,
+    RETRY,
+    STABLE,
+    InactiveVersion,
     RolloutRequest,
     RolloutRow,
     RunningBuild,
@@ -38,7 +42,7 @@ def inspected(name, tag, *, state="running", created=1, labels=LABELS, **fields)
         "Created": datetime.fromtimestamp(created, UTC).isoformat(),
         "State": {"Status": state, "Running": False, "StartedAt": "", "ExitCode": 3},
         "RestartCount": 0,
-        "Config": {"Labels": own | labels},
+        "Config": {"Image": tag, "Labels": own | labels},
         "HostConfig": {},
     } | fields
 
@@ -77,7 +81,7 @@ class Engine:
         self.containers = [inspected(f"shop-web-{n + 1}", "v1", **fields) for n in range(count)]
         self.control = inspected("meshd-mesh-1", "meshd", labels={ROLE: "control", COMPOSE_PROJECT: "meshd"})
         self.service = service()
-        self.progress = Progress(HOST, "shop").with_stable("v1", 0)
+        self.row = RolloutRow("web", "shop", HOST, STABLE, "", "v1")
         self.commands, self.releases, self.failures, self.other_projects = [], [], [], []
         self.is_locked, self.has_rollout, self.is_reachable = False, True, True
         self.dry_run = ""
@@ -99,7 +103,7 @@ class Engine:
         self.commands.append(words)
         by_id = {each["Id"]: each for each in (*self.containers, *self.other_projects, self.control)}
         match words:
-            case ["ps", *_, last] if COMPOSE_SERVICE in last:
+            case ["ps", *_, last] if COMPOSE_SERVICE in last or INJECT in last:
                 return " ".join(by_id)
             case ["ps", *_, last] if last.startswith("label="):
                 return " ".join(each["Id"] for each in ([self.control] if ROLE in last else self.containers))
@@ -123,7 +127,7 @@ class Engine:
 
     def stop(self, container):
         was_running, container["State"]["Status"] = container["State"]["Status"] == "running", "exited"
-        serving = {self.progress.stable, self.progress.canary if self.progress.phase == PROGRESSING else None}
+        serving = {self.row.stable, self.row.canary if self.row.phase == PROGRESSING else None}
         if was_running and container["Image"] in serving:
             assert any(each.is_running and each.container.image == container["Image"] for each in self.replicas)
 
@@ -142,7 +146,11 @@ class Engine:
             number = 1 + max((int(each.name.split("-")[2]) for each in self.replicas), default=0)
             self.containers.append(inspected(f"shop-web-{number}", tag, state="created", created=self.now))
         for each in self.containers if "--detach" in words else ():
-            each["State"]["Status"] = "exited" if each["Image"] == "crash" else "running"
+            if "--no-deps" in words and "-web-" not in each["Name"]:
+                continue
+            each["State"].update(Status="exited" if each["Image"] == "crash" else "running", StartedAt=str(self.now))
+            if each["Image"] == "crash" and Replica.of(each).service in self.service.jobs:
+                raise DockerError
         return ""
 
     def relay(self, line):
@@ -150,33 +158,52 @@ class Engine:
             raise DockerError("the container is restarting")
         sidecars = tuple(sidecar_of(each) for each in self.replicas if each.is_running)
         ready = {each.build for each in sidecars}
-        before = self.progress
         self.judge(ready)
         try:
-            request = read(RolloutRequest, line) if line else None
-            if request and request.action == REPORT_FAILURE:
-                self.failures.append(request.reason)
-            elif request:
-                self.progress = apply_request(self.progress, request, "me", ready=ready, now=self.now)
+            if line:
+                self.apply(read(RolloutRequest, line))
         except ConfigError as error:
             return write(MeshState(problem=str(error), is_rejected=True))
-        progress = self.progress
-        if progress.started != before.started:
-            self.releases.append(progress.canary)
-        fields = {name: getattr(progress, name) for name in ("stable", "canary", "cause", "since", "inactive")}
-        builds = tuple(RunningBuild(each, each) for each in ready)
-        row = RolloutRow("web", "shop", HOST, progress.phase, progress.summary, builds=builds, **fields)
+        row = attrs.evolve(self.row, builds=tuple(RunningBuild(each, each) for each in ready))
         return write(MeshState(rollouts=(row,) * self.has_rollout, sidecars=sidecars))
 
+    def apply(self, request):
+        if request.action == REPORT_FAILURE:
+            self.failures.append(request.reason)
+        elif request.action == RETRY:
+            self.begin(request.version)
+        elif request.action == ABORT and self.row.phase == PROGRESSING:
+            self.fail(request.reason)
+        else:
+            raise ConfigError("no release is in progress")
+
     def judge(self, ready):
-        progress = self.progress
-        if new := progress.new_versions(ready):
-            self.progress = progress.begin(new.pop(), self.now)
-        elif progress.phase == PROGRESSING and self.now >= progress.since + VERDICT_TIME:
-            if progress.canary == "bad":
-                self.progress = progress.fail(ERRORS, "its requests failed", self.now)
-            elif progress.canary != "quiet":
-                self.progress = progress.promote(progress.canary, "the verdict", self.now)
+        row = self.row
+        if new := ready - {row.stable, row.canary, *(each.version for each in row.inactive)}:
+            self.begin(new.pop())
+        elif row.phase == PROGRESSING and self.now >= row.since + VERDICT_TIME:
+            if row.canary == "bad":
+                self.fail("its requests failed")
+            elif row.canary != "quiet":
+                self.promote(row.canary)
+
+    def begin(self, version):
+        self.releases.append(version)
+        inactive = [each for each in self.row.inactive if each.version != version]
+        if self.row.phase == PROGRESSING:
+            inactive.append(InactiveVersion(self.row.canary, "it was replaced", standby=True))
+        self.enter(PROGRESSING, inactive, canary=version)
+
+    def fail(self, reason):
+        self.enter(FAILED, [*self.row.inactive, InactiveVersion(self.row.canary, reason, failed=True)])
+
+    def promote(self, version):
+        inactive = [each for each in self.row.inactive if each.version != version]
+        inactive.append(InactiveVersion(self.row.stable, "it was replaced", standby=True))
+        self.enter(PROMOTED, inactive, stable=version, canary=None)
+
+    def enter(self, phase, inactive, **fields):
+        self.row = attrs.evolve(self.row, phase=phase, since=self.now, inactive=tuple(inactive), **fields)
 
     def lock(self):
         def respond(line):

@@ -161,6 +161,42 @@ async def test_dependencies_keep_their_containers_and_only_stopped_ones_are_upda
     ]
 
 
+async def test_a_failed_migration_shows_its_log_and_can_be_skipped(autojump_clock, capsys):
+    engine = Engine()
+    jobs = {name: {"condition": "service_completed_successfully"} for name in ("migrate", "seed")}
+    engine.service = service(depends_on=jobs)
+    engine.service.config["services"].update(migrate={}, seed={})
+    engine.containers.append(inspected("shop-migrate-1", "crash", state="exited"))
+    # This one has failed earlier, and Compose does not reach it.
+    engine.containers.append(inspected("shop-seed-1", "seed", state="exited", created=0))
+    code, message = await release(engine)
+    assert (code, engine.tags) == (1, ["v1"])
+    assert "shop-migrate-1 has exited with code 3" in message
+    assert "the last log lines of shop-migrate-1:\n  the last line" in capsys.readouterr().err
+    assert ((await release(engine, no_deps=True))[0], engine.tags) == (0, ["v2"])
+
+
+async def test_other_services_with_the_old_image_are_named(autojump_clock, capsys):
+    engine = Engine()
+    engine.service = service(build={"context": "."})
+    others = {
+        "worker": ("v0", {"image": "v2"}),
+        "pinned": ("v1", {"image": "v1", "labels": LABELS}),
+        "built": ("b1", {"build": {"context": "."}}),
+        "current": ("v2", {"image": "v2"}),
+        "db": ("db", {"image": "db"}),
+    }
+    for name, (image, settings) in others.items():
+        engine.service.config["services"][name] = settings
+        engine.containers.append(inspected(f"shop-{name}-1", image))
+    await release(engine)
+    assert [line.split("`")[1] for line in capsys.readouterr().err.splitlines() if "old image" in line] == [
+        "docker compose up --detach --no-deps worker",
+        "meshd rollout deploy pinned",
+        "docker compose up --detach --no-deps --build built",
+    ]
+
+
 async def test_the_order_of_a_removal(autojump_clock, capsys):
     engine = Engine()
     engine.service = service(pre_stop=[{"command": ["echo", "$$HOME"]}])
