@@ -19,7 +19,11 @@ def describe_undo(service: Service, old: Replica, new: Replica | None) -> str:
     if new is None:
         return ""
     sentences = []
-    if new.build.image != old.build.image:
+    has_new_image = new.build.image != old.build.image
+    if has_new_image and "build" in service.settings:
+        # A migration may have been built from the same files, so it is not enough to move one tag.
+        sentences.append(f"{service.image} is still the new build: restore its source and run `docker compose build`")
+    elif has_new_image:
         image_id = old.container.image.removeprefix("sha256:")[:ID_LENGTH]
         sentences.append(
             f"The tag {service.image} now means the new image: run `docker tag {image_id} {service.image}`"

@@ -24,3 +24,8 @@ def test_how_to_undo_a_change(image, new, changes):
     text = describe_undo(service(image=image), replica(), new)
     assert {change for change, advice in ADVICE.items() if advice in text} == changes
     assert bool(text) == bool(changes)
+
+
+def test_a_built_image_is_built_again():
+    built = service(image="v1", build={"context": "."})
+    assert "`docker compose build`" in describe_undo(built, replica(), replica(Image="rebuilt"))
