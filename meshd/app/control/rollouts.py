@@ -14,6 +14,7 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import is_etcd
 from meshd.config.model.findings import Finding, problem_finding
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.graph.builder import report_interval
 from meshd.control.registry.status import Node
 from meshd.control.releases.rollout_files import DIRECTORY, ProgressFiles
 from meshd.control.releases.rollout_status import RolloutSummary
@@ -49,6 +50,7 @@ def open_rollouts(
         publish=publish,
         may_decide=may_decide,
         instances=lambda: _instances(context.nodes.local_and_remote),
+        report_interval=lambda: report_interval(len(context.nodes)),
     )
     rollouts = Rollouts(deps)
     context.graph.listeners.append(rollouts.add_report)

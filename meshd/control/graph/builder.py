@@ -366,8 +366,8 @@ class CallReports:
         self._reported_at: dict[object, float] = {}
         self._left_out: dict[CallReportKey, float] = {}
         self._due = 0.0
-        self.listeners: list[Callable[[Signals, float], None]] = []
-        """They get each report with its time."""
+        self.listeners: list[Callable[[Signals, float, object], None]] = []
+        """They get each report with its time and its proxy."""
 
     def __len__(self) -> int:
         return len(self._accounts)
@@ -401,7 +401,7 @@ class CallReports:
                 row = TrafficRow(LOST, "http", version=self._label_of(each.service, each.version), service=each.service)
                 self._add_calls(reporter.id, row, {HANGING: each.count}, begin, now)
         for listener in self.listeners:
-            listener(signals, now)
+            listener(signals, now, key)
 
     def _label_of(self, service: str, version: str) -> str:
         """A Rollout may name a version after its build. The graph knows only labels, so the service must do."""

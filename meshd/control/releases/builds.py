@@ -51,7 +51,7 @@ class Build:
     """The name from ``naming.py``. The following fields are set there too."""
     was_stable: bool = False
     is_restored: bool = False
-    """Whether its Deployment is returning to it, as after ``helm rollback``."""
+    """Only in the records of 0.5.0, where it stands for the state ``Returning``."""
     gone_at: float = 0.0
     """When its version lost the last instance, ready or not; 0 while it has one."""
 

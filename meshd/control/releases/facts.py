@@ -5,16 +5,19 @@ Nothing of this is stored, so each control plane collects its own facts, and a r
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import attrs
 
 from meshd.config.extensions.rollout import Rollout
+from meshd.control.releases.builds import Instance
 from meshd.control.releases.evidence import Evidence, Samples
-from meshd.control.releases.progress import Progress
+from meshd.control.releases.periods import Period
+from meshd.control.releases.progress import NO_INSTANCE, Progress
 from meshd.control.releases.reports import Report
-from meshd.control.releases.states import RELEASING
+from meshd.control.releases.states import Comparing, Confirming
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.rollouts import UNJUDGED
 
@@ -23,7 +26,7 @@ SETTLE_TIME: Final = 120.0
 MAX_OVERLAP: Final = 5.0
 """Seconds for which an instance and its replacement may both be ready. That is no capacity that the service needs."""
 RECENT_CALLS: Final = 50.0
-"""The weight of all earlier calls beside those of a new report."""
+"""The weight of all earlier calls beside those of a new period."""
 
 
 @attrs.frozen
@@ -42,9 +45,11 @@ class Facts:
     recent: Sample = Sample()
     """The last calls of the version that has all requests."""
     unsuccessful: float = 0.0
-    """How many of them came after the last report with a success."""
+    """How many of them came after the last period with a success."""
     crashes: int = 0
-    """How often the new version has lost its last ready instance."""
+    """How often the new version has crashed. Outside Kubernetes, that is each loss of its last ready instance."""
+    restarts: Mapping[str, int] = attrs.field(factory=dict)
+    """For each version with an instance, ready or not, how often its present pods have crashed."""
     now: float = 0.0
     step_start: float = 0.0
     """Since when both versions have been ready in this step."""
@@ -73,7 +78,7 @@ class Facts:
         """Return the facts at a later time."""
         has_stable, has_canary = progress.stable in ready, progress.canary in ready
         step_start, stable_seen, canary_seen = self.step_start, self.stable_seen, self.canary_seen
-        if not (has_canary and (has_stable or progress.is_confirming)):
+        if not (has_canary and (has_stable or isinstance(progress.state, Confirming))):
             # A step counts only the time in which it can be judged.
             step_start = now
         # Without any instance, the cause may be anything.
@@ -82,8 +87,11 @@ class Facts:
         if has_canary or not has_stable:
             canary_seen = now
         has_crashed = has_stable and not has_canary and progress.canary in self.ready
+        if any(build.is_of_deployment for build in progress.builds_of(progress.canary)):
+            # Its pods may have been evicted.
+            has_crashed = False
         return attrs.evolve(
-            self._with_instances(now, ready, progress),
+            self._with_capacities(now, ready, progress),
             now=now,
             step_start=step_start,
             stable_seen=stable_seen,
@@ -91,7 +99,18 @@ class Facts:
             crashes=self.crashes + has_crashed,
         )
 
-    def _with_instances(self, now: float, ready: Mapping[str, int], progress: Progress) -> Facts:
+    def with_instances(self, instances: Sequence[Instance], progress: Progress) -> Facts:
+        """Return the facts that know which versions have instances, and which of those have crashed."""
+        restarts: Counter[str] = Counter()
+        for instance in instances:
+            if (version := progress.version_of(instance.build.key)) is not None:
+                restarts[version] += instance.restarts
+        crashes, candidate = self.crashes, progress.candidate
+        if candidate is not None and candidate in self.restarts and progress.stable in self.ready:
+            crashes += restarts[candidate] > self.restarts[candidate]
+        return attrs.evolve(self, restarts=restarts, crashes=crashes)
+
+    def _with_capacities(self, now: float, ready: Mapping[str, int], progress: Progress) -> Facts:
         if ready != self.ready:
             peak = self.peak
             if now - self.scaled_at >= MAX_OVERLAP:
@@ -108,25 +127,29 @@ class Facts:
         facts, now = self, self.now
         if progress.stable != before.stable:
             facts = attrs.evolve(facts, stable_seen=now, settled=self.ready, peak=self.capacity(progress.stable))
-        if (progress.phase, progress.canary, progress.started) != (before.phase, before.canary, before.started):
+        if _release_of(progress) != _release_of(before):
             keeps_serving = progress.phase == UNJUDGED and progress.stable == before.canary
             recent = self.recent if keeps_serving else Sample()
+            is_interrupted = progress.canary == before.canary and NO_INSTANCE in (progress.cause, before.cause)
+            facts = attrs.evolve(facts, crashes=self.crashes if is_interrupted else 0)
             return attrs.evolve(
-                facts, evidence=Evidence(), recent=recent, unsuccessful=0.0, crashes=0, step_start=now, canary_seen=now
+                facts, evidence=Evidence(), recent=recent, unsuccessful=0.0, step_start=now, canary_seen=now
             )
-        if (progress.step, progress.is_confirming) != (before.step, before.is_confirming):
+        if _step_of(progress) != _step_of(before):
             return attrs.evolve(facts, evidence=self.evidence.next_step(), recent=Sample(), step_start=now)
         if progress.percent != before.percent:
             return attrs.evolve(facts, evidence=self.evidence.next_share())
         return facts
 
-    def with_report(self, report: Report, rollout: Rollout, progress: Progress, begin: float) -> Facts:
-        """Return the facts after the report of one caller. ``begin``: its start, in seconds since the epoch."""
-        if begin < progress.counts_from:
+    def with_period(self, period: Period, rollout: Rollout, progress: Progress) -> Facts:
+        """Return the facts after a report of each caller."""
+        report, state = period.calls, progress.state
+        if isinstance(state, Comparing) and period.begin < state.counts_from:
             return self
-        if progress.stable not in self.ready and not progress.is_confirming:
+        is_confirming = isinstance(state, Confirming)
+        if progress.stable not in self.ready and not is_confirming:
             return self._with_recent(report, progress.canary, progress.usual)
-        if progress.state not in RELEASING:
+        if not isinstance(state, Comparing | Confirming):
             return self._with_recent(report, progress.stable, progress.usual)
         routes: dict[str, Samples] = {}
         for (version, route), sample in report.items():
@@ -134,12 +157,12 @@ class Facts:
                 routes[route] = Samples(sample, routes.get(route, Samples()).canary)
             elif version == progress.canary:
                 routes[route] = Samples(routes.get(route, Samples()).stable, sample)
-        if progress.is_confirming:
+        if is_confirming:
             routes = self.evidence.without_scans(routes)
         is_only_step = len(rollout.percentages) == 1
-        is_warm = progress.step > 0 or (is_only_step and self.now - self.step_start >= rollout.stepDuration)
+        is_warm = _step_of(progress) != 0 or (is_only_step and self.now - self.step_start >= rollout.stepDuration)
         facts = attrs.evolve(self, evidence=self.evidence.add(routes, is_warm=is_warm))
-        if progress.is_confirming and begin >= progress.since + rollout.confirmation_time / 2:
+        if is_confirming and period.begin >= progress.since + rollout.confirmation_time / 2:
             # Earlier calls may be from the step before, and an overload takes a moment to begin.
             return facts._with_recent(report, progress.canary, progress.usual)
         return facts
@@ -151,3 +174,13 @@ class Facts:
         earlier = self.recent.scaled(min(self.recent.requests, RECENT_CALLS))
         unsuccessful = 0.0 if calls.successes(usual) else self.unsuccessful + calls.requests
         return attrs.evolve(self, recent=earlier + calls.without_durations(), unsuccessful=unsuccessful)
+
+
+def _release_of(progress: Progress) -> tuple[object, ...]:
+    """Return what stays the same during a release, and between two releases."""
+    started = None if progress.result else progress.started
+    return progress.phase, progress.stable, progress.canary, started
+
+
+def _step_of(progress: Progress) -> int | None:
+    return progress.state.step if isinstance(progress.state, Comparing) else None

@@ -33,9 +33,9 @@ from meshd.control.autosave import save_json
 from meshd.control.graph.builder import HOUR, MINUTE, CallReports
 from meshd.control.graph.routes import RouteReports
 from meshd.control.releases.causes import CallGraph
+from meshd.control.releases.guard_states import UNDOING, Event, state_after
 from meshd.control.releases.rises import ALL, Baseline, CallerView, Result, Rise, Scope, accounts_by_caller, summarize
 from meshd.control.releases.routes import RouteBaseline, RouteView
-from meshd.control.releases.states import UNDOING, Event, state_after
 from meshd.control.releases.verdict import Verdict
 from meshd.control.state.files import UnreadableState, list_state, load_state
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
@@ -108,7 +108,7 @@ class Guard:
     """Whether the control plane has seen the change in its store. The watch of a cluster can be late."""
 
     def after(self, event: Event, reason: str, now: float) -> Guard:
-        """Return the guard in the state after an event (``states.py``)."""
+        """Return the guard in the state after an event (``guard_states.py``)."""
         state = state_after(event, UNDOING if self.failing_since else self.state)
         if state == UNDOING:
             return attrs.evolve(self, reason=reason, failing_since=now)

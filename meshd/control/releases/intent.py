@@ -6,6 +6,7 @@ from typing import Final
 
 import attrs
 
+from meshd.control.releases.builds import Build
 from meshd.protocol.messages.builds import BuildKey
 
 DEFAULT_DEADLINE: Final = 600.0
@@ -27,3 +28,16 @@ class Intent:
     """The seconds after which the platform gives up an update that makes no progress."""
     since: float = 0.0
     """When the control plane first saw that this build is wanted, in seconds since the epoch."""
+    version: str | None = None
+    """The name of the build, once it has one. The control plane sets this and ``since``."""
+
+    def owns(self, build: Build) -> bool:
+        return (self.owner, self.place) == (build.owner, build.place)
+
+
+@attrs.frozen
+class Deployed:
+    """What the last ``meshd rollout deploy`` has asked for."""
+
+    version: str
+    replicas: int

@@ -15,6 +15,7 @@ import attrs
 from meshd.config.model.discovery.workloads import Backends
 from meshd.control.releases.builds import Build, Instance
 from meshd.control.releases.progress import Progress
+from meshd.control.releases.states import Replacing
 from meshd.protocol.messages.builds import build_key
 from meshd.protocol.messages.rollouts import PROGRESSING, RunningBuild
 
@@ -44,7 +45,7 @@ def follow_builds(progress: Progress, instances: Sequence[Instance], now: float)
     if not progress.builds:
         return progress
     for version in _redeployed_versions(progress, instances):
-        progress = _with_redeployed(progress, version, now)
+        progress = progress.want(version, now)
     return attrs.evolve(progress, builds=_updated_builds(progress, instances, now))
 
 
@@ -168,22 +169,14 @@ def _unused_name(build: Build, progress: Progress) -> str:
     return f"{prefix}-{build.id}" if name in names else name
 
 
-def _with_redeployed(progress: Progress, version: str, now: float) -> Progress:
-    own = progress.builds_of(version)
-    if version in progress.failed_versions or not any(each.was_stable for each in own):
-        return progress.with_redeployed(version, now)
-    # A return to a version that has worked is a rollback, which no verdict may stop.
-    builds = (attrs.evolve(each, is_restored=each in own and each.is_of_deployment) for each in progress.builds)
-    return attrs.evolve(progress, builds=tuple(builds))
-
-
 def _redeployed_versions(progress: Progress, instances: Sequence[Instance]) -> list[str]:
     """Return the inactive versions that were removed, and are now meant to replace the stable one again."""
     stable_builds, versions = progress.builds_of(progress.stable), []
     for inactive in progress.inactive:
         builds = progress.builds_of(inactive.version)
         gone_at = max((each.gone_at for each in builds), default=0.0)
-        if not gone_at:
+        if not gone_at or progress.intents_for(inactive.version):
+            # A Deployment also replaces evicted pods, so only its intent counts.
             continue
         oldest = next((each for each in instances if progress.version_of(each.build.key) == inactive.version), None)
         if oldest is None or oldest.created < gone_at - TIME_PRECISION:
@@ -207,10 +200,7 @@ def _updated_builds(progress: Progress, instances: Sequence[Instance], now: floa
         gone_at = 0.0 if is_stable or build.version in running else build.gone_at or now
         content = contents.get(build.key, build.content)
         was_stable = build.was_stable or is_stable
-        is_restored = build.is_restored and not (is_stable or gone_at)
-        builds.append(
-            attrs.evolve(build, content=content, was_stable=was_stable, is_restored=is_restored, gone_at=gone_at)
-        )
+        builds.append(attrs.evolve(build, content=content, was_stable=was_stable, gone_at=gone_at))
     # The stable version may only be restarting.
     keys.update(each.key for each in progress.builds_of(progress.stable)[-MAX_GONE_BUILDS:])
     forgotten = [each for each in builds if each.key not in keys][:-MAX_GONE_BUILDS]
@@ -237,17 +227,9 @@ def displaced_owners(progress: Progress, instances: Sequence[Instance]) -> list[
     """Return the owners that have lost their requests to another one, although no label or tag shows a release."""
     stable_tags = {each.tag for each in progress.builds_of(progress.stable) if each.owner and not each.label}
     versions = {build: progress.version_of(build.key) for build in {each.build for each in instances}}
-    replaced = {each.version for each in progress.inactive if not each.failed and each.version != progress.substitute}
+    replaced = {each.version for each in progress.inactive if not each.failed}
+    if isinstance(progress.state, Replacing):
+        replaced -= {progress.state.old, progress.state.new}
     active = {build.owner for build, version in versions.items() if version not in replaced}
     alike = {each.owner for each in versions if each.owner and not each.label and each.tag in stable_tags}
     return sorted(alike - active) if progress.stable in versions.values() else []
-
-
-def withheld_versions(progress: Progress, instances: Sequence[Instance]) -> tuple[str, ...]:
-    """Return the failed versions for whose ready pods a Deployment would remove pods that serve the stable one."""
-    ready = {each.build for each in instances if each.is_ready_pod}
-    serving = [each for each in ready if progress.version_of(each.key) == progress.stable]
-    failed = progress.failed_versions
-    pods = {each.build.key for each in instances if each.build.is_of_deployment}
-    builds = (each for each in progress.builds if each.version in failed and each.key in pods)
-    return tuple(sorted({each.version for each in builds if any(map(each.has_same_owner, serving))}))

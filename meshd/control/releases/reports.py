@@ -29,6 +29,15 @@ def reports_by_service(signals: Signals, hosts: Container[str], released: Contai
     return reports
 
 
+def direct_calls(signals: Signals, hosts: Container[str]) -> dict[str, Sample]:
+    """Return the requests to some services that their own sidecar has received from callers without a proxy."""
+    calls: dict[str, Sample] = {}
+    for row in signals.seen:
+        if row.way == SERVER and row.service in hosts and row.protocol != "tcp" and not row.workload:
+            calls[row.service] = calls.get(row.service, Sample()) + Sample(row.requests, row.errors)
+    return calls
+
+
 def _samples(
     signals: Signals, hosts: Container[str], released: Container[str]
 ) -> Iterator[tuple[str, tuple[str, str], Sample]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -13,9 +12,15 @@ from meshd.certs import files
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.control.autosave import save_json
 from meshd.control.releases.progress import Progress
+from meshd.control.releases.record import Record, from_record, to_record
 from meshd.control.state.files import StateDirectory, load_state
 
 DIRECTORY: Final = "rollouts"
+
+
+def _load(path: Path) -> Progress | None:
+    record = load_state(path, Record)
+    return None if record is None else from_record(record)
 
 
 @attrs.define(eq=False)
@@ -26,7 +31,7 @@ class ProgressFiles:
     _files: StateDirectory[Progress] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._files = StateDirectory(self.directory, "*.json", partial(load_state, kind=Progress))
+        self._files = StateDirectory(self.directory, "*.json", _load)
 
     def load(self) -> None:
         """Read all files before the first configuration. Raises UnreadableState."""
@@ -40,13 +45,13 @@ class ProgressFiles:
 
     def read(self, key: ServiceKey) -> Progress:
         """Return the state on which a change is based. Raises UnreadableState, so that the change is not written."""
-        return load_state(self._path(key), Progress) or Progress(*key)
+        return _load(self._path(key)) or Progress(*key)
 
     def write(self, progress: Progress) -> None:
         """Raises OSError."""
         files.make_directory(self.directory)
         path = self._path((progress.host, progress.namespace))
-        save_json(path, Progress, progress)
+        save_json(path, Record, to_record(progress))
         self._files.note_written(path, progress)
 
     def remove(self, key: ServiceKey) -> None:

@@ -9,14 +9,20 @@ import attrs
 
 from meshd.config.extensions.rollout import LABEL_PROBLEM
 from meshd.config.yaml.document import Document
+from meshd.control.releases.evidence import OUTAGE_ERROR_RATE
 from meshd.control.releases.progress import Progress
-from meshd.control.releases.rollout import Decision
+from meshd.control.releases.states import (
+    Confirming,
+    Replacing,
+)
+from meshd.control.releases.steps import MAX_START_TIME, MIN_STEP_REQUESTS, Decision
+from meshd.control.releases.verdict import Sample, percent
 from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line
-from meshd.protocol.messages.rollouts import HELD, UNJUDGED, InactiveVersion, RolloutRow, version_name
+from meshd.protocol.messages.rollouts import ERRORS, UNJUDGED, InactiveVersion, RolloutRow, version_name
 from meshd.text import first_names
 
-MAX_START_TIME: Final = 600.0
-"""Seconds in which a new version must become ready. Source: ``progressDeadlineSeconds`` of Kubernetes."""
+MIN_DIRECT_CALLS: Final = 20
+"""The calls without a proxy from which they are no single test."""
 
 
 @attrs.frozen
@@ -43,7 +49,9 @@ def rollout_row(
     document: Document, decision: Decision, ready: Collection[str], *, problem: str, exists: bool
 ) -> RolloutRow:
     """Return the row of a Rollout. ``problem``: why its state cannot be stored. ``exists``: whether its service does."""
-    progress = _in_force(decision.progress, ready)
+    progress = decision.progress
+    share = _share_in_force(progress, ready)
+    is_confirming = isinstance(progress.state, Confirming)
     name = document.resource.service if document.derived else document.name
     promote = f"`meshd rollout promote {name} -n {document.namespace} --version VERSION`"
     stable, warning, hint = version_name(progress.stable), "", ""
@@ -55,20 +63,19 @@ def rollout_row(
     elif progress.stable is None and len(ready) > 1:
         warning = f"{_names(ready)} all get requests, because the stable version is unknown"
         hint = f"name it in the field `stable`, or with {promote}"
-    elif (split := progress.split) and ready and progress.stable not in ready and not progress.is_confirming:
+    elif (split := progress.split) and ready and progress.stable not in ready and not is_confirming:
         serving = _names(split.select(sorted(ready), str))
         warning = f"the stable version, {stable}, has no ready instance, so all requests go to {serving}"
         hint = f"start {stable} again, or accept another version with {promote}"
-    elif progress.phase == HELD and progress.needs_repair:
-        warning = f"{stable} was failing its calls when {version_name(progress.canary)} was held"
-        hint = f"release it with `meshd rollout start {name} -n {document.namespace}`"
-    elif progress.needs_repair:
+    elif (progress.phase, progress.cause) == (UNJUDGED, ERRORS):
         warning = f"{stable} fails its calls, and there is no version to return to: {progress.reason}"
         hint = "start the previous version or a repaired one, or use `meshd rollout retry`"
     elif document.derived and LABEL_PROBLEM in document.annotations:
         warning = f"{document.annotations[LABEL_PROBLEM]}, so the defaults apply"
         hint = 'write "true", "false", or the duration of a step, such as 30s'
-    message = f"{progress.summary}; {decision.waiting}" if decision.waiting else progress.summary
+    message = progress.describe(share)
+    if decision.waiting:
+        message += f"; {decision.waiting}"
     return RolloutRow(
         name,
         document.namespace,
@@ -77,12 +84,33 @@ def rollout_row(
         message,
         progress.stable,
         progress.canary,
-        progress.percent if progress.substitute is None else 0,
+        0 if isinstance(progress.state, Replacing) else share,
         progress.cause,
         progress.since,
         warning,
         hint,
         progress.inactive,
+    )
+
+
+def with_calls(row: RolloutRow, recent: Sample, direct: Sample) -> RolloutRow:
+    """Return the row that says whether the stable version fails its calls, and whether a release could be judged.
+
+    Args:
+        row: The row without that.
+        recent: The last calls of the stable version, as their callers saw them.
+        direct: The last calls of a service that has only callers without a proxy, as its own sidecars saw them.
+    """
+    calls = recent or direct
+    if calls.requests >= MIN_STEP_REQUESTS and calls.error_rate > OUTAGE_ERROR_RATE:
+        row = attrs.evolve(row, failing=f"{percent(calls.error_rate)} of its last {calls.requests:.0f} requests failed")
+    if direct.requests < MIN_DIRECT_CALLS:
+        return row
+    row = attrs.evolve(row, blind="all requests come from callers without a sidecar, so it cannot judge a new version")
+    if row.warning:
+        return row
+    return attrs.evolve(
+        row, warning=row.blind, hint="give the callers a sidecar, or send the requests through a gateway of the mesh"
     )
 
 
@@ -122,15 +150,15 @@ def with_displaced(row: RolloutRow, owners: Collection[str]) -> RolloutRow:
     return attrs.evolve(row, warning=warning, hint=hint)
 
 
-def _in_force(progress: Progress, ready: Collection[str]) -> Progress:
-    """Return the state with the share that proxies apply. They send nothing to a version without instances."""
+def _share_in_force(progress: Progress, ready: Collection[str]) -> int:
+    """Return the share that proxies apply. They send nothing to a version without instances."""
     split = progress.split
-    second = progress.canary if progress.substitute is None else progress.substitute
+    second = progress.state.new if isinstance(progress.state, Replacing) else progress.canary
     if split is None or second not in ready:
-        return attrs.evolve(progress, percent=0)
+        return 0
     if split.select(sorted(ready), str) == [second]:
-        return attrs.evolve(progress, percent=100)
-    return progress
+        return 100
+    return progress.percent
 
 
 def _names(versions: Iterable[str]) -> str:

@@ -27,35 +27,50 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.audit import AuditWriteError
+from meshd.control.graph.builder import MIN_REPORT_INTERVAL
 from meshd.control.releases.builds import Instance, find_instances
-from meshd.control.releases.facts import Facts
+from meshd.control.releases.commands import apply_request
+from meshd.control.releases.facts import RECENT_CALLS, Facts
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.naming import (
     displaced_owners,
     follow_builds,
     restarting_versions,
     running_builds,
-    withheld_versions,
 )
-from meshd.control.releases.progress import Progress, apply_request
-from meshd.control.releases.reports import reports_by_service
-from meshd.control.releases.rollout import Decision, decide, with_shares
+from meshd.control.releases.periods import Periods
+from meshd.control.releases.progress import Progress
+from meshd.control.releases.reports import direct_calls, reports_by_service
+from meshd.control.releases.rollout import decide, with_shares
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollout_status import (
     DeployFailure,
     RolloutSummary,
     rollout_row,
+    with_calls,
     with_deploy_failure,
     with_displaced,
     with_unready,
 )
+from meshd.control.releases.states import Comparing
+from meshd.control.releases.steps import Decision
+from meshd.control.releases.updates import follow_intents, split_with_holds
+from meshd.control.releases.verdict import Sample
 from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import ChunkCache, concatenate
 from meshd.protocol.messages.builds import build_key
 from meshd.protocol.messages.graph import Signals
 from meshd.protocol.messages.health import RESTART_PERIOD
-from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, PROMOTE, REPORT_FAILURE, RolloutRequest, RolloutRow
+from meshd.protocol.messages.rollouts import (
+    DEPLOY,
+    FAILED,
+    PROGRESSING,
+    PROMOTE,
+    REPORT_FAILURE,
+    RolloutRequest,
+    RolloutRow,
+)
 
 log = logging.getLogger(__name__)
 
@@ -67,8 +82,6 @@ REMOVAL_DELAY: Final = 10.0
 """Seconds for which the state of a deleted Rollout stays. A tool may replace its file in two steps."""
 WRITE_TIMEOUT: Final = 2.0
 """Seconds for which a rollback waits for the shared state."""
-PROBE_DELAY: Final = 20.0
-"""Seconds until the kubelet has noticed that a withheld pod is ready again. It probes at least every 15 seconds."""
 
 
 @attrs.define(eq=False)
@@ -89,18 +102,16 @@ class _Watch:
     instances: Sequence[Instance] = ()
     intents: Sequence[Intent] | None = None
     """None until the platform has been read."""
-    withheld: tuple[str, ...] = ()
-    """See ``Split.withheld``."""
-    probed_at: float = -math.inf
-    """Until then, the new version may be unready only because it was withheld."""
+    has_instances: bool = False
+    """Whether ``instances`` has been looked up."""
+    periods: Periods = attrs.field(factory=Periods)
+    direct: Sample | None = Sample()
+    """The last calls from callers without a proxy; None once a caller has reported one itself."""
     deploy_failure: DeployFailure | None = None
     """It decides nothing, so it is not stored."""
 
     def follow_instances(self, now: float) -> None:
         progress = self.progress
-        if progress.canary in self.withheld and progress.phase == PROGRESSING:
-            self.probed_at = now + PROBE_DELAY
-        self.withheld = withheld_versions(progress, self.instances)
         # The pod of a Job often has the labels of the Deployment, and never becomes an endpoint.
         labels = {each.label for each in progress.builds}
         keys = {each.build.key for each in self.instances if each.has_build or each.build.label not in labels}
@@ -112,16 +123,27 @@ class _Watch:
 
     def is_rollback(self, progress: Progress) -> bool:
         """Whether a decision takes requests away from the new version."""
-        is_worse = progress.phase == FAILED or progress.overloaded_at > self.progress.overloaded_at
-        return is_worse and progress != self.progress
+        if self.progress.phase == PROGRESSING and progress.stable == self.progress.stable and progress.result:
+            return True
+        state = progress.state
+        return isinstance(state, Comparing) and state.overloaded_at > 0 and state.started != self.progress.started
 
     def follow(self, progress: Progress) -> None:
         self.progress, self.facts = progress, self.facts.after(self.progress, progress)
 
+    def close_period(self, now: float, interval: float) -> bool:
+        """Count the reports once all callers have sent one. Return whether they have."""
+        period = self.periods.close(now, interval)
+        if period is not None:
+            self.facts = self.facts.with_period(period, self.document.resource, self.progress)
+        return period is not None
+
+    @property
+    def split(self) -> Split | None:
+        return split_with_holds(self.progress, self.instances if self.has_instances else None)
+
     def with_status(self) -> Document:
-        document, split = self.document, self.progress.split
-        if split is not None:
-            split = attrs.evolve(split, withheld=self.withheld)
+        document, split = self.document, self.split
         if self.published is None or self.published[0] is not document or self.published[1] != split:
             self.published = document, split, attrs.evolve(document, status=split.to_status()) if split else document
         return self.published[2]
@@ -142,6 +164,7 @@ class RolloutDependencies:
     may_decide: Callable[[], bool]
     instances: Callable[[], Iterable[ProxyAttributes]]
     """Returns the proxies of the instances, also of those that are not ready."""
+    report_interval: Callable[[], float] = lambda: MIN_REPORT_INTERVAL
 
 
 def _pods_among(documents: Iterable[Document]) -> list[Document]:
@@ -207,17 +230,20 @@ class Rollouts:
             watch.intents = intents
             self._wake.set()
 
-    def add_report(self, signals: Signals, at: float) -> None:
+    def add_report(self, signals: Signals, at: float, proxy: object) -> None:
         """Count the calls in the report of a proxy. ``at``: when it arrived, in seconds since the epoch."""
         hosts = {host for host, _ in self._watches}
         released = {host for (host, _), each in self._watches.items() if each.progress.phase == PROGRESSING}
         reports = reports_by_service(signals, hosts, released)
-        for watch in self._watches.values():
-            progress = watch.progress
-            if report := reports.get(progress.host):
-                watch.facts = watch.facts.with_report(report, watch.document.resource, progress, at - signals.seconds)
-                if progress.phase == PROGRESSING:
-                    self._wake.set()
+        direct, now = direct_calls(signals, hosts), trio.current_time()
+        for (host, _), watch in self._watches.items():
+            watch.periods.add(proxy, reports.get(host, {}), at - signals.seconds, now)
+            if watch.close_period(now, self._deps.report_interval()) and host in released:
+                self._wake.set()
+            if host in reports:
+                watch.direct = None
+            elif host in direct and watch.direct is not None:
+                watch.direct = watch.direct.scaled(min(watch.direct.requests, RECENT_CALLS)) + direct[host]
 
     async def run(self) -> None:
         """Decide about all Rollouts, until cancelled."""
@@ -236,6 +262,7 @@ class Rollouts:
     def refresh(self) -> None:
         """Follow the stored states and the instances."""
         self._stored = self._deps.files.read_all()
+        splits = {key: watch.split for key, watch in self._watches.items()}
         self._find_instances()
         now, is_changed = trio.current_time(), False
         for key, watch in self._watches.items():
@@ -243,15 +270,16 @@ class Rollouts:
             is_new = stored != watch.stored
             latest = stored if is_new else watch.progress
             facts = watch.facts.at(now, self._ready(key, latest), watch.progress)
+            facts = facts.with_instances(watch.instances, latest)
             watch.facts = attrs.evolve(facts, restarting=restarting_versions(latest, self._backends(key)))
-            if now < max(self._complete_at, watch.probed_at):
+            if now < self._complete_at:
                 watch.facts = attrs.evolve(watch.facts, canary_seen=now)
             if is_new:
                 watch.stored, watch.problem = stored, ""
                 watch.follow(stored)
-            withheld = watch.withheld
+            watch.close_period(now, self._deps.report_interval())
             watch.follow_instances(now)
-            is_changed |= is_new or watch.withheld != withheld
+            is_changed |= is_new or watch.split != splits[key]
         if is_changed:
             self._deps.publish()
 
@@ -266,7 +294,7 @@ class Rollouts:
         self._instances_due, self._seen_backends = now + CHECK_INTERVAL, backends
         found = find_instances(mesh, self._watches, self._pods(self._documents), self._deps.instances())
         for key, watch in self._watches.items():
-            watch.instances = found[key]
+            watch.instances, watch.has_instances = found[key], True
 
     def _backends(self, key: ServiceKey) -> Backends:
         mesh = self._deps.mesh()
@@ -279,11 +307,12 @@ class Rollouts:
         return decide(watch.document.resource, watch.progress, watch.facts, self._deps.wall_clock())
 
     async def _advance(self, key: ServiceKey, watch: _Watch) -> None:
-        expected, progress = watch.stored, self._decide(watch).progress
-        named = follow_builds(watch.progress, watch.instances, self._deps.wall_clock())
-        if named != watch.progress and not watch.is_rollback(progress):
-            # The next decision needs these names, but a rollback must not depend on a write.
-            progress = named
+        expected, now = watch.stored, self._deps.wall_clock()
+        progress = self._decide(watch).progress
+        informed = follow_intents(follow_builds(watch.progress, watch.instances, now), watch.intents, now)
+        if informed != watch.progress and not watch.is_rollback(progress):
+            # The next decision needs these names and intents, but a rollback must not depend on a write.
+            progress = with_shares(watch.document.resource, informed, watch.facts, now)
         if progress == expected:
             return
         problem = f"no response within {WRITE_TIMEOUT:g} s"
@@ -364,9 +393,15 @@ class Rollouts:
         ready = self._ready(key, watch.progress)
         row = rollout_row(watch.document, decision, ready, problem=watch.problem, exists=exists)
         row = attrs.evolve(row, builds=running_builds(watch.progress, watch.instances))
-        new = watch.progress.new_versions(watch.unready_since) - {watch.progress.previous, *ready}
+        new = watch.progress.new_versions(watch.unready_since) - set(ready)
         row = with_unready(row, {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)})
         row = with_displaced(row, displaced_owners(watch.progress, watch.instances))
+        if (deployed := watch.progress.deployed) is not None:
+            row = attrs.evolve(row, wanted=deployed.version, wanted_instances=deployed.replicas)
+        recent = Sample()
+        if row.phase != PROGRESSING:
+            recent = watch.facts.recent.beside(watch.progress.usual or watch.facts.recent)
+        row = with_calls(row, recent, watch.direct or Sample())
         return with_deploy_failure(row, watch.deploy_failure)
 
     async def command(self, request: RolloutRequest, operator: str) -> RolloutRow:
@@ -386,8 +421,10 @@ class Rollouts:
 
         def change(stored: Progress) -> Progress:
             facts = attrs.evolve(watch.facts, ready=self._ready(key, stored))
-            progress = apply_request(stored, request, operator, ready={*facts.ready, *watch.withheld}, now=now)
-            return with_shares(watch.document.resource, progress, facts)
+            # A held pod may look unready only because of its probe.
+            held = set(watch.split.withheld if watch.split else ()) & facts.restarts.keys()
+            progress = apply_request(stored, request, operator, ready={*facts.ready, *held}, now=now)
+            return with_shares(watch.document.resource, progress, facts, now)
 
         try:
             await self._change(key, change, operator)
@@ -399,7 +436,7 @@ class Rollouts:
 def _with_exact_version(request: RolloutRequest, row: RolloutRow) -> RolloutRequest:
     """A label or tag means its latest build, unless it is the name of a version to which the command can apply."""
     version = request.version
-    if version is None or version == row.canary:
+    if version is None or version == row.canary or request.action == DEPLOY:
         return request
     is_running = any(each.version == version for each in row.builds)
     if is_running and (request.action == PROMOTE or version != row.stable):

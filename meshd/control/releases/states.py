@@ -1,85 +1,142 @@
-"""The states of releases and guards, and the events that lead from one to another. Pure.
+"""The states of a Rollout, each with only its own data. Pure values.
 
-``Progress`` and ``ChangeGuards`` change their state only through ``TRANSITIONS``. ``docs/reference/rollouts.md``
-explains the same table.
+A release goes from ``Held`` through ``Comparing`` and ``Confirming`` to a result. Pods that are held skip
+``Confirming``, because the others start only after the promotion. ``Replacing`` lasts until they have.
+Times are seconds since the epoch. ``docs/reference/rollouts.md`` explains the same states.
 """
 
 from __future__ import annotations
 
-from enum import StrEnum
-from typing import Final
+from typing import ClassVar
 
-from meshd.protocol.messages.operator import GuardState
+import attrs
+
+from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.rollouts import FAILED, HELD, PROGRESSING, PROMOTED, STABLE, UNDECIDED, UNJUDGED
 
-CONFIRMING: Final = "confirming"
-"""The new version has all requests, and can still lose them. Its phase is ``PROGRESSING``."""
-UNDOING: Final = "undoing"
-"""A guard is restoring the resources. Operators see it as ``WATCHING``."""
 
-RELEASING: Final = (PROGRESSING, CONFIRMING)
-AT_REST: Final = (STABLE, PROMOTED, FAILED, UNJUDGED)
-_DECIDED: Final = (*AT_REST, HELD, *RELEASING)
-_GUARDING: Final = (GuardState.WATCHING, UNDOING)
+@attrs.frozen
+class Undecided:
+    """The stable version is unknown, so all versions get requests."""
+
+    phase: ClassVar[str] = UNDECIDED
 
 
-class Event(StrEnum):
-    """What can happen to a release or a guard."""
+@attrs.frozen
+class Stable:
+    """There is no verdict to show."""
 
-    STABLE_KNOWN = "stable known"
-    HOLD = "hold"
-    WITHDRAW = "withdraw"
-    REDEPLOY = "redeploy"
-    START = "start"
-    STEP_PASSED = "step passed"
-    LAST_STEP_PASSED = "last step passed"
-    CONFIRMED = "confirmed"
-    WORSE_ALONE = "worse alone"
-    WORSE = "worse"
-    STABLE_GONE = "stable gone"
-    STABLE_RETURNS = "stable returns"
-    PROMOTE = "promote"
-    ABORT = "abort"
-
-    CALLS_SUCCEED = "calls succeed"
-    NOT_OBSERVED = "not observed"
-    CALLS_FAIL = "calls fail"
-    UNDONE = "undone"
-    CHANGED_AGAIN = "changed again"
-    GIVE_UP = "give up"
+    phase: ClassVar[str] = STABLE
+    cause: str = ""
+    reason: str = ""
 
 
-TRANSITIONS: Final[dict[Event, tuple[tuple[str, ...], str]]] = {
-    Event.STABLE_KNOWN: ((UNDECIDED,), STABLE),
-    Event.HOLD: (_DECIDED, HELD),
-    Event.WITHDRAW: ((HELD,), STABLE),
-    Event.REDEPLOY: ((FAILED,), STABLE),
-    Event.START: (_DECIDED, PROGRESSING),
-    Event.STEP_PASSED: ((PROGRESSING,), PROGRESSING),
-    Event.LAST_STEP_PASSED: ((PROGRESSING,), CONFIRMING),
-    Event.CONFIRMED: ((CONFIRMING,), PROMOTED),
-    Event.WORSE_ALONE: ((CONFIRMING, PROMOTED, FAILED, STABLE), PROGRESSING),
-    Event.WORSE: (RELEASING, FAILED),
-    Event.STABLE_GONE: (_DECIDED, UNJUDGED),
-    Event.STABLE_RETURNS: ((UNJUDGED,), STABLE),
-    Event.PROMOTE: ((UNDECIDED, *_DECIDED), PROMOTED),
-    Event.ABORT: ((HELD, *RELEASING), FAILED),
-    Event.CALLS_SUCCEED: ((GuardState.WATCHING,), GuardState.PASSED),
-    Event.NOT_OBSERVED: ((GuardState.WATCHING,), GuardState.UNCERTAIN),
-    Event.CALLS_FAIL: ((GuardState.WATCHING,), UNDOING),
-    Event.UNDONE: ((UNDOING,), GuardState.TAKEN_BACK),
-    Event.CHANGED_AGAIN: (_GUARDING, GuardState.REPLACED),
-    Event.GIVE_UP: (_GUARDING, GuardState.FAILED),
-}
-"""For each event, the states in which it can happen, and the state after it."""
+@attrs.frozen
+class Promoted:
+    """The stable version has passed its release, or an operator has chosen it."""
+
+    phase: ClassVar[str] = PROMOTED
+    cause: str
+    reason: str
 
 
-def can_happen(event: Event, state: str) -> bool:
-    """Whether an event is possible in a state."""
-    return state in TRANSITIONS[event][0]
+@attrs.frozen
+class Failed:
+    """The last release was rolled back."""
+
+    phase: ClassVar[str] = FAILED
+    version: str
+    cause: str
+    reason: str
 
 
-def state_after(event: Event, state: str) -> str:
-    """Return the next state. An event that is not in the table is a bug."""
-    assert can_happen(event, state), f"{event} cannot happen in the state {state}"
-    return TRANSITIONS[event][1]
+@attrs.frozen
+class Unjudged:
+    """A version has become stable without a verdict. The cause says whether its calls succeed, once that is known."""
+
+    phase: ClassVar[str] = UNJUDGED
+    cause: str = ""
+    reason: str = "waiting for requests"
+    absent: str | None = None
+    """The old version, if its absence has ended the release. The release starts again when it is back."""
+
+
+Result = Stable | Promoted | Failed | Unjudged
+
+
+@attrs.frozen
+class Held:
+    """A new version waits for ``meshd rollout start``."""
+
+    phase: ClassVar[str] = HELD
+    version: str
+
+
+@attrs.frozen
+class Comparing:
+    """Both versions get requests."""
+
+    phase: ClassVar[str] = PROGRESSING
+    version: str
+    started: float
+    """It tells two releases of one version apart."""
+    step: int = 0
+    percent: int = 0
+    capacity: int = 0
+    """The highest capacity of the stable version in this release."""
+    counts_from: float = 0.0
+    """Reports that begin earlier may have the failures of an earlier attempt."""
+    overloaded_at: int = 0
+    """The capacity with which the new version was worse when it had all requests; 0 if that has not happened."""
+    overload: str = ""
+    """The figures of that."""
+
+
+@attrs.frozen
+class Confirming:
+    """The new version has all requests, and can still lose them."""
+
+    phase: ClassVar[str] = PROGRESSING
+    percent: ClassVar[int] = 100
+    version: str
+    started: float
+    proof: str
+    """The result of the comparison."""
+    expected: Sample
+    """The calls of the step before."""
+    overloaded_at: int = 0
+    """As in ``Comparing``."""
+
+
+Release = Held | Comparing | Confirming
+
+
+@attrs.frozen
+class Returning:
+    """A formerly stable version is wanted again, and has no ready instance yet."""
+
+    phase: ClassVar[str] = STABLE
+    version: str
+
+
+@attrs.frozen
+class Replacing:
+    """The requests move from one version to another as its instances become ready. Nothing is compared."""
+
+    old: str
+    new: str
+    started: float
+    result: Result
+    """What operators see, and the state afterwards."""
+    percent: int = 0
+    capacity: int = 0
+    """The capacity that the old version had."""
+    completed: float = 0.0
+    """When the share has reached 100 %."""
+
+    @property
+    def phase(self) -> str:
+        return self.result.phase
+
+
+State = Undecided | Result | Release | Returning | Replacing

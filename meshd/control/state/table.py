@@ -34,7 +34,7 @@ from meshd.control.registry import proxies, silent
 from meshd.control.registry.proxies import SavedNode
 from meshd.control.registry.silent import SilentProxy
 from meshd.control.releases.guards import MAX_GUARD_SIZE, Guard
-from meshd.control.releases.progress import Progress
+from meshd.control.releases.record import Record as RolloutRecord
 from meshd.control.sources import last_valid, registry_memory, tombstone_file
 from meshd.control.sources.known_instances import KnownInstances
 from meshd.control.sources.sidecars.claims import Claim
@@ -202,7 +202,7 @@ STATE_FILES: Final = (
     StateFile("peers/*", None, LOCAL, NOT_RESTORED, UNUSED),
 
     # The configuration and its changes.
-    StateFile("rollouts/*.json", _json(Progress), SHARED, RESTORED, WAIT,
+    StateFile("rollouts/*.json", _json(RolloutRecord), SHARED, RESTORED, WAIT,
               "a version that was rolled back gets requests again, so stop its instances first"),
     # A guard must not take back a change that an operator has restored.
     StateFile("guards/*.json", _json(Guard), LOCAL, NOT_RESTORED, SKIP,

@@ -28,7 +28,7 @@ RETURNED: Final = "returned"
 """The cause in the phase ``STABLE`` after a return to an earlier version."""
 
 DEPLOY: Final = "deploy"
-"""The team wants this version. A new or failed one gets a release, and a formerly stable one returns without any."""
+"""The team wants this version. A new one gets a release, and a formerly stable one returns without any."""
 START: Final = "start"
 PROMOTE: Final = "promote"
 ABORT: Final = "abort"
@@ -96,6 +96,11 @@ class RolloutRow:
     """The time of the last ``REPORT_FAILURE``; 0 if the phase or step has changed since."""
     failing: str = ""
     """The figures, if most of the last calls of the stable version have failed."""
+    blind: str = ""
+    """Why the Rollout cannot judge a new version."""
+    wanted: str | None = None
+    wanted_instances: int = 0
+    """From the last ``DEPLOY``."""
 
     def version_of_build(self, build_id: str, label: str) -> str | None:
         """Return the version of a build; None if it does not run, or has no name yet."""

@@ -5,6 +5,9 @@ from __future__ import annotations
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
 from meshd.control.releases.progress import Progress
+from meshd.control.releases.states import (
+    Comparing,
+)
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.graph import BOUNDS, CLIENT, LOST, TrafficRow
 from meshd.protocol.messages.operator import GraphNode
@@ -14,6 +17,10 @@ NO_ROUTE = "no route: shop.example.com"
 STABLE = Progress("shop", "default").with_stable("v1", 0)
 RELEASE = STABLE.begin("v2", 0)
 BOTH = Facts().at(0, {"v1": 1, "v2": 1}, RELEASE)
+
+
+def comparing(**fields):
+    return RELEASE.with_state(Comparing("v2", 0, **fields))
 
 
 def row(service: str, status: int, count: int) -> TrafficRow:

@@ -10,10 +10,16 @@ from statistics import NormalDist
 from typing import NamedTuple
 
 from meshd.config.extensions.rollout import Rollout
+from meshd.control.releases.commands import apply_request
 from meshd.control.releases.facts import Facts
-from meshd.control.releases.progress import Progress, apply_request
+from meshd.control.releases.periods import Periods
+from meshd.control.releases.progress import Progress
+from meshd.control.releases.record import from_record, to_record
 from meshd.control.releases.reports import reports_by_service
 from meshd.control.releases.rollout import decide, with_shares
+from meshd.control.releases.states import (
+    Confirming,
+)
 from meshd.protocol.messages.graph import BOUNDS, CLIENT, OutcomeRow, Signals, TrafficRow
 from meshd.protocol.messages.outcomes import FAILED, GOOD, HANGING, REDIRECTED, REJECTED
 from meshd.protocol.messages.rollouts import PROGRESSING, RolloutRequest
@@ -30,6 +36,10 @@ class Calls(NamedTuple):
     route: str = "GET /"
     latency: float = 20.0
     spread: float = 0.0
+
+
+QUICK = Rollout(steps=(10, 50), stepDuration=10)
+WORKS = (Calls(),)
 
 
 def with_errors(behaviour, share):
@@ -108,24 +118,28 @@ class Service:
         self.rollout, self.has_routes = rollout, has_routes
         self.progress, self.facts = Progress(HOST, "default"), Facts()
         self.now, self.instances, self.waiting = 0.0, {}, ""
+        self.periods = Periods()
         self.scale(v1=instances)
 
     def scale(self, **instances):
         self.instances = {version: count for version, count in (self.instances | instances).items() if count}
         self.decide()
 
-    def command(self, action, version=None):
-        request = RolloutRequest(action, HOST, version=version)
+    def command(self, action, version=None, **fields):
+        request = RolloutRequest(action, HOST, version=version, **fields)
         progress = apply_request(self.progress, request, "anna", ready=self.instances, now=self.now)
-        self._follow(with_shares(self.rollout, progress, self.facts))
+        self._follow(with_shares(self.rollout, progress, self.facts, self.now))
 
     def decide(self):
+        if period := self.periods.close(self.now, 5):
+            self.facts = self.facts.with_period(period, self.rollout, self.progress)
         self.facts = self.facts.at(self.now, self.instances, self.progress)
         decision = decide(self.rollout, self.progress, self.facts, self.now)
         self.waiting = decision.waiting
         self._follow(decision.progress)
 
     def _follow(self, progress):
+        assert progress == self.progress or from_record(to_record(progress)) == progress
         self.progress, self.facts = progress, self.facts.after(self.progress, progress)
 
     @property
@@ -137,7 +151,7 @@ class Service:
                 shares[version] += share * percent / 100
         return +shares
 
-    def report(self, calls, seconds):
+    def report(self, calls, seconds, caller=0):
         """Receive the calls of one caller, by version."""
         is_released = self.progress.phase == PROGRESSING
         rows = tuple(row for each in calls.items() for row in outcome_rows(*each)) if self.has_routes else ()
@@ -147,6 +161,24 @@ class Service:
             hanging = (OutcomeRow(HOST, row.version, "", HANGING, row.count) for row in rows if row.outcome == HANGING)
             signals = Signals(seconds, tuple(traffic_row(*each) for each in calls.items()), tuple(hanging))
         report = reports_by_service(signals, {HOST}, {HOST} if is_released else ()).get(HOST)
-        if report:
-            self.facts = self.facts.with_report(report, self.rollout, self.progress, self.now - seconds)
+        self.periods.add(caller, report or {}, self.now - seconds, self.now)
         self.decide()
+
+
+def serve(service, seconds, requests=1000, **behaviours):
+    """Report this number of requests every 5 s. Return the state, the stable version and the shares."""
+    for _ in range(seconds // 5):
+        calls = {}
+        for version, share in service.shares.items():
+            parts = behaviours.get(version, WORKS)
+            calls[version] = +Counter(
+                {(e.route, e.outcome, e.latency): round(requests * share * e.share) for e in parts}
+            )
+        service.now += 5
+        service.report(calls, 5)
+    state = "confirming" if isinstance(service.progress.state, Confirming) else service.progress.phase
+    return state, service.progress.stable, percents(service)
+
+
+def percents(service):
+    return {version: round(100 * share) for version, share in service.shares.items()}

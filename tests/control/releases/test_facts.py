@@ -7,9 +7,13 @@ import pytest
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.facts import Facts
+from meshd.control.releases.periods import Period
 from meshd.control.releases.progress import Progress
+from meshd.control.releases.states import (
+    Unjudged,
+)
 from meshd.control.releases.verdict import Sample
-from tests.control.releases.examples import BOTH, RELEASE, STABLE
+from tests.control.releases.examples import BOTH, RELEASE, STABLE, comparing
 
 REPORT = {("v1", "GET /"): Sample(7), ("v2", "GET /"): Sample(5), ("v3", "GET /"): Sample(3)}
 
@@ -32,34 +36,36 @@ def test_the_capacity_from_before_a_rolling_update_is_remembered():
 
 def test_only_the_two_versions_of_a_release_are_compared():
     report = REPORT | {("v2", "GET /lost"): Sample(1, rejected=1)}
-    facts = BOTH.with_report(report, Rollout(), RELEASE, 60)
+    facts = BOTH.with_period(Period(report, 60), Rollout(), RELEASE)
     assert attrs.astuple(facts.evidence.step_calls, recurse=False) == (Sample(7), Sample(6, rejected=1))
     assert not facts.recent
 
 
 def test_recent_calls_stay_only_with_a_version_that_serves_unjudged():
-    facts = BOTH.at(9, {"v2": 1}, RELEASE).with_report(REPORT, Rollout(), RELEASE, 0)
-    assert facts.after(RELEASE, RELEASE.with_unjudged("v2", 9)).recent == Sample(5)
-    assert not facts.after(RELEASE, RELEASE.with_unjudged("v0", 9)).recent
+    facts = BOTH.at(9, {"v2": 1}, RELEASE).with_period(Period(REPORT, 0), Rollout(), RELEASE)
+    assert facts.after(RELEASE, RELEASE.replace_stable("v2", Unjudged(), 9)).recent == Sample(5)
+    assert not facts.after(RELEASE, RELEASE.replace_stable("v0", Unjudged(), 9)).recent
     assert not facts.after(RELEASE, RELEASE.promote("v2", "anna", 9)).recent
 
 
 def test_a_report_about_other_versions_changes_nothing():
     facts = attrs.evolve(BOTH, recent=Sample(500))
-    assert facts.with_report({("v3", ""): Sample(3)}, Rollout(), STABLE, 0) == facts
+    assert facts.with_period(Period({("v3", ""): Sample(3)}, 0), Rollout(), STABLE) == facts
 
 
 @pytest.mark.parametrize(("percent", "matched"), [(0, 5), (50, 0)])
 def test_calls_are_not_matched_across_a_change_of_the_share(percent, matched):
-    facts = BOTH.with_report({("v1", ""): Sample(5)}, Rollout(), RELEASE, 0)
-    facts = facts.after(RELEASE, attrs.evolve(RELEASE, percent=percent))
-    facts = facts.with_report({("v2", ""): Sample(5)}, Rollout(), RELEASE, 0)
+    facts = BOTH.with_period(Period({("v1", ""): Sample(5)}, 0), Rollout(), RELEASE)
+    facts = facts.after(RELEASE, comparing(percent=percent))
+    facts = facts.with_period(Period({("v2", ""): Sample(5)}, 0), Rollout(), RELEASE)
     assert facts.evidence.all_calls.total.requests == matched
 
 
 @pytest.mark.parametrize(("steps", "now", "warm"), [((10, 50), 20, 0), ((10,), 5, 0), ((10,), 20, 5)])
 def test_the_warm_up_is_the_first_step_or_the_duration_of_the_only_one(steps, now, warm):
-    facts = BOTH.at(now, BOTH.ready, RELEASE).with_report(REPORT, Rollout(steps=steps, stepDuration=10), RELEASE, 0)
+    facts = BOTH.at(now, BOTH.ready, RELEASE).with_period(
+        Period(REPORT, 0), Rollout(steps=steps, stepDuration=10), RELEASE
+    )
     assert facts.evidence.warm_calls.total.requests == warm
 
 

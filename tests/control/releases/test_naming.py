@@ -13,10 +13,14 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.releases.builds import Build, Instance
-from meshd.control.releases.naming import MAX_BUILDS, MAX_GONE_BUILDS, follow_builds, withheld_versions
+from meshd.control.releases.naming import MAX_BUILDS, MAX_GONE_BUILDS, follow_builds
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
+from meshd.control.releases.states import (
+    Returning,
+)
+from meshd.control.releases.updates import split_with_holds
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.protocol.messages.builds import RESTARTED_AT, build_key, creation_time, image_tag
 from meshd.protocol.messages.proxy import MAX_LABELS, Registration
@@ -156,12 +160,12 @@ def test_a_failed_build_is_new_if_it_is_created_again(again, is_new):
 def test_no_verdict_stops_the_return_to_an_earlier_version():
     old, new = instance("a", "1.0"), instance("b", "1.1")
     progress = follow_builds(stable(old, new).promote("1.1", "anna", 200), (new,), 300)
-    assert not follow_builds(progress, (new, instance("a", "1.0", created=400)), 400).new_versions(["1.0"])
+    assert follow_builds(progress, (new, instance("a", "1.0", created=400)), 400).state == Returning("1.0")
 
 
 def test_the_pods_of_another_deployment_stay_ready():
     instances = instance("a", "1.0"), instance("b", "1.1", owner="copy")
-    assert withheld_versions(stable(*instances).begin("1.1", 200).fail("errors", "", 300), instances) == ()
+    assert split_with_holds(stable(*instances).begin("1.1", 200).fail("errors", "", 300), instances).withheld == ()
 
 
 def test_the_stored_builds_are_bounded():
@@ -337,7 +341,7 @@ async def test_the_rollback_of_a_deployment_gets_requests_at_once(cluster, autoj
     del cluster.pods["a"]
     await cluster.run()
     cluster.add("a", "1.0")
-    assert (await cluster.run()).message.endswith("1.0 is replacing its instances, and gets 50%")
+    assert (await cluster.run()).message == "1.0 is stable again: a return is not judged"
 
 
 async def test_a_withheld_version_can_be_retried(cluster, autojump_clock):

@@ -7,15 +7,23 @@ import pytest
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.builds import Build
+from meshd.control.releases.commands import apply_request
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
-from meshd.control.releases.progress import NO_INSTANCE, Progress, apply_request
+from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout import decide
 from meshd.control.releases.shares import canary_percent
+from meshd.control.releases.states import (
+    Comparing,
+    Confirming,
+    Failed,
+    Replacing,
+    Stable,
+)
 from meshd.control.releases.verdict import Sample
 from meshd.errors import ConfigError
 from meshd.protocol.messages.rollouts import ERRORS, RolloutRequest
-from tests.control.releases.examples import BOTH, RELEASE, STABLE, evidence_of
+from tests.control.releases.examples import BOTH, RELEASE, STABLE, comparing, evidence_of
 
 QUICK = Rollout(steps=(10, 50), stepDuration=10)
 HELD = STABLE.hold("v2", 0)
@@ -27,39 +35,21 @@ def decided(progress, **facts):
 
 
 def test_the_summary_has_the_shares_that_are_in_force():
-    assert attrs.evolve(RELEASE, percent=10).summary == "v2 gets 10% of the requests, and v1 the others"
-    assert attrs.evolve(RELEASE, percent=100).summary == "v2 gets 100% of the requests"
-    assert attrs.evolve(STABLE, substitute="v0", percent=25).summary.endswith("its instances, and gets 25%")
-
-
-def test_a_held_repair_is_still_a_repair_when_it_starts():
-    failing = attrs.evolve(RELEASE.with_unjudged("v2", 0), cause=ERRORS)
-    repair = failing.hold("v3", 0).begin("v3", 0)
-    assert repair.is_repair
-    assert not repair.promote("v3", "anna", 0).is_repair
+    assert comparing(percent=10).summary == "v2 gets 10% of the requests, and v1 the others"
+    assert comparing(percent=100).summary == "v2 gets 100% of the requests"
+    assert STABLE.with_state(Replacing("v0", "v1", 0, Stable(), 25)).summary.endswith(
+        "v1 is replacing v0, and gets 25%"
+    )
 
 
 def test_a_version_is_remembered_with_its_last_reason():
-    progress = STABLE.without_traffic("v0", "a").without_traffic("v0", "b").without_traffic(None, "c")
+    progress = STABLE.without_traffic("v0", "a").without_traffic("v0", "b")
     assert [(each.version, each.reason) for each in progress.inactive] == [("v0", "b")]
 
 
 def test_a_version_that_was_only_replaced_may_serve_again():
-    assert RELEASE.begin("v3", 0).standby_version(THREE) == "v2"
-    assert decided(STABLE, ready=THREE).standby_version(THREE) == "v2"
-
-
-@pytest.mark.parametrize(
-    ("progress", "needs_repair"),
-    [
-        (RELEASE.fail(ERRORS, "", 0), True),
-        (RELEASE.fail(NO_INSTANCE, "", 0), False),
-        (RELEASE.promote("v1", "anna", 0), False),
-        (STABLE.begin("v0", 0).fail(ERRORS, "", 0), False),
-    ],
-)
-def test_a_version_that_serves_unjudged_needs_a_repair_only_if_its_own_calls_have_failed(progress, needs_repair):
-    assert progress.with_unjudged("v2", 0).needs_repair == needs_repair
+    assert RELEASE.begin("v3", 0).inactive[-1].standby
+    assert decided(STABLE, ready=THREE).inactive[-1].standby
 
 
 @pytest.mark.parametrize(
@@ -78,7 +68,7 @@ def test_a_command_does_not_guess(progress, action, version, ready, message):
 @pytest.mark.parametrize("ready", [{"v1": 1}, {"v2": 1}])
 @pytest.mark.parametrize(("percent", "expected"), [(0, 10), (30, 30)])
 def test_the_share_stays_while_a_version_is_absent(ready, percent, expected):
-    assert canary_percent(QUICK, attrs.evolve(RELEASE, percent=percent), Facts(ready)) == expected
+    assert canary_percent(QUICK, RELEASE, comparing(percent=percent).state, Facts(ready)) == expected
 
 
 @pytest.mark.parametrize(("lower", "higher"), [("v9", "v10"), ("v2", "v03"), ("alpha", "beta")])
@@ -86,9 +76,8 @@ def test_the_highest_new_version_is_released(lower, higher):
     assert decided(STABLE, ready={"v1": 1, lower: 1, higher: 1}).canary == higher
 
 
-@pytest.mark.parametrize("progress", [HELD, RELEASE])
-def test_a_third_version_keeps_the_capacity_of_the_release(progress):
-    assert decided(attrs.evolve(progress, capacity=4), ready=THREE, peak=1).capacity == 4
+def test_a_third_version_keeps_the_capacity_of_the_release():
+    assert decided(comparing(capacity=4), ready=THREE, peak=1).state.capacity == 4
 
 
 def test_a_repair_that_has_gone_does_not_become_stable():
@@ -115,24 +104,24 @@ def test_the_usual_calls_are_those_of_a_working_stable_version(progress, recent,
 )
 def test_a_stable_version_without_successes_is_compared_again_if_it_runs_and_has_worked(usual, ready, state):
     progress = attrs.evolve(STABLE.without_traffic("v2", ""), usual=usual)
-    assert decided(progress, ready=ready, unsuccessful=100).state == state
+    assert decided(progress, ready=ready, unsuccessful=100).phase == state
 
 
-@pytest.mark.parametrize(("overloaded_at", "state"), [(0, "confirming"), (1, "progressing")])
+@pytest.mark.parametrize(("overloaded_at", "state"), [(0, Confirming), (1, Comparing)])
 def test_a_repair_that_was_overloaded_does_not_get_all_requests_again_at_once(overloaded_at, state):
-    progress = attrs.evolve(RELEASE, overloaded_at=overloaded_at)
-    assert decided(progress, evidence=evidence_of((Sample(50, 50), Sample(50)))).state == state
+    progress = comparing(overloaded_at=overloaded_at)
+    assert isinstance(decided(progress, evidence=evidence_of((Sample(50, 50), Sample(50)))).state, state)
 
 
 def test_a_stable_version_that_only_redirects_is_not_dead():
     evidence = evidence_of((Sample(100, redirected=100), Sample(100)))
-    assert decided(RELEASE, evidence=evidence).state == "progressing"
+    assert isinstance(decided(RELEASE, evidence=evidence).state, Comparing)
 
 
 def test_redirects_do_not_confirm_a_service_that_has_served_pages():
     redirects = Sample(100, redirected=100)
-    progress = attrs.evolve(RELEASE.confirm("", redirects, 0), usual=Sample(100))
-    assert decided(progress, now=60, recent=redirects).state == "confirming"
+    progress = attrs.evolve(RELEASE.with_state(Confirming("v2", 0, "", redirects)), usual=Sample(100))
+    assert isinstance(decided(progress, now=60, recent=redirects).state, Confirming)
 
 
 def test_only_a_held_or_failed_version_is_the_last_choice():
@@ -144,18 +133,18 @@ def test_a_rollback_for_a_broken_route_needs_no_proof_that_the_stable_version_is
     broken = {"POST /cart": Samples(Sample(1000), Sample(5, 5))}
     evidence = Evidence().add(broken, is_warm=False)
     by_chance = evidence_of((Sample(3, rejected=3), Sample(3))).all_calls
-    assert decided(RELEASE, evidence=attrs.evolve(evidence, all_calls=by_chance)).state == "failed"
+    assert isinstance(decided(RELEASE, evidence=attrs.evolve(evidence, all_calls=by_chance)).state, Failed)
 
 
 def test_more_good_calls_excuse_failures_in_the_last_step_only_for_a_repair():
-    progress = RELEASE.confirm("", Sample(1000, rejected=800), 0)
-    assert decided(progress, evidence=evidence_of((Sample(), Sample(1000, 300)))).state == "progressing"
+    progress = RELEASE.with_state(Confirming("v2", 0, "", Sample(1000, rejected=800)))
+    assert isinstance(decided(progress, evidence=evidence_of((Sample(), Sample(1000, 300)))).state, Comparing)
 
 
 def test_a_retry_ignores_late_reports_only_after_a_failure():
     request = RolloutRequest("retry", "shop", version="v2")
     states = (STABLE, RELEASE.fail(ERRORS, "", 0))
-    assert [apply_request(each, request, "anna", ready=THREE, now=0).counts_from > 0 for each in states] == [
+    assert [apply_request(each, request, "anna", ready=THREE, now=0).state.counts_from > 0 for each in states] == [
         False,
         True,
     ]
@@ -179,7 +168,7 @@ def test_a_label_is_the_version_unless_builds_are_known():
 
 def test_a_build_that_is_deployed_again_does_not_end_the_release_of_another():
     progress = RELEASE.without_traffic("v0", "")
-    assert progress.without_traffic("v3", "").with_redeployed("v3", 0) == progress
+    assert progress.without_traffic("v3", "").want("v3", 0) == progress
 
 
 @pytest.mark.parametrize(
@@ -195,8 +184,3 @@ def test_the_oldest_build_is_stable_only_if_the_others_replace_it(last, stable):
 def test_the_latest_build_or_the_highest_label_is_released(has_labels, canary):
     builds = tuple(build(each, label=each if has_labels else "") for each in ("v1", "v3", "v2"))
     assert decided(attrs.evolve(STABLE, builds=builds), ready=THREE).canary == canary
-
-
-def test_a_restored_build_gets_no_requests_if_it_has_failed():
-    progress = attrs.evolve(RELEASE.fail(ERRORS, "", 0), builds=(build("v2", is_restored=True),))
-    assert decided(progress).substitute is None

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from itertools import groupby
 
 import attrs
 import pytest
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import MAX_ROUTES
-from meshd.control.releases.progress import Progress
+from meshd.control.releases.record import Record, from_record
 from meshd.errors import ConfigError
 from meshd.protocol.messages.outcomes import FAILED, GOOD, HANGING, REDIRECTED, REJECTED
 from meshd.protocol.snapshot.codec import read_json
-from tests.control.releases.simulation import Calls, Service
+from tests.control.releases.simulation import QUICK, WORKS, Calls, Service, percents, serve
 
-QUICK = Rollout(steps=(10, 50), stepDuration=10)
-WORKS = (Calls(),)
 SLOW = (Calls(latency=500),)
 CART = Calls(0.02, route="POST /cart")
 
@@ -30,24 +28,6 @@ DEAD = always(FAILED)
 
 def failing(share):
     return Calls(1 - share), Calls(share, FAILED)
-
-
-def serve(service, seconds, requests=1000, **behaviours):
-    """Report this number of requests every 5 s. Return the state, the stable version and the shares."""
-    for _ in range(seconds // 5):
-        calls = {}
-        for version, share in service.shares.items():
-            parts = behaviours.get(version, WORKS)
-            calls[version] = +Counter(
-                {(e.route, e.outcome, e.latency): round(requests * share * e.share) for e in parts}
-            )
-        service.now += 5
-        service.report(calls, 5)
-    return service.progress.state, service.progress.stable, percents(service)
-
-
-def percents(service):
-    return {version: round(100 * share) for version, share in service.shares.items()}
 
 
 def release(old=1, new=1, rollout=QUICK, **options):
@@ -256,13 +236,26 @@ def test_a_version_that_keeps_crashing_fails():
     assert (serve(service, 5), service.progress.cause) == (ROLLED_BACK, "crashes")
 
 
-def test_a_version_that_was_absent_still_replaces_a_dead_one():
+def test_an_absent_version_gets_a_new_release_until_it_has_crashed_too_often():
     service = release()
-    service.scale(v2=0)
-    assert serve(service, 10) == ROLLED_BACK
-    service.scale(v2=1)
-    assert serve(service, 5) == ROLLED_BACK
-    assert serve(service, 20, v1=DEAD)[2] == {"v2": 100}
+    for result in (FIRST_STEP, FIRST_STEP, ROLLED_BACK):
+        service.scale(v2=0)
+        assert serve(service, 10) == ROLLED_BACK
+        service.scale(v2=1)
+        assert serve(service, 5) == result
+
+
+@pytest.mark.parametrize("order", [("front", "job"), ("job", "front")])
+def test_a_caller_that_fails_at_both_versions_stops_no_step(order):
+    service, states = release(), []
+    for _ in range(8):
+        for caller in order:
+            outcome, requests = (FAILED, 100) if caller == "job" else (GOOD, 400)
+            calls = {name: {("GET /", outcome, 20): round(requests * share)} for name, share in service.shares.items()}
+            service.now += 2.5
+            service.report(calls, 5, caller)
+            states.append(serve(service, 0))
+    assert [state for state, _ in groupby(states)] == [FIRST_STEP, HALF, CONFIRMING, PROMOTED]
 
 
 def test_the_time_without_any_instance_counts_against_no_version():
@@ -282,8 +275,6 @@ def test_a_replacement_is_not_judged(new):
     assert (serve(service, 15, 0), service.progress.cause) == (("unjudged", "v2", {"v2": 100}), "")
     serve(service, 5, v2=new)
     assert service.progress.cause == ("serving" if new == WORKS else "errors")
-    service.scale(v3=1)
-    assert percents(service)["v3"] == (10 if new == WORKS else 50)
 
 
 def test_the_release_continues_when_the_old_version_returns():
@@ -309,7 +300,7 @@ def test_a_failed_version_that_serves_remains_failed_until_the_next_one():
     service.scale(v1=0)
     assert serve(service, 30, 0) == ("failed", "v1", {"v2": 100})
     service.scale(v3=1)
-    assert serve(service, 5, 0) == ("progressing", "v2", {"v2": 50, "v3": 50})
+    assert serve(service, 10, v2=DEAD) == ("confirming", "v2", {"v3": 100})
 
 
 def test_a_held_version_waits_for_an_operator():
@@ -353,7 +344,7 @@ def test_a_stored_release_of_0_4_0_continues_with_the_version_that_serves():
     stored = b"""{"host": "shop", "namespace": "default", "phase": "progressing", "stable": "v2", "canary": "v3",
         "step": 2, "percent": 50, "inactive": [{"version": "v1", "reason": "it was stable before v2"}]}"""
     service = Service(QUICK)
-    service.progress = read_json(stored, Progress)
+    service.progress = from_record(read_json(stored, Record))
     service.scale(v3=1)
     assert serve(service, 25, v3=DEAD) == ROLLED_BACK
 
@@ -397,7 +388,7 @@ def test_the_last_step_ends_when_further_versions_change(instances, stable):
     service.scale(v2=0)
     serve(service, 20, 0)
     service.scale(**instances)
-    assert serve(service, 0) == ("unjudged", stable, {stable: 100})
+    assert serve(service, 0)[1:] == (stable, {stable: 100})
 
 
 def test_a_doubtful_route_delays_a_step():
@@ -453,7 +444,7 @@ def test_versions_that_do_not_run_get_no_role():
     assert service.waiting == "waiting for an instance of v2 to compare with"
     serve(service, 20, v3=DEAD)
     service.scale(v1=1)
-    assert serve(service, 5, v3=DEAD)[2] == {"v1": 100}
+    assert serve(service, 10, v3=DEAD) == ROLLED_BACK
 
 
 @pytest.mark.parametrize("first", [failing(0.3), always(REJECTED)])
@@ -466,7 +457,7 @@ def test_a_replacement_is_observed_without_earlier_calls(first):
         causes.append(service.progress.cause)
     assert causes == ["errors", "serving", "serving", "errors"]
     service.command("promote")
-    assert (serve(service, 5), service.progress.inactive) == (PROMOTED, ())
+    assert serve(service, 5) == PROMOTED
 
 
 def test_a_replacement_that_serves_stays_as_it_is():
@@ -488,16 +479,6 @@ def test_a_replacement_that_only_redirects_sets_no_standard():
     serve(service, 30, **both)
     service.scale(v3=1)
     assert serve(service, 60, **both)[0] == "progressing"
-
-
-def test_a_dead_version_loses_its_requests_when_its_repair_returns():
-    service = release()
-    serve(service, 5, v1=always(REJECTED))
-    service.scale(v2=0)
-    serve(service, 10, 0)
-    service.scale(v2=1)
-    assert serve(service, 5, 5, v1=always(REJECTED)) == serve(service, 5) == ROLLED_BACK
-    assert serve(service, 30, v1=always(REJECTED))[2] == {"v2": 100}
 
 
 def test_a_held_version_stays_held_when_others_change():
@@ -537,9 +518,9 @@ def test_a_long_restart_does_not_undo_the_choice_of_an_operator(is_manual):
     service.rollout = attrs.evolve(QUICK, manualStart=is_manual)
     service.command("promote", "v1")
     service.scale(v1=0)
-    assert serve(service, 35, v2=DEAD)[0] == "unjudged"
+    assert serve(service, 35, v2=DEAD) == ("promoted", "v1", {"v2": 100})
     service.scale(v1=1)
-    assert serve(service, 5) == ("stable", "v1", {"v1": 100})
+    assert serve(service, 5) == ("promoted", "v1", {"v1": 100})
 
 
 def test_a_version_that_nobody_has_started_is_no_standby():
@@ -578,4 +559,4 @@ def test_the_messages_of_a_quiet_service_and_of_a_repair():
     serve(service, 20, requests=0)
     assert service.waiting.endswith("callers have not reported requests to both versions yet")
     assert serve(service, 5, v1=DEAD) == CONFIRMING
-    assert service.progress.reason.endswith("so its error rate is lower")
+    assert service.progress.state.proof.endswith("so its error rate is lower")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import attrs
 import pytest
 import trio
 
@@ -10,14 +9,18 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.releases.progress import BY_OPERATOR, Progress
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
+from meshd.control.releases.states import (
+    Comparing,
+    Confirming,
+)
 from meshd.control.releases.verdict import Sample
-from meshd.protocol.messages.graph import OutcomeRow, Signals
+from meshd.protocol.messages.graph import CLIENT, SERVER, OutcomeRow, Signals, TrafficRow
 from tests.support.builders.analysis import configuration
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, resource, workload_entry
 
 KEY = ("shop.default.svc.cluster.local", "default")
-RUNNING = attrs.evolve(Progress(*KEY).with_stable("v1", 0).begin("v2", 0), percent=10, capacity=1)
+RUNNING = Progress(*KEY, Comparing("v2", 0, percent=10, capacity=1), "v1")
 ABORTED = RUNNING.fail(BY_OPERATOR, "anna has aborted the release", 1)
 
 
@@ -52,7 +55,7 @@ class ControlPlane:
 
     async def decide(self, outcome):
         rows = (OutcomeRow(KEY[0], "v1", "GET /", "good", 50), OutcomeRow(KEY[0], "v2", "GET /", outcome, 50))
-        self.rollouts.add_report(Signals(0, (), rows), 1)
+        self.rollouts.add_report(Signals(0, (), rows), 1, "front")
         with trio.move_on_after(4):
             await self.rollouts.run()
         return self.rollouts.rows()[0]
@@ -85,7 +88,11 @@ async def test_a_decision_does_not_overwrite_an_abort(tmp_path, autojump_clock, 
 
 @pytest.mark.parametrize(
     ("progress", "outcome", "published"),
-    [(RUNNING, "good", []), (RUNNING, "failed", [0]), (RUNNING.confirm("", Sample(50), 0), "failed", [50])],
+    [
+        (RUNNING, "good", []),
+        (RUNNING, "failed", [0]),
+        (RUNNING.with_state(Confirming("v2", 0, "", Sample(50))), "failed", [50]),
+    ],
 )
 async def test_with_a_full_disk_a_new_version_only_loses_requests(
     tmp_path, autojump_clock, progress, outcome, published
@@ -116,3 +123,15 @@ async def test_a_new_build_that_cannot_be_stored_delays_no_rollback(tmp_path, au
     control.instances.append(ProxyAttributes(labels=(("app", "shop"), ("meshd.dev/build", "3fa91c2"))))
     assert (await control.decide("good")).percent == 10
     assert (await control.decide("failed")).percent == 0
+
+
+async def test_callers_without_a_sidecar_are_reported_until_another_one_calls(tmp_path, autojump_clock):
+    control = ControlPlane(tmp_path, ABORTED)
+    direct = TrafficRow(SERVER, "http", service=KEY[0], requests=30, errors=30)
+    control.rollouts.add_report(Signals(5, (direct,)), 1, "shop")
+    (row,) = control.rollouts.rows()
+    assert ("without a sidecar" in row.warning, row.failing) == (True, "100% of its last 30 requests failed")
+    reported = TrafficRow(CLIENT, "http", version="v1", service=KEY[0], requests=30)
+    control.rollouts.add_report(Signals(5, (reported,)), 1, "front")
+    (row,) = control.rollouts.rows()
+    assert (row.warning, row.blind, row.failing) == ("", "", "")

@@ -128,14 +128,14 @@ def release(world, rng):
     """Run one release. Each of the callers reports every 4 to 5 s, and gets a new split after a second."""
     service = Service()
     service.scale(v2=1)
-    callers = rng.choice((1, 2))
-    periods = [(rng.uniform(0, 5), 0.0) for _ in range(callers)]
+    callers = rng.choice((1, 2, 3))
+    periods = [(rng.uniform(0, 5), 0.0, caller) for caller in range(callers)]
     shares = earlier_shares = service.shares
     delivered = lost = small_calls = 0
     while service.progress.phase == PROGRESSING and service.now < MAX_TIME:
         periods.sort()
-        end, begin = periods[0]
-        periods[0], service.now = (end + rng.uniform(4, 5), end), end
+        end, begin, caller = periods[0]
+        periods[0], service.now = (end + rng.uniform(4, 5), end, caller), end
         changes = (each for each in (delivered, COLD_TIME, world.death, *world.outage[:2]) if begin < each < end)
         calls = {}
         for start, stop in pairwise((begin, *sorted(changes), end)):
@@ -143,10 +143,12 @@ def release(world, rng):
                 if count := poisson(rng, world.rate / callers * share * (stop - start)):
                     calls.setdefault(version, Counter()).update(draw(rng, world.behaviour(version, start), count))
                     lost += count * (version == "v2" and start >= world.death and not world.is_outage(start))
-        if calls:
+        if not calls:
+            service.periods.add(caller, {}, begin, end)
+        if calls or world.kind == "dead":
             small_calls += sum(count for kind, count in calls.get("v2", {}).items() if kind[0] == SMALL_ROUTE)
             percent = service.progress.percent
-            service.report(calls, end - begin)
+            service.report(calls, end - begin, caller)
             if service.progress.percent != percent:
                 earlier_shares, shares, delivered = shares, service.shares, end + 1
     hidden = max(0, min(service.now, world.outage[1]) - max(world.death, world.outage[0]))

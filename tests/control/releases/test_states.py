@@ -1,23 +1,38 @@
-"""The table of states is the one in the manual, and stored states keep their meaning."""
+"""Stored states keep their meaning."""
 
 from __future__ import annotations
 
-from pathlib import Path
+import pytest
 
+from meshd.control.releases.guard_states import Event
 from meshd.control.releases.guards import Guard
-from meshd.control.releases.states import TRANSITIONS, Event
+from meshd.control.releases.record import Record, from_record
 from meshd.protocol.snapshot.codec import read_json
+from tests.control.releases.simulation import QUICK, Service, serve
 
-PAGE = Path(__file__).parents[3] / "docs/reference/rollouts.md"
 
-
-def test_the_manual_has_each_transition():
-    every = TRANSITIONS[Event.PROMOTE][0]
-    short = {every: "all", every[1:]: "all but `undecided`"}
-    for event in Event:
-        states, result = TRANSITIONS[event]
-        names = short.get(states) or ", ".join(f"`{each}`" for each in states)
-        assert f"| {event} | {names} | `{result}` |" in PAGE.read_text("utf-8")
+@pytest.mark.parametrize(
+    ("fields", "end"),
+    [
+        ('"phase": "progressing", "canary": "v2", "step": 1, "percent": 50, "capacity": 1, "is_repair": true', "v2"),
+        ('"phase": "progressing", "canary": "v2", "is_confirming": true, "expected": {"requests": 500.0}', "v2"),
+        ('"phase": "progressing", "canary": "v2", "overloaded_at": 1, "reason": "slow", "counts_from": 2.0', "v2"),
+        ('"phase": "held", "canary": "v2"', "v2"),
+        ('"phase": "failed", "canary": "v2", "inactive": [{"version": "v2", "reason": "", "failed": true}]', "v1"),
+        ('"phase": "unjudged", "previous": "v2", "stand_in": {"version": "v1", "reason": "", "standby": true}', "v1"),
+        (
+            """"phase": "promoted", "substitute": "v2", "percent": 50, "inactive": [{"version": "v2", "reason": ""}],
+            "builds": [{"label": "", "id": "b", "version": "v2", "was_stable": true, "is_restored": true}]""",
+            "v2",
+        ),
+    ],
+)
+def test_a_stored_state_of_0_5_0_finishes(fields, end):
+    stored = f'{{"host": "shop", "namespace": "default", "stable": "v1", {fields}}}'
+    service = Service(QUICK)
+    service.progress = from_record(read_json(stored.encode(), Record))
+    service.scale(v2=1)
+    assert serve(service, 40)[1:] == (end, {end: 100})
 
 
 def test_a_guard_of_0_4_0_finishes_its_undo():

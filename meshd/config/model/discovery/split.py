@@ -38,8 +38,6 @@ class Split:
     """The new and failed versions whose pods must not be ready, so that their Deployment keeps the stable ones."""
     withholds_unnamed: bool = False
     """Whether that also applies to a build without a name. Its pod may start before the name is stored."""
-    earlier_percents: tuple[int, ...] = ()
-    """The other shares that the canary has had beside this stable version, the oldest first."""
     release: str = ""
     """Differs between two releases of the same versions, so that browsers are assigned again."""
 

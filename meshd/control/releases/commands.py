@@ -1,0 +1,116 @@
+"""Applies the commands of operators to a Rollout. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import attrs
+
+from meshd.control.releases.intent import Deployed
+from meshd.control.releases.progress import BY_OPERATOR, Progress
+from meshd.control.releases.states import Held, Returning
+from meshd.errors import ConfigError
+from meshd.protocol.messages.rollouts import (
+    ABORT,
+    DEPLOY,
+    FAILED,
+    PROMOTE,
+    RETURNED,
+    START,
+    UNJUDGED,
+    RolloutRequest,
+    version_name,
+)
+from meshd.text import first_names
+
+
+def apply_request(
+    progress: Progress, request: RolloutRequest, operator: str, *, ready: Collection[str], now: float
+) -> Progress:
+    """Return the state after an operator's command. A release that it begins has no share yet.
+
+    Args:
+        progress: The present state.
+        request: The command.
+        operator: The operator's name.
+        ready: The versions with a ready instance.
+        now: The time.
+
+    Raises:
+        ConfigError: the command does not fit the state.
+    """
+    if request.action == DEPLOY:
+        return _deploy(progress, request, now)
+    is_other_version = request.version not in (None, progress.canary)
+    subject = "no release" if request.version is None else f"no release of {version_name(request.version)}"
+    if request.action == ABORT:
+        if is_other_version or progress.candidate is None:
+            raise ConfigError(f"{subject} is in progress, because {progress.summary}")
+        reason = f"{operator} has aborted the release"
+        return progress.fail(BY_OPERATOR, f"{reason}: {request.reason}" if request.reason else reason, now)
+    if request.action == START:
+        if is_other_version or not isinstance(progress.state, Held):
+            raise ConfigError(f"{subject} is held, because {progress.summary}")
+        return progress.begin(progress.state.version, now)
+    if request.action == PROMOTE:
+        version = _version_to_promote(progress, ready) if request.version is None else request.version
+        _check_ready(version, ready)
+        for other in sorted(progress.new_versions(ready) - {version}):
+            progress = progress.without_traffic(other, f"{operator} has promoted {version_name(version)}")
+        return progress.promote(version, operator, now)
+    return _retry(progress, request.version, ready, now)
+
+
+def _deploy(progress: Progress, request: RolloutRequest, now: float) -> Progress:
+    version = request.version
+    if version is None or not progress.builds_of(version) or request.replicas < 0:
+        raise ConfigError("a deployment needs the version of a known build, and its number of instances")
+    progress = attrs.evolve(progress, deployed=Deployed(version, request.replicas))
+    if version == progress.stable:
+        return progress.withdraw(now)
+    # The request may be repeated after the verdict.
+    return progress if version in progress.failed_versions else progress.want(version, now)
+
+
+def _retry(progress: Progress, requested: str | None, ready: Collection[str], now: float) -> Progress:
+    # `meshd rollout deploy` of 0.5.0 asks for a return in this way.
+    if requested is not None and progress.state == Returning(requested):
+        return progress
+    if (requested, progress.cause) == (progress.stable, RETURNED):
+        return progress
+    version = _version_to_retry(progress, requested)
+    _check_ready(version, ready)
+    if progress.is_unwanted(version):
+        raise ConfigError(f"the Deployment no longer has the template of {version_name(version)}: deploy it again")
+    return progress.begin(version, now)
+
+
+def _version_to_promote(progress: Progress, ready: Collection[str]) -> str:
+    if progress.candidate is not None:
+        return progress.candidate
+    if progress.phase == UNJUDGED and progress.stable is not None:
+        return progress.stable
+    if len(ready) == 1 and progress.stable not in ready:
+        return next(iter(ready))
+    raise ConfigError(f"no release is in progress: name the version with --version; {_ready_text(ready)}")
+
+
+def _version_to_retry(progress: Progress, version: str | None) -> str:
+    if version is None:
+        version = progress.canary if progress.phase == FAILED else None
+        if version is None:
+            raise ConfigError(f"no release has failed, because {progress.summary}: name the version with --version")
+    if progress.stable is None:
+        raise ConfigError("the stable version is not known yet: promote a version first")
+    if version == progress.stable:
+        raise ConfigError(f"{version_name(version)} is the stable version")
+    return version
+
+
+def _check_ready(version: str, ready: Collection[str]) -> None:
+    if version not in ready:
+        raise ConfigError(f"{version_name(version[:80])} has no ready instance: start one first; {_ready_text(ready)}")
+
+
+def _ready_text(ready: Collection[str]) -> str:
+    return f"ready now: {first_names(map(version_name, sorted(ready)), 10) or 'none'}"

@@ -1,0 +1,152 @@
+"""The stored form of ``Progress``. It is flat, so that control planes since 0.4.0 can share it. Pure."""
+
+from __future__ import annotations
+
+import attrs
+
+from meshd.control.releases.builds import Build
+from meshd.control.releases.intent import Deployed, Intent
+from meshd.control.releases.progress import Progress
+from meshd.control.releases.states import (
+    Comparing,
+    Confirming,
+    Failed,
+    Held,
+    Promoted,
+    Replacing,
+    Result,
+    Returning,
+    Stable,
+    State,
+    Undecided,
+    Unjudged,
+)
+from meshd.control.releases.verdict import Sample
+from meshd.protocol.messages.rollouts import FAILED, HELD, PROGRESSING, PROMOTED, UNDECIDED, UNJUDGED, InactiveVersion
+
+
+@attrs.frozen
+class Record:
+    """The fields of ``Progress`` and of all states."""
+
+    host: str
+    namespace: str
+    phase: str = UNDECIDED
+    stable: str | None = None
+    canary: str | None = None
+    step: int = 0
+    percent: int = 0
+    cause: str = ""
+    reason: str = ""
+    since: float = 0.0
+    started: float = 0.0
+    counts_from: float = 0.0
+    inactive: tuple[InactiveVersion, ...] = ()
+    is_confirming: bool = False
+    capacity: int = 0
+    overloaded_at: int = 0
+    previous: str | None = None
+    usual: Sample = Sample()
+    expected: Sample = Sample()
+    builds: tuple[Build, ...] = ()
+    builds_since: float = 0.0
+    intents: tuple[Intent, ...] = ()
+    deployed: Deployed | None = None
+    returning: str | None = None
+    replacing: tuple[str, str] | None = None
+    completed: float = 0.0
+
+
+def to_record(progress: Progress) -> Record:
+    """Return what to store."""
+    record = Record(
+        progress.host,
+        progress.namespace,
+        phase=progress.phase,
+        stable=progress.stable,
+        canary=progress.canary,
+        percent=progress.percent,
+        cause=progress.cause,
+        reason=progress.reason,
+        since=progress.since,
+        started=progress.started,
+        inactive=progress.inactive,
+        usual=progress.usual,
+        builds=progress.builds,
+        builds_since=progress.builds_since,
+        intents=progress.intents,
+        deployed=progress.deployed,
+    )
+    if isinstance(progress.result, Unjudged):
+        record = attrs.evolve(record, previous=progress.result.absent)
+    match state := progress.state:
+        case Comparing():
+            record = attrs.evolve(record, step=state.step, capacity=state.capacity, counts_from=state.counts_from)
+            return attrs.evolve(record, overloaded_at=state.overloaded_at, reason=state.overload)
+        case Confirming():
+            record = attrs.evolve(record, is_confirming=True, expected=state.expected)
+            return attrs.evolve(record, overloaded_at=state.overloaded_at, reason=state.proof)
+        case Returning():
+            return attrs.evolve(record, returning=state.version)
+        case Replacing():
+            return attrs.evolve(
+                record, replacing=(state.old, state.new), capacity=state.capacity, completed=state.completed
+            )
+    return record
+
+
+def from_record(record: Record) -> Progress:
+    """Return what a record of this or an earlier release means."""
+    progress = Progress(
+        record.host,
+        record.namespace,
+        state=_read_state(record),
+        stable=record.stable,
+        since=record.since,
+        inactive=record.inactive,
+        usual=record.usual,
+        intents=record.intents,
+        deployed=record.deployed,
+        builds=tuple(attrs.evolve(build, is_restored=False) for build in record.builds),
+        builds_since=record.builds_since,
+    )
+    for build in record.builds:
+        if build.is_restored and build.version not in progress.failed_versions:
+            progress = progress.want(build.version, record.since)
+    return progress
+
+
+def _read_state(record: Record) -> State:
+    if record.stable is None:
+        return Undecided()
+    if record.returning is not None:
+        return Returning(record.returning)
+    if record.replacing is not None:
+        result = _read_result(record)
+        return Replacing(*record.replacing, record.started, result, record.percent, record.capacity, record.completed)
+    if record.canary is None or record.phase not in (HELD, PROGRESSING):
+        return _read_result(record)
+    if record.phase == HELD:
+        return Held(record.canary)
+    if record.is_confirming:
+        return Confirming(record.canary, record.started, record.reason, record.expected, record.overloaded_at)
+    return Comparing(
+        record.canary,
+        record.started,
+        step=record.step,
+        percent=record.percent,
+        capacity=record.capacity,
+        counts_from=record.counts_from,
+        overloaded_at=record.overloaded_at,
+        overload=record.reason,
+    )
+
+
+def _read_result(record: Record) -> Result:
+    if record.phase == PROMOTED:
+        return Promoted(record.cause, record.reason)
+    if record.phase == FAILED and record.canary is not None:
+        return Failed(record.canary, record.cause, record.reason)
+    if record.phase == UNJUDGED:
+        return Unjudged(record.cause, record.reason, record.previous)
+    return Stable(record.cause, record.reason)

@@ -1,0 +1,61 @@
+"""Follows the updates of Deployments, and decides which of their pods must stay unready. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+
+from meshd.config.model.discovery.split import Split
+from meshd.control.releases.builds import Instance
+from meshd.control.releases.intent import Intent
+from meshd.control.releases.progress import Progress
+
+
+def follow_intents(progress: Progress, intents: Sequence[Intent] | None, now: float) -> Progress:
+    """Return the state that knows what the Deployments want. With None, that is what they wanted last.
+
+    Only a change counts as a request. Otherwise a Deployment would overrule each rollback and each operator.
+    """
+    if not progress.builds:
+        return progress
+    known = {(intent.owner, intent.place): intent for intent in progress.intents}
+    followed = []
+    for intent in progress.intents if intents is None else intents:
+        before = known.get((intent.owner, intent.place))
+        version = progress.version_of(intent.build)
+        since = before.since if before and before.build == intent.build else now
+        followed.append(attrs.evolve(intent, version=version, since=since))
+        is_update = before is not None and before.version != version
+        if version is not None and is_update and before in progress.intents_for(progress.stable):
+            progress = progress.want(version, now)
+    followed.sort(key=lambda intent: (intent.owner, intent.place))
+    return attrs.evolve(progress, intents=tuple(followed))
+
+
+def split_with_holds(progress: Progress, instances: Sequence[Instance] | None) -> Split | None:
+    """Return the split with the versions for whose ready pods a Deployment would remove stable ones too early.
+
+    One successful probe is enough for that. So versions without a pod are held too, and the stable pods count as ready
+    while the instances are unknown.
+    """
+    split = progress.split
+    if split is None:
+        return None
+    serving = [build for build in progress.builds if build.version in (progress.stable, split.stable)]
+    if instances is not None:
+        ready = {instance.build for instance in instances if instance.is_ready_pod}
+        serving = [build for build in serving if any(map(build.is_same, ready))]
+    holding = [intent for intent in progress.intents if intent.can_hold and any(map(intent.owns, serving))]
+    withheld = set()
+    for build in progress.builds:
+        if not build.is_of_deployment or build.version in (progress.stable, split.stable):
+            continue
+        if build.version in progress.failed_versions:
+            is_held = any(map(build.has_same_owner, serving))
+        else:
+            needs_verdict = build.version == progress.candidate or not progress.was_stable(build.version)
+            is_held = needs_verdict and any(intent.owns(build) for intent in holding)
+        if is_held:
+            withheld.add(build.version)
+    return attrs.evolve(split, withheld=tuple(sorted(withheld)), withholds_unnamed=bool(holding))

@@ -1,0 +1,97 @@
+"""A simulated service whose instances are the pods of a Deployment with the default strategy."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+
+import attrs
+
+from meshd.control.releases.builds import Build, Instance
+from meshd.control.releases.intent import Intent
+from meshd.control.releases.naming import follow_builds
+from meshd.control.releases.rollout import with_shares
+from meshd.control.releases.updates import follow_intents, split_with_holds
+from tests.control.releases.simulation import QUICK, Service
+
+START_TIME = 15
+MISTYPED = "typo"
+"""The tag whose pods never start."""
+
+
+@attrs.define(eq=False)
+class Pod:
+    tag: str
+    created: float
+    started: float
+    restarts: int = 0
+    is_ready: bool = False
+    """For Kubernetes."""
+
+    def instance(self):
+        build = Build("", f"hash-{self.tag}", self.tag, "shop", is_of_deployment=True)
+        return Instance(build, self.created, is_ready_pod=self.is_ready, restarts=self.restarts)
+
+
+class Deployment(Service):
+    """Its ReplicaSets are ``sizes``, the oldest first. A version is named after its tag."""
+
+    def __init__(self, replicas=1, rollout=QUICK, *, can_hold=True):
+        self.replicas, self.tag, self.sizes, self.can_hold = replicas, "v1", {"v1": replicas}, can_hold
+        self.pods, self.withheld = [Pod("v1", 0, 0) for _ in range(replicas)], ()
+        super().__init__(rollout, 0)
+
+    def apply(self, tag):
+        self.tag = tag
+        self.sizes.setdefault(tag, 0)
+        self.decide()
+
+    def resize(self, replicas):
+        """Kubernetes scales the ReplicaSets of an unfinished update in proportion."""
+        total = replicas + math.ceil(replicas / 4) * (len(+Counter(self.sizes)) > 1)
+        before, self.replicas = sum(self.sizes.values()), replicas
+        self.sizes = {tag: round(size * total / before) for tag, size in self.sizes.items()}
+        self.decide()
+
+    def pods_of(self, tag):
+        return [pod for pod in self.pods if pod.tag == tag]
+
+    def evict(self, tag):
+        self.pods.remove(self.pods_of(tag)[0])
+        self.decide()
+
+    def crash(self, tag):
+        pod = self.pods_of(tag)[0]
+        pod.restarts, pod.started = pod.restarts + 1, self.now + 5
+        self.decide()
+
+    def decide(self):
+        for _ in range(2):
+            running = [pod for pod in self.pods if pod.started <= self.now and pod.tag != MISTYPED]
+            for pod in self.pods:
+                pod.is_ready = pod in running and pod.tag not in self.withheld
+            self._roll()
+            self.instances = dict(Counter(pod.tag for pod in running if pod in self.pods))
+            instances = [pod.instance() for pod in self.pods]
+            intent = Intent("shop", ("", f"hash-{self.tag}"), self.replicas, can_hold=self.can_hold)
+            self.facts = self.facts.at(self.now, self.instances, self.progress).with_instances(instances, self.progress)
+            progress = follow_intents(follow_builds(self.progress, instances, self.now), [intent], self.now)
+            self._follow(with_shares(self.rollout, progress, self.facts, self.now))
+            super().decide()
+            self.withheld = split_with_holds(self.progress, instances).withheld
+
+    def _roll(self):
+        sizes, ready = self.sizes, Counter(pod.tag for pod in self.pods if pod.is_ready)
+        room = max(0, self.replicas + math.ceil(self.replicas / 4) - sum(sizes.values()))
+        sizes[self.tag] = min(self.replicas, sizes[self.tag] + room)
+        old = [tag for tag in sizes if tag != self.tag]
+        spare = sum(map(sizes.get, old)) + ready[self.tag] - (self.replicas - self.replicas // 4)
+        # Unready pods go first.
+        for kept in (ready, Counter()):
+            for tag in old:
+                removed = max(0, min(spare, sizes[tag] - kept[tag]))
+                sizes[tag], spare = sizes[tag] - removed, spare - removed
+        for tag, size in sizes.items():
+            pods = sorted(self.pods_of(tag), key=lambda pod: (not pod.is_ready, pod.started))
+            self.pods = [pod for pod in self.pods if pod not in pods[size:]]
+            self.pods += [Pod(tag, self.now, self.now + START_TIME) for _ in range(size - len(pods))]

@@ -1,0 +1,30 @@
+"""A period has a report of each caller."""
+
+from __future__ import annotations
+
+from meshd.control.releases.periods import Period, Periods
+from meshd.control.releases.verdict import Sample
+
+KEY = ("v1", "GET /")
+
+
+def report(periods, proxy, now, requests=1):
+    periods.add(proxy, {KEY: Sample(requests)} if requests else {}, now - 5, now)
+    return periods.close(now, 5)
+
+
+def test_a_period_waits_for_the_known_callers():
+    periods = Periods()
+    assert report(periods, "front", 5) == Period({KEY: Sample(1)}, 0)
+    assert report(periods, "job", 7) is None
+    assert report(periods, "front", 10) == Period({KEY: Sample(2)}, 2)
+    assert report(periods, "job", 12, requests=0) is None
+    assert report(periods, "front", 15)
+
+
+def test_a_caller_that_has_gone_delays_a_period_by_one_interval():
+    periods = Periods()
+    report(periods, "job", 0)
+    assert report(periods, "front", 12) is periods.close(16, 5) is None
+    assert periods.close(17, 5)
+    assert report(periods, "front", 18)

@@ -1,0 +1,184 @@
+"""A Rollout follows what a Deployment or ``meshd rollout deploy`` wants."""
+
+from __future__ import annotations
+
+from itertools import groupby
+
+import attrs
+import pytest
+
+from meshd.config.extensions.rollout import Rollout
+from meshd.control.releases.builds import Build
+from meshd.control.releases.intent import Intent
+from meshd.control.releases.updates import follow_intents, split_with_holds
+from meshd.errors import ConfigError
+from meshd.protocol.messages.outcomes import FAILED, REJECTED
+from tests.control.releases.deployment import MISTYPED, START_TIME, Deployment
+from tests.control.releases.simulation import QUICK, Calls, Service, percents, serve
+
+DEAD = (Calls(outcome=FAILED),)
+MANUAL = attrs.evolve(QUICK, manualStart=True)
+FIRST_STEP = ("progressing", "v1", {"v1": 90, "v2": 10})
+
+
+def update(replicas=1, rollout=QUICK, **options):
+    deployment = Deployment(replicas, rollout, **options)
+    deployment.apply("v2")
+    serve(deployment, START_TIME)
+    return deployment
+
+
+def history(service, version, seconds, **behaviours):
+    """Return each phase and share of a version."""
+    states = (serve(service, 5, **behaviours) for _ in range(seconds // 5))
+    return [state for state, _ in groupby((phase, shares.get(version, 0)) for phase, _, shares in states)]
+
+
+@pytest.mark.parametrize(
+    ("replicas", "steps", "afterwards"), [(1, [10, 50], [100]), (3, [10, 33], [33, 66, 100]), (4, [25, 50], [50, 100])]
+)
+def test_a_new_pod_gets_at_most_its_share_after_the_update(replicas, steps, afterwards):
+    deployment = update(replicas)
+    assert deployment.withheld == ("v2",)
+    expected = [("progressing", share) for share in steps] + [("promoted", share) for share in afterwards]
+    assert history(deployment, "v2", 70) == expected
+    assert (deployment.instances, deployment.withheld, deployment.progress.split.canary) == ({"v2": replicas}, (), None)
+
+
+def test_a_failed_version_is_held_until_it_is_deployed_again():
+    deployment = update()
+    serve(deployment, 5, v2=DEAD)
+    deployment.evict("v2")
+    assert (history(deployment, "v2", 30), deployment.withheld) == ([("failed", 0)], ("v2",))
+    deployment.apply("v1")
+    assert (serve(deployment, 5)[0], deployment.instances, deployment.withheld) == ("failed", {"v1": 1}, ("v2",))
+    deployment.apply("v2")
+    assert serve(deployment, START_TIME) == FIRST_STEP
+
+
+@pytest.mark.parametrize("tag", ["v1", MISTYPED])
+def test_a_release_ends_when_its_version_is_no_longer_wanted(tag):
+    deployment = update()
+    deployment.apply(tag)
+    assert history(deployment, "v1", 30) == [("stable", 100)]
+    deployment.apply("v2")
+    assert serve(deployment, START_TIME + 5) == FIRST_STEP
+
+
+def test_an_eviction_says_nothing_but_crashes_do():
+    deployment = update()
+    for _ in range(3):
+        deployment.evict("v2")
+        assert history(deployment, "v2", START_TIME) == [("progressing", 0), ("progressing", 10)]
+    for _ in range(3):
+        assert serve(deployment, 5) == FIRST_STEP
+        deployment.crash("v2")
+    assert deployment.progress.cause == "crashes"
+
+
+def test_nothing_is_held_without_a_ready_stable_pod():
+    deployment = update()
+    deployment.evict("v1")
+    assert (deployment.withheld, serve(deployment, 25)) == ((), ("unjudged", "v2", {"v2": 100}))
+    deployment.apply("v1")
+    assert serve(deployment, START_TIME) == ("stable", "v1", {"v1": 100})
+
+
+def test_pods_are_held_before_they_are_known():
+    split = split_with_holds(update().progress, None)
+    assert (split.withheld, split.withholds_unnamed) == (("v2",), True)
+    assert not split_with_holds(update().progress, ()).withholds_unnamed
+    assert update(can_hold=False).withheld == ()
+
+
+def test_a_return_is_neither_held_nor_judged():
+    deployment = update(3, MANUAL)
+    deployment.command("promote")
+    assert percents(deployment) == {"v1": 67, "v2": 33}
+    serve(deployment, 45)
+    deployment.apply("v1")
+    assert history(deployment, "v1", 60, v1=DEAD) == [("stable", share) for share in (0, 33, 66, 100)]
+
+
+def test_an_update_during_the_last_one_is_compared_with_the_larger_version():
+    deployment = update(3)
+    deployment.command("promote")
+    deployment.apply("v3")
+    assert serve(deployment, START_TIME + 5)[:2] == ("progressing", "v1")
+
+
+@pytest.mark.parametrize(("rollout", "phase"), [(Rollout(), "unjudged"), (MANUAL, "held")])
+def test_a_quiet_service_goes_on_before_the_deadline(rollout, phase):
+    deployment = update(1, rollout)
+    deployment.now = 530
+    assert serve(deployment, 5, 0)[1] == "v1"
+    assert serve(deployment, 5, 0)[0] == phase
+
+
+@pytest.mark.parametrize("outcome", [FAILED, REJECTED])
+def test_the_deadline_lets_no_suspect_version_pass(outcome):
+    deployment = update()
+    serve(deployment, 5, 30, v2=(Calls(outcome=outcome),))
+    deployment.now = 900
+    assert serve(deployment, 5, 0) == FIRST_STEP
+
+
+def test_a_late_start_gets_the_time_for_its_steps():
+    deployment = update(1, MANUAL)
+    deployment.now = 900
+    deployment.decide()
+    deployment.command("start")
+    assert serve(deployment, 25)[0] == "promoted"
+
+
+def test_a_restart_of_the_deployment_of_an_old_version_is_no_return():
+    progress = compose(owners=("blue", "green")).progress
+    for template in ("v1", "unnamed", "v1"):
+        progress = follow_intents(progress, [Intent("blue", ("", template), 1), Intent("green", ("", "v2"), 1)], 0)
+    assert progress.phase == "promoted"
+
+
+def compose(owners=("web", "web")):
+    """v2 has replaced v1, and v3 is known."""
+    service = Service(QUICK, 2)
+    service.scale(v1=0, v2=2)
+    service.command("promote")
+    builds = (
+        Build("", name, owner=owner, version=name, was_stable=name != "v3")
+        for name, owner in zip(("v1", "v2", "v3"), (*owners, "web"), strict=True)
+    )
+    service.progress = attrs.evolve(service.progress, builds=tuple(builds))
+    return service
+
+
+def test_a_deployed_return_gets_the_requests_as_its_containers_start():
+    service = compose()
+    for ready, share in ((1, 33), (2, 66), (3, 100)):
+        service.command("deploy", "v1", replicas=3)
+        service.command("retry", "v1")
+        service.scale(v1=ready)
+        assert percents(service)["v1"] == share
+    assert history(service, "v1", 20, v1=DEAD) == [("stable", 100)]
+
+
+def test_a_return_that_never_starts_is_forgotten():
+    service = compose()
+    service.command("deploy", "v1", replicas=1)
+    serve(service, 10)
+    assert service.progress.summary == "v2 is stable"
+
+
+def test_a_deployment_waits_for_its_containers_and_overrules_no_verdict():
+    service = compose()
+    service.command("deploy", "v3", replicas=3)
+    service.scale(v3=1)
+    assert (serve(service, 30)[2]["v3"], "only 1 of 3 are ready" in service.waiting) == (33, True)
+    serve(service, 5, v3=DEAD)
+    for version in ("v3", "v2"):
+        service.command("deploy", version)
+        assert serve(service, 5)[0] == "failed"
+    service.command("retry")
+    service.command("deploy", "v2")
+    assert serve(service, 5) == ("stable", "v2", {"v2": 100})
+    with pytest.raises(ConfigError, match="known build"):
+        service.command("deploy", "v4")
