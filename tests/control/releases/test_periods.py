@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from meshd.control.releases.periods import Period, Periods
 from meshd.control.releases.verdict import Sample
 
@@ -28,3 +30,14 @@ def test_a_caller_that_has_gone_delays_a_period_by_one_interval():
     assert report(periods, "front", 12) is periods.close(16, 5) is None
     assert periods.close(17, 5)
     assert report(periods, "front", 18)
+
+
+@pytest.mark.parametrize(
+    ("front", "job", "counted"),
+    [((0, 0), (50, 50), 0), ((0, 0), (20, 50), 70), ((0, 0), (0, 50), 50), ((50, 50), (50, 50), 200)],
+)
+def test_failures_count_unless_only_their_caller_has_them_at_both_versions(front, job, counted):
+    periods = Periods()
+    for proxy, (old, new) in (("front", front), ("job", job)):
+        periods.add(proxy, {KEY: Sample(50, old), ("v2", "GET /"): Sample(50, new)}, 0, 5)
+    assert sum(calls.failed for calls in periods.close(5, 5).calls.values()) == counted
