@@ -27,7 +27,9 @@ POLL_INTERVAL: Final = 1.0
 PRINT_INTERVAL: Final = 15.0
 """Seconds between two lines about the same step."""
 START_TIMEOUT: Final = 30.0
-"""Seconds for which ``--wait`` without ``--version`` expects a release to begin."""
+"""Seconds for which ``--wait`` expects a release or a return to begin."""
+WATCH_TIME: Final = 12.0
+"""Seconds for which ``--wait`` watches the calls of a version that was not judged. Callers report every 5 seconds."""
 IDLE_TIMEOUT: Final = 600.0
 """Seconds to wait while no release runs, without ``--timeout``. Source: ``progressDeadlineSeconds`` of Kubernetes."""
 RESTART_TIMEOUT: Final = 60.0
@@ -70,10 +72,9 @@ def status(
 ) -> None:
     """Show the state of Rollouts, and the reason for their last verdict.
 
-    With --wait, exit code 0 means that the version is the stable one. If it has replaced the old one without a
-    comparison, its calls must succeed too. Exit code 1 means that it was rolled back or replaced, that it fails its
-    calls, or that the wait timed out. Without --version, the command follows the release that is in progress or begins
-    within 30 seconds. Otherwise it reports the last one.
+    With --wait, exit code 0 means that the version is the stable one, and that its calls do not fail. Exit code 1 means
+    that it was rolled back or replaced, that it fails its calls, or that the wait timed out. Without --version, the
+    command follows the release that is in progress or begins within 30 seconds. Otherwise it reports the last one.
     """
     if (wait and not name) or (not wait and (version is not None or timeout)):
         raise typer.BadParameter(
@@ -190,6 +191,7 @@ def wait_for_verdict(
     started = answered = printed_at = active_at = clock()
     printed: object = None
     unready: tuple[str, ...] = ()
+    stable_since: dict[str | None, float] = {}
     requested = version
     idle_timeout = IDLE_TIMEOUT if math.isinf(timeout) else timeout
     while True:
@@ -215,7 +217,9 @@ def wait_for_verdict(
             unready = row.unready or unready
             if version is None:
                 version = _version_to_follow(row, unready, is_due=now - started >= min(START_TIMEOUT, timeout))
-            if (problem := _problem(row, version)) is not None:
+            watched = now - stable_since.setdefault(row.stable, now)
+            problem = _problem(row, version)
+            if problem is not None and (now - started >= timeout or _is_final(row, version, now - started, watched)):
                 return row, problem
             if not _is_idle(row, version):
                 active_at = now
@@ -237,10 +241,24 @@ def _version_to_follow(row: RolloutRow, unready: tuple[str, ...], *, is_due: boo
     return row.stable if row.canary is None else row.canary
 
 
-def _is_idle(row: RolloutRow, version: str | None) -> bool:
-    """Whether a version has not started, or has replaced the stable one and has had too few requests."""
-    from meshd.protocol.messages.rollouts import UNJUDGED
+def _is_final(row: RolloutRow, version: str | None, waited: float, watched: float) -> bool:
+    """Whether the result for a version counts. ``watched``: the seconds for which the command has seen the stable one."""
+    from meshd.protocol.messages.rollouts import BY_OPERATOR, PROMOTED, UNJUDGED
 
+    if version == row.stable:
+        has_known_calls = row.phase in (PROMOTED, UNJUDGED) and row.cause != BY_OPERATOR
+        return has_known_calls or watched >= WATCH_TIME
+    # A return may have been deployed a moment ago.
+    may_return = any(inactive.version == version and not inactive.failed for inactive in row.inactive)
+    return not may_return or waited >= START_TIMEOUT
+
+
+def _is_idle(row: RolloutRow, version: str | None) -> bool:
+    """Whether a version has not started, cannot be judged, or has replaced the stable one and has too few requests."""
+    from meshd.protocol.messages.rollouts import PROGRESSING, UNJUDGED
+
+    if row.blind and row.phase == PROGRESSING:
+        return True
     return _is_absent(row, version) or (row.phase == UNJUDGED and not row.cause)
 
 
@@ -262,6 +280,8 @@ def _problem(row: RolloutRow, version: str | None) -> str | None:
     from meshd.protocol.messages.rollouts import ERRORS, SERVING, UNJUDGED, version_name
 
     if version is not None and version == row.stable:
+        if row.failing and (row.phase, row.cause) != (UNJUDGED, ERRORS):
+            return f"{version_name(version)} is the stable version, but {row.failing}"
         if row.phase != UNJUDGED or row.cause == SERVING:
             return ""
         return row.message if row.cause == ERRORS else None

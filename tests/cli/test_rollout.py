@@ -80,6 +80,29 @@ def test_the_wait_has_a_limit_only_outside_a_release(state):
     assert wait([RUNNING] * 700 + [state, PROMOTED], "v2") == ""
 
 
+@pytest.mark.parametrize(("phase", "cause"), [("stable", ""), ("stable", "returned"), ("promoted", "operator")])
+def test_the_first_calls_of_a_version_without_a_verdict_must_not_fail(phase, cause):
+    stable = attrs.evolve(PROMOTED, phase=phase, cause=cause)
+    failing = attrs.evolve(stable, failing="all failed")
+    assert wait([OLD] * 20 + [stable] * 10 + [failing], "v2") == "v2 is the stable version, but all failed"
+    assert wait([failing] * 10 + [stable], "v2") == wait([stable], "v2", 5) == ""
+
+
+@pytest.mark.parametrize("state", [PROMOTED, UNJUDGED, attrs.evolve(UNJUDGED, cause="serving")])
+def test_calls_that_fail_are_no_success(state):
+    assert "all failed" in wait([attrs.evolve(state, failing="all failed")], timeout=20)
+
+
+def test_a_return_may_begin_after_the_command():
+    before = attrs.evolve(PROMOTED, inactive=(InactiveVersion("v1", "it was stable before v2"),))
+    assert wait([before] * 20 + [OLD], "v1") == ""
+    assert "it was stable before v2" in wait([before], "v1")
+
+
+def test_a_release_that_cannot_be_judged_has_a_limit():
+    assert "did not finish" in wait([attrs.evolve(RUNNING, blind="no sidecar")] * 700 + [PROMOTED], "v2")
+
+
 def test_a_label_means_its_newest_build():
     builds = (RunningBuild("a", "v1", "v1"), RunningBuild("b", "v2", "v1"))
     assert wait([attrs.evolve(RUNNING, builds=builds), FAILED], "v1") == "v2 gets no requests: it failed"

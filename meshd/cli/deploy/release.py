@@ -32,12 +32,18 @@ from meshd.text import first_names, mask_unprintable
 from meshd.units import SECONDS
 
 POLL_INTERVAL: Final = 2 * SECONDS
+START_POLL_INTERVAL: Final = 1 * SECONDS
+"""Until a release begins. A return has none, and is urgent."""
 PRINT_INTERVAL: Final = 15 * SECONDS
 """Between two lines about the same step."""
 RESTART_TIMEOUT: Final = 60 * SECONDS
 """How long a deployment continues without the control plane."""
 DELIVERY_TIME: Final = 2 * SECONDS
 """Until callers have stopped sending requests to a version."""
+PAGE_LOAD_TIME: Final = 5 * SECONDS
+"""As in the control plane: after a return, pages that are loading still get their scripts from the other version."""
+MAX_DEPLOY_REQUESTS: Final = 3
+"""A control plane up to 0.5.0 refuses all of them, and releases the newest version that runs."""
 LOG_LINES: Final = 20
 
 
@@ -136,6 +142,7 @@ class Release:
     control: ControlPlane
     prober: Prober
     _new_ids: frozenset[str] = attrs.field(default=frozenset(), init=False)
+    _deploy_requests_left: int = attrs.field(default=MAX_DEPLOY_REQUESTS, init=False)
     _printed: object = attrs.field(default=None, init=False)
     _printed_at: float = attrs.field(default=0.0, init=False)
 
@@ -197,6 +204,8 @@ class Release:
         if failure := await self._start(new, deadline):
             raise MeshdError(await self._roll_back(await self._observe(), failure))
         observation, success = await self._wait_success(attempt, deadline)
+        if observation.row is not None and observation.row.failing:
+            self._print(f"warning: {observation.row.failing}")
         if self._new_ids == {each.id for each in before} and all(each.is_running for each in before):
             return self._describe_unchanged()
         if observation.old:
@@ -280,6 +289,8 @@ class Release:
                     attempt = attrs.evolve(attempt, has_begun=True)
                     await self._switch_to_virtual_address(observation.old)
                 step = steps.decide(observation, attempt)
+                if not isinstance(step, Failure) and await self._name_wanted_version(observation):
+                    continue
                 if isinstance(step, RolloutRequest):
                     step = await self._request(step)
                 if isinstance(step, Wait) and trio.current_time() >= deadline:
@@ -291,8 +302,19 @@ class Release:
                     nursery.start_soon(self.prober.run, ready[0])
                     needs_probes = False
                 self._print_progress(observation.row, step)
-                await trio.sleep(POLL_INTERVAL)
+                await trio.sleep(POLL_INTERVAL if attempt.has_begun else START_POLL_INTERVAL)
         return step
+
+    async def _name_wanted_version(self, observation: Observation) -> bool:
+        """Return whether a request was sent. Only one is applied, so that later decisions of operators stand."""
+        request = steps.deploy_request(observation, observation.new)
+        if request is None or not self._deploy_requests_left:
+            return False
+        self._deploy_requests_left -= 1
+        with suppress(ConfigError, StartError):
+            await self.control.send(request)
+            self._deploy_requests_left = 0
+        return True
 
     async def _request(self, request: RolloutRequest) -> Wait:
         try:
@@ -337,7 +359,7 @@ class Release:
         await self._abort(observation, losers, "the file names another version")
         if running := [each for each in losers if each.is_running]:
             self._print(f"draining and removing {first_names(each.name for each in running)}")
-            await trio.sleep(DELIVERY_TIME)
+            await trio.sleep(PAGE_LOAD_TIME if observation.has_returned else DELIVERY_TIME)
             await map_concurrently(running, partial(self.compose.drain, seconds=self.options.drain_timeout))
 
     async def _remove(self, observation: Observation, losers: Sequence[Replica]) -> None:
@@ -346,6 +368,10 @@ class Release:
 
     async def _roll_back(self, observation: Observation, failure: Failure) -> str:
         """Remove the new containers, and return the last message."""
+        if request := steps.restore_request(observation):
+            with suppress(ConfigError, StartError):
+                await self.control.send(request)
+                observation = await self._observe()
         replica = failure.replica or next(iter(observation.new), None)
         if replica is not None and replica.has_started:
             log = await self.compose.docker.attempt("logs", f"--tail={LOG_LINES}", replica.id)
@@ -417,6 +443,8 @@ class Release:
         now = trio.current_time()
         if state != self._printed or now >= self._printed_at + PRINT_INTERVAL:
             self._print(wait.reason)
+            if row is not None and row.blind:
+                self._print(f"warning: {row.blind}: give them the label {INJECT}, or use --probe")
             self._printed, self._printed_at = state, now
 
     def _print(self, message: str) -> None:

@@ -17,6 +17,7 @@ from meshd.cli.deploy.project import Replica, Service
 from meshd.protocol.messages.graph import MAX_NAME_LENGTH
 from meshd.protocol.messages.rollouts import (
     ABORT,
+    DEPLOY,
     ERRORS,
     FAILED,
     HELD,
@@ -24,6 +25,7 @@ from meshd.protocol.messages.rollouts import (
     PROMOTE,
     REPORT_FAILURE,
     RETRY,
+    RETURNED,
     SERVING,
     UNJUDGED,
     InactiveVersion,
@@ -106,6 +108,11 @@ class Observation:
         version = self.version_of(replicas)
         return self.row is not None and version is not None and version == self.row.stable
 
+    @property
+    def has_returned(self) -> bool:
+        """Whether the new containers have the requests because their version was stable before."""
+        return self.row is not None and self.row.cause == RETURNED and self.is_stable(self.new)
+
     def is_released(self, replicas: Sequence[Replica]) -> bool:
         """Whether one of these containers waits for its verdict."""
         if self.row is None or self.row.phase not in (HELD, PROGRESSING):
@@ -149,6 +156,26 @@ def decide(observation: Observation, attempt: Attempt) -> Step:
     if inactive is not None:
         return RolloutRequest(RETRY, row.name, row.namespace, version)
     return _follow_release(observation, row, version)
+
+
+def deploy_request(observation: Observation, replicas: Sequence[Replica]) -> RolloutRequest | None:
+    """Return the request that names the version of some containers as the wanted one; None while it has no name."""
+    row, version = observation.row, observation.version_of(replicas)
+    if row is None or version is None:
+        return None
+    if version == row.stable and row.phase in (HELD, PROGRESSING):
+        # The request would end that release, which may be one of another machine.
+        return None
+    return RolloutRequest(DEPLOY, row.name, row.namespace, version, replicas=len(replicas))
+
+
+def restore_request(observation: Observation) -> RolloutRequest | None:
+    """Return the request that names the old version as the wanted one again, after a failure."""
+    ready = observation.ready(observation.old)
+    if observation.has_returned and ready:
+        # No verdict ends a return, so only this request takes the traffic from containers that crash.
+        return deploy_request(observation, [replica for replica in ready if replica.build == ready[0].build])
+    return deploy_request(observation, [replica for replica in ready if observation.is_stable([replica])])
 
 
 def _find_crash(observation: Observation, attempt: Attempt) -> Failure | None:

@@ -7,11 +7,12 @@ from collections.abc import Collection
 import attrs
 
 from meshd.control.releases.intent import Deployed
-from meshd.control.releases.progress import BY_OPERATOR, Progress
+from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Held, Returning
 from meshd.errors import ConfigError
 from meshd.protocol.messages.rollouts import (
     ABORT,
+    BY_OPERATOR,
     DEPLOY,
     FAILED,
     PROMOTE,

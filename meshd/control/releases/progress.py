@@ -27,13 +27,12 @@ from meshd.control.releases.states import (
 )
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.builds import BuildKey
-from meshd.protocol.messages.rollouts import RETURNED, InactiveVersion, version_name
+from meshd.protocol.messages.rollouts import BY_OPERATOR, RETURNED, InactiveVersion, version_name
 
 MAX_INACTIVE_VERSIONS: Final = 100
 """An older version that starts again counts as new."""
 DELIVERY_TIME: Final = 2.0
 """Seconds until the callers have a new split."""
-BY_OPERATOR: Final = "operator"
 NO_INSTANCE: Final = "no_instance"
 
 

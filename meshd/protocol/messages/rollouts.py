@@ -24,6 +24,8 @@ ERRORS: Final = "errors"
 SERVING: Final = "serving"
 """The causes in the phase ``UNJUDGED``: its calls fail, or succeed. Until that is known, it has none."""
 
+BY_OPERATOR: Final = "operator"
+"""The cause after ``PROMOTE`` or ``ABORT``."""
 RETURNED: Final = "returned"
 """The cause in the phase ``STABLE`` after a return to an earlier version."""
 

@@ -16,11 +16,13 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.rollouts import (
     ABORT,
+    DEPLOY,
     FAILED,
     PROGRESSING,
     PROMOTED,
     REPORT_FAILURE,
     RETRY,
+    RETURNED,
     STABLE,
     InactiveVersion,
     RolloutRequest,
@@ -84,6 +86,7 @@ class Engine:
         self.row = RolloutRow("web", "shop", HOST, STABLE, "", "v1")
         self.commands, self.releases, self.failures, self.other_projects = [], [], [], []
         self.is_locked, self.has_rollout, self.is_reachable = False, True, True
+        self.wanted, self.formerly_stable, self.knows_deploy = [], set(), True
         self.dry_run = ""
         self.after_command = lambda: None
 
@@ -170,6 +173,10 @@ class Engine:
     def apply(self, request):
         if request.action == REPORT_FAILURE:
             self.failures.append(request.reason)
+        elif request.action == DEPLOY and self.knows_deploy:
+            self.wanted.append((request.version, request.replicas))
+            if request.version in self.formerly_stable - {self.row.stable}:
+                self.promote(request.version, STABLE, RETURNED)
         elif request.action == RETRY:
             self.begin(request.version)
         elif request.action == ABORT and self.row.phase == PROGRESSING:
@@ -197,13 +204,14 @@ class Engine:
     def fail(self, reason):
         self.enter(FAILED, [*self.row.inactive, InactiveVersion(self.row.canary, reason, failed=True)])
 
-    def promote(self, version):
+    def promote(self, version, phase=PROMOTED, cause=""):
+        self.formerly_stable.add(self.row.stable)
         inactive = [each for each in self.row.inactive if each.version != version]
         inactive.append(InactiveVersion(self.row.stable, "it was replaced", standby=True))
-        self.enter(PROMOTED, inactive, stable=version, canary=None)
+        self.enter(phase, inactive, cause, stable=version, canary=None)
 
-    def enter(self, phase, inactive, **fields):
-        self.row = attrs.evolve(self.row, phase=phase, since=self.now, inactive=tuple(inactive), **fields)
+    def enter(self, phase, inactive, cause="", **fields):
+        self.row = attrs.evolve(self.row, phase=phase, cause=cause, since=self.now, inactive=tuple(inactive), **fields)
 
     def lock(self):
         def respond(line):

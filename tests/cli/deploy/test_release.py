@@ -50,10 +50,26 @@ async def test_the_old_version_stays_after_a_failure(autojump_clock, tag, reason
     assert ("  the last line?\n" in capsys.readouterr().err) == (tag != "missing")
 
 
-async def test_failed_and_earlier_tags_get_a_new_release(autojump_clock):
+@pytest.mark.fast_sample(1)
+@pytest.mark.parametrize("knows_deploy", [True, False])
+async def test_a_failed_tag_gets_a_new_release_and_a_return_gets_none(autojump_clock, knows_deploy):
     engine, tags = Engine(), ["bad", "bad", "v2", "v1"]
+    engine.knows_deploy = knows_deploy
     assert [(await release(engine, each))[0] for each in tags] == [1, 1, 0, 0]
-    assert (engine.releases, engine.tags) == (tags, ["v1"])
+    assert (engine.releases, engine.tags) == (tags[:-1] if knows_deploy else tags, ["v1"])
+
+
+async def test_a_return_whose_container_exits_is_taken_back(autojump_clock):
+    def crash():
+        if engine.row.stable == "v0":
+            engine.containers[-1]["State"]["Status"] = "exited"
+
+    engine = Engine(3)
+    engine.service = service(image="v0", scale=2)
+    engine.formerly_stable.add("v0")
+    engine.after_command = crash
+    assert ((await release(engine))[0], engine.tags) == (1, ["v1"] * 3)
+    assert engine.wanted == [("v0", 2), ("v1", 3)]
 
 
 @pytest.mark.parametrize("flags", [(), ("--build",)])

@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from meshd.cli.deploy.steps import Attempt, Failure, Observation, Success, Wait, decide, may_remove_new
+from meshd.cli.deploy.steps import Attempt, Failure, Observation, Success, Wait, decide, deploy_request, may_remove_new
 from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRequest, RolloutRow, RunningBuild
 from tests.cli.deploy.engine import HOST, replica, sidecar_of
 
@@ -53,6 +53,11 @@ def test_only_a_verdict_about_the_calls_of_these_containers_counts(since, was_ab
     observation = observe(phase="failed", canary="v2", since=since, inactive=inactive)
     assert type(decide(observation, ATTEMPT)) is step
     assert type(decide(observation, attrs.evolve(ATTEMPT, has_begun=True))) is Failure
+
+
+def test_an_unchanged_service_does_not_end_the_release_of_another_machine():
+    assert deploy_request(observe(), [OLD]).version == "v1"
+    assert deploy_request(observe(phase="progressing", canary="v2"), [OLD]) is None
 
 
 def test_the_sidecar_of_another_container_with_this_name_does_not_count():

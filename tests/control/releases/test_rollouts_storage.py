@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.releases.progress import BY_OPERATOR, Progress
+from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
 from meshd.control.releases.states import (
@@ -15,6 +15,7 @@ from meshd.control.releases.states import (
 )
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.graph import CLIENT, SERVER, OutcomeRow, Signals, TrafficRow
+from meshd.protocol.messages.rollouts import BY_OPERATOR
 from tests.support.builders.analysis import configuration
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, resource, workload_entry
