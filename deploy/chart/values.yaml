@@ -15,6 +15,8 @@ gatewayApiDefinitions: true
 # The settings of the mesh, as in {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}. With a value, the chart creates the ConfigMap
 # istio in istio-system, which must exist. An upgrade keeps your edits of the ConfigMap, unless this value has changed.
 meshConfig: {}
+# The networks in that ConfigMap, by name (docs/operate/multi-network.md).
+meshNetworks: {}
 # With a value, the chart refuses an installation in another namespace.
 requiredNamespace: ""
 
@@ -83,6 +85,10 @@ egressGateway:
   name: meshd-egress-gateway
   replicas: 2
   serviceType: ClusterIP
+
+# More gateways by name, as in {partners: {serviceType: ClusterIP}}. Each accepts the values of gateway. Its label istio is
+# its name, unless podLabels has another.
+extraGateways: {}
 
 # For several clusters in one mesh (docs/operate/multi-cluster.md).
 # What this cluster is called; other clusters know it by this name.
@@ -168,6 +174,8 @@ gateway:
   # What a cloud is told about its load balancer.
   serviceAnnotations: {}
   serviceLabels: {}
+  # More fields of the Service, as in {loadBalancerIP: 203.0.113.7, loadBalancerSourceRanges: [198.51.100.0/24]}.
+  serviceSpec: {}
   # PreferDualStack gives the Service an IPv4 and an IPv6 address.
   ipFamilyPolicy: ""
   # Local: the gateway sees the IP addresses of clients, and not those of nodes.

@@ -1,4 +1,4 @@
-"""``meshd convert``: converts policies of Istio 1.4 (Mixer) to current resources."""
+"""``meshd convert``: converts an IstioOperator to Helm values, and Mixer policies to current resources."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from meshd.cli.output import OutputOption, emit, emit_data
 from meshd.errors import ConfigError
 
 if TYPE_CHECKING:
-    from meshd.config.migration.converter import Text
+    from meshd.config.migration.converter import Conversion, Text
 
 
 NOT_EXACT = 1
@@ -24,7 +24,7 @@ PathsArgument = Annotated[
     list[Path] | None,
     typer.Argument(
         metavar="[PATH]...",
-        help="Files and directories of YAML; `-` is standard input. Include the Services: selectors need their labels.",
+        help="Files and directories of YAML; `-` is standard input. Mixer policies also need their Services.",
     ),
 ]
 
@@ -38,19 +38,56 @@ def convert(
         str,
         parsers.name_option("--root-namespace", help="The root namespace. Its policies apply to the whole mesh."),
     ] = "istio-system",
+    values: Annotated[
+        bool,
+        typer.Option("--values", help="Convert the IstioOperator, even in a directory or beside Mixer policies."),
+    ] = False,
+    beside_istio: Annotated[
+        bool,
+        typer.Option("--beside-istio", help="Like --values, for a cluster in which Istio keeps running."),
+    ] = False,
 ) -> None:
-    """Convert Istio 1.4 Mixer policies to current resources, and print them.
+    """Convert an IstioOperator to Helm values, or Istio 1.4 Mixer policies to current resources, and print them.
 
-    Standard error lists the differences, with file and line. If current resources cannot express a policy, the output
-    contains it unchanged, and it keeps its effect. Exit code 0: every request gets the same status as before; 1: a
-    request may get a different status, or a resource was not converted or is lost; 65: a file cannot be read.
+    Standard error lists the differences and omitted fields, with file and line. If current resources cannot express a
+    policy, the output contains it unchanged, and it keeps its effect. Exit code 0: every request gets the same status
+    as before; 1: a request may get a different status, or something was not converted or is lost; 65: a file cannot be
+    read, or an IstioOperator is invalid.
+
+    Example: meshd convert istio-operator.yaml > meshd-values.yaml
 
     Example: meshd convert mixer-policies.yaml services.yaml > policies.yaml
     """
     from meshd.config.migration import converter
+    from meshd.config.migration.operator.values import convert_to_values, find_operators
 
     paths = shared.input_paths(file, paths)
-    conversion = converter.convert(_read_texts(paths), namespace=namespace, root_namespace=root_namespace)
+    texts = list(_read_texts(paths))
+    if values or beside_istio:
+        _print_values(convert_to_values(texts, beside_istio=beside_istio), output)
+        return
+    conversion = converter.convert(texts, namespace=namespace, root_namespace=root_namespace)
+    operators = find_operators(texts)
+    # Scripts apply the output for a directory as resources, also after its last Mixer policy is gone.
+    expects_resources = conversion.read or any(path.is_dir() for path in paths)
+    if operators and not expects_resources:
+        _print_values(convert_to_values(texts), output)
+        return
+    for operator in operators:
+        print(f"{operator.origin}: note IstioOperator: --values converts it to Helm values", file=sys.stderr)
+    _print_resources(conversion, output)
+
+
+def _print_values(conversion: Conversion, output: str) -> None:
+    for note in conversion.notes:
+        print(note, file=sys.stderr)
+    # Values have no table form, so emit_data prints YAML instead.
+    emit_data(output, conversion.documents[0])
+    if not conversion.exact:
+        raise typer.Exit(NOT_EXACT)
+
+
+def _print_resources(conversion: Conversion, output: OutputOption) -> None:
     for note in conversion.notes:
         print(note, file=sys.stderr)
     if not conversion.read:

@@ -15,7 +15,8 @@ _HINTS: Final = {
     "authz": "`meshd describe POD` lists the policies of a workload, and `meshd explain` applies them to a request",
     "check-inject injector": "`meshd analyze` reports pods without a sidecar, and `meshd inject` says why one gets none",
     "config options": "every flag has an environment variable; `meshd COMMAND --help` lists the flags",
-    "install upgrade": "use `helm upgrade --install` with meshd's chart; its values-istio.yaml gives Istio's names",
+    "install upgrade": "use `helm upgrade --install` with meshd's chart; its values-istio.yaml gives Istio's names, "
+    "and `meshd convert` turns an IstioOperator into values",
     "internal-debug": "use `meshd proxy-status`, `meshd proxy-config` or `meshd bug-report`",
     "kube-uninject": "apply the files without the sidecar, or with the label sidecar.istio.io/inject=false",
     "manifest profile": "use `helm template` or `helm show values` with meshd's chart",

@@ -48,3 +48,27 @@ def test_convert_lists_resources(tmp_path: Path) -> None:
     code, out, _ = run("convert", "-f", str(tmp_path / "old.yaml"), "-o", "table")
     assert code == 0
     assert [line.split()[0] for line in out.splitlines()] == ["KIND", "AuthorizationPolicy"]
+
+
+OPERATOR = "apiVersion: install.istio.io/v1alpha1\nkind: IstioOperator\nspec:\n  profile: minimal\n"
+
+
+def test_an_istio_operator_becomes_values() -> None:
+    code, out, text = run("convert", "-", given=OPERATOR + "  typo: 1\n")
+    assert (code, yaml.safe_load(out)["gateway"]) == (1, {"enabled": False})
+    assert text.startswith("<stdin>:5:3: lost spec.typo: left out")
+    code, out, _ = run("convert", "-", "--beside-istio", "-o", "json", given=OPERATOR)
+    assert (code, json.loads(out)["revision"]) == (0, "meshd")
+
+
+@pytest.mark.parametrize("policies", ["", mixer_denial('request.method == "POST"')], ids=["converted", "mixer"])
+def test_an_istio_operator_does_not_change_the_output_for_policies(tmp_path: Path, policies: str) -> None:
+    (tmp_path / "old.yaml").write_text(f"{policies}---\n{MIXER_SERVICES}")
+    before = run("convert", str(tmp_path))[:2]
+    (tmp_path / "operator.yaml").write_text(OPERATOR)
+    code, out, text = run("convert", str(tmp_path))
+    assert (code, out) == before
+    assert "--values converts it" in text
+    assert "gateway" in yaml.safe_load(run("convert", str(tmp_path), "--values")[1])
+    if policies:
+        assert run("convert", *map(str, tmp_path.glob("*.yaml")))[:2] == before

@@ -10,6 +10,8 @@ import pytest
 import yaml
 
 from meshd import __version__
+from meshd.config.migration.converter import Text
+from meshd.config.migration.operator.values import convert_to_values
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES, parse_resources
 from meshd.control.sources.kubernetes.cache import CHART_ANNOTATION, CHART_REMOVAL_DELAY
@@ -36,6 +38,30 @@ def pod_of(found, name):
 def test_the_plain_manifests_are_those_of_the_chart(capsys: pytest.CaptureFixture[str]) -> None:
     chart.main()
     assert capsys.readouterr().out == PLAIN.read_text(encoding="utf-8"), "python -m tools.chart > deploy/meshd.yaml"
+
+
+def test_the_chart_accepts_a_converted_istio_operator() -> None:
+    service = {"loadBalancerSourceRanges": ["10.0.0.0/8"], "ports": [{"name": "tls", "port": 443, "nodePort": 30443}]}
+    networks = {"east": {"endpoints": [{"fromCidr": "10.1.0.0/16"}], "gateways": [{"address": "10.0.0.1", "port": 1}]}}
+    spec = {
+        "profile": "demo",
+        "components": {"ingressGateways": [{"name": "partners", "k8s": {"service": service, "replicaCount": 3}}]},
+        "values": {"global": {"meshNetworks": networks}},
+    }
+    (values,) = convert_to_values([Text("a.yaml", yaml.safe_dump({"kind": "IstioOperator", "spec": spec}))]).documents
+    found = rendered(**values)
+    deployments = {name for kind, name in found if kind == "Deployment"}
+    assert deployments == {"meshd-control", "meshd-egress-gateway", "partners"}
+    assert found["Service", "partners"]["spec"].items() >= service.items()
+    assert found["Deployment", "partners"]["spec"]["replicas"] == 3
+    assert yaml.safe_load(found["ConfigMap", "istio"]["data"]["meshNetworks"]) == {"networks": networks}
+
+
+def test_the_installation_page_creates_all_namespaces_before_helm_needs_them() -> None:
+    preparation = "".join(blocks("install", "2. Install the mesh")).partition("helm install")[0]
+    for resource in rendered(meshConfig={"accessLogFile": "/dev/stdout"}).values():
+        if namespace := resource["metadata"].get("namespace"):
+            assert f"kubectl create namespace {namespace}\n" in preparation
 
 
 def test_the_state_needs_no_volume() -> None:

@@ -40,6 +40,12 @@ A request must not be above its limit, so an own value moves the other value of 
 {{- $defaults := dict "replicas" 2 "serviceType" "ClusterIP" "podLabels" (dict "istio" "egressgateway") }}
 {{- $_ := set $wanted "meshd-egress-gateway" (mergeOverwrite $defaults .Values.egressGateway) }}
 {{- end }}
+{{- range $name, $values := .Values.extraGateways }}
+{{- if and (kindIs "map" $values) (ne (toString ($values).enabled) "false") }}
+{{- $defaults := dict "name" $name "replicas" 2 "serviceType" "LoadBalancer" "podLabels" (dict "istio" $name) }}
+{{- $_ := set $wanted (printf "extra-%s" $name) (mergeOverwrite $defaults $values) }}
+{{- end }}
+{{- end }}
 {{- $gateways := dict }}
 {{- range $default, $values := $wanted }}
 {{- $name := .name | default $default }}

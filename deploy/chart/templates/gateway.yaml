@@ -14,6 +14,9 @@ spec:
   {{- with .ipFamilyPolicy }}
   ipFamilyPolicy: {{ . }}
   {{- end }}
+  {{- with .serviceSpec }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
   # external-dns finds the address of a Gateway at the Service whose selector contains that of the Gateway.
   selector:
     {{- include "meshd.strings" (list .podLabels (dict "app" $name)) | nindent 4 }}

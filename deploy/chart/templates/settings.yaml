@@ -3,8 +3,8 @@
 {{- fail (printf "these values are for the namespace %s: install the chart with --namespace %s" . .) }}
 {{- end }}
 {{- end }}
-{{- with .Values.meshConfig }}
-{{- $text := toYaml . | printf "%s\n" }}
+{{- if or .Values.meshConfig .Values.meshNetworks }}
+{{- $text := .Values.meshConfig | default dict | toYaml | printf "%s\n" }}
 {{- $hash := sha256sum $text }}
 {{- /* An upgrade keeps what an operator has edited, unless the value has changed. */}}
 {{- $present := lookup "v1" "ConfigMap" "istio-system" "istio" }}
@@ -19,4 +19,7 @@ metadata:
   {{- include "meshd.metadata" (list $ dict (dict "meshd.dev/values-hash" $hash "argocd.argoproj.io/sync-wave" "-1")) }}
 data:
   mesh: {{ toJson $text }}
+  {{- with .Values.meshNetworks }}
+  meshNetworks: {{ dict "networks" . | toYaml | toJson }}
+  {{- end }}
 {{- end }}

@@ -1,1 +1,1 @@
-"""Converts configuration of Istio 1.4 (Mixer, authentication and RBAC) into today's kinds."""
+"""Converts Istio 1.4's kinds (Mixer, authentication and RBAC) into today's, and IstioOperators into Helm values."""

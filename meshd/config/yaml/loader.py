@@ -440,7 +440,7 @@ class Loader:
         if (group, name) == INSTALLATION:
             message = (
                 "meshd reads only meshConfig and meshNetworks of an IstioOperator, and not in a cluster; "
-                "the rest are installation settings: set them as values of meshd's Helm chart"
+                "the rest are installation settings: `meshd convert` turns them into values of meshd's Helm chart"
             )
             return info(("kind",), message)
         known_kinds = self._kinds_in(group)

@@ -1,0 +1,1 @@
+"""Converts an IstioOperator into values for the Helm chart."""

@@ -1,0 +1,152 @@
+"""IstioOperators as values of the chart. ``tests/project/test_chart.py`` renders such values."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+
+from meshd.config.migration.converter import Text
+from meshd.config.migration.operator.gateways import SERVICE_FIELDS
+from meshd.config.migration.operator.values import convert_to_values
+from meshd.config.model.replacement import replaced_namespace, selects_labels
+from meshd.errors import ConfigError
+from tools.chart import CHART
+
+
+def convert(*specs, beside_istio=False):
+    """The values, and the effect for each reported field."""
+    texts = [Text(f"{index}.yaml", f"kind: IstioOperator\nspec: {spec}\n") for index, spec in enumerate(specs)]
+    conversion = convert_to_values(texts, beside_istio=beside_istio)
+    return conversion.documents[0], {note.resource: note.effect for note in conversion.notes}
+
+
+def ingress(*gateways):
+    return "{components: {ingressGateways: [" + ", ".join(gateways) + "]}}"
+
+
+@pytest.mark.parametrize(
+    ("profile", "ports", "has_egress"),
+    [("default", [15021, 80, 443], False), ("demo", [15021, 80, 443, 31400, 15443], True), ("minimal", [], False)],
+)
+def test_the_profile_decides_about_gateways(profile, ports, has_egress):
+    values, _ = convert(f"{{profile: {profile}}}")
+    assert [port["port"] for port in values["gateway"].get("ports", ())] == ports
+    assert (values["gateway"]["enabled"], values["egressGateway"]["enabled"]) == (bool(ports), has_egress)
+
+
+def test_ambient_policies_stay_in_force():
+    assert convert("{profile: ambient}")[0]["ambientOnSidecars"]
+
+
+def test_each_omitted_field_is_named():
+    ports = "[{port: 80, typo: 1}, {port: 443, protocol: UDP}]"
+    values, effects = convert(
+        "{tag: 1.2, values: {global: {future: {a: false, b: ''}}}}",
+        ingress(f"{{k8s: {{service: {{ports: {ports}}}, overlays: [{{kind: Service}}]}}}}"),
+    )
+    assert values["gateway"]["ports"] == [{"port": 80}]
+    assert effects == {
+        "spec": "note",
+        "spec.tag": "note",
+        "spec.values.global.future.a": "lost",
+        "spec.values.global.future.b": "lost",
+        "spec.components.ingressGateways[0].k8s.overlays": "lost",
+        "spec.components.ingressGateways[0].k8s.service.ports[0].typo": "lost",
+        "spec.components.ingressGateways[0].k8s.service.ports[1]": "lost",
+    }
+
+
+@pytest.mark.parametrize(("kind", "service_type"), [("Service", "ClusterIP"), ("Deployment", "LoadBalancer")])
+def test_a_lost_patch_does_not_expose_a_gateway(kind, service_type):
+    values, effects = convert(ingress(f"{{k8s: {{overlays: [kind: {kind}]}}}}"))
+    assert (values["gateway"]["serviceType"], list(effects.values())) == (service_type, ["lost"])
+
+
+def test_mesh_config_is_merged_from_all_places():
+    values, effects = convert(
+        "{meshConfig: {trustDomain: a.org}, values: {pilot: {traceSampling: 5}, "
+        "meshConfig: {trustDomain: b.org, enableTracing: true}}}"
+    )
+    expected = {"trustDomain": "a.org", "enableTracing": True, "defaultConfig": {"tracing": {"sampling": 5}}}
+    assert (values["meshConfig"], effects) == (expected, {})
+
+
+def test_helm_values_apply_to_all_gateways_and_k8s_has_priority():
+    helm = "{type: NodePort, loadBalancerSourceRanges: [10.0.0.0/8], resources: {limits: {cpu: 1, memory: 1Gi}}}"
+    values, _ = convert(
+        f"{{values: {{gateways: {{istio-ingressgateway: {helm}}}}}}}",
+        ingress("{name: a}", "{name: b, k8s: {service: {type: ClusterIP}, resources: {limits: {cpu: 2}}}}"),
+    )
+    first, second = values["extraGateways"].values()
+    assert (first["serviceType"], second["serviceType"]) == ("NodePort", "ClusterIP")
+    assert first["serviceSpec"] == second["serviceSpec"] == {"loadBalancerSourceRanges": ["10.0.0.0/8"]}
+    assert second["resources"] == {"limits": {"cpu": 2, "memory": "1Gi"}}
+    assert values["gateway"] == {"enabled": False}
+
+
+def test_the_policies_of_a_gateway_select_its_replacement():
+    values, effects = convert(ingress("{name: private, namespace: edge, label: {app: office, istio: internal}}"))
+    labels = {**values["extraGateways"]["private"]["podLabels"], "app": "private"}
+    assert selects_labels([("app", "office"), ("istio", "internal")], labels)
+    assert not selects_labels([("istio", "ingressgateway")], labels)
+    assert replaced_namespace("meshd-system", labels) == "edge"
+    assert effects["spec.components.ingressGateways[0].namespace"] == "differs"
+
+
+@pytest.mark.parametrize(
+    ("k8s", "expected"),
+    [
+        ("{}", [True, 2, 5]),
+        ("{replicaCount: 0}", []),
+        ("{replicaCount: 7}", [True, 7, 7]),
+        ("{hpaSpec: {maxReplicas: 1}}", [True, 1, 1]),
+        (
+            "{hpaSpec: {minReplicas: 3, metrics: [resource: {name: cpu, targetAverageUtilization: 60}]}}",
+            [True, 3, 5, 60],
+        ),
+    ],
+)
+def test_gateways_autoscale(k8s, expected):
+    values, effects = convert(ingress(f"{{k8s: {k8s}}}"))
+    assert (list(values["gateway"].get("autoscaling", {}).values()), effects) == (expected, {})
+
+
+def test_values_beside_istio_claim_nothing_that_istio_owns():
+    service = "{loadBalancerIP: 10.0.0.1, loadBalancerSourceRanges: [10.0.0.0/8], ports: [{port: 80, nodePort: 30080}]}"
+    specs = ("{meshConfig: {trustDomain: a.org}}", ingress(f"{{k8s: {{service: {service}}}}}"))
+    values, effects = convert(*specs, beside_istio=True)
+    assert "meshConfig" not in values
+    assert (values["revision"], values["control"]) == ("meshd", {"caSecret": "cacerts", "trustDomain": "a.org"})
+    assert values["gateway"]["ports"] == [{"port": 80}]
+    assert values["gateway"]["serviceSpec"] == {"loadBalancerSourceRanges": ["10.0.0.0/8"]}
+    assert {path.rpartition(".")[2] for path in effects} == {"spec", "meshConfig", "loadBalancerIP", "nodePort"}
+    assert "meshConfig" in convert(*specs, "{revision: canary}", beside_istio=True)[0]
+
+
+def test_an_operator_for_gateways_changes_no_other_values():
+    assert list(convert("{profile: empty}", ingress("{name: partners}"))[0]) == ["extraGateways"]
+
+
+@pytest.mark.parametrize(
+    ("specs", "message"),
+    [
+        (["{meshConfig: {typo: 1}}"], "spec.meshConfig.typo: unknown field"),
+        (["{profile: mine}"], "unknown profile"),
+        (["{components: [pilot]}"], "spec.components: expected a map"),
+        (["{meshConfig: {outboundTrafficPolicy: {mode: NONE}}}"], "spec.meshConfig.outboundTrafficPolicy.mode"),
+        ([ingress("{name: a}", "{name: a, namespace: b}")], "use different names"),
+        (["{}\nmetadata: {name: a}", "{}\nmetadata: {name: b}"], "a and b are separate installations"),
+        (["{}", "{"], "1.yaml"),
+        ([], "no IstioOperator"),
+    ],
+)
+def test_invalid_input_gives_no_values(specs, message):
+    with pytest.raises(ConfigError, match=re.escape(message)):
+        convert(*specs)
+
+
+def test_the_chart_knows_all_service_fields():
+    schema = json.loads((CHART / "values.schema.json").read_text())
+    assert schema["definitions"]["gateway"]["properties"]["serviceSpec"]["properties"].keys() == SERVICE_FIELDS.keys()
