@@ -73,6 +73,8 @@ def convert(
     if operators and not expects_resources:
         _print_values(convert_to_values(texts), output)
         return
+    if not operators and not expects_resources:
+        print("the input has no readable resource with `kind: IstioOperator`", file=sys.stderr)
     for operator in operators:
         print(f"{operator.origin}: note IstioOperator: --values converts it to Helm values", file=sys.stderr)
     _print_resources(conversion, output)
