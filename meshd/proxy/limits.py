@@ -21,7 +21,7 @@ from meshd.units import KIB, MIB, SECONDS
 
 if TYPE_CHECKING:
     # The help of a command loads this module, but neither Trio nor an HTTP server.
-    from meshd.net.http.handler import Drain
+    from meshd.net.http.handler import Drain, IdleConnection
     from meshd.proxy.downstream.eviction import ConnectionCapacity
 
 
@@ -222,6 +222,10 @@ class ConnectionLimits:
         self.open = 0
         self.sources = ConnectionsByClient(limits.connections_per_source)
         self.acceptors: Sequence[ConnectionAcceptor] = ()
+        self.spare: dict[IdleConnection, ConnectionAcceptor] = {}
+        """The idle connections of ``tcpConnectionReuse``, the oldest first. Closing one fails no client."""
+        self.waiting_acceptors = 0
+        """The number of acceptors that wait for room."""
         self._capacity: ConnectionCapacity | None = None
 
     def full(self, acceptor: ConnectionAcceptor) -> str:
@@ -256,12 +260,25 @@ class ConnectionLimits:
             from meshd.proxy.downstream.eviction import ConnectionCapacity
 
             self._capacity = ConnectionCapacity(limits.connection_wait, self._count_evictions)
-        has_room = await self._capacity.wait(
-            lambda: self.full(acceptor), max_connections, [each.drain_signal for each in acceptors]
-        )
+        drains = [each.drain_signal for each in acceptors]
+        self.waiting_acceptors += 1
+        try:
+            has_room = await self._capacity.wait(
+                lambda: self.full(acceptor), max_connections, drains, lambda: self._end_spare(acceptors)
+            )
+        finally:
+            self.waiting_acceptors -= 1
         if not has_room:
             self._count_refusal(acceptor.name, reason)
         return has_room
+
+    def _end_spare(self, acceptors: Sequence[ConnectionAcceptor]) -> bool:
+        for connection, acceptor in self.spare.items():
+            if acceptor in acceptors:
+                del self.spare[connection]
+                connection.end_idle()
+                return True
+        return False
 
     def enter(self, acceptor: ConnectionAcceptor, client: str | None) -> str | None:
         """Count a new connection, unless its client has too many.

@@ -88,7 +88,7 @@ class Project:
 
 
 @contextmanager
-def started_project(engine, name, *, with_mesh, reuses_tcp=False):
+def started_project(engine, name, *, with_mesh):
     """``projects/NAME.yaml``. The mesh is added as in the manual, and requires mutual TLS unless a port is published."""
     directory = engine.directory / "app"
     shutil.copytree(PROJECTS, directory)
@@ -102,8 +102,6 @@ def started_project(engine, name, *, with_mesh, reuses_tcp=False):
         compose["include"] = [{"path": "../deploy/compose.yaml", "project_directory": "."}]
     (directory / "compose.yaml").write_text(yaml.safe_dump(compose))
     (directory / "mesh").mkdir()
-    if reuses_tcp:
-        (directory / "mesh/settings.yaml").write_text(example("traffic/databases.md", "tcpConnectionReuse"))
     if not any("ports" in service for service in compose["services"].values()):
         (directory / "mesh/strict.yaml").write_text(example("install/compose.md", "PeerAuthentication"))
     try:

@@ -9,8 +9,8 @@ from tests.applications.scenarios import SCENARIOS
 from tests.support.system.paths import DOCS
 
 
-def reports_of(scenario, engine, *, with_mesh, reuses_tcp=False):
-    with started_project(engine, scenario.name, with_mesh=with_mesh, reuses_tcp=reuses_tcp) as project:
+def reports_of(scenario, engine, *, with_mesh):
+    with started_project(engine, scenario.name, with_mesh=with_mesh) as project:
         scenario.play(project)
         assert bool(engine.run("docker ps --quiet --filter name=-sidecar")) == with_mesh
         return project.reports
@@ -24,14 +24,6 @@ def reports_of(scenario, engine, *, with_mesh, reuses_tcp=False):
 def test_the_label_changes_no_report(engine, scenario):
     expected = reports_of(scenario, engine, with_mesh=False)
     assert reports_of(scenario, engine, with_mesh=True) == expected
-
-
-@pytest.mark.long
-@pytest.mark.timeout(1200)
-@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda each: each.name)
-def test_tcp_reuse_changes_no_report(engine, scenario):
-    expected = reports_of(scenario, engine, with_mesh=False)
-    assert reports_of(scenario, engine, with_mesh=True, reuses_tcp=True) == expected
 
 
 def test_the_manual_lists_each_scenario():

@@ -13,9 +13,9 @@ from threading import Thread
 
 import pytest
 
+from tests.support.builders.resources import mesh_config
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import get
-from tests.support.system.pages import example
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE, ServerProcess, environment, running_control, until
 from tests.support.system.releases import released
@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 MESHD = (sys.executable, "-m", "meshd")
 LAST_RELEASE_WITHOUT_REUSE = "0f1f5837c"
+LAST_RELEASE_WITHOUT_RESET = "3a17b2807"
 GREETING = b"\0welcome"
 
 
@@ -81,7 +82,7 @@ def sidecars(tmp_path):
         database = stack.enter_context(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Database))
         Thread(target=database.serve_forever).start()
         stack.callback(database.shutdown)
-        stack.enter_context(running_control(tmp_path, config=example("traffic/databases.md", "tcpConnectionReuse")))
+        stack.enter_context(running_control(tmp_path, config=mesh_config("{tcpConnectionReuse: true}")))
         yield Sidecars(tmp_path, stack, database.server_address[1])
 
 
@@ -114,3 +115,12 @@ def test_a_peer_without_the_protocol_sees_no_change(sidecars, pytestconfig, name
     for _ in range(5):
         assert sidecars.call()
     assert not sidecars.has_reused()
+
+
+@pytest.mark.parametrize(("name", "other"), [("db", "web"), ("web", "db")])
+def test_a_peer_with_the_first_protocol_still_reuses(sidecars, pytestconfig, name, other):
+    script = released(LAST_RELEASE_WITHOUT_RESET, pytestconfig.cache.mkdir("releases"))
+    sidecars.start(name, program=("sh", "-c", script, "meshd")).wait()
+    sidecars.start(other).wait()
+    until(sidecars.call, ignoring=OSError)
+    sidecars.call_until(sidecars.has_reused)

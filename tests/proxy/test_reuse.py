@@ -19,11 +19,12 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConnectionLost
 from meshd.net.address import Address, is_loopback
 from meshd.net.memory import MemoryNetwork
+from meshd.net.reuse.connection import MAX_DISCARDED_SIZE
 from meshd.net.sniffing import SniffResult
-from meshd.net.tcp import socket_of
+from meshd.net.tcp import LAST_DATA_TIMEOUT, socket_of
 from meshd.protocol.snapshot.cluster import RemoteNetwork, Tunnel
 from meshd.protocol.snapshot.listener import Direction, DownstreamTls, FilterChainMatch
-from meshd.protocol.snapshot.names import REUSE_ALPN
+from meshd.protocol.snapshot.names import REUSE_ALPN, TCP_OFFER
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.downstream import dispatch
 from meshd.proxy.downstream import reuse as downstream
@@ -31,7 +32,7 @@ from meshd.proxy.downstream.inspector import ListenerConnection
 from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from meshd.proxy.upstream.reuse import ACCEPT_TIMEOUT, IDLE_TIMEOUT, MAX_AGE, MAX_IDLE_PER_HOST, _allows_reuse
+from meshd.proxy.upstream.reuse import ACCEPT_TIMEOUT, IDLE_TIMEOUT, MAX_AGE, MAX_IDLE_PER_HOST, TcpPool, _allows_reuse
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_crl
 from tests.support.builders.resources import joined, mesh_config, resource
@@ -44,7 +45,8 @@ HOSTS = {"web": "10.0.0.1", "db": "10.0.0.2"}
 IDENTITIES = {name: issue(f"spiffe://cluster.local/ns/default/sa/{name}") for name in HOSTS}
 PEERS = [("web", "db"), ("db", "web")]
 PORT, INBOUND_PORT, BOUND_PORT = 5432, 15006, 15432
-ON = mesh_config("{tcpConnectionReuse: true, accessLogFile: /dev/stdout, accessLogEncoding: JSON}")
+ON = mesh_config("{accessLogFile: /dev/stdout, accessLogEncoding: JSON}")
+OFF = mesh_config("{tcpConnectionReuse: false}")
 DENY = resource("AuthorizationPolicy", "deny", {"action": "DENY", "rules": [{}]})
 INSTANCE = resource(
     "WorkloadEntry",
@@ -198,9 +200,9 @@ async def test_each_stream_is_logged_and_counted(sidecars, autojump_clock):
 
 
 @pytest.mark.parametrize("name", HOSTS)
-async def test_both_sides_need_the_setting(sidecars, name, autojump_clock):
+async def test_either_side_can_turn_it_off(sidecars, name, autojump_clock):
     await sidecars.call()
-    sidecars.apply(name)
+    sidecars.apply(name, OFF)
     await sidecars.call()
     await sidecars.call()
     assert sidecars.reused == 0
@@ -236,12 +238,113 @@ async def test_no_client_gets_the_keepalive_time_of_another(on_sockets):
 
 
 @pytest.mark.parametrize("order", [1, -1], ids=["client", "server"])
-async def test_a_reset_is_passed_on_and_ends_the_connection(sidecars, order, autojump_clock):
+async def test_a_reset_is_passed_on_and_the_next_stream_gets_none_of_its_data(sidecars, order, autojump_clock):
+    lost, other = (await sidecars.open())[::order]
+    await trio.sleep(1)
+    await other.send(b"unread")
+    lost.abort(ConnectionLost("reset"))
+    await expect_reset(other)
+    assert await sidecars.count_connections() == 1
+    await sidecars.call()
+    assert sidecars.reused == 1
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["client", "server"])
+async def test_the_first_protocol_ends_the_connection_for_a_reset(sidecars, order, autojump_clock):
+    connector = next(iter(sidecars.proxies["web"].engine.upstreams.values())).connector
+
+    async def connect(cluster, host, _alpn):
+        return await connector.open_tcp(cluster, host, (*TCP_OFFER, REUSE_ALPN))
+
+    connector.tcp_pool = TcpPool(connect, connector.tls, connector.timers)
     await sidecars.call()
     lost, other = (await sidecars.open())[::order]
     lost.abort(ConnectionLost("reset"))
     await expect_reset(other)
     assert (sidecars.reused, await sidecars.count_connections()) == (1, 0)
+
+
+async def test_a_reset_without_a_response_ends_the_connection(sidecars, network, autojump_clock):
+    _, server = await sidecars.open()
+    wire_between(network).stall()
+    server.abort(ConnectionLost("reset"))
+    await trio.sleep(LAST_DATA_TIMEOUT)
+    assert await sidecars.count_connections() == 0
+
+
+async def test_a_reset_stops_a_sender_that_does_not_read(sidecars, autojump_clock):
+    client, server = await sidecars.open()
+    client.wire.window = 1000
+    await server.send(bytes(2000))
+    await trio.sleep(1)
+    server.abort(ConnectionLost("reset"))
+    with trio.fail_after(LAST_DATA_TIMEOUT / 2), pytest.raises(ConnectionLost):
+        await client.send(bytes(8 * MAX_DISCARDED_SIZE))
+
+
+@needs_linux
+@pytest.mark.parametrize("ending", ["close", "reset"])
+async def test_a_client_may_close_before_the_last_bytes_of_the_server(on_sockets, ending):
+    client, server = await on_sockets.open(b"goodbye")
+    client.close()
+    assert await receive_all(server) == b"goodbye"
+    await server.send(b"close_notify")
+    if ending == "reset":
+        server.abort(ConnectionLost("reset"))
+    server.close()
+    await until(lambda: not on_sockets.proxies["web"].engine.open_connections())
+    pool = next(iter(on_sockets.proxies["web"].engine.upstreams.values())).connector.tcp_pool
+    assert len(pool._idle) == 1
+
+
+@needs_linux
+@pytest.mark.slow
+@pytest.mark.parametrize("order", [1, -1], ids=["client", "server"])
+async def test_sending_to_a_closed_peer_fails(on_sockets, order):
+    closed, sender = (await on_sockets.open())[::order]
+    closed.close()
+
+    async def send_for_ever():
+        while True:
+            await sender.send(b"x")
+            await trio.sleep(0.01)
+
+    with trio.fail_after(60), pytest.raises(ConnectionLost):
+        await send_for_ever()
+
+
+async def test_idle_connections_make_room_at_once(sidecars, autojump_clock):
+    await sidecars.proxies["db"].engine.drain()
+    await sidecars.start("db", connections=3)
+    await sidecars.finish(*[end for _ in range(3) for end in await sidecars.open()])
+    assert await sidecars.count_connections() == 3
+    sidecars.apply("web", OFF)
+    started = trio.current_time()
+    for _ in range(3):
+        await sidecars.open()
+    assert trio.current_time() == started
+
+
+async def test_a_stream_that_ends_makes_room_for_a_waiting_client(sidecars, autojump_clock):
+    await sidecars.proxies["db"].engine.drain()
+    await sidecars.start("db", connections=1)
+    ends = await sidecars.open()
+    await sidecars.connect()
+    await trio.sleep(0.01)
+    for end in ends:
+        await end.send_eof()
+    with trio.fail_after(0.01):
+        await sidecars.app.accept()
+
+
+@pytest.mark.parametrize(
+    ("setting", "reads", "expected"),
+    [("null", 11, True), ("false", 11, False), ("null", 10, False), ("true", 10, True), ("null", 3, False)],
+)
+def test_older_proxies_keep_their_default(setting, reads, expected):
+    mesh = Mesh.of(documents(mesh_config(f"{{tcpConnectionReuse: {setting}}}")))
+    compiled = compile_snapshot(mesh, ProxyAttributes(reads=reads))
+    assert (compiled.reuses_tcp, compiled.process is not None) == (expected, expected)
 
 
 async def test_a_closed_port_resets_the_client(sidecars, autojump_clock):
@@ -354,7 +457,7 @@ async def test_an_idle_connection_takes_no_room_and_a_stream_does(sidecars, limi
     await sidecars.proxies["db"].engine.drain()
     await sidecars.start("db", **{limit: 1})
     await sidecars.call()
-    sidecars.apply("web")
+    sidecars.apply("web", OFF)
     await sidecars.open()
     sidecars.apply("web", ON)
     await sidecars.expect_refusal()

@@ -449,7 +449,7 @@ def _assemble(
             view.mesh.secrets,
         ),
         trust_domain=scope.trust_domain,
-        process=process_settings(view.own_config),
+        process=process_settings(view.own_config, scope.reads),
         concurrency=max(0, view.own_config.defaultConfig.concurrency or 0),
     )
 

@@ -1,39 +1,50 @@
 """A mutual TLS connection that carries one stream after another, and each stream as a ``Connection``.
 
-A stream behaves like a TLS connection of its own, with END in the place of close_notify. After ``close`` or ``abort``, it
-never touches the connection again, which may then belong to the next stream.
+A stream behaves like a TLS connection of its own, with END in the place of close_notify. After ``close``, ``reset`` or
+``abort``, it never touches the connection again, which may then belong to the next stream.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import trio
 
-from meshd.errors import ConnectionLost, MeshdError
+from meshd.errors import ConnectionLost, MeshdError, strip_traceback
 from meshd.net.abc import Connection, TlsInfo
 from meshd.net.address import Address
+from meshd.net.linger import wait_delivered
 from meshd.net.reuse.framing import HEADER_SIZE, Framing
+from meshd.net.tcp import LAST_DATA_TIMEOUT, socket_of
+from meshd.net.timers import Timers
 from meshd.net.tls.connection import CLOSE_NOTIFY_TIMEOUT, MAX_RECORD_SIZE, RECEIVE_CHUNK, SEND_CHUNK, TlsConnection
+from meshd.units import KIB
 
 CONNECTION_ERRORS: Final = (MeshdError, trio.ClosedResourceError)
 MAX_END_RECORD_SIZE: Final = HEADER_SIZE + 29
 """Bytes of an encrypted END with AES-GCM in TLS 1.2. TLS 1.3 needs fewer."""
+MAX_SIZE_BEFORE_RESET: Final = 4 * KIB
+"""Maximum undelivered bytes for ``Stream.reset``. With more, the receiver may have paused, and would not see RESET."""
+MAX_DISCARDED_SIZE: Final = 64 * KIB
+"""Maximum bytes that ``Stream.reset`` reads before it resets the whole connection."""
 
 
 class ReusableConnection:
     """One side of the connection. Its creator wraps it in the first ``Stream``, and closes it between two streams."""
 
-    __slots__ = ("framing", "is_idle", "secured")
+    __slots__ = ("framing", "is_idle", "secured", "supports_reset")
 
-    def __init__(self, secured: Connection, *, is_client: bool) -> None:
+    def __init__(self, secured: Connection, *, is_client: bool, supports_reset: bool) -> None:
         assert isinstance(secured, TlsConnection)
         secured.joins_records = False
         self.secured: TlsConnection = secured
         self.framing: Final = Framing(is_client=is_client)
+        self.supports_reset: Final = supports_reset
         self.is_idle = False
-        """Whether the last stream was closed after a clean end of both directions."""
+        """Whether the last stream was closed after the end of both directions."""
 
     async def open_stream(self) -> Stream:
         """As the client, begin the next stream. After an error or a cancellation, the caller must call ``close``."""
@@ -77,6 +88,7 @@ class Stream:
         "_error",
         "_framing",
         "_has_partial_frame",
+        "_peer_ended",
         "_put_back",
         "_reusable",
         "_secured",
@@ -105,6 +117,8 @@ class Stream:
         self._has_partial_frame = False
         """True during a send, and for ever after one that has failed or was cancelled."""
         self._error: Exception | None = None
+        self._peer_ended: trio.Event | None = None
+        """Only for ``wait_delivered``."""
 
     @property
     def on_hangup(self) -> Callable[[], None] | None:
@@ -121,6 +135,10 @@ class Stream:
     @property
     def truncated(self) -> bool:
         return self._truncated
+
+    @property
+    def is_reset_by_peer(self) -> bool:
+        return self._error is None and self._framing.has_received_reset
 
     async def receive(self) -> bytes:
         while True:
@@ -146,6 +164,8 @@ class Stream:
         if self._put_back:
             data, self._put_back = self._put_back, b""
             return data
+        if self._framing.has_received_reset:
+            raise ConnectionLost("connection reset by peer")
         if self._framing.has_received_end or self._truncated:
             return b""
         return None
@@ -159,6 +179,8 @@ class Stream:
         except MeshdError as error:
             self.abort(error)
             raise
+        if self._peer_ended is not None and self._framing.has_received_end:
+            self._peer_ended.set()
 
     def _read_payloads(self, first: bytes) -> bytes:
         """The payload of a record, and of further ones that have arrived, because one large piece needs fewer sends."""
@@ -235,10 +257,74 @@ class Stream:
         """See ``BufferedConnection``. END counts as little as a FIN, or the next stream would wait for a delayed ACK."""
         if self._error is not None:
             return 0
-        size = self._secured.undelivered()
+        sock = socket_of(self)
+        size = self._secured.undelivered() if sock is None else sock.undelivered()
         if self._framing.has_sent_end and size <= MAX_END_RECORD_SIZE:
             return 0
         return size
+
+    async def wait_delivered(self) -> None:
+        """As ``linger.wait_delivered``, whose pauses would delay the next stream. Call it after ``send_eof``."""
+        if not self.undelivered():
+            return
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cancel_at_next_stream, nursery.cancel_scope)
+            await wait_delivered(self)
+            nursery.cancel_scope.cancel()
+
+    async def _cancel_at_next_stream(self, scope: trio.CancelScope) -> None:
+        """After its own end, the peer sends OPEN or closes the connection only when it needs no more of this stream."""
+        if not self._framing.has_received_end:
+            self._peer_ended = trio.Event()
+            await self._peer_ended.wait()
+        if self._error is None and not self._framing.is_opening:
+            with contextlib.suppress(*CONNECTION_ERRORS):
+                self._secured.unread(await self._secured.receive())
+        scope.cancel()
+
+    def can_reset(self) -> bool:
+        """Whether ``reset`` is possible."""
+        return self._can_end_in_order() and self.undelivered() <= MAX_SIZE_BEFORE_RESET
+
+    def _can_end_in_order(self) -> bool:
+        if self._error is not None or self._has_partial_frame or self._truncated:
+            return False
+        if self._framing.has_sent_end:
+            # A peer that still sends reads no frame after END, so only ``abort`` can stop it.
+            return self._framing.has_received_end
+        return self._reusable.supports_reset
+
+    async def reset(self, error: Exception, timers: Timers) -> None:
+        """The same as ``abort`` for the peer's application, but the connection stays open if the peer responds in time.
+
+        It needs ``can_reset``, and no other task may use the stream.
+        """
+        if not self._can_end_in_order():
+            # Another task has used the stream since ``can_reset``.
+            self.abort(error)
+            return
+        timer = timers.after(LAST_DATA_TIMEOUT, partial(self.abort, error), self)
+        try:
+            if not self._framing.has_sent_end:
+                await self._secured.transport.send(self._secured.encrypt(self._framing.send_reset()))
+            await self._discard_until_end()
+            self.close()
+        except CONNECTION_ERRORS as failure:
+            strip_traceback(failure)
+        finally:
+            timer.cancel()
+            # This has no effect after ``close``.
+            self.abort(error)
+
+    async def _discard_until_end(self) -> None:
+        size = 0
+        while not self._framing.has_received_end:
+            frames = await self._secured.receive()
+            size += len(frames)
+            if not frames or size > MAX_DISCARDED_SIZE:
+                raise ConnectionLost("the other proxy has not ended its stream")
+            self._framing.receive(frames)
+        self._put_back = b""
 
     def abort(self, error: Exception) -> None:
         if self._error is None:
@@ -246,7 +332,7 @@ class Stream:
             self._secured.abort(error)
 
     def close(self) -> None:
-        """See ``Connection.close``. The connection stays open only if both directions have ended cleanly."""
+        """See ``Connection.close``. The connection stays open only if both directions have ended."""
         if self._error is not None:
             return
         self._error = trio.ClosedResourceError("this connection was closed")

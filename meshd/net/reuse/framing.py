@@ -5,12 +5,15 @@ A *stream* is one TCP connection of a client. The TLS handshake opens the first 
     client   DATA ... END   OPEN            DATA ... END   OPEN ...
     server   DATA ... END        ACCEPTED   DATA ... END
 
-A frame begins with one byte for its type, and three for the size of its payload. Only DATA has a payload. There is no
-frame for a failure: the whole connection is reset.
+A frame begins with one byte for its type, and three for the size of its payload. Only DATA has a payload.
+
+RESET can take the place of END. It says that the sender's application has reset its connection, and reads no more. Many
+do that routinely: PostgreSQL closes its socket without reading the client's last TLS record. After any other failure,
+the whole connection is reset. The first version of the protocol has no RESET.
 
 Rules:
 
-- OPEN needs the END of both directions. So no byte of one stream can reach another.
+- OPEN needs the end of both directions. So no byte of one stream can reach another.
 - The client sends no DATA before ACCEPTED. So it can replace a stale connection without loss or repetition.
 - Any other order is an error, after which the connection carries nothing more.
 """
@@ -29,6 +32,7 @@ MAX_PAYLOAD_SIZE: Final = 0xFFFFFF
 _OPEN: Final = 0x01000000
 _ACCEPTED: Final = 0x02000000
 _END: Final = 0x03000000
+_RESET: Final = 0x04000000
 
 
 def _render_header(header: int) -> bytes:
@@ -45,6 +49,7 @@ class Framing:
         "_is_client",
         "_remaining",
         "has_received_end",
+        "has_received_reset",
         "has_sent_end",
         "is_opening",
         "sent_size",
@@ -54,6 +59,8 @@ class Framing:
         self._is_client = is_client
         self.has_sent_end = False
         self.has_received_end = False
+        self.has_received_reset = False
+        """Whether the received end was RESET."""
         self.is_opening = False
         """True between OPEN and ACCEPTED."""
         self.sent_size = 0
@@ -66,7 +73,7 @@ class Framing:
         """The bytes of the current payload that have not arrived."""
 
     def is_between_streams(self) -> bool:
-        """Whether both directions have ended cleanly."""
+        """Whether both directions have ended."""
         return self.has_sent_end and self.has_received_end and not self._has_failed
 
     def send_open(self) -> bytes:
@@ -96,6 +103,11 @@ class Framing:
             raise RuntimeError("the stream has already ended")
         self.has_sent_end = True
         return _render_header(_END)
+
+    def send_reset(self) -> bytes:
+        """End this side's direction with a failure."""
+        self.send_end()
+        return _render_header(_RESET)
 
     def receive(self, data: bytes) -> bytes:
         """Process any piece of the peer's bytes, and return the payload in it, which may be empty.
@@ -140,6 +152,8 @@ class Framing:
             self._remaining = header
         elif header == _END and not self.has_received_end:
             self.has_received_end = True
+        elif header == _RESET and not self.has_received_end:
+            self.has_received_end = self.has_received_reset = True
         elif header == _OPEN and not self._is_client and not self.is_opening and self.is_between_streams():
             self.is_opening = True
         elif header == _ACCEPTED and self._is_client and self.is_opening:
@@ -148,7 +162,7 @@ class Framing:
             raise self._fail()
 
     def _begin_stream(self) -> None:
-        self.is_opening = self.has_sent_end = self.has_received_end = False
+        self.is_opening = self.has_sent_end = self.has_received_end = self.has_received_reset = False
         self.sent_size = 0
 
     def _fail(self) -> ProtocolError:

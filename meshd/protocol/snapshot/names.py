@@ -76,8 +76,9 @@ HTTP1_OFFER: Final = ("istio-http/1.1", "istio", "http/1.1")
 TCP_OFFER: Final = ("istio-peer-exchange", "istio")
 """The ALPN names that a client in the mesh offers for each protocol."""
 REUSE_ALPN: Final = "meshd-tcp/1"
-REUSE_OFFER: Final = (*TCP_OFFER, REUSE_ALPN)
-"""For TCP with ``tcpConnectionReuse``. If the server selects the last name, both use ``net/reuse/framing.py``."""
+REUSE_WITH_RESET_ALPN: Final = "meshd-tcp/2"
+REUSE_OFFER: Final = (*TCP_OFFER, REUSE_ALPN, REUSE_WITH_RESET_ALPN)
+"""For TCP with ``tcpConnectionReuse``. If the server selects one of meshd's names, both use ``net/reuse/framing.py``."""
 UNREAD_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
 """For HTTP that a sidecar forwards as TCP. The server's policies for requests apply. It selects none of these names, and
 so knows that no proxy has checked the headers."""

@@ -39,6 +39,7 @@ from meshd.protocol.snapshot.names import (
     H2_OFFER,
     HTTP1_OFFER,
     REUSE_ALPN,
+    REUSE_WITH_RESET_ALPN,
     VIRTUAL_INBOUND,
     VIRTUAL_OUTBOUND,
 )
@@ -544,11 +545,11 @@ async def _handshake(
 async def _accept_reusable(
     context: DownstreamContext, accepted: NewConnection, tls: DownstreamTls, sniffed: SniffResult
 ) -> Connection:
-    """A handshake that selects ``REUSE_ALPN``. Returns the first stream."""
-    # Loaded here because ``tcpConnectionReuse`` is off by default.
+    """A handshake that selects the newest protocol for reuse. Returns the first stream."""
+    # Loaded here because many proxies serve only HTTP.
     from meshd.proxy.downstream.reuse import KeptConnection
 
-    selecting = attrs.evolve(tls, alpn=(REUSE_ALPN,))
+    selecting = attrs.evolve(tls, alpn=(REUSE_WITH_RESET_ALPN, REUSE_ALPN))
     secured = await context.deps.tls.accept(accepted.connection, selecting, sniffed.server_name)
     accepted.kept = KeptConnection(secured, sniffed, tls)
     return accepted.kept.first_stream()

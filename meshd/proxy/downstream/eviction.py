@@ -36,19 +36,31 @@ class ConnectionCapacity:
         self._full_since: float | None = None
         self._next_search = 0.0
 
-    async def wait(self, is_full: Callable[[], object], max_connections: int, drains: Iterable[Drain]) -> bool:
+    async def wait(
+        self,
+        is_full: Callable[[], object],
+        max_connections: int,
+        drains: Iterable[Drain],
+        end_spare: Callable[[], bool],
+    ) -> bool:
         """Wait until ``is_full`` returns a false value. Returns False when this takes too long.
 
         Args:
             is_full: Whether the limit is reached.
             max_connections: The limit.
             drains: The drains of the connections of which some may end.
+            end_spare: Ends a connection that no client needs, without a search. Returns whether there was one.
         """
         drains = tuple(drains)
         if self._full_since is None:
             self._full_since = trio.current_time()
         deadline = self._full_since + self._timeout
         while is_full():
+            if end_spare():
+                self._on_evicted(1)
+                with trio.move_on_after(SEARCH_INTERVAL):
+                    await self._room.wait()
+                continue
             now = trio.current_time()
             if now >= self._next_search:
                 ended = self._end_idle(max(1, max_connections // EVICTION_DIVISOR), drains)
@@ -71,7 +83,7 @@ class ConnectionCapacity:
 
     def connection_ended(self) -> None:
         """Wake the tasks that wait for room."""
-        if self._full_since is not None:
+        if self._full_since is not None or self._room.statistics().tasks_waiting:
             self._full_since = None
             self._room.set()
             self._room = trio.Event()

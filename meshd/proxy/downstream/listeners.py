@@ -272,7 +272,7 @@ class Acceptor:
     async def _serve_streams(self, accepted: NewConnection, kept: KeptConnection) -> None:
         """Serve the further streams of a reusable connection."""
         sources = self._context.admission.sources
-        while await kept.wait_open(self.drain_signal, self._context.deps.timers) and self.listening:
+        while await self._wait_next_stream(kept) and self.listening:
             source = sources.enter(accepted.connection.peer.host)
             if source is None:
                 # The client then tries a new connection, whose refusal is counted and logged.
@@ -283,6 +283,16 @@ class Acceptor:
                 sources.leave(source)
             if not is_served:
                 return
+
+    async def _wait_next_stream(self, kept: KeptConnection) -> bool:
+        admission = self._context.admission
+        if admission.waiting_acceptors:
+            return False
+        admission.spare[kept] = self
+        try:
+            return await kept.wait_open(self.drain_signal, self._context.deps.timers)
+        finally:
+            admission.spare.pop(kept, None)
 
     def _release(self, accepted: NewConnection, source: str) -> None:
         connection = accepted.connection

@@ -16,6 +16,7 @@ from meshd.errors import ConnectionLost, DeadlineExceeded, MeshdError, ResponseF
 from meshd.net.abc import AcknowledgedConnection, Connection
 from meshd.net.http.headers import RequestHead
 from meshd.net.linger import undelivered, wait_delivered
+from meshd.net.reuse.connection import Stream
 from meshd.net.sniffing import relay_first_line
 from meshd.net.tcp import (
     CHUNK,
@@ -145,7 +146,7 @@ class TcpConnection:
         """Forward bytes until both directions have ended; then report the record to the observers."""
         exchange = self._exchange
         connection = self._connection
-        mark_incomplete(connection)
+        _mark_incomplete(connection)
         try:
             await self._relay()
             connection.close()
@@ -232,7 +233,7 @@ class TcpConnection:
             raise early
         server = early or await self._open()
         connection = server.connection
-        mark_incomplete(connection)
+        _mark_incomplete(connection)
         exchange.upstream_local = str(connection.local)
         exchange.upstream_link = ("", connection.tls)
         exchange.upstream_mtls = connection.tls is not None and bool(connection.tls.peer_uri)
@@ -316,6 +317,16 @@ class TcpConnection:
         return await host_for_connection(info, upstream, self._config)
 
 
+def _mark_incomplete(connection: Connection) -> None:
+    # The peer of a stream accepts only END as a clean end, so its socket needs no option.
+    if not isinstance(connection, Stream):
+        mark_incomplete(connection)
+
+
+def _can_reset(connection: Connection) -> bool:
+    return isinstance(connection, Stream) and connection.can_reset()
+
+
 class _Relay:
     """Forwards both directions: with one task while no send can wait, and then with a task for each direction."""
 
@@ -341,6 +352,10 @@ class _Relay:
         self._finished_sinks: tuple[Connection, ...] = ()
         """The sides to which all data of the other side was sent."""
         self._failure: Exception | None = None
+        self._resetting: Stream | None = None
+        """The side that still has to be told about the failure."""
+        self._pumps: trio.CancelScope | None = None
+        """Set if each direction has a task."""
         self.carries_requests = False
 
     async def run(self, duration: float, relay_start: RelayStart | None) -> None:
@@ -353,6 +368,8 @@ class _Relay:
             self._peer_check_timer = self._config.timers.after(FIRST_PEER_CHECK, self._check_peers, self)
         try:
             await self._forward(relay_start)
+            if self._resetting is not None and self._failure is not None:
+                await self._resetting.reset(self._failure, self._config.timers)
         finally:
             self._end(ConnectionLost("the proxy ends this connection"))
             for timer in (self._idle_timer, self._peer_check_timer, duration_timer):
@@ -363,7 +380,7 @@ class _Relay:
         strip_traceback(self._failure)
 
     async def _forward(self, relay_start: RelayStart | None) -> None:
-        """A failure in either direction ends both, because it aborts the two connections."""
+        """A failure in either direction ends both: see ``_fail``."""
         up = Flow(self._client, self._server, self._count_received, self._needs_peer_check)
         down = Flow(self._server, self._client, self._count_sent, self._needs_peer_check)
         if relay_start is None and socket_of(self._client) is not None and socket_of(self._server) is not None:
@@ -375,6 +392,7 @@ class _Relay:
                     await self._pump(other)
                     return
         async with trio.open_nursery() as nursery:
+            self._pumps = nursery.cancel_scope
             nursery.start_soon(self._pump, down)
             await self._pump(up, relay_start)
 
@@ -453,6 +471,19 @@ class _Relay:
                 self._client.abort(error)
                 self._server.abort(error)
 
+    def _fail(self, error: Exception) -> None:
+        """As ``abort``, after one side has failed. A reusable connection survives this if it can."""
+        if self._failure is not None:
+            return
+        for side, other in ((self._client, self._server), (self._server, self._client)):
+            if isinstance(side, Stream) and side.can_reset():
+                self._failure, self._resetting = error, side
+                other.abort(error)
+                if self._pumps is not None:
+                    self._pumps.cancel()
+                return
+        self.abort(error)
+
     def _end(self, error: Exception) -> None:
         """Reset both sides, except one whose stream is complete: the kernel may still have to deliver its end."""
         for sink in self._finished_sinks:
@@ -462,17 +493,25 @@ class _Relay:
 
     async def _finish(self, sink: Connection) -> None:
         await sink.send_eof()
-        mark_complete(sink)
+        if not isinstance(sink, Stream):
+            mark_complete(sink)
         self._finished_sinks += (sink,)
         if self._is_large():
             # Neither the timeout below nor a proxy that stops may cut off a slow receiver.
-            await wait_delivered(sink)
+            await self._wait_delivered(sink)
         if self._timeout and (len(self._finished_sinks) == 1 or self._is_large()):
             # The other direction may continue, but not without data for ever.
             self._timeout = min(self._timeout, self._config.limits.tcp_half_close_timeout)
             if self._idle_timer is not None:
                 self._idle_timer.cancel()
             self._idle_timer = self._config.timers.after(self._timeout, self._idle_timeout_exceeded, self)
+
+    async def _wait_delivered(self, sink: Connection) -> None:
+        if isinstance(sink, Stream):
+            await sink.wait_delivered()
+        elif not isinstance(self._client, Stream) or self._exchange.bytes_received > CHUNK:
+            # After a small upload, the next stream may already wait for this one.
+            await wait_delivered(sink)
 
     async def _pump(self, flow: Flow, relay_start: RelayStart | None = None) -> None:
         source, sink, count = flow.source, flow.sink, flow.count_bytes
@@ -483,12 +522,17 @@ class _Relay:
             await relay_until_end(source, sink, self._config.pipes, count, self._needs_peer_check)
             await self._finish(sink)
         except _CONNECTION_ERRORS as error:
+            await self._deliver_last_data(source, sink)
+            self._fail(error)
+
+    async def _deliver_last_data(self, source: Connection, sink: Connection) -> None:
+        """Wait for the data that a reset would destroy. ``Stream.reset`` destroys none."""
+        if not (isinstance(source, Stream) and source.is_reset_by_peer):
             await wait_last_data(source, sink, lambda: source in self._finished_sinks)
-            if source in self._finished_sinks:
-                # The other side has sent everything and closed. The reset must not destroy the end of its data.
-                await wait_delivered(source)
-            sock = socket_of(source)
-            if sock is not None and not sock.is_closed:
-                # The data may be complete: some programs never send close_notify, which an earlier proxy makes a reset.
-                await wait_delivered(sink)
-            self.abort(error)
+        if source in self._finished_sinks and not _can_reset(source):
+            # The other side has sent everything and closed.
+            await wait_delivered(source)
+        sock = socket_of(source)
+        if sock is not None and not sock.is_closed and not _can_reset(sink):
+            # The data may be complete: some programs never send close_notify, which an earlier proxy makes a reset.
+            await wait_delivered(sink)

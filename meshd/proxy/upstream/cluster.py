@@ -356,7 +356,7 @@ class Upstream(Members):
     def _tcp_pool(self) -> TcpPool:
         connector = self.connector
         if connector.tcp_pool is None:
-            # Loaded here because ``tcpConnectionReuse`` is off by default.
+            # Loaded here because many proxies forward only HTTP.
             from meshd.proxy.upstream.reuse import TcpPool
 
             connector.tcp_pool = TcpPool(connector.open_tcp, connector.tls, connector.timers)

@@ -240,4 +240,4 @@ def test_the_snapshot_says_what_envoy_does_not_get(text, problem):
     with_envoy = attrs.evolve(AMBIENT, envoy=True)
     (difference,) = snapshot_differences(compiled(mesh + text, with_envoy))
     assert problem in difference.problem
-    assert compiled(mesh + text).process is None
+    assert not compiled(mesh + text).process.envoy_differences

@@ -1,21 +1,30 @@
-"""A stream leaves its connection to the next one only after a clean end, and then has no more access to it."""
+"""A stream leaves its connection to the next one only after both ends, and then has no more access to it."""
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 import trio
+import trio.testing
 
 from meshd.errors import ConnectionLost, ProtocolError
+from meshd.net import linger
 from meshd.net.memory import CHUNK, WINDOW, MemoryNetwork
 from meshd.net.reuse.connection import ReusableConnection, Stream
-from tests.support.fakes.connections import Pairs, both, receive_all
+from tests.support.fakes.connections import Pairs, both, open_sockets, receive_all
+from tests.support.system.programs import needs_linux
 
 
 @pytest.fixture
 async def sides():
     client, server = await Pairs("tls", MemoryNetwork())()
     client.transport.wire.sends_directly = True
-    return ReusableConnection(client, is_client=True), ReusableConnection(server, is_client=False)
+    return reusable(client, server)
+
+
+def reusable(client, server):
+    return [ReusableConnection(side, is_client=side is client, supports_reset=True) for side in (client, server)]
 
 
 async def finish(*streams):
@@ -63,6 +72,31 @@ async def test_a_cancelled_send_is_never_followed_by_an_end(sides, autojump_cloc
     await receive_all(server)
     assert server.truncated
     assert not sides[0].is_idle
+
+
+@needs_linux
+async def test_the_next_stream_ends_the_wait_for_a_paused_download(nursery, monkeypatch):
+    monkeypatch.setattr(linger, "MIN_POLL_INTERVAL", 1000)
+    sides = reusable(*await Pairs("tls", await open_sockets(nursery))())
+    client, server = map(Stream, sides)
+    while server.undelivered() < 4000:
+        await server.send(bytes(4000))
+    await server.send_eof()
+
+    async def serve():
+        await both(server.wait_delivered, server.receive)
+        server.close()
+        await sides[1].wait_open()
+        await sides[1].accept_stream()
+
+    async def resume():
+        await trio.testing.wait_all_tasks_blocked()
+        await receive_all(client)
+        await finish(client)
+        await sides[0].open_stream()
+
+    with closing(sides[0]), closing(sides[1]), trio.fail_after(30):
+        await both(serve, resume)
 
 
 async def test_headers_do_not_split_large_pieces(sides):

@@ -12,7 +12,7 @@ from meshd.errors import ProtocolError
 from meshd.net.reuse.framing import MAX_PAYLOAD_SIZE, Framing
 
 # Proxies of different releases must agree on these bytes.
-OPEN, ACCEPTED, END = b"\1\0\0\0", b"\2\0\0\0", b"\3\0\0\0"
+OPEN, ACCEPTED, END, RESET = b"\1\0\0\0", b"\2\0\0\0", b"\3\0\0\0", b"\4\0\0\0"
 TRANSITIONS = {
     ("server sends", END): "half-closed",
     ("server has ended", END): "server is idle",
@@ -22,6 +22,7 @@ TRANSITIONS = {
     ("client opens", ACCEPTED): "client sends",
 }
 STATES = [state for state, _ in TRANSITIONS]
+TRANSITIONS |= {(state, RESET): after for (state, frame), after in TRANSITIONS.items() if frame == END}
 
 payloads = st.binary(min_size=1, max_size=300) | st.sampled_from([OPEN, ACCEPTED, END, END + OPEN])
 piece_sizes = st.lists(st.integers(1, 9) | st.just(5000), min_size=1, max_size=5)
@@ -83,7 +84,7 @@ def test_any_bytes_agree_with_the_model(state, parts, sizes):
 @pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("state", STATES)
 def test_every_order_of_three_frames(state):
-    for frames in product([OPEN, ACCEPTED, END, data_frame(b"a"), bytes(4), b"\3\0\0\1", b""], repeat=3):
+    for frames in product([OPEN, ACCEPTED, END, RESET, data_frame(b"a"), bytes(4), b"\3\0\0\1", b""], repeat=3):
         check_against_model(state, b"".join(frames), [3])
 
 

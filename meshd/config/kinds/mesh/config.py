@@ -386,8 +386,9 @@ class MeshConfig:
     """Fields of Istio 1.4 for its policies (``config.istio.io``)."""
     ambientOnSidecars: bool = False
     """A field of meshd: pods in ambient mode get sidecars, and these carry out the policies of waypoints."""
-    tcpConnectionReuse: bool = False
-    """A field of meshd: two proxies keep a mutual TLS connection open for the next TCP connection of a client."""
+    tcpConnectionReuse: bool | None = None
+    """A field of meshd: two proxies keep a mutual TLS connection open for the next TCP connection of a client.
+    Without a value, this is on, except for proxies of older releases."""
 
     UNSUPPORTED: ClassVar[frozenset[str]] = frozenset(
         {
