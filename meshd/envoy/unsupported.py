@@ -112,8 +112,11 @@ def check_cluster(cluster: Cluster, report: ReportDifference) -> None:
         report(Difference(problem, f"remove backendUtilization, or {WITHOUT_ENVOY}", resource))
     if cluster.subset == CANARY_SUBSET:
         problem = (
-            "Envoy reports only totals to a Rollout, which then misses failing routes, retries and hanging requests"
+            "Envoy reports only totals to a Rollout, which then misses failing routes, retries, hanging requests and "
+            "dropped WebSockets, and counts all errors of one busy visitor"
         )
+        report(Difference(problem, resource=f"cluster {without_rollout(cluster.name)}"))
+        problem = "Envoy does not retry a request at the stable version of a Rollout if the new one fails"
         report(Difference(problem, resource=f"cluster {without_rollout(cluster.name)}"))
     if cluster.zones is not None and cluster.outlier_detection is not None:
         problem = "Envoy counts ejected endpoints when it divides requests among zones"

@@ -30,7 +30,9 @@ spec:
               rate is more than `maxErrorIncrease` percentage points above that of the stable version, or if its latency is
               more than `maxLatencyFactor` times as high. A difference counts only if it is too large for chance, so a small
               one needs many requests. A promotion states what it has excluded. With `manualStart`, a new version gets no
-              requests until `meshd rollout start`, so that testers can try it first.
+              requests until `meshd rollout start`, so that testers can try it first. During a release, gateways keep each
+              browser with the version of its page by a cookie. With `versionCookie` set to false, they split the requests
+              of browsers like all others.
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
@@ -46,6 +48,7 @@ spec:
               maxErrorIncrease: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               maxLatencyFactor: {type: number, x-kubernetes-preserve-unknown-fields: true, nullable: true}
               manualStart: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
+              versionCookie: {type: boolean, x-kubernetes-preserve-unknown-fields: true, nullable: true}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
     subresources:
       status: {}

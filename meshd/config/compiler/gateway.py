@@ -23,6 +23,7 @@ from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart
 from meshd.config.compiler.nginx import compile_backends, password_secrets, subrequest_clusters, with_server_settings
+from meshd.config.compiler.routes.browsers import VersionCookie, with_browser_routes
 from meshd.config.compiler.routes.matches import catches_all
 from meshd.config.compiler.routes.tcp import connection_match, tcp_route, tls_routes
 from meshd.config.compiler.servers import GatewayServerOnPort, merge_servers, servers_of
@@ -453,6 +454,7 @@ class _Host:
     parts: dict[str, tuple[Route, ...]] = attrs.field(factory=dict)
     """The routes of its VirtualServices, each with its Gateway, in order."""
     requires_tls: bool = False
+    cookies: tuple[VersionCookie, ...] = ()
 
     @property
     def key(self) -> tuple[tuple[str, ...], bool]:
@@ -487,6 +489,7 @@ def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, 
             for name in host_names:
                 host = hosts.setdefault(name, _Host(port))
                 host.parts.setdefault(source, routes[source])
+                host.cookies += rules.view.destinations(bound.rule).cookies
                 host.requires_tls = host.requires_tls or redirected
         if redirected:
             for _, name in server.hosts:
@@ -513,6 +516,8 @@ def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow, table: TableServer
             names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.requires_tls
         )
         merged.append(flow.call(_with_routes, empty, tuple(host.parts.values())))
+        if host.cookies:
+            merged[-1] = flow.call(with_browser_routes, merged[-1], host.cookies)
         flow.usage.add((table.servers[0].table, empty.name), merged[-1], len(merged[-1].routes))
     return merged
 
@@ -533,5 +538,7 @@ def used_clusters(hosts: Collection[VirtualHost]) -> Iterator[str]:
     for action in (route.action for host in hosts for route in host.routes):
         if isinstance(action, Forward):
             yield from (each.cluster for each in action.clusters)
+            # A retry may use the stable version, even if it has no share.
+            yield from filter(None, (names.stable_cluster(each.cluster) for each in action.clusters))
             yield from (each.cluster for each in action.mirrors)
             yield from () if action.fallback is None else (action.fallback.cluster,)

@@ -54,6 +54,7 @@ from meshd.config.compiler.locality import (
 )
 from meshd.config.compiler.networks import NetworkAccess
 from meshd.config.compiler.policies import authn
+from meshd.config.compiler.routes.browsers import VersionCookie, version_cookie
 from meshd.config.compiler.routes.http import BoundVirtualService, Destinations, compile_routes, source_labels
 from meshd.config.compiler.routes.matches import MatchContext
 from meshd.config.compiler.routes.missing import KnownService, known_service
@@ -419,6 +420,7 @@ class ProxyView:
         aliases: list[tuple[str, str]] = []
         hashed: list[str] = []
         splits: list[tuple[str, int]] = []
+        cookies: list[VersionCookie] = []
         sessions: list[tuple[str, Session]] = []
         services: list[KnownService] = []
         for host, routed in self.flow.call(destinations_by_host, rule):
@@ -432,6 +434,8 @@ class ProxyView:
                 continue
             hashed += self.hashed(service)
             splits += self.splits(service)
+            if self.is_gateway and (cookie := version_cookie(service.host, service.split)):
+                cookies.append(cookie)
             if service.session is not None:
                 sessions.append((service.host, service.session))
             numbers = (port.number for port in service.ports)
@@ -448,6 +452,7 @@ class ProxyView:
             tuple(services),
             unusable,
             tuple(splits),
+            tuple(cookies),
         )
 
     def _unusable_authorizers(self, rule: NamedResource[VirtualService]) -> Iterator[tuple[str, str]]:

@@ -50,6 +50,9 @@ class Rollout:
     only if it is too large for chance, so a small one needs many requests. A promotion states what it has excluded.
 
     With ``manualStart``, a new version gets no requests until ``meshd rollout start``, so that testers can try it first.
+
+    During a release, gateways keep each browser with the version of its page by a cookie. With ``versionCookie`` set
+    to false, they split the requests of browsers like all others.
     """
 
     service: str = ""
@@ -59,6 +62,7 @@ class Rollout:
     maxErrorIncrease: float = 1.0
     maxLatencyFactor: float = 2.0
     manualStart: bool = False
+    versionCookie: bool = True
 
     @property
     def percentages(self) -> tuple[int, ...]:

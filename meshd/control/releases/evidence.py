@@ -25,6 +25,7 @@ from meshd.control.releases.verdict import (
     compare_latency,
     compare_outcomes,
 )
+from meshd.protocol.messages.outcomes import ONE_VISITOR
 
 MIN_PERIOD_REQUESTS: Final = 10
 """The calls of each version after which a period ends. Scaling loses more of a shorter one."""
@@ -191,9 +192,13 @@ class Evidence:
     """The calls of the new version since that sum was last zero."""
     stable_streak: Samples = Samples()
     """As in ``RouteEvidence``, but for all routes and with the versions swapped."""
+    personal: Samples = Samples()
+    """The outcomes that a single visitor may have caused. They are part of no other field."""
 
     def add(self, reports: Mapping[str, Samples], *, is_warm: bool) -> Evidence:
         """Add the calls in the report of one caller, by route."""
+        reports = dict(reports)
+        personal = self.personal + reports.pop(ONE_VISITOR, Samples())
         routes, report = dict(self.routes), Samples()
         for name, each in reports.items():
             report += _add_route(routes, name, each, is_warm=is_warm)
@@ -215,6 +220,7 @@ class Evidence:
             excess_failures=excess,
             recent=self.recent + canary if excess else Sample(),
             stable_streak=_extend_streak(self.stable_streak, report.swapped()),
+            personal=personal,
         )
 
     def without_scans(self, reports: dict[str, Samples]) -> dict[str, Samples]:

@@ -21,6 +21,7 @@ from meshd.config.yaml.loader import Loader
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Refusal
 from meshd.control.sources.files import wait_until
+from meshd.control.sources.sidecars.site_ports import follow_services
 from meshd.control.sources.sidecars.workloads import restore_generated_services
 from meshd.control.store.changes import AnnouncedChange, Change
 from meshd.control.store.history import VersionHistory
@@ -560,6 +561,8 @@ class ConfigurationChanger:
         if len(fresh) < len(changed):
             # A deleted Service can have replaced the generated Service of a sidecar.
             after = restore_generated_services(after, self.deps.registered())
+        if any(key.kind == "Service" for key in keys):
+            after = follow_services(after)
         return after
 
     async def _write(self, result: DryRunResult, options: ChangeOptions) -> tuple[Finding, ...]:

@@ -61,6 +61,7 @@ async def relay(
     *,
     on_progress: Callable[[], None] | None = None,
     on_upload_end: Callable[[], None] | None = None,
+    on_first_download: Callable[[bytes], None] | None = None,
 ) -> None:
     """Forward in both directions. Returns when both have ended.
 
@@ -69,6 +70,7 @@ async def relay(
         client: The stream after ``receive_head`` returned the 101.
         on_progress: Called for every forwarded piece, for example to restart an idle timer.
         on_upload_end: Called when the end of ``server``'s data was forwarded.
+        on_first_download: Called with the first piece of ``client``'s data, which is empty if there is none.
 
     Raises:
         UpstreamError: ``client``, the stream to the server, failed. The caller must abort the other stream.
@@ -79,7 +81,7 @@ async def relay(
     try:
         # A failure of one direction ends the other, because a tunnel needs both.
         async with trio.open_nursery() as tunnel_nursery:
-            tunnel_nursery.start_soon(partial(_pump, client, server, on_progress, is_upload=False))
+            tunnel_nursery.start_soon(partial(_pump, client, server, on_progress, on_first_download, is_upload=False))
             await _pump(server, client, on_progress, is_upload=True)
             if on_upload_end is not None:
                 on_upload_end()
@@ -105,7 +107,12 @@ def next_receiver(
 
 
 async def _pump(
-    source: TunnelEndpoint, sink: TunnelEndpoint, on_progress: Callable[[], None] | None, *, is_upload: bool
+    source: TunnelEndpoint,
+    sink: TunnelEndpoint,
+    on_progress: Callable[[], None] | None,
+    on_first: Callable[[bytes], None] | None = None,
+    *,
+    is_upload: bool,
 ) -> None:
     body, on_activity = source.body, on_progress or (lambda: None)
     receive: Callable[[], Awaitable[bytes]] = body.receive
@@ -114,9 +121,14 @@ async def _pump(
     if unframed is not None:
         mark_incomplete(unframed)
     try:
+        if on_first is not None and body.ended:
+            on_first(b"")
         while not body.ended:
             is_sending = False
             data = await receive()
+            if on_first is not None:
+                on_first(data)
+                on_first = None
             is_sending = True
             if data:
                 await sink.send(data)

@@ -20,6 +20,9 @@ HANGING: Final = "hanging"
 """The request has had no response for ``HANG_TIME``. If it ends later, it has a second outcome."""
 OUTCOMES: Final = (GOOD, REDIRECTED, REFUSED, REJECTED, FAILED, HANGING)
 
+ONE_VISITOR: Final = "one visitor"
+"""Replaces the route of outcomes that a single visitor may have caused (``telemetry/calls/visitors.py``)."""
+
 HANG_TIME: Final = 10.0
 """Seconds. Few users wait longer for a page."""
 

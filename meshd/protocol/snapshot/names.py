@@ -98,6 +98,12 @@ def without_rollout(cluster: str) -> str:
     return cluster.replace(f"|{STABLE_SUBSET}|", "||").replace(f"|{CANARY_SUBSET}|", "||")
 
 
+def stable_cluster(cluster: str) -> str:
+    """The cluster of the stable version for that of a Rollout's new version; "" for any other cluster."""
+    stable = cluster.replace(f"|{CANARY_SUBSET}|", f"|{STABLE_SUBSET}|")
+    return "" if stable == cluster else stable
+
+
 def inbound_cluster(port: int) -> str:
     """``inbound|9080||``: the cluster and route table of an application's port."""
     return f"inbound|{port}||"

@@ -77,6 +77,7 @@ from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with, dns_error
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, record_removed_headers
+from meshd.request.tries import dropped_websocket
 from meshd.telemetry import peers
 
 if TYPE_CHECKING:
@@ -489,7 +490,13 @@ async def _relay_tunnel(exchange: ProxyExchange, response: Response) -> None:
         if exchange.deadline is not None:
             exchange.deadline.cancel()
         try:
-            await relay(stream, tunnel, on_progress=exchange.touch, on_upload_end=partial(_limit_close, exchange))
+            await relay(
+                stream,
+                tunnel,
+                on_progress=exchange.touch,
+                on_upload_end=partial(_limit_close, exchange),
+                on_first_download=partial(_note_drop, exchange),
+            )
         except MeshdError:
             if stream.ended and exchange.request.version != "HTTP/2":
                 # The server has sent everything and closed. The reset must not destroy the end of its data.
@@ -511,6 +518,14 @@ def _limit_close(exchange: ProxyExchange) -> None:
     """Envoy does not forward the end of one direction, so a server behind it would not learn that its client has left."""
     if exchange.request.upgrade == WEBSOCKET:
         exchange.limit_idle(WEBSOCKET_CLOSE_TIMEOUT, "websocket close")
+
+
+def _note_drop(exchange: ProxyExchange, first_data: bytes) -> None:
+    stream = exchange.stream
+    if exchange.request.upgrade == WEBSOCKET and not stream.body.ended:
+        dropped = dropped_websocket(first_data, has_client_sent=stream.bytes_received > 0)
+        if dropped is not None:
+            exchange.set_state(dropped)
 
 
 async def _send_internal_error(exchange: ProxyExchange) -> None:

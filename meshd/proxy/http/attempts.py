@@ -31,6 +31,7 @@ from meshd.net.http.headers import Headers, ResponseHead, read_grpc_timeout, wri
 from meshd.net.timers import Timer
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import stable_cluster
 from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, Forward, RetryPolicy
 from meshd.proxy.http.execution import AttemptFacts, is_unexecuted
 from meshd.proxy.http.headers import ATTEMPT_COUNT, WAIT_HEADER, has_login
@@ -288,10 +289,33 @@ class UpstreamAttempts:
             can_wait=self.can_wait(),
             has_waited=self._wait is not None,
             is_host_awaited=failed is not None and upstream.is_awaited(failed),
-            has_other_host=failed is not None and may_switch and upstream.has_other_host([*self.avoid, failed]),
+            has_other_host=failed is not None and may_switch and self._has_other_host(failed),
             retries=exchange.attempts - self.repeated - 1,
             repeats=self.repeated,
         )
+
+    def _has_other_host(self, failed: Host) -> bool:
+        return self.upstream.has_other_host([*self.avoid, failed]) or self._stable_upstream() is not None
+
+    def _stable_upstream(self) -> Upstream | None:
+        """The stable version, if the request is at the new version of a Rollout and may leave it."""
+        name = stable_cluster(self.upstream.cluster.name)
+        if not name or self.is_pinned or self.login is not None:
+            return None
+        stable = self.exchange.config.upstream(name)
+        # Without instances of its own, the stable subset has those of the new version.
+        if stable is None or stable.current().ready_addresses() <= self.upstream.ready_addresses():
+            return None
+        return stable
+
+    def _leave_new_version(self) -> None:
+        """Other instances of the new version come first, because only they have the files of its pages."""
+        stable, retry = self._stable_upstream(), self.retry
+        is_last = retry is None or self.exchange.attempts - self.repeated >= retry.policy.attempts
+        if stable is not None and (is_last or not self.upstream.has_other_host(self.avoid)):
+            self._end_retry()
+            self.upstream, self.exchange.cluster = stable, stable.cluster.name
+            self.avoid, self.earlier_hosts = [], []
 
     def can_wait(self) -> bool:
         """Whether the request would wait if it reached no application now. Requests without a route never do."""
@@ -311,6 +335,8 @@ class UpstreamAttempts:
             self.repeated += not decision.uses_retry
         if exchange.failure is not None:
             raise exchange.failure
+        if step is Step.SWITCH or decision.uses_retry:
+            self._leave_new_version()
         if step is Step.WAIT and self._wait is not None:
             self._end_retry()
             self.avoid, exchange.upstream_host, exchange.upstream_peer = [], "", None

@@ -18,6 +18,7 @@ from meshd.errors import MeshdError, ResponseFlag, strip_traceback, upstream_pro
 from meshd.net.http.abc import Body, ClientStream
 from meshd.net.http.headers import WEBSOCKET, RequestHead, ResponseHead, is_websocket_accept, read_grpc_status
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import stable_cluster
 from meshd.proxy.http.attempts import UpstreamAttempts, add_protocol_hint, apply_header_overrides
 from meshd.proxy.http.body import WHOLE
 from meshd.proxy.http.headers import ATTEMPT_COUNT, WAIT_HEADER, WAITING_UPLOAD
@@ -136,6 +137,9 @@ async def _respond_missing_cluster(exchange: ProxyExchange, target: Target, plan
 async def _apply_response_edits(exchange: ProxyExchange, target: Target, pending: Awaitable[Response]) -> Response:
     """A response with the header changes of its destination."""
     response = await pending
+    if exchange.attempts > 1 and exchange.entry is not None and exchange.cluster == stable_cluster(target.cluster):
+        # The cookie of a page must name the version that has served it.
+        target = next((other for other in exchange.entry.targets if other.cluster == exchange.cluster), target)
     target.edit_response(exchange, response.head)
     return response
 

@@ -21,6 +21,7 @@ from meshd.protocol.messages.outcomes import (
     HANG_TIME,
     HANGING,
     NO_GRPC_STATUS,
+    ONE_VISITOR,
     REDIRECTED,
     REFUSED,
     connection_outcome,
@@ -28,16 +29,21 @@ from meshd.protocol.messages.outcomes import (
 )
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.names import EITHER_VERSION, without_rollout
+from meshd.protocol.snapshot.route import Forward
 from meshd.request.exchange import REASON_HEADER, Exchange
-from meshd.request.tries import FailedPeers
+from meshd.request.tries import DroppedWebSocket, FirstFailure
 from meshd.telemetry.calls.paths import fold_path
 from meshd.telemetry.calls.service import called_service
+from meshd.telemetry.calls.visitors import Visit, Visitors
 from meshd.telemetry.observers import ObserverContext, Reader
 
 MAX_ROWS: Final = 500
 """The rows between two reports from which further routes count as one."""
 MAX_CACHED: Final = 2_000
 """The remembered routes of paths, and as many clusters."""
+MAX_IDLE_REPORTS: Final = 60
+"""The reports without a call of a release after which its visitors are forgotten: five minutes."""
+_BROWSER_HEADERS: Final = frozenset(("cookie", "referer"))
 _SWITCHING_PROTOCOLS: Final = 101
 _NO_DURATION: Final = 0.0
 
@@ -51,6 +57,7 @@ class Destination(NamedTuple):
     """Whether a Rollout divides these calls between two versions."""
     version: str = ""
     """The version of a Rollout's subset."""
+    is_hashed: bool = False
 
 
 class Destinations(dict[str, Destination]):
@@ -72,7 +79,7 @@ class Destinations(dict[str, Destination]):
         if found is None and self._packed is not None:
             found = self._packed.cluster(cluster)
         if found is not None and found.version == EITHER_VERSION:
-            return Destination(found.service, port, is_released=True)
+            return Destination(found.service, port, is_released=True, is_hashed=found.hashing is not None)
         if without_rollout(cluster) != cluster:
             return Destination(service, port, is_released=True, version=found.version if found else "")
         return Destination(service, port)
@@ -94,6 +101,9 @@ class OutcomeCounter:
         self._routes: dict[tuple[bytes, bytes], str] = {}
         self._open: dict[Exchange, str] = {}
         """The outcomes with which open calls are already counted."""
+        self._visitors: dict[str, Visitors] = {}
+        """Only for services with visitors who stay with a version."""
+        self._idle_reports: dict[str, int] = {}
 
     def observe(self, context: ObserverContext) -> Reader:
         """The observer for one configuration, see ``telemetry/observers.py``."""
@@ -106,22 +116,36 @@ class OutcomeCounter:
                 self._count_attempts(destination, exchange)
 
     def _count_attempts(self, destination: Destination, exchange: Exchange) -> None:
-        route = self._route_of(destination, exchange)
-        outcome = _final_outcome(exchange)
-        version = _version_of(exchange.upstream_peer, destination)
-        failed_versions = {_version_of(each, destination) for each in exchange.get_state(FailedPeers) or ()}
-        for failed in failed_versions:
-            if failed is not None:
-                self._add(_Row(destination.service, failed, route, FAILED))
-        # A request counts once for each version, with its first attempt there.
-        if version is None or version in failed_versions:
-            return
-        if not exchange.upstream_host and outcome != FAILED:
+        # Only the first attempt counts. The retries at the stable version are the requests that tend to fail.
+        if (failure := exchange.get_state(FirstFailure)) is not None:
+            version, outcome = _version_of(failure.peer, destination), FAILED
+        else:
+            version, outcome = _version_of(exchange.upstream_peer, destination), _final_outcome(exchange)
+        if version is None or not (exchange.upstream_host or outcome == FAILED):
             return
         bound = _NO_DURATION
-        if outcome == GOOD and not failed_versions and not _is_stream(exchange):
+        if outcome == GOOD and not _is_stream(exchange):
             bound = upper_bound((exchange.ended - exchange.started) * 1000.0)
-        self._add(_Row(destination.service, version, route, outcome), bound)
+        self._add_compared(destination, exchange, version, outcome, bound)
+
+    def _add_compared(
+        self, destination: Destination, exchange: Exchange, version: str, outcome: str, bound: float = _NO_DURATION
+    ) -> None:
+        service, route = destination.service, self._route_of(destination, exchange)
+        if service not in self._visitors and _stays_with_version(destination, exchange):
+            self._visitors[service] = Visitors()
+        visitors = self._visitors.get(service)
+        if visitors is not None and exchange.request.method:
+            self._idle_reports[service] = 0
+            visit = Visit.of(exchange, route)
+            retried_at = _version_of(exchange.upstream_peer, destination)
+            if retried_at is not None and retried_at != version and _final_outcome(exchange) == GOOD:
+                visitors.note_served(visit, retried_at)
+            visitors.add(visit, version, outcome)
+            if visitors.is_personal(visit, version, outcome):
+                bound = _NO_DURATION
+                route = route if outcome == GOOD else ONE_VISITOR
+        self._add(_Row(service, version, route, outcome), bound)
 
     def count_open(self, context: ObserverContext, now: float) -> None:
         """Count the streams that work and the requests that hang, each once. ``now`` is trio's time."""
@@ -136,18 +160,25 @@ class OutcomeCounter:
             elif destination.service and (outcome := _open_outcome(exchange, destination, now)):
                 self._open[exchange] = outcome
                 version = _version_of(exchange.upstream_peer, destination)
-                is_compared = destination.is_released and version is not None
-                route = self._route_of(destination, exchange) if is_compared else ""
-                self._add(_Row(destination.service, version or "", route, outcome))
+                if not destination.is_released or version is None:
+                    self._add(_Row(destination.service, version or "", "", outcome))
+                elif outcome == GOOD and exchange.get_state(FirstFailure) is not None:
+                    self._count_attempts(destination, exchange)
+                else:
+                    self._add_compared(destination, exchange, version, outcome)
 
     def take(self) -> tuple[RecordedCalls, ...]:
         """Return the outcomes since the last report, which are then forgotten."""
         rows, self._rows = self._rows, {}
+        for service in list(self._idle_reports):
+            self._idle_reports[service] += 1
+            if self._idle_reports[service] > MAX_IDLE_REPORTS:
+                del self._idle_reports[service], self._visitors[service]
         return tuple(_to_calls(row, durations) for row, durations in rows.items())
 
     def _add(self, row: _Row, bound: float = _NO_DURATION) -> None:
         if row not in self._rows:
-            if row.route and len(self._rows) >= MAX_ROWS:
+            if row.route not in ("", ONE_VISITOR) and len(self._rows) >= MAX_ROWS:
                 row = row._replace(route=ANY_PATH)
             self._rows.setdefault(row, Counter())
         self._rows[row][bound] += 1
@@ -174,6 +205,16 @@ def _to_calls(row: _Row, durations: Counter[float]) -> RecordedCalls:
     return RecordedCalls(kind, durations.total(), times=times, counts=counts, version=version, outcome=row.outcome)
 
 
+def _stays_with_version(destination: Destination, exchange: Exchange) -> bool:
+    """Whether a session, a hash or a route for browsers has chosen the version."""
+    route = exchange.route
+    if route is None or not isinstance(route.action, Forward):
+        return False
+    if destination.is_hashed or route.action.session is not None:
+        return True
+    return any(condition.name in _BROWSER_HEADERS for condition in route.match.headers)
+
+
 def _version_of(peer: Peer | None, destination: Destination) -> str | None:
     """A request that reached no known workload counts for the version of its subset, as in metrics."""
     if peer is not None and (peer.version or peer.workload):
@@ -185,6 +226,8 @@ def _final_outcome(exchange: Exchange) -> str:
     flags = [each.value for each in exchange.flags]
     if not exchange.request.method:
         return connection_outcome(flags, has_response=exchange.bytes_sent > 0)
+    if (dropped := exchange.get_state(DroppedWebSocket)) is not None:
+        return REFUSED if dropped.is_refusal else FAILED
     outcome = request_outcome(exchange.status, exchange.grpc_status if exchange.grpc else NO_GRPC_STATUS, flags)
     if outcome != REDIRECTED:
         return outcome
@@ -219,6 +262,8 @@ def _is_stream(exchange: Exchange) -> bool:
 
 def _open_outcome(exchange: Exchange, destination: Destination, now: float) -> str:
     """Return "" while an open call has no outcome to count."""
+    if exchange.get_state(DroppedWebSocket) is not None:
+        return ""
     is_long = now - exchange.started >= HANG_TIME
     if _is_stream(exchange) or (exchange.grpc and exchange.status):
         has_response = exchange.bytes_sent > 0 or exchange.status == _SWITCHING_PROTOCOLS

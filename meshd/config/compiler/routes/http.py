@@ -16,6 +16,7 @@ from typing import Final
 import attrs
 
 from meshd.config.compiler.routes.authorizers import compile_route_authorization
+from meshd.config.compiler.routes.browsers import VersionCookie
 from meshd.config.compiler.routes.matches import (
     ANY_PATH,
     MatchContext,
@@ -265,6 +266,7 @@ class Destinations:
     unusable_authorizers: tuple[tuple[str, str], ...] = ()
     """The hosts of authorizers that the proxy cannot call, each with the reason."""
     splits: Splits = ()
+    cookies: tuple[VersionCookie, ...] = ()
 
 
 @attrs.frozen

@@ -40,6 +40,8 @@ class Split:
     """Whether that also applies to a build without a name. Its pod may start before the name is stored."""
     release: str = ""
     """Differs between two releases of the same versions, so that browsers are assigned again."""
+    cookie_steps: tuple[int, ...] = ()
+    """The steps of the Rollout if browsers get a cookie. ``split_of`` sets them."""
 
     def version_of(self, labels: Mapping[str, str]) -> str:
         """The version of an instance. A build without a name is one of its own, so it gets no share."""
@@ -94,6 +96,7 @@ class Split:
 def split_of(document: Document) -> Split | None:
     """The split of a Rollout; None while its stable version is unknown."""
     if document.status:
-        return Split(**document.status)
+        rollout = document.resource
+        return attrs.evolve(Split(**document.status), cookie_steps=rollout.percentages if rollout.versionCookie else ())
     stable = document.resource.stable
     return Split(stable, summary=f"{stable} is stable") if stable else None

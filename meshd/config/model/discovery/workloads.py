@@ -20,6 +20,8 @@ from meshd.config.yaml.document import Document
 
 INBOUND_PORT: Final = "meshd.dev/inbound-port"
 """Annotation of a registered workload: the real port of its sidecar's inbound listener."""
+CONTAINER_PORTS: Final = "meshd.dev/container-ports"
+"""Annotation of the entries of a container with several ports, each of which has an entry: all of them, in order."""
 APP_PORT: Final = "meshd.dev/app-port"
 """Annotation of a registered workload: the application's port."""
 HOSTNAME: Final = "meshd.dev/hostname"
@@ -64,6 +66,7 @@ class Workload:
     """Whether it gets requests only if its service or subset has no other endpoint."""
     held: str = ""
     """``POD_HELD`` of its pod."""
+    container_ports: tuple[int, ...] = ()
 
     @property
     def registered(self) -> bool:
@@ -114,6 +117,7 @@ def from_document(document: Document) -> Workload:
         namespace=document.namespace,
         inbound_port=_port(annotations.get(INBOUND_PORT, "")),
         app_port=_port(annotations.get(APP_PORT, "")),
+        container_ports=tuple(map(_port, annotations.get(CONTAINER_PORTS, "").split())),
         hostname=annotations.get(HOSTNAME, document.name).partition(".")[0],
         cluster=document.cluster,
         last_choice=annotations.get(LAST_CHOICE, "") in TRUE,
@@ -191,10 +195,18 @@ def backends_of_workloads(service: Service, workloads: Iterable[Workload]) -> Ba
         for workload in listed:
             app_ports = (workload.app_port,) if workload.app_port else ()
             served = app_port(service, port, workload.ports, app_ports)
-            if served is not None:
+            if served is not None and _is_meant(service, port, workload):
                 backends.append(_backend(workload, workload.inbound_port or served, served))
         by_port.append((port.number, sort_backends(backends)))
     return tuple(by_port)
+
+
+def _is_meant(service: Service, port: Port, workload: Workload) -> bool:
+    """Of several ports of a container, a service reaches the one that it names, or else the first."""
+    if not workload.container_ports:
+        return True
+    named = app_port(service, port, workload.ports, workload.container_ports)
+    return workload.app_port == (named or workload.container_ports[0])
 
 
 def _backend(workload: Workload, port: int, served: int) -> Backend:

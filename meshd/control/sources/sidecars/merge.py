@@ -22,6 +22,7 @@ from meshd.config.yaml.document import Document, Key
 from meshd.control.sources.instances import host_of, is_instance
 from meshd.control.sources.sidecars.bypass import BypassSearch, machine_of
 from meshd.control.sources.sidecars.history import Pod, SidecarHistory, SidecarPorts
+from meshd.control.sources.sidecars.site_ports import described_host, is_label_route, with_service_ports
 from meshd.control.sources.sidecars.workloads import (
     FAILED_PROBE,
     ORIGIN,
@@ -143,6 +144,9 @@ class _Steps:
         self._bypass = BypassSearch(flow, local_addresses, history, self._has_sidecar, self._close_written)
         self._hosts: Index[tuple[str, str], Key] = Index(flow)
         """The resources that declare a service, by its namespace and host."""
+        self._label_routes = Step(flow, self._follow_service)
+        self._describing: Index[str, Document] = Index(flow)
+        """The resources by ``described_host``."""
         self._groups: Index[tuple[str, str], Document] = Index(flow)
         self._instances: Index[str, Document] = Index(flow, instances)
         self._plain_pods: Index[Pod, str] = Index(flow, pods)
@@ -171,6 +175,8 @@ class _Steps:
                     del self._documents[at]
                 if document.kind in _MERGED_KINDS:
                     (self._generated if document.origin == ORIGIN else self._others).stale[at] = None
+                elif is_label_route(document):
+                    self._label_routes.stale[at] = None
         self._dataflow.run()
         changes = {at: next(iter(self._replaced.get(at)), self._documents.get(at)) for at in self._changed}
         self._changed.clear()
@@ -182,6 +188,8 @@ class _Steps:
         if document is None or document.origin == ORIGIN:
             return
         self._bypass.add(document)
+        if described := described_host(document):
+            self._describing.put(described, document)
         for host in set(hosts_of(document)):
             self._hosts.put((document.namespace, host), document.key)
         if document.kind == "WorkloadGroup":
@@ -208,6 +216,7 @@ class _Steps:
             self._replaced.put(position, None)
             return
         if _is_sidecar(document):
+            self._describing.put(described_host(document), document)
             if (group := self._groups.one((document.namespace, document.annotations.get(GROUP, "")))) is not None:
                 document = entry_in_group(document, group.resource)
                 self._replaced.put(position, document)
@@ -218,6 +227,11 @@ class _Steps:
                 (document.namespace, document.resource.address, document.resource.serviceAccount), ports
             )
         self._bypass.add(document)
+
+    def _follow_service(self, position: _Position) -> None:
+        document = self._documents.get(position)
+        if document is not None and is_label_route(document):
+            self._replaced.put(position, with_service_ports(document, self._describing.get))
 
     def _apply_probe(self, key: tuple[str, str, str]) -> None:
         failed = min(self._failed_probes.get(key), key=lambda each: each.name, default=None)

@@ -32,6 +32,7 @@ from meshd.config.model.discovery.localities import NETWORK
 from meshd.config.model.discovery.services import ANY_HTTP
 from meshd.config.model.discovery.workloads import (
     APP_PORT,
+    CONTAINER_PORTS,
     HEALTH_CHECKED,
     HEALTHY,
     HOSTNAME,
@@ -215,13 +216,16 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
         *_preferred_members(silent),
         *(member for member in members if member.refused),
     )
-    moved = _moved_site_ports(workloads)
+    moved, container_ports = _moved_site_ports(workloads), _container_ports(workloads)
 
     def entry(member: Workload) -> Document:
         # A sidecar without a listening application must not keep the requests from a silent one.
         last_choice = member.silent or bool(silent and member.registration.problem)
         others = moved.get((member.node, member.registration.app_port), ())
-        return _workload_entry(member, ports, others, called=member in called, last_choice=last_choice)
+        document = _workload_entry(member, ports, others, called=member in called, last_choice=last_choice)
+        if numbers := container_ports.get(member.node):
+            return attrs.evolve(document, annotations=Map({**document.annotations, CONTAINER_PORTS: numbers}))
+        return document
 
     entries = tuple(map(entry, members))
     if not service:
@@ -234,6 +238,15 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
         annotations[UNREADY] = "true"
     generated = _generated_service(namespace, service, ports, address, Map(annotations))
     return (*entries, generated, *_labelled_rollout(namespace, service, serving))
+
+
+def _container_ports(workloads: Sequence[Workload]) -> dict[str, str]:
+    """Return the values of ``CONTAINER_PORTS`` by node."""
+    return {
+        workload.node: " ".join(str(port.number) for port in workload.registration.ports)
+        for workload in workloads
+        if len(workload.registration.ports) > 1
+    }
 
 
 def _moved_site_ports(workloads: Sequence[Workload]) -> dict[tuple[str, int], set[int]]:

@@ -43,7 +43,8 @@ def snapshot_of(*resources, scope=SIDECAR, split=SPLIT, versions=("v1", "v2", "v
 
 def shop_shares(snapshot):
     hosts = (host for table in snapshot.route_tables for host in table.virtual_hosts if "shop" in host.name)
-    found = [shares(route) for host in hosts for route in host.routes if isinstance(route.action, Forward)]
+    routes = (route for host in hosts for route in host.routes if not route.match.headers)
+    found = [shares(route) for route in routes if isinstance(route.action, Forward)]
     assert all(each == found[0] for each in found)
     return found[0]
 

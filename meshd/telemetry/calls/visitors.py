@@ -1,0 +1,133 @@
+"""Finds the outcomes that say more about one visitor than about a version. Pure.
+
+Visitors who stay with a version are no random sample: a crawler or a forgotten tab brings all its errors to one
+version. So once a visitor has an outcome far more often than any other, it counts only if the same
+request works at the other version.
+
+A visitor is an address with a user agent. Only a hash of them is kept, and it never leaves the proxy.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final, NamedTuple
+
+from meshd.caches import put_newest
+from meshd.protocol.messages.outcomes import GOOD, REDIRECTED, REFUSED, REJECTED
+from meshd.request.exchange import Exchange
+
+MAX_REMEMBERED: Final = 2_000
+"""The visitors of one version and outcome, and as many paths. Any client can invent both."""
+FREE_CALLS: Final = 2
+"""Fewer than the bad calls in a row with which a route delays a release."""
+MAX_LEAD: Final = 2
+"""The factor by which a visitor may exceed the second one."""
+MAX_MOVES: Final = 3
+"""The changes of the version that a visitor who stays can have, because its requests end in any order."""
+
+
+class Visit(NamedTuple):
+    """One request of a visitor."""
+
+    visitor: int
+    route: str
+    path: bytes
+    is_asset: bool = False
+    """Whether a page has asked for it as a script or style sheet."""
+
+    @classmethod
+    def of(cls, exchange: Exchange, route: str) -> Visit:
+        headers, path = exchange.request.headers, exchange.request.path
+        # Behind a CDN or a load balancer, only this header tells visitors apart.
+        forwarded = (headers.get(b"x-forwarded-for") or b"").partition(b",")[0]
+        visitor = hash((forwarded or exchange.connection.peer.host, headers.get(b"user-agent")))
+        is_linked = b"referer" in headers and path.endswith((b".js", b".mjs", b".css"))
+        return cls(visitor, route, path, is_linked or headers.get(b"sec-fetch-dest") in (b"script", b"style"))
+
+
+class _Ranking:
+    """How often each visitor has had one outcome at one version."""
+
+    def __init__(self) -> None:
+        self._counts: dict[int, int] = {}
+        self._leader: int | None = None
+        self._highest = 0
+        self._second = 0
+
+    def add(self, visitor: int) -> None:
+        if visitor == self._leader:
+            self._highest += 1
+            put_newest(self._counts, visitor, self._highest, MAX_REMEMBERED)
+            return
+        count = put_newest(self._counts, visitor, self._counts.get(visitor, 0) + 1, MAX_REMEMBERED)
+        if count > self._highest:
+            self._leader, self._highest, self._second = visitor, count, self._highest
+        else:
+            self._second = max(self._second, count)
+
+    def is_far_ahead(self, visitor: int) -> bool:
+        return visitor == self._leader and self._highest > FREE_CALLS + MAX_LEAD * self._second
+
+
+class _Version:
+    """What the visitors of one version have got."""
+
+    def __init__(self) -> None:
+        self.rankings: defaultdict[str, _Ranking] = defaultdict(_Ranking)
+        self._served: dict[int, None] = {}
+
+    def has_served(self, *subject: object) -> bool:
+        """Whether a route, a route with a path, or either of them after a visitor, has worked."""
+        return hash(subject) in self._served
+
+    def note_served(self, visit: Visit) -> None:
+        for subject in ((visit.route,), (visit.route, visit.path)):
+            put_newest(self._served, hash(subject), None, MAX_REMEMBERED)
+            put_newest(self._served, hash((visit.visitor, *subject)), None, MAX_REMEMBERED)
+
+
+class Visitors:
+    """The visitors of one service during one release."""
+
+    def __init__(self) -> None:
+        self._versions: dict[str, _Version] = {}
+        self._moves: dict[int, tuple[str, int]] = {}
+        """The last version of each visitor, and how often it has changed."""
+
+    def add(self, visit: Visit, version: str, outcome: str) -> None:
+        """Record the first attempt of a request."""
+        self._version(version).rankings[outcome].add(visit.visitor)
+        if outcome in (GOOD, REDIRECTED):
+            self.note_served(visit, version)
+        last_version, moves = self._moves.get(visit.visitor, (version, 0))
+        put_newest(self._moves, visit.visitor, (version, moves + (version != last_version)), MAX_REMEMBERED)
+
+    def note_served(self, visit: Visit, version: str) -> None:
+        """Record that any attempt of a request has worked."""
+        self._version(version).note_served(visit)
+
+    def _version(self, name: str) -> _Version:
+        if name not in self._versions and len(self._versions) == 2:
+            # A third version belongs to the next release.
+            self._versions, self._moves = {}, {}
+        if name not in self._versions:
+            self._versions[name] = _Version()
+        return self._versions[name]
+
+    def is_personal(self, visit: Visit, version: str, outcome: str) -> bool:
+        """Whether the visitor may be the cause of the outcome just added, or of the duration of a good one."""
+        own, visitor = self._versions[version], visit.visitor
+        if visit.is_asset or not own.rankings[outcome].is_far_ahead(visitor):
+            return False
+        other = next((candidate for candidate in self._versions.values() if candidate is not own), _Version())
+        # A client without cookies, or many behind one address, are a sample of both versions.
+        is_split = self._moves[visitor][1] > MAX_MOVES
+        if outcome == GOOD:
+            return not is_split
+        # A status such as 404 depends on the exact path, while no path of a route should fail.
+        subject = (visit.route, visit.path) if outcome in (REJECTED, REFUSED) else (visit.route,)
+        if other.has_served(visitor, *subject) and (is_split or not other.rankings[outcome].is_far_ahead(visitor)):
+            return False
+        # A refusal depends on the visitor's credentials, so the successes of others prove nothing.
+        is_broken_for_all = outcome != REFUSED and other.has_served(*subject) and not own.has_served(*subject)
+        return not is_broken_for_all

@@ -1,0 +1,111 @@
+"""The routes that keep a browser with its version, as the proxy's router follows them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import cache
+
+import attrs
+import pytest
+
+from meshd.config.model.discovery.split import Split
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.proxy.http.router import CompiledVirtualHost
+from tests.support.builders.compiled import GATEWAY, compiled
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import app_service, http_gateway, joined, resource
+
+STABLE, NEW = "rollout_stable", "rollout_canary"
+BY_SHARE = {STABLE: 90, NEW: 10}
+PAGE = {"accept": "text/html,*/*;q=0.8"}
+RULES = """{hosts: [shop.test], gateways: [web], http: [
+  {match: [{uri: {prefix: /api/}}], route: [{destination: {host: api}}]}, {route: [{destination: {host: shop}}]}]}"""
+
+
+@cache
+def site(percent=10, release="first", spec="{}", canary="v2"):
+    """A host with two services, which both have a release."""
+    parts = [http_gateway("web"), resource("VirtualService", "shop", RULES)]
+    for name in ("shop", "api"):
+        parts += [app_service(name, "{name: http, port: 80}"), resource("Rollout", name, spec)]
+    status = Split("v1", canary, percent, release=release).to_status()
+    found = (attrs.evolve(e, status=status) if e.kind == "Rollout" else e for e in documents(joined(*parts)))
+    (table,) = compiled(tuple(found), GATEWAY).route_tables
+    return CompiledVirtualHost(table.virtual_hosts[0])
+
+
+def results(host, headers, cookie="", path="/", method="GET"):
+    """The percentage of each subset with the cookie that the browser has afterwards."""
+    head = RequestHead(method.encode(), path.encode(), authority=b"shop.test", headers=Headers())
+    for name, value in {**headers, "cookie": f"a=1; {cookie}; b=2"}.items():
+        head.headers.add(name.encode(), value.encode())
+    clusters = [each for each in host.select(head).forward.clusters if each.weight]
+    total, found = sum(each.weight for each in clusters), {}
+    for each in clusters:
+        after = dict(each.response_headers.add).get("set-cookie", cookie).partition(";")[0]
+        found[each.cluster.split("|")[2], after] = 100 * each.weight / total
+    return found
+
+
+def versions(*arguments, **more):
+    shares = Counter()
+    for (version, _), share in results(*arguments, **more).items():
+        shares[version] += share
+    return shares
+
+
+def cookie_of(version):
+    return next(cookie for served, cookie in results(site(), PAGE) if served == version)
+
+
+def test_browsers_move_once_with_the_share_and_only_at_a_page_load():
+    browsers = results(site(10), PAGE)
+    for percent, expected in ((10, 10), (25, 25), (50, 50), (25, 50), (100, 100)):
+        before, browsers = browsers, Counter()
+        for (version, cookie), share in before.items():
+            assert results(site(percent), {}, cookie, "/app.js") == {(version, cookie): 100}
+            (after,) = results(site(percent), PAGE, cookie)
+            browsers[after] += share
+        assert sum(share for (version, _), share in browsers.items() if version == NEW) == expected
+
+
+@pytest.mark.parametrize(
+    ("method", "headers"),
+    [
+        ("POST", {}),
+        ("GET", {"sec-fetch-mode": "cors"}),
+        ("GET", {"sec-fetch-dest": "iframe"}),
+        ("GET", {"sec-purpose": "prefetch;prerender"}),
+    ],
+)
+def test_html_for_an_open_page_moves_nobody(method, headers):
+    assert versions(site(100), PAGE | headers, cookie_of(STABLE), method=method) == {STABLE: 100}
+
+
+@pytest.mark.parametrize(
+    ("path", "headers", "expected"),
+    [
+        ("/", {"accept": "*/*"}, BY_SHARE),
+        ("/app.js", {"sec-fetch-dest": "script"}, {STABLE: 100}),
+        ("/cart", {"referer": "http://shop.test:8080/items"}, {STABLE: 100}),
+        ("/cart", {"referer": "http://other.test/"}, BY_SHARE),
+        ("/cart", {"referer": "http://shop.test/api/docs"}, BY_SHARE),
+        ("/api/cart", {"referer": "http://shop.test/items"}, BY_SHARE),
+    ],
+)
+def test_without_the_cookie_only_the_requests_of_an_own_page_stay(path, headers, expected):
+    assert results(site(), headers, path=path) == {(version, ""): share for version, share in expected.items()}
+
+
+def test_a_cookie_counts_only_for_its_service_and_release():
+    assert versions(site(), {}, cookie_of(NEW), "/api/cart") == BY_SHARE
+    assert versions(site(release="retried"), PAGE, cookie_of(NEW)) == BY_SHARE
+
+
+def test_a_cookie_opens_no_version_without_a_share():
+    assert versions(site(0), PAGE, cookie_of(NEW)) == {STABLE: 100}
+
+
+@pytest.mark.parametrize("settings", [{"canary": None}, {"spec": "{versionCookie: false}"}])
+def test_there_are_no_further_routes_outside_a_release_or_with_the_setting(settings):
+    assert len(site(**settings).virtual_host.routes) == 2

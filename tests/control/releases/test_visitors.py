@@ -1,0 +1,120 @@
+"""Visitors of a site during a release, in a whole mesh on virtual time."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import closing
+
+import pytest
+
+from meshd.net.http.headers import Headers, ResponseHead
+from meshd.testing import reset, respond
+from meshd.testing.apps import Action
+from tests.support.builders.resources import http_gateway, resource
+
+LONG = "{stable: v1, steps: [50], stepDuration: 1h}"
+RETRIES = "retries: {attempts: 2, retryOn: 5xx}, "
+
+
+def application(version):
+    statuses = {"/": 200, f"/{version}.js": 200, "/broken": 500}
+    return lambda request: respond(statuses.get(request.path, 404), version)
+
+
+class Browser:
+    def __init__(self, gateway, name):
+        self.gateway, self.headers = gateway, {"user-agent": str(name)}
+
+    async def get(self, path, **headers):
+        answer = await self.gateway.call(f"GET http://shop.test{path}", headers=self.headers | headers)
+        if cookie := answer.headers.get("set-cookie"):
+            self.headers["cookie"] = cookie.partition(";")[0]
+        return answer
+
+    async def load_page(self):
+        """The version of a page whose script exists."""
+        page = await self.get("/", accept="text/html")
+        script = await self.get(f"/{page.text}.js", referer="http://shop.test/")
+        assert (page.status, script.status) == (200, 200)
+        return page.text
+
+
+async def open_site(mesh, spec=LONG, rule=""):
+    route = f"{{{rule}route: [{{destination: {{host: shop, port: {{number: 80}}}}}}]}}"
+    gateway = mesh.gateway()
+    shop = await mesh.service("shop", v1=application("v1"), v2=application("v2"))
+    await mesh.apply(
+        http_gateway("web", namespace="istio-system"),
+        resource("VirtualService", "shop", f"{{hosts: [shop.test], gateways: [istio-system/web], http: [{route}]}}"),
+        resource("Rollout", "shop", spec),
+    )
+    await mesh.sleep(3)
+    return gateway, shop
+
+
+async def browser_at(gateway, version, name=""):
+    for attempt in range(200):
+        browser = Browser(gateway, (name, attempt))
+        if await browser.load_page() == version:
+            return browser
+    raise AssertionError(f"no browser gets {version}")
+
+
+def row(mesh):
+    (found,) = mesh.control.components.api_context.rollouts.rows()
+    return found
+
+
+@pytest.mark.slow
+async def test_a_retried_page_gets_its_script_and_counts_against_the_new_version(mesh):
+    gateway, shop = await open_site(mesh, rule=RETRIES)
+    browser = await browser_at(gateway, "v2")
+    shop["v2"].app.behave(lambda request: 500 if request.path == "/" else 404)
+    for _ in range(30):
+        assert await browser.load_page() == "v1"
+        await mesh.sleep(1)
+    assert (row(mesh).phase, row(mesh).cause) == ("failed", "errors")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("death", ["application", "sidecar"])
+async def test_no_request_fails_when_the_only_new_instance_is_gone(mesh, death):
+    gateway, shop = await open_site(mesh)
+    await {"application": shop["v2"].app.stop, "sidecar": shop["v2"].proxy.kill}[death]()
+    answers = [await gateway.call("POST http://shop.test/", body="order") for _ in range(20)]
+    assert Counter(answer.text for answer in answers) == {"v1": 20}
+
+
+@pytest.mark.slow
+async def test_a_post_that_the_new_version_may_have_executed_is_not_repeated(mesh):
+    gateway, shop = await open_site(mesh)
+    browser = await browser_at(gateway, "v2")
+    shop["v2"].app.behave(reset())
+    answer = await gateway.call("POST http://shop.test/", headers=browser.headers, body="order")
+    assert (answer.status, [each.method for each in shop.requests].count("POST")) == (503, 1)
+    assert (await browser.get("/")).text == "v1"
+
+
+def websocket_server(frames):
+    async def act(stream, _request):
+        await stream.respond(
+            ResponseHead(101, Headers(), upgrade=b"websocket"), end=False
+        )
+        await stream.send(frames, end=True)
+
+    return Action(act)
+
+
+@pytest.mark.slow
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("frames", [b"", b"\x88\x02\x03\xf3"])
+async def test_a_version_that_drops_websockets_is_rolled_back(mesh, frames):
+    front = mesh.service("front", binds=["shop:80"]).workload
+    await mesh.service("shop", v1=websocket_server(b"\x81\x02v1"), v2=websocket_server(frames))
+    await mesh.apply(resource("Rollout", "shop", LONG))
+    for _ in range(80):
+        with closing(await front.connect("shop:80")) as connection:
+            await connection.send(b"GET / HTTP/1.1\r\nhost: shop\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n")
+            assert b" 101 " in await connection.receive()
+            await mesh.sleep(0.5)
+    assert (row(mesh).phase, row(mesh).cause) == ("failed", "errors")

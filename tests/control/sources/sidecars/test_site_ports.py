@@ -1,0 +1,48 @@
+"""The route of a label reaches the published port through a written Service."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.config.documents.merge import SORT_KEY
+from meshd.control.sources.sidecars import workloads
+from meshd.control.sources.sidecars.merge import SidecarMergeCache
+from meshd.control.sources.sidecars.site_ports import follow_services, is_label_route
+from meshd.control.sources.sidecars.sites import PublishedSites
+from meshd.protocol.messages.proxy import ContainerPort
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import resource
+from tests.support.builders.workloads import container, endpoints
+
+SHOP = container("shop", "shop.test", ports=(ContainerPort(8000), ContainerPort(9090)))
+
+
+def routed_port(resources):
+    (route,) = filter(is_label_route, resources)
+    return route.resource.http[0].route[0].destination.port.number
+
+
+@pytest.mark.parametrize(
+    ("ports", "expected"),
+    [
+        ("{name: http, port: 80}", 80),
+        ("{name: http, port: 8000}", 8000),
+        ("{name: http-admin, port: 8000, targetPort: 9090}, {name: http, port: 81, targetPort: 8000}", 81),
+        ("{name: http, port: 9090}", None),
+        ("{name: http, port: 80, targetPort: 9090}", None),
+    ],
+)
+def test_the_route_follows_a_service_but_never_to_another_port_of_the_container(ports, expected):
+    def merged(*written):
+        return tuple(cache.of(sorted((*generated, *written), key=lambda each: SORT_KEY(each.key)), ()))
+
+    cache, sites = SidecarMergeCache(), PublishedSites(lambda *_: True).entries([SHOP])
+    generated = (*workloads.documents([SHOP]), *(entry.document for entry in sites))
+    (service,) = documents(resource("Service", "shop", f"{{selector: {{app: shop}}, ports: [{ports}]}}"))
+    before, after = merged(), merged(service)
+    assert routed_port(after) == routed_port(follow_services((*before, service))) == (expected or 8000)
+    if expected:
+        assert [each.port for each in endpoints(after, f"outbound|{expected}||shop.default.svc.cluster.local")] == [
+            8000
+        ]
+    assert routed_port(merged()) == routed_port(follow_services(set(after) - {service})) == 8000

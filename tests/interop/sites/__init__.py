@@ -1,0 +1,1 @@
+"""Real websites and a real browser during releases."""

@@ -1,0 +1,53 @@
+"""Which outcomes of a busy visitor count for its version."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.protocol.messages.outcomes import FAILED, GOOD, REFUSED, REJECTED
+from meshd.telemetry.calls.visitors import FREE_CALLS, MAX_REMEMBERED, Visit, Visitors
+
+BUSY, OTHER = 1, 2
+CALLS = 20
+
+
+def counted(earlier, outcome, *, is_asset=False):
+    """How many calls of the busy visitor to /items/1 count for v2."""
+    visitors, count = Visitors(), 0
+    for visitor, version, item, result in earlier:
+        visitors.add(Visit(visitor, "GET /items/*", b"/items/%d" % item), version, result)
+    for _ in range(CALLS):
+        visit = Visit(BUSY, "GET /items/*", b"/items/1", is_asset)
+        visitors.add(visit, "v2", outcome)
+        count += not visitors.is_personal(visit, "v2", outcome)
+    return count
+
+
+WORKS = [(OTHER, "v1", 1, GOOD)]
+SPLIT = [(BUSY, "v1", 1, GOOD), (BUSY, "v2", 1, GOOD)] * 3
+CASES = {
+    "a route that nobody else calls": ([], FAILED, FREE_CALLS),
+    "a route that works only at the other version": ([(OTHER, "v1", 2, GOOD)], FAILED, CALLS),
+    "a route that works for others": ([*WORKS, (OTHER, "v2", 1, GOOD)], FAILED, FREE_CALLS),
+    "a missing item": ([(OTHER, "v1", 2, GOOD)], REJECTED, FREE_CALLS),
+    "an item that the other version has": (WORKS, REJECTED, CALLS),
+    "an expired login": (WORKS, REFUSED, FREE_CALLS),
+    "a login that has worked before the move": ([(BUSY, "v1", 1, GOOD)], REFUSED, CALLS),
+    "errors that it brings along": ([*[(BUSY, "v1", 1, FAILED)] * 5, *SPLIT[:2]], FAILED, FREE_CALLS),
+    "errors of a client that gets both versions": ([*[(BUSY, "v1", 1, FAILED)] * 5, *SPLIT], FAILED, CALLS),
+    "errors that another visitor has, too": ([(OTHER, "v2", 1, FAILED)] * 4, FAILED, FREE_CALLS + 8),
+    "its durations": (WORKS, GOOD, FREE_CALLS),
+    "the durations of a client that gets both versions": (SPLIT, GOOD, CALLS),
+    "a success in an earlier release": ([*WORKS, (OTHER, "v0", 1, GOOD)], FAILED, FREE_CALLS),
+    "a forgotten path": ([(OTHER, "v1", item, GOOD) for item in range(MAX_REMEMBERED)], REJECTED, FREE_CALLS),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_an_outcome_of_one_visitor_needs_a_confirmation(case):
+    earlier, outcome, expected = CASES[case]
+    assert counted(earlier, outcome) == expected
+
+
+def test_a_missing_script_always_counts():
+    assert counted([], REJECTED, is_asset=True) == CALLS
