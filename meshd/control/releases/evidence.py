@@ -39,6 +39,7 @@ MAX_ROUTES: Final = 500
 """At this number, the half with the fewest good outcomes is forgotten. Any client can send random paths."""
 MIN_ROUTE_CALLS: Final = 4
 """The first calls of a route count for its folder, too. Paths with names in them may never repeat."""
+FOLDER: Final = "/..."
 SUSPECT_STREAK: Final = 3
 WORSE_STREAK: Final = 5
 """The fewest bad calls in a row with which a route delays a release, and ends it."""
@@ -157,7 +158,7 @@ def _folder_of(route: str) -> str:
     """Return ``GET /blog/...`` for ``GET /blog/2/title``, and ``GET /...`` for ``GET /about``."""
     method, _, path = route.partition("/")
     folder, has_more, _ = path.partition("/")
-    return f"{method}/{folder}/..." if has_more else f"{method}/..."
+    return f"{method}/{folder}{FOLDER}" if has_more else f"{method}{FOLDER}"
 
 
 def _add_route(routes: dict[str, RouteEvidence], name: str, report: Samples, *, is_warm: bool) -> Samples:

@@ -19,6 +19,7 @@ from meshd.control.releases.progress import NO_INSTANCE, Progress
 from meshd.control.releases.reports import Report
 from meshd.control.releases.states import Comparing, Confirming
 from meshd.control.releases.verdict import Sample
+from meshd.protocol.messages.outcomes import ONE_VISITOR
 from meshd.protocol.messages.rollouts import UNJUDGED
 
 SETTLE_TIME: Final = 120.0
@@ -164,6 +165,7 @@ class Facts:
         facts = attrs.evolve(self, evidence=self.evidence.add(routes, is_warm=is_warm))
         if is_confirming and period.begin >= progress.since + rollout.confirmation_time / 2:
             # Earlier calls may be from the step before, and an overload takes a moment to begin.
+            report = {(version, route): calls for (version, route), calls in report.items() if route != ONE_VISITOR}
             return facts._with_recent(report, progress.canary, progress.usual)
         return facts
 

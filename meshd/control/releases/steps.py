@@ -31,6 +31,7 @@ from meshd.control.releases.verdict import (
     percent,
     possible_increase,
 )
+from meshd.control.releases.visitors import compare_same_routes, has_unconfirmed_failures, lacks_visitors
 from meshd.protocol.messages.rollouts import ERRORS, version_name
 
 MIN_STEP_REQUESTS: Final = 10
@@ -93,7 +94,7 @@ def _limits(rollout: Rollout) -> Limits:
 def _compare(rollout: Rollout, progress: Progress, state: Comparing, facts: Facts, now: float) -> Decision:
     evidence, limits = facts.evidence, _limits(rollout)
     calls = evidence.all_calls.total
-    outcomes = max(compare_outcomes(calls.stable, calls.canary, limits), evidence.compare_routes())
+    outcomes = max(compare_same_routes(evidence, limits), evidence.compare_routes())
     is_only_server = _serves_much_more(calls.canary, calls.stable) and evidence.is_repair(limits)
     if outcomes.verdict is Verdict.WORSE and not is_only_server:
         return Decision(progress.fail(ERRORS, _connection_figures(evidence) or outcomes.reason, now))
@@ -139,16 +140,37 @@ def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Co
     calls = evidence.all_calls.total
     is_last = state.step + 1 == len(rollout.percentages)
     needed = Verdict.GOOD if is_last else Verdict.TOO_FEW
-    if calls.requests - evidence.earlier_requests < MIN_STEP_REQUESTS or comparison.verdict > needed:
+    # Visitors move only when the share rises, so a step without any would never end.
+    unvisited = _unvisited_version(progress, evidence.step_calls)
+    if unvisited and is_last:
+        return Decision(
+            progress, f"waiting for a new visitor at {unvisited}, because the others stay with their version"
+        )
+    has_too_few = calls.requests - evidence.earlier_requests < MIN_STEP_REQUESTS and not unvisited
+    if has_too_few or comparison.verdict > needed:
         return Decision(progress, f"waiting for more requests: {comparison.reason or _figures(calls)}")
     if not is_last:
         return Decision(progress.enter(attrs.evolve(state, step=state.step + 1), now))
     if calls.canary.successes(progress.usual or calls.stable) < MIN_STEP_REQUESTS:
         # A policy may have kept all requests from the application.
         return Decision(progress, "waiting for successful requests, because nearly all got an error status")
+    if has_unconfirmed_failures(evidence, _limits(rollout)):
+        figures = f"{evidence.personal.canary.failed:g} requests of a single one failed"
+        return Decision(progress, f"waiting for more visitors, because {figures}")
     if reason := _missing_capacity(progress, state, facts):
         return Decision(progress, f"waiting for more instances of {version_name(state.version)}, because {reason}")
-    return Decision(_pass(progress, state, _proof(calls), evidence.usual_calls, now))
+    proof = _proof(calls)
+    if errors := evidence.personal.canary.bad:
+        proof += f" (without {errors:g} errors of a single visitor)"
+    return Decision(_pass(progress, state, proof, evidence.usual_calls, now))
+
+
+def _unvisited_version(progress: Progress, step_calls: Samples) -> str:
+    if lacks_visitors(step_calls.canary, step_calls.stable, progress.percent):
+        return version_name(progress.canary)
+    if lacks_visitors(step_calls.stable, step_calls.canary, 100 - progress.percent):
+        return version_name(progress.stable)
+    return ""
 
 
 def _missing_capacity(progress: Progress, state: Comparing, facts: Facts) -> str:

@@ -7,7 +7,11 @@ from contextlib import closing
 
 import pytest
 
+from meshd.control.releases.evidence import Evidence, Samples
+from meshd.control.releases.verdict import Limits, Sample, Verdict
+from meshd.control.releases.visitors import compare_same_routes, has_unconfirmed_failures, lacks_visitors
 from meshd.net.http.headers import Headers, ResponseHead
+from meshd.protocol.messages.outcomes import ONE_VISITOR
 from meshd.testing import reset, respond
 from meshd.testing.apps import Action
 from tests.support.builders.resources import http_gateway, resource
@@ -97,9 +101,7 @@ async def test_a_post_that_the_new_version_may_have_executed_is_not_repeated(mes
 
 def websocket_server(frames):
     async def act(stream, _request):
-        await stream.respond(
-            ResponseHead(101, Headers(), upgrade=b"websocket"), end=False
-        )
+        await stream.respond(ResponseHead(101, Headers(), upgrade=b"websocket"), end=False)
         await stream.send(frames, end=True)
 
     return Action(act)
@@ -118,3 +120,52 @@ async def test_a_version_that_drops_websockets_is_rolled_back(mesh, frames):
             assert b" 101 " in await connection.receive()
             await mesh.sleep(0.5)
     assert (row(mesh).phase, row(mesh).cause) == ("failed", "errors")
+
+
+@pytest.mark.slow
+@pytest.mark.sample(1)
+@pytest.mark.parametrize(
+    ("path", "message"), [("/missing", "errors of a single visitor"), ("/broken", "requests of a single one failed")]
+)
+async def test_one_busy_visitor_rolls_back_no_identical_version(mesh, path, message):
+    gateway, _ = await open_site(mesh, "{stable: v1, steps: [50], stepDuration: 5s, maxErrorIncrease: 30}")
+    busy, *others = [await browser_at(gateway, version, name) for name, version in enumerate(("v2", "v2", "v1"))]
+    for _ in range(100):
+        if row(mesh).phase != "progressing" or message in row(mesh).message:
+            break
+        for browser in others:
+            await browser.load_page()
+            await busy.get(path)
+        await mesh.sleep(2)
+    assert message in row(mesh).message
+
+
+@pytest.mark.slow
+async def test_a_release_without_a_visitor_at_the_new_version_goes_on_and_then_says_so(mesh):
+    gateway, _ = await open_site(mesh, "{stable: v1, steps: [40, 50], stepDuration: 5s}")
+    for _ in range(100):
+        await Browser(gateway, "an old tab").get("/v1.js", referer="http://shop.test/")
+        await mesh.sleep(1)
+    assert (row(mesh).percent, "waiting for a new visitor at v2" in row(mesh).message) == (50, True)
+
+
+@pytest.mark.parametrize("outcome", ["failed", "rejected", "redirected"])
+@pytest.mark.parametrize(("stable_calls", "verdict"), [(20, Verdict.GOOD), (1, Verdict.WORSE)])
+def test_more_calls_of_a_route_that_never_worked_are_no_rise(outcome, stable_calls, verdict):
+    gone = Samples(Sample(stable_calls, **{outcome: stable_calls}), Sample(800, **{outcome: 800}))
+    evidence = Evidence().add({"GET /": Samples(Sample(2000), Sample(1200)), "GET /gone": gone}, is_warm=True)
+    assert compare_same_routes(evidence, Limits()).verdict is verdict
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "expected"), [(0, 100, True), (0, 99, False), (5, 200, False), (10, 9999, False)]
+)
+def test_a_version_lacks_visitors_if_chance_does_not_explain_its_few_calls(own, other, expected):
+    assert lacks_visitors(Sample(own), Sample(other), 10) is expected
+
+
+@pytest.mark.parametrize(("stable", "canary", "expected"), [(0, 11, True), (0, 10, False), (5, 50, False)])
+def test_the_failures_of_one_visitor_delay_a_promotion_unless_they_are_usual(stable, canary, expected):
+    personal = Samples(Sample(stable, stable), Sample(canary, canary))
+    evidence = Evidence().add({"GET /": Samples(Sample(1000), Sample(1000)), ONE_VISITOR: personal}, is_warm=True)
+    assert (has_unconfirmed_failures(evidence, Limits()), evidence.all_calls.total.canary.failed) == (expected, 0)

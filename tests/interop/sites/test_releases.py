@@ -108,6 +108,7 @@ def test_a_site_on_a_node(tmp_path, envoy):
     for version in VERSIONS:
         (tmp_path / f"{version}.json").write_text(deployment(tmp_path / "site", version))
     values = f"image={node.IMAGE},envoyImage=docker.io/library/envoy:local,gateway.envoy={envoy}"
+    values += ",control.replicas=1,gateway.replicas=1"
     with node.started(tmp_path) as cluster:
         cluster.run(node.blocks("install", "2. Install the mesh")[0])
         cluster.run(f"helm install meshd meshd-chart-{__version__}.tgz --namespace meshd-system --set {values}")

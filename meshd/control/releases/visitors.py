@@ -1,0 +1,59 @@
+"""What a verdict must allow for when visitors stay with their version. Pure.
+
+The versions then get different requests, and one of them may get none. The proxies have already set aside the errors
+that a single visitor may have caused (``telemetry/calls/visitors.py``).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+from meshd.control.releases.evidence import FOLDER, MIN_PERIOD_REQUESTS, MIN_ROUTE_CALLS, Evidence, Samples
+from meshd.control.releases.verdict import Comparison, Limits, Sample, Verdict, compare_outcomes
+
+MAX_SHORTFALL: Final = 3
+"""A version that gets less than its share by this factor lacks visitors, and not only luck."""
+
+
+def compare_same_routes(evidence: Evidence, limits: Limits) -> Comparison:
+    """Compare the outcomes, without the rise that comes from more calls of routes that also fail at the stable version."""
+    calls = evidence.all_calls.total
+    comparison = compare_outcomes(calls.stable, calls.canary, limits)
+    if comparison.verdict is Verdict.GOOD or not calls.requests:
+        return comparison
+    verdict = min(comparison.verdict, compare_outcomes(_expected_calls(evidence), calls.canary, limits).verdict)
+    return Comparison(verdict, comparison.reason if verdict >= Verdict.SUSPECT else "")
+
+
+def _expected_calls(evidence: Evidence) -> Sample:
+    """Return the outcomes that the stable version would have had with the routes that the new one has got."""
+    routes = [route.calls for name, route in evidence.routes.items() if not name.endswith(FOLDER)]
+    actual, reweighted = sum(routes, Samples()).stable, Sample()
+    for route in routes:
+        known = route.stable if route.stable.requests >= MIN_ROUTE_CALLS else actual
+        reweighted += known.scaled(route.canary.requests)
+    # These sums include outages of both versions, so only their difference applies to the matched calls.
+    stable = evidence.all_calls.total.stable
+    actual, reweighted = actual.scaled(stable.requests), reweighted.scaled(stable.requests)
+    return attrs.evolve(
+        stable,
+        failed=stable.failed + max(0.0, reweighted.failed - actual.failed),
+        rejected=stable.rejected + max(0.0, reweighted.rejected - actual.rejected),
+        redirected=stable.redirected + max(0.0, reweighted.redirected - actual.redirected),
+    )
+
+
+def lacks_visitors(own: Sample, other: Sample, percent: int) -> bool:
+    """Whether a version has too few calls in a step, although its share of all calls would be enough."""
+    calls = own.requests + own.hanging
+    share = (calls + other.requests) * percent / 100
+    return calls < MIN_PERIOD_REQUESTS and share >= MIN_PERIOD_REQUESTS + MAX_SHORTFALL * calls
+
+
+def has_unconfirmed_failures(evidence: Evidence, limits: Limits) -> bool:
+    """Whether one visitor has many failures, and only at the new version. Either of the two can be their cause."""
+    personal = evidence.personal
+    allowed = limits.error_increase * evidence.all_calls.total.requests
+    return personal.canary.failed > allowed and not personal.stable.failed
