@@ -5,14 +5,19 @@ from __future__ import annotations
 import pytest
 
 from meshd.config.documents.merge import SORT_KEY
+from meshd.config.documents.source import read_entries
+from meshd.config.yaml.loader import Loader
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
 from meshd.control.sources.sidecars.site_ports import follow_services, is_label_route
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.protocol.messages.proxy import ContainerPort
+from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.builders.workloads import container, endpoints
+from tests.support.findings import Member, gateway, problems
+from tests.support.system.pages import example
 
 SHOP = container("shop", "shop.test", ports=(ContainerPort(8000), ContainerPort(9090)))
 
@@ -46,3 +51,14 @@ def test_the_route_follows_a_service_but_never_to_another_port_of_the_container(
             8000
         ]
     assert routed_port(merged()) == routed_port(follow_services(set(after) - {service})) == 8000
+
+
+@pytest.mark.slow
+def test_the_retries_of_the_manual_come_before_the_route_of_a_label():
+    web = container("web", "shop.example.com", ports=(ContainerPort(8000),))
+    text = example("traffic/websites.md", "retryOn").replace("namespace: shop", "namespace: default")
+    entries = (*PublishedSites(lambda *_: True).entries([web]), *read_entries(Loader(), text, "retries.yaml"))
+    assert problems(entries, [Member("default", "web", web.registration), gateway()]) == []
+    (table,) = compiled((*workloads.documents([web]), *(entry.document for entry in entries)), GATEWAY).route_tables
+    retried, others = (route.action for route in table.virtual_hosts[0].routes)
+    assert ("5xx" in retried.retry.on, retried.clusters) == (True, others.clusters)
