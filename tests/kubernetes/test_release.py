@@ -293,8 +293,8 @@ def test_five_helm_releases_change_only_the_tag(node):
     release("1.2.0")
     release("1.3.0")
     node.run("kubectl -n shop rollout restart deployment/till")
-    node.until("kubectl -n shop get deployment till -o jsonpath='{.status.readyReplicas}'", "4")
-    node.until(f"{CONTROL} meshd rollout status till -n shop -o json | jq -c '[.builds[].version]'", '"1.3.0","1.3.0"')
+    node.run("kubectl -n shop rollout status deployment/till")
+    node.until(f"kubectl get {till.ROLLOUT}", r"Promoted +1\.3\.0 ")
     node.run("helm uninstall till -n shop")
     node.until("kubectl -n shop get pods -l app=till -o name", r"\A\Z")
 

@@ -11,15 +11,12 @@ from tests.support.builders.resources import app_service, joined, resource
 from tests.support.servers.node import IMAGE
 
 ROLLOUT = "rollouts.meshd.dev/till -n shop"
-MIN_READY = 75
-"""A release takes about 25 seconds on an idle machine."""
 
 
 def write_chart(node):
     web = server("{{ .Values.tag }}") | {"image": "registry.example.com/till:{{ .Values.tag }}"}
     web["lifecycle"] = {"preStop": {"sleep": {"seconds": 5}}}
-    settings = {"minReadySeconds": MIN_READY, "strategy": {"rollingUpdate": {"maxSurge": "100%", "maxUnavailable": 0}}}
-    deployment = workload("Deployment", "till", template({"app": "till"}, web), replicas=2, **settings)
+    deployment = workload("Deployment", "till", template({"app": "till"}, web), replicas=2)
     # A busy machine delays one pod more than another.
     spec = "{steps: [50], stepDuration: 2s, maxErrorIncrease: 30, maxLatencyFactor: 1000}"
     service = app_service("till", "{name: http, port: 80, targetPort: 8080}", namespace="shop")
@@ -40,15 +37,13 @@ def upgrade(node, tag, timeout=300):
 
 
 def upgrade_to_broken(node):
-    """The new pods become unready, although their application passes its probe."""
+    """The new pod stays unready, although its application passes its probe."""
     with ThreadPoolExecutor(1) as pool:
-        helm = pool.submit(upgrade, node, "broken", MIN_READY + 45)
+        helm = pool.submit(upgrade, node, "broken", 90)
         node.until(f"kubectl describe {ROLLOUT}", "Warning +Failed .* broken was rolled back .* requests failed")
         columns = ":.spec.containers[0].image,:.metadata.deletionTimestamp,:.status.containerStatuses[0].ready"
         columns += ',:.status.conditions[?(@.type=="Ready")].status'
-        node.until(
-            f"kubectl -n shop get pods -o 'custom-columns={columns}'", r"(?s)(:broken +<none> +true +False.*){2}"
-        )
+        node.until(f"kubectl -n shop get pods -o 'custom-columns={columns}'", ":broken +<none> +true +False")
         assert not helm.result()
 
 

@@ -76,7 +76,7 @@ rules:
 - apiGroups: [networking.k8s.io]
   resources: [ingresses/status]
   verbs: [update]
-# The status and Events of Rollouts, and the check of their Deployments
+# The status and Events of Rollouts, and the versions that their Deployments want
 - apiGroups: [meshd.dev]
   resources: [rollouts]
   verbs: [get]
@@ -87,8 +87,8 @@ rules:
   resources: [events]
   verbs: [create]
 - apiGroups: [apps]
-  resources: [deployments]
-  verbs: [get]
+  resources: [deployments, replicasets]
+  verbs: [get, list, watch]
 {{- if .Values.control.deployGateways }}
 # The proxies that each Gateway of the Gateway API gets
 - apiGroups: [gateway.networking.k8s.io]

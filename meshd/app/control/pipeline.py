@@ -27,10 +27,10 @@ from meshd.app.control.changes import (
 from meshd.app.control.components import Components
 from meshd.app.control.delayed import DelayedFindings
 from meshd.app.control.envoy import EnvoyWarnings
+from meshd.app.control.kubernetes.intents import assess
 from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics
 from meshd.app.control.mesh_flags import FlagSettings
 from meshd.app.control.protections import ProtectionFindings
-from meshd.app.control.rollouts import deployment_findings
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import OpenStore
 from meshd.app.findings import FindingLog, error_lines, without_applied_trust_domain
@@ -159,7 +159,9 @@ class ConfigPipeline:
         """Show the state of Rollouts in the cluster that is the store, until cancelled."""
         await self.published.wait()
         rollouts = self._rollouts
-        reporter = RolloutReporter(server, rollouts.summaries, rollouts.may_decide, deployment_findings, wall_clock)
+        reporter = RolloutReporter(
+            server, rollouts.summaries, rollouts.may_decide, assess, rollouts.set_intents, wall_clock
+        )
         self._deployment_findings = reporter.findings
         await reporter.run()
 

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 
 import attrs
 
-from meshd.analysis.analyzers.meshd.deployments import deployment_problems
-from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import is_etcd
-from meshd.config.model.findings import Finding, problem_finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.graph.builder import report_interval
 from meshd.control.registry.status import Node
 from meshd.control.releases.rollout_files import DIRECTORY, ProgressFiles
-from meshd.control.releases.rollout_status import RolloutSummary
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
 from meshd.protocol.messages.builds import BUILD
 from meshd.protocol.messages.rollouts import RolloutRow
@@ -66,13 +62,6 @@ def _instances(nodes: Iterable[Node]) -> Iterator[ProxyAttributes]:
             yield attrs.evolve(node.scope, labels=(*node.scope.labels, (BUILD, "")))
         elif node.workload.serves or node.pod or has_build:
             yield node.scope
-
-
-def deployment_findings(summary: RolloutSummary, specs: Mapping[str, object]) -> tuple[Finding, ...]:
-    """Return the findings of a Rollout about its Deployments, which the analysis of a cluster does not have."""
-    document = summary.document
-    problems = deployment_problems(document.resource, specs, is_in_place=summary.is_in_place)
-    return without_suppressed_findings((problem_finding(each, document) for each in problems), (document,))
 
 
 class RolloutMetrics:

@@ -1,24 +1,27 @@
-"""Shows the state of Rollouts in their cluster, and checks their Deployments. It writes to no Deployment."""
+"""Tells Rollouts what their Deployments want, and shows their state in the cluster. It writes to no Deployment."""
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
-from urllib.parse import quote
 
 import attrs
 import trio
 
 from meshd.certs.spiffe.svid import utc_text
-from meshd.config.kinds.fields import freeze
+from meshd.config.extensions.rollout import service_key
+from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key
+from meshd.control.kubernetes.deployment_watch import DeploymentWatch
+from meshd.control.kubernetes.deployments import Deployment
 from meshd.control.kubernetes.rollout_status import events_of, status_of
 from meshd.control.kubernetes.status import path_of
+from meshd.control.releases.intent import Intent
 from meshd.control.releases.rollout_status import RolloutSummary
-from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer, fetch_optional
+from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
 from meshd.control.sources.kubernetes.kinds import collection_path
 from meshd.net.clients.service import ServiceError
 from meshd.net.log_limit import ProblemLog
@@ -28,19 +31,28 @@ log = logging.getLogger(__name__)
 
 CHECK_INTERVAL: Final = 1 * SECONDS
 RESYNC_INTERVAL: Final = 30 * SECONDS
-"""For the figures in a message, which change with each report, and for Deployments, which are not watched."""
+"""For the figures in a message, which change with each report."""
 RETRY_INTERVAL: Final = 5 * SECONDS
-_FAILED: Final = "a Rollout cannot be checked or shown in its cluster"
+_FAILED: Final = "a Rollout cannot be shown in its cluster"
 _PERMISSIONS: Final = (
-    'grant "get" on rollouts.meshd.dev and deployments, "update" on rollouts/status and "create" on events '
+    'grant "get" on rollouts.meshd.dev, "update" on rollouts/status and "create" on events '
     "to the control plane's service account"
 )
+
+
+@attrs.frozen
+class Assessment:
+    """What the workloads of its service mean for a Rollout."""
+
+    intents: tuple[Intent, ...]
+    findings: tuple[Finding, ...]
 
 
 @attrs.define(eq=False)
 class _Report:
     """What was last done for one Rollout."""
 
+    summary: RolloutSummary
     state: object = None
     due: float = -math.inf
     findings: tuple[Finding, ...] = ()
@@ -49,64 +61,85 @@ class _Report:
 
 @attrs.define(eq=False)
 class RolloutReporter:
-    """Every control plane checks the Deployments, and the one that decides about releases writes.
+    """Every control plane reads the Deployments, and the one that decides about releases writes.
 
     Args:
         server: The cluster.
-        summaries: Returns the Rollouts that are its objects.
+        summaries: Returns the Rollouts.
         may_write: Whether this control plane writes.
-        analyze: Returns the findings of a Rollout, from the specs of its Deployments by name.
+        assess: Gets the Deployments of a Rollout's namespace, or None if they may not be read.
+        set_intents: Gets the result.
         wall_clock: Seconds since 1970.
     """
 
     server: ApiServer
     summaries: Callable[[], Iterable[RolloutSummary]]
     may_write: Callable[[], bool]
-    analyze: Callable[[RolloutSummary, Mapping[str, object]], tuple[Finding, ...]]
+    assess: Callable[[RolloutSummary, Sequence[Deployment] | None], Assessment]
+    set_intents: Callable[[ServiceKey, Sequence[Intent]], None]
     wall_clock: Callable[[], float]
     _reports: dict[Key, _Report] = attrs.field(factory=dict, init=False)
+    _watches: dict[str, DeploymentWatch] = attrs.field(factory=dict, init=False)
 
     def findings(self) -> tuple[Finding, ...]:
         """Return the findings about the Deployments."""
         return tuple(finding for each in self._reports.values() for finding in each.findings)
 
     async def run(self) -> None:
-        """Report until cancelled."""
+        """Run until cancelled."""
+        async with trio.open_nursery() as nursery:
+            # A slow write must not delay the intents.
+            nursery.start_soon(self._keep_writing)
+            while True:
+                summaries = tuple(self.summaries())
+                self._watch_namespaces({summary.document.namespace for summary in summaries}, nursery)
+                self._assess_all(summaries)
+                await trio.sleep(CHECK_INTERVAL)
+
+    def _watch_namespaces(self, namespaces: set[str], nursery: trio.Nursery) -> None:
+        for namespace in self._watches.keys() - namespaces:
+            self._watches.pop(namespace).stop()
+        for namespace in namespaces - self._watches.keys():
+            watch = self._watches[namespace] = DeploymentWatch(self.server, namespace)
+            nursery.start_soon(watch.run)
+
+    def _assess_all(self, summaries: Sequence[RolloutSummary]) -> None:
+        by_namespace = {namespace: watch.current() for namespace, watch in self._watches.items()}
+        before, self._reports = self._reports, {}
+        for summary in summaries:
+            document = summary.document
+            report = self._reports[document.key] = before.get(document.key) or _Report(summary)
+            report.summary = summary
+            deployments = by_namespace[document.namespace]
+            if deployments is not None or self._watches[document.namespace].is_forbidden:
+                assessment = self.assess(summary, deployments)
+                report.findings = assessment.findings
+                self.set_intents(service_key(document), assessment.intents)
+
+    async def _keep_writing(self) -> None:
         while True:
-            summaries = {each.document.key: each for each in self.summaries()}
-            self._reports = {key: self._reports.get(key) or _Report() for key in summaries}
-            for key, summary in summaries.items():
-                await self._update(self._reports[key], summary)
-            await trio.sleep(CHECK_INTERVAL)
+            for report in tuple(self._reports.values()):
+                if self.may_write() and not report.summary.document.derived:
+                    await self._update(report, report.summary)
+            await trio.sleep(CHECK_INTERVAL / 2)
 
     async def _update(self, report: _Report, summary: RolloutSummary) -> None:
-        state = summary.document, attrs.evolve(summary.row, message=""), self.may_write()
+        state = summary.document, attrs.evolve(summary.row, message=""), report.findings
         now = trio.current_time()
         if state == report.state and now < report.due:
             return
         report.state, report.due, problem = state, now + RESYNC_INTERVAL, ""
-        for step in (self._check_deployments, self._write):
-            try:
-                await step(report, summary)
-            except ServiceError as error:
-                if error.status == FORBIDDEN:
-                    problem = _PERMISSIONS
-                elif error.status != MISSING:
-                    report.due = now + RETRY_INTERVAL
-                    problem = problem if error.status == CONFLICT else str(error)
+        try:
+            await self._write(report, summary)
+        except ServiceError as error:
+            if error.status == FORBIDDEN:
+                problem = _PERMISSIONS
+            elif error.status != MISSING:
+                report.due = now + RETRY_INTERVAL
+                problem = "" if error.status == CONFLICT else str(error)
         report.problems.set(problem, object=str(summary.document))
 
-    async def _check_deployments(self, report: _Report, summary: RolloutSummary) -> None:
-        document, specs = summary.document, {}
-        collection = collection_path("apps/v1", document.namespace, "deployments")
-        for name in summary.deployments:
-            if deployment := await fetch_optional(self.server, f"{collection}/{quote(name, safe='')}"):
-                specs[name] = freeze(deployment.get("spec"))
-        report.findings = self.analyze(summary, specs)
-
     async def _write(self, report: _Report, summary: RolloutSummary) -> None:
-        if not self.may_write():
-            return
         row, path = summary.row, path_of(summary.document)
         warnings = [each.message for each in report.findings]
         if row.warning:

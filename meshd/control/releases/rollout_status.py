@@ -27,14 +27,16 @@ MIN_DIRECT_CALLS: Final = 20
 
 @attrs.frozen
 class RolloutSummary:
-    """A written Rollout with its state."""
+    """A Rollout with its state."""
 
     document: Document
     row: RolloutRow
-    deployments: tuple[str, ...]
-    """The owners of its service's pods in the control plane's cluster."""
+    selector: tuple[tuple[str, str], ...] = ()
+    """That of its service."""
+    pods: tuple[Document, ...] = ()
+    """Those that it selects in the control plane's cluster."""
     is_in_place: bool = False
-    """Whether one of them has had several versions."""
+    """Whether one Deployment has had several versions."""
 
 
 @attrs.frozen

@@ -1,15 +1,19 @@
-"""What kubectl shows of a Rollout, against a cluster in memory."""
+"""What a Rollout reads from its Deployments, and what kubectl shows of it, against a cluster in memory."""
 
 from __future__ import annotations
+
+import json
 
 import attrs
 import pytest
 import trio
 
-from meshd.app.control.rollouts import deployment_findings
+from meshd.app.control.kubernetes.intents import assess
+from meshd.control.kubernetes.deployments import REVISION
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.rollout_status import status_of
 from meshd.control.kubernetes.rollouts import RESYNC_INTERVAL, RolloutReporter
+from meshd.control.releases.intent import Intent
 from meshd.control.releases.rollout_status import RolloutSummary
 from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow, RunningBuild
 from tests.support.builders.documents import documents
@@ -21,16 +25,44 @@ DEPLOYMENT = "apis/apps/v1/namespaces/default/deployments/shop"
 ROW = RolloutRow("shop", "default", "shop.default.svc.cluster.local", "progressing", "1.1 gets 10%", "1.0", "1.1", 10)
 
 
+class Cluster(FakeCluster):
+    async def watch(self, resource, version, take, *, seconds, on_response):
+        await self._receive("WATCH", resource.name)
+        on_response()
+        before = []
+        with trio.move_on_after(seconds):
+            while True:
+                listed = self._list(f"namespaces/{resource.namespace}/{resource.name}")
+                for value in before:
+                    take("DELETED", value)
+                for value in listed:
+                    take("ADDED", value)
+                before = listed
+                await self._changed.wait()
+
+    def deploy(self, template, revision, *, app="shop", conditions=(), **spec):
+        self.put(DEPLOYMENT.replace("shop", app), {"spec": spec}, uid=app)
+        labels = {"app": app, "pod-template-hash": template}
+        self.put(
+            f"apis/apps/v1/namespaces/default/replicasets/{app}-{template}",
+            {"spec": {"template": {"metadata": {"labels": labels}}}, "status": {"conditions": conditions}},
+            annotations={REVISION: str(revision)},
+            ownerReferences=[{"controller": True, "uid": app}],
+        )
+
+
 class ControlPlane:
     def __init__(self, nursery, *, may_write=True):
-        self.cluster, self.row = FakeCluster(), ROW
+        self.cluster, self.row = Cluster(), ROW
+        self.intents, self.pods = None, ()
         self.cluster.put(PATH, generation=1)
         (document,) = documents(resource("Rollout", "shop", "{}"))
         self.reporter = RolloutReporter(
             self.cluster,
-            lambda: [RolloutSummary(document, self.row, ("shop",))],
+            lambda: [RolloutSummary(document, self.row, (("app", "shop"),), self.pods)],
             lambda: may_write,
-            deployment_findings,
+            assess,
+            lambda _key, intents: setattr(self, "intents", intents),
             trio.current_time,
         )
         nursery.start_soon(self.reporter.run)
@@ -69,15 +101,61 @@ async def test_each_state_is_written_once(nursery, autojump_clock):
 
 
 @pytest.mark.parametrize("may_write", [True, False])
-async def test_a_deployment_without_the_settings_is_reported_until_it_has_them(nursery, autojump_clock, may_write):
+async def test_a_deployment_with_a_timer_is_reported_and_not_held(nursery, autojump_clock, may_write):
     control = ControlPlane(nursery, may_write=may_write)
-    control.cluster.put(DEPLOYMENT, {"spec": {"replicas": 1}})
+    control.cluster.deploy("a", 1, minReadySeconds=450)
     assert (("Warning", "Problem") in await control.events()) == may_write
     (finding,) = control.reporter.findings()
-    assert "minReadySeconds: 450" in finding.message
-    control.cluster.put(DEPLOYMENT, {"spec": {"replicas": 1, "minReadySeconds": 450}})
-    await control.events(RESYNC_INTERVAL)
-    assert control.reporter.findings() == ()
+    assert "remove `minReadySeconds`" in finding.message
+    assert not control.intents[0].can_hold
+    control.cluster.deploy("a", 1)
+    await control.events()
+    assert (control.reporter.findings(), control.intents[0].can_hold) == ((), True)
+
+
+async def test_the_highest_revision_is_wanted(nursery, autojump_clock):
+    control = ControlPlane(nursery)
+    control.cluster.deploy("c", 20, app="other")
+    for revision, template in enumerate("aba", 9):
+        control.cluster.deploy(template, revision, replicas=revision, progressDeadlineSeconds=900)
+        await control.events()
+        assert control.intents == (Intent("shop", ("", template), revision, deadline=900),)
+    await control.cluster.exchange("DELETE", DEPLOYMENT)
+    await control.events()
+    assert control.intents == ()
+
+
+@pytest.mark.parametrize(("status", "intents", "codes"), [(503, None, []), (403, (), ["MD0295"])])
+async def test_unreadable_deployments(nursery, autojump_clock, status, intents, codes):
+    control = ControlPlane(nursery)
+    control.cluster.deploy("a", 1)
+    control.cluster.refuse = {"replicasets": (status, {})}
+    await control.events(5)
+    assert control.intents is None
+    await control.events(10)
+    assert (control.intents, [finding.code for finding in control.reporter.findings()]) == (intents, codes)
+    control.cluster.refuse = {}
+    await control.events(10)
+    assert (len(control.intents), control.reporter.findings()) == (1, ())
+
+
+@pytest.mark.parametrize(
+    ("labels", "conditions", "text"),
+    [
+        ({"pod-template-hash": "a"}, [], "have no sidecar"),
+        ({"controller-revision-hash": "x", "statefulset.kubernetes.io/pod-name": "db-0"}, [], "StatefulSet db "),
+        ({}, [{"type": "ReplicaFailure", "reason": "FailedCreate", "message": "exceeded quota"}], "exceeded quota"),
+    ],
+)
+async def test_the_status_warns_about_pods(nursery, autojump_clock, labels, conditions, text):
+    control = ControlPlane(nursery)
+    control.cluster.deploy("a", 1, conditions=conditions)
+    control.pods = documents(
+        json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db-0", "labels": labels}})
+    )
+    await control.events()
+    (warning,) = control.cluster.objects[PATH]["status"]["warnings"]
+    assert text in warning
 
 
 async def test_a_version_that_never_became_ready_leaves_a_warning(nursery, autojump_clock):
@@ -86,13 +164,13 @@ async def test_a_version_that_never_became_ready_leaves_a_warning(nursery, autoj
     assert ("Warning", "NeverReady") in await control.events(unready=())
 
 
-async def test_the_status_survives_a_missing_right_and_a_conflict(nursery, autojump_clock, caplog):
+async def test_the_status_survives_a_conflict(nursery, autojump_clock, caplog):
     control = ControlPlane(nursery)
-    control.cluster.refuse = {"deployments": (403, {}), "PUT": (409, {})}
+    control.cluster.refuse = {"PUT": (409, {})}
     assert await control.events() == []
     del control.cluster.refuse["PUT"]
     assert await control.events(6) == [("Normal", "Progressing")]
-    assert ["grant" in each.error for each in caplog.records] == [True]
+    assert not caplog.records
 
 
 @pytest.mark.parametrize(("namespace", "period"), [("default", 2), ("other", 15)])

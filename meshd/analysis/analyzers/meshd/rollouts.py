@@ -6,8 +6,16 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.analysis.analyzers.meshd.deployments import REMOVES_OLD_PODS, deployment_problems
+from meshd.analysis.analyzers.meshd.deployments import (
+    CANNOT_CREATE_PODS,
+    CANNOT_HOLD,
+    DEPLOYMENT,
+    REMOVES_OLD_PODS,
+    Controller,
+    controller_problems,
+)
 from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
+from meshd.config.kinds.fields import look_up_text
 from meshd.config.kinds.networking.virtual_service import HTTPRoute, TCPRoute, TLSRoute, VirtualService
 from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.model.codes import Code
@@ -52,6 +60,8 @@ def _by_host(document: Document) -> Iterable[Hashable]:
     CANNOT_MEASURE,
     BYPASSED,
     REMOVES_OLD_PODS,
+    CANNOT_HOLD,
+    CANNOT_CREATE_PODS,
 )
 @for_each(Rollout, VirtualService)
 def check_rollouts(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
@@ -90,16 +100,21 @@ def _check_service(context: AnalyzerContext, document: Document) -> Iterator[Pro
             f"{host} has no HTTP or gRPC port, so a release sees no error responses, and needs many new connections"
         )
         yield CANNOT_MEASURE.problem(path, reason)
-    yield from deployment_problems(document.resource, dict(_deployments(context, local)))
+    yield from controller_problems(document.resource, list(_controllers(context, local)))
 
 
-def _deployments(context: AnalyzerContext, services: Sequence[Service]) -> Iterator[tuple[str, object]]:
-    """Only files have Deployments. A control plane reads them in ``control/kubernetes/rollouts.py``."""
-    for document in context.kind("Deployment", "apps"):
-        workload = known_workload(document)
-        local = (each for each in services if each.selector and each.namespace == document.namespace)
-        if workload is not None and any(selects(each.selector, workload.labels) for each in local):
-            yield document.name, document.resource.get("spec")
+def _controllers(context: AnalyzerContext, services: Sequence[Service]) -> Iterator[Controller]:
+    """Only files have these kinds. A control plane finds them in ``app/control/kubernetes/intents.py``."""
+    for kind in (DEPLOYMENT, "StatefulSet", "DaemonSet"):
+        for document in context.kind(kind, "apps"):
+            workload = known_workload(document)
+            local = (each for each in services if each.selector and each.namespace == document.namespace)
+            if workload is None or not any(selects(each.selector, workload.labels) for each in local):
+                continue
+            spec = document.resource.get("spec")
+            version = look_up_text(spec, "selector", "matchLabels", "version")
+            injection = {**workload.annotations, **workload.labels}.get("sidecar.istio.io/inject")
+            yield Controller(kind, document.name, spec, version, workload.has_proxy or injection != "false")
 
 
 def _rules(resource: VirtualService) -> Iterator[tuple[Path, HTTPRoute | TCPRoute | TLSRoute]]:

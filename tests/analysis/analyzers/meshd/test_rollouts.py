@@ -58,17 +58,29 @@ SURGE = "strategy: {rollingUpdate: {maxSurge: 100%, maxUnavailable: 0}}"
 @pytest.mark.parametrize(
     ("settings", "is_reported"),
     [
-        (f"minReadySeconds: 450, {SURGE}", False),
-        (f"minReadySeconds: 390, {SURGE}", True),
-        ("minReadySeconds: 450", True),
-        ("minReadySeconds: 450, replicas: 1", False),
-        ("minReadySeconds: 450, replicas: 1, strategy: {type: Recreate}", True),
-        ("minReadySeconds: 450, replicas: 4, strategy: {rollingUpdate: {maxSurge: 4}}", True),
-        ("minReadySeconds: x, replicas: [], strategy: 1", True),
-        ("selector: {matchLabels: {version: v2}}", False),
-        ("selector: {matchLabels: {version: stable}}", True),
+        ("replicas: 1", False),
+        ("replicas: 0", False),
+        ("replicas: 4, minReadySeconds: 30", False),
+        (SURGE, False),
+        (f"minReadySeconds: 450, {SURGE}", True),
+        ("strategy: {type: Recreate}", True),
+        ("replicas: 1, strategy: {rollingUpdate: {maxUnavailable: 1}}", True),
+        ("replicas: 1, strategy: {rollingUpdate: {maxSurge: 0}}", True),
+        ("replicas: 2, strategy: {rollingUpdate: {maxSurge: 0}}", False),
+        ("minReadySeconds: x, replicas: [], strategy: 1", False),
+        ("strategy: {type: Recreate}, selector: {matchLabels: {version: v2}}", False),
+        ("strategy: {type: Recreate}, selector: {matchLabels: {version: stable}}", True),
     ],
 )
 def test_a_deployment_must_keep_its_old_pods(settings, is_reported):
     deployment = resource("Deployment", "shop-v2", f"{{{settings}, template: {{metadata: {{labels: {{app: shop}}}}}}}}")
     assert codes(check_rollouts, ROLLOUT, SERVICE, deployment) == ["MD0218"] * is_reported
+
+
+@pytest.mark.parametrize(
+    ("kind", "injection"), [("StatefulSet", "true"), ("DaemonSet", "true"), ("Deployment", "false")]
+)
+def test_workloads_that_cannot_be_held(kind, injection):
+    spec = f"{{template: {{metadata: {{labels: {{app: shop, sidecar.istio.io/inject: '{injection}'}}}}}}}}"
+    workload = resource("Deployment", "shop", spec).replace("Deployment", kind)
+    assert codes(check_rollouts, ROLLOUT, SERVICE, workload) == ["MD0295"]

@@ -1,0 +1,69 @@
+"""What the workloads of a cluster mean for a Rollout: the builds that it should release, and its findings. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from meshd.analysis.analyzers.meshd.deployments import (
+    CANNOT_CREATE_PODS,
+    CANNOT_HOLD,
+    DEPLOYMENT,
+    Controller,
+    can_hold,
+    controller_problems,
+)
+from meshd.analysis.analyzers.suppression import without_suppressed_findings
+from meshd.config.kinds.fields import look_up_text
+from meshd.config.model.discovery.kubernetes import controller_of, known_workload
+from meshd.config.model.discovery.workloads import selects
+from meshd.config.model.findings import problem_finding
+from meshd.config.yaml.document import Document
+from meshd.control.kubernetes.deployments import Deployment
+from meshd.control.kubernetes.rollouts import Assessment
+from meshd.control.releases.intent import Intent
+from meshd.control.releases.rollout_status import RolloutSummary
+from meshd.protocol.messages.builds import build_key
+
+_FORBIDDEN = (
+    "no update is held, because the control plane may not read Deployments: "
+    'grant "list" and "watch" on deployments and replicasets to its service account'
+)
+
+
+def assess(summary: RolloutSummary, deployments: Sequence[Deployment] | None) -> Assessment:
+    """``deployments``: all of the Rollout's namespace; None if the control plane may not read them."""
+    document = summary.document
+    controllers, intents, problems = list(_other_controllers(summary.pods)), [], []
+    if deployments is None:
+        problems.append(CANNOT_HOLD.problem(("spec",), _FORBIDDEN))
+    for deployment in deployments or ():
+        if not (summary.selector and selects(summary.selector, deployment.labels)):
+            continue
+        build = build_key(deployment.labels)
+        has_sidecar = all(_has_sidecar(pod) for pod in summary.pods if build_key(pod.labels) == build)
+        version = look_up_text(deployment.spec, "selector", "matchLabels", "version")
+        controller = Controller(DEPLOYMENT, deployment.name, deployment.spec, version, has_sidecar)
+        controllers.append(controller)
+        is_held = can_hold(document.resource, controller)
+        intents.append(
+            Intent(deployment.name, build, deployment.replicas, can_hold=is_held, deadline=deployment.deadline)
+        )
+        if deployment.problem:
+            reason = f"the Deployment {deployment.name} cannot create its pods: {deployment.problem}"
+            problems.append(CANNOT_CREATE_PODS.problem(("spec",), reason))
+    problems.extend(controller_problems(document.resource, controllers, is_in_place=summary.is_in_place))
+    findings = (problem_finding(problem, document) for problem in problems)
+    return Assessment(tuple(intents), without_suppressed_findings(findings, (document,)))
+
+
+def _has_sidecar(pod: Document) -> bool:
+    workload = known_workload(pod)
+    return workload is not None and workload.has_proxy
+
+
+def _other_controllers(pods: Sequence[Document]) -> Iterator[Controller]:
+    """The labels of pods show their StatefulSets and DaemonSets, so these need no watch."""
+    by_name = {controller_of(pod.name, pod.labels): pod for pod in pods if "controller-revision-hash" in pod.labels}
+    for name, pod in sorted(by_name.items()):
+        kind = "StatefulSet" if "statefulset.kubernetes.io/pod-name" in pod.labels else "DaemonSet"
+        yield Controller(kind, name, version=pod.labels.get("version", ""))
