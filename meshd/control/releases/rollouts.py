@@ -21,7 +21,7 @@ from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.registry import CORE
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.discovery.split import Split
-from meshd.config.model.discovery.workloads import Backends, ready_versions
+from meshd.config.model.discovery.workloads import Backends, ready_versions, selects
 from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -373,14 +373,19 @@ class Rollouts:
         return tuple(self._row(key, watch) for key, watch in sorted(self._watches.items()))
 
     def summaries(self) -> Iterator[RolloutSummary]:
-        """Yield the Rollouts that do not come from a label."""
+        """Yield the Rollouts with their pods."""
+        mesh = self._deps.mesh()
+        if mesh is None:
+            return
+        local_pods = grouped((pod.namespace, pod) for pod in self._pods(self._documents) if not pod.cluster)
         for key, watch in self._watches.items():
-            if not watch.document.derived:
-                builds = (each.build for each in watch.instances)
-                owners = {each.owner for each in builds if each.is_of_deployment and not each.place}
-                versions = grouped({(each.owner, each.version) for each in watch.progress.builds})
-                is_in_place = any(len(versions.get(each, ())) > 1 for each in owners)
-                yield RolloutSummary(watch.document, self._row(key, watch), tuple(sorted(owners)), is_in_place)
+            host, namespace = key
+            services = (service for service in mesh.by_host.get(host, ()) if service.namespace == namespace)
+            selector = next((service.selector for service in services if service.is_balanced), ())
+            pods = tuple(pod for pod in local_pods.get(namespace, ()) if selector and selects(selector, pod.labels))
+            versions = grouped({(build.owner, build.version) for build in watch.progress.builds})
+            is_in_place = any(len(versions.get(instance.build.owner, ())) > 1 for instance in watch.instances)
+            yield RolloutSummary(watch.document, self._row(key, watch), selector, pods, is_in_place)
 
     def may_decide(self) -> bool:
         """Whether this control plane is the one that decides."""
