@@ -15,7 +15,7 @@ import pytest
 from meshd.certs import files
 from meshd.certs import files as certs_files
 from meshd.errors import ConfigError
-from tests.support.fakes.disk import disk_full, record_flushes
+from tests.support.fakes.disk import disk_full, record_descriptors, record_flushes
 from tests.support.system.programs import needs_linux
 
 
@@ -224,3 +224,9 @@ def test_another_process_may_create_the_same_directory(tmp_path: Path, monkeypat
         patches.setattr(Path, "is_dir", Mock(side_effect=[False, True]))
         certs_files.make_directory(tmp_path)
     assert tmp_path.is_dir()
+
+
+def test_a_flush_leaves_no_descriptor_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    descriptors = record_descriptors(monkeypatch)
+    files._flush_directory(tmp_path)
+    assert not descriptors

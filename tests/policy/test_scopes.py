@@ -17,7 +17,12 @@ from meshd.policy.scopes import merge_checks, scoped_filter
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, AuthorizationRule, Operation, Scoped
 from meshd.protocol.snapshot.listener import Listener
-from meshd.protocol.snapshot.spellings import canonical_path, has_all_spellings, with_all_spellings
+from meshd.protocol.snapshot.spellings import (
+    canonical_path,
+    has_all_spellings,
+    with_all_spellings,
+    without_other_spellings,
+)
 from meshd.request.exchange import Exchange, NamedFilter
 from tests.support.builders import exchanges
 from tests.support.builders.compiled import compiled
@@ -268,3 +273,8 @@ async def test_a_prefix_beside_an_exact_path_still_counts(nursery, autojump_cloc
 def test_a_rule_with_only_hosts_is_recognized_as_covering_all_spellings():
     rule = AuthorizationRule(operations=(Operation(hosts=(string_match("a.test", ignore_case=True),)),))
     assert [has_all_spellings(each) for each in (rule, with_all_spellings(rule))] == [False, True]
+
+
+def test_an_allow_rule_without_paths_excludes_no_spelling():
+    rule = AuthorizationRule(operations=(Operation(methods=(string_match("GET"),)),))
+    assert without_other_spellings(rule) == rule

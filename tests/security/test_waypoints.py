@@ -10,6 +10,7 @@ import pytest
 from meshd.analysis.explain.hops import decide
 from meshd.analysis.explain.request import Call, RequestOptions
 from meshd.config.compiler.policies.callers import CallerCheck, unchecked_services, with_checks
+from meshd.config.compiler.policies.cross_service import cross_service_routes
 from meshd.config.model.mesh import Mesh
 from meshd.protocol.snapshot.matches import Direction
 from tests.support.builders.ambient import (
@@ -124,6 +125,7 @@ SERVICE_CASES = {
     "label of the class": (WORKLOAD.replace("istio.io/waypoint-for", "a") + resource("GatewayClass", "istio-waypoint", {"controllerName": "istio.io/mesh-controller"}, labels={"istio.io/waypoint-for": "workload"}) + ONLY_WAYPOINT, "a:x:x"),
     "gateway of another class": (USUAL + INGRESS.replace("gatewayClassName: istio", "gatewayClassName: other").replace("in-istio", "in-other") + resource("GatewayClass", "other", {"controllerName": "a.test/b"}), "!in-other:reviews:x"),
     "headless service": (HEADLESS + ONLY_WAYPOINT, "a:reviews:reviews"),
+    "headless service that denies others": (HEADLESS + deny("reviews", source(notPrincipals=WAYPOINT)), "a:reviews:reviews !::reviews"),
     "twins without a waypoint": (service("reviews", {}) + DIRECT + CLOSED + policy("Service/twin", {}), "!a:twin:twin"),
     "route beside a waypoint": (USUAL + service("front", USES) + route("front", "reviews") + deny("Service/front", FROM_WEB), "!web:reviews:FRONT web:reviews:reviews"),
     "route after another service": (service("a", {}) + ROUTED + policy("Service/front"), "!a:reviews:front"),
@@ -186,6 +188,12 @@ def test_connections(case: str) -> None:
 def test_the_token_rules_of_a_service_without_a_waypoint_apply() -> None:
     text = service("reviews", {}) + resource("RequestAuthentication", "a", TOKENS | targets("Service/reviews"))
     assert "https://a.test/keys" in repr(compile_for(REVIEWS_SIDECAR, text, SETTINGS).listeners)
+
+
+def test_a_route_changes_the_checks_only_for_other_services_of_its_namespace() -> None:
+    foreign = resource("Service", "shop", {"ports": [{"name": "http", "port": 80}]}, namespace="other")
+    text = SETTING + FRONT + foreign + rules(forward("front", "reviews", "shop.other.svc.cluster.local"))
+    assert list(cross_service_routes(Mesh.of(documents(text)))) == [("reviews.default.svc.cluster.local", "default")]
 
 
 def test_a_connection_has_no_host_that_selects_a_service() -> None:

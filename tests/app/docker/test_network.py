@@ -17,6 +17,7 @@ from meshd.app.docker.network import (
     NEW_PORT_TIMEOUT,
     PEER_TIMEOUT,
     ContainerNetwork,
+    PeerConnections,
     PeerIndex,
     tunnel_destination,
 )
@@ -666,3 +667,9 @@ async def test_no_kept_connection_is_reused_after_the_containers_have_changed(ca
 
 def test_a_container_without_a_tunnel_is_registered_with_its_own_port():
     assert registered_address(web_peer(FIRST), 80) == Address(FIRST, 80)
+
+
+async def test_a_finished_attempt_to_connect_is_forgotten():
+    connections = PeerConnections()
+    await connections.connect(SimpleNamespace(connect=AsyncMock()), Address("10.0.0.1", 80))
+    assert not connections._connecting

@@ -1,7 +1,12 @@
 """The account of an ACME authority in the state directory."""
 
+import pytest
+
+from meshd.certs import files
 from meshd.certs.acme.jws import AccountKey
-from meshd.certs.acme.storage import Account, StateFiles
+from meshd.certs.acme.problems import AcmeError
+from meshd.certs.acme.storage import ACME, Account, StateFiles
+from tests.support.fakes.disk import disk_full
 
 
 def test_the_keys_survive_a_restart(tmp_path):
@@ -12,3 +17,24 @@ def test_the_keys_survive_a_restart(tmp_path):
     assert after.read_key().pem == after.read_account().key.pem == key.pem
     assert ".a.test." in after._file_of("a.test"), "earlier releases wrote this name"
     assert len(after._file_of("a" * 253)) < 255
+
+
+@pytest.mark.parametrize("repair", ["by hand", "by a write"])
+def test_a_valid_key_survives_a_failed_write_although_its_file_was_once_unreadable(tmp_path, monkeypatch, repair):
+    state, key = StateFiles(tmp_path, "a"), AccountKey.create()
+    state.prepare()
+    state.write_key(key)
+    (file,) = (tmp_path / ACME).iterdir()
+    valid_text = file.read_text()
+    file.write_text("{")
+    assert state.read_key() is None
+    if repair == "by hand":
+        file.write_text(valid_text)
+        state.read_key()
+    else:
+        state.write_key(key)
+
+    monkeypatch.setattr(files, "write", disk_full)
+    with pytest.raises(AcmeError):
+        state.write_key(AccountKey.create())
+    assert file.read_text() == valid_text

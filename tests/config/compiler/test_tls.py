@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.config.compiler.http import ConnectionSettings
+from meshd.config.compiler.http import ConnectionSettings, TlsDefaults
 from meshd.config.compiler.tls import (
     OWN_CERTIFICATE,
+    PLAIN_WORKLOADS,
     credential,
     downstream_tls,
+    plaintext_reason,
     secret_names_of_listeners,
     secret_refs,
+    web_tls,
     with_revocation_lists,
 )
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.mesh.config import MeshConfig, TLSConfig
 from meshd.config.kinds.mesh.config import TLSProtocol as LeastVersion
+from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings
 from meshd.config.kinds.networking.proxies import ServerTLSmode, ServerTLSSettings, TLSCertificate, TLSProtocol
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.secrets import version
@@ -345,3 +349,13 @@ def test_a_secret_without_a_list_does_not_require_one():
 def test_a_listener_needs_the_secrets_of_its_chains():
     chains = (FilterChain("plain"), FilterChain("tls", tls=DownstreamTls("site", "clients")))
     assert secret_names_of_listeners([Listener("a", 443, Direction.GATEWAY, chains)]) >= {"site", "clients"}
+
+
+def test_a_passthrough_service_without_known_workloads_gets_plain_text() -> None:
+    assert plaintext_reason((), "default", ()) == PLAIN_WORKLOADS
+
+
+def test_a_client_that_skips_verification_waits_for_no_roots() -> None:
+    settings = ClientTLSSettings(mode=ClientTLSmode.MUTUAL, credentialName="a", caCrl="/crl", insecureSkipVerify=True)
+    tls = web_tls(settings, (), TlsDefaults(), credentials=True)
+    assert (tls.credential, tls.validation, tls.revocations) == ("kubernetes://a", "", "")

@@ -20,6 +20,7 @@ from meshd.control.replicas.sync import INITIAL_MARK, StateCopy, initialize_copy
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Event
 from meshd.net.clients.service import ServiceError
+from tests.support.fakes.disk import record_descriptors
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 
 TOKEN = encode_json(Token, Token("a", "default", "web", "", 0.0, 1.0, ""))
@@ -167,10 +168,12 @@ async def test_a_change_beside_the_control_planes_gives_no_access(start, etcd):
     assert files_of(one) == before | {"tokens/b.used": b"1"}
 
 
-def test_one_process_uses_a_copy(tmp_path):
+def test_one_process_uses_a_copy(tmp_path, monkeypatch):
+    descriptors = record_descriptors(monkeypatch)
     assert not is_copy_locked(tmp_path)
     descriptor = lock_copy(tmp_path)
     assert is_copy_locked(tmp_path)
+    assert descriptors == {descriptor}, "a process that waits for the lock tries again without end"
     os.close(descriptor)
 
 

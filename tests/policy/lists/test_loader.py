@@ -53,6 +53,8 @@ def with_lists(lists: AccessLists):
 async def test_it_is_loaded_before_the_first_request_which_waits_for_it(nursery, autojump_clock):
     proxy, server = await start(nursery, answer(200, ME))
     assert (await proxy.get()).status == 403
+    await trio.sleep(1)
+    assert (server.connections, server.open) == (1, 0)
     await trio.sleep(600)
     assert 9 <= len(server.requests) <= 12, "every minute, whether anybody comes or not"
     assert f"meshd_list_entries{{{NAMED}}} 1" in proxy.metrics()

@@ -90,6 +90,8 @@ async def test_a_removed_ca_ends_a_connection_after_the_drain_time(autojump_cloc
         # The review ends with its last client, and must begin again for the next one.
         connections[0].close()
         await trio.sleep(2)
+    reviews = [acceptor._certificate_review for acceptor in proxy.running.engine.acceptors]
+    assert [len(review._clients) for review in reviews if review] == [1], "a closed connection is forgotten"
     refused = connections[-1]
     secrets["kubernetes://site-cacert"] = FakeSecret(ca_pem=CA.pem)
     proxy.load(CONFIG % json.dumps({"ca.crt": CA.pem}))

@@ -290,3 +290,14 @@ async def test_a_late_greeting_arrives_without_an_idle_timeout(server, autojump_
     server.proxy.load(SERVICE + resource("DestinationRule", "a", spec))
     server.greeting, server.delay = GREETING, 5
     assert await server.greeting_time("virtualOutbound") < 6
+
+
+async def test_a_client_that_resets_during_the_detection_leaves_no_connection_to_the_server(server, autojump_clock):
+    """Each one would count against the server's connection limit forever."""
+    connection = await server.connect()
+    await trio.sleep(2)
+    clusters = server.proxy.running.engine.upstreams.values()
+    assert sum(cluster.usage.connections for cluster in clusters) == 1
+    connection.abort(ConnectionLost("reset"))
+    await trio.sleep(1)
+    assert sum(cluster.usage.connections for cluster in clusters) == 0

@@ -83,6 +83,15 @@ async def test_a_patch_for_a_server_name_applies(reached, way):
     assert await reached(WEB, text, *calls) == [REFUSED, OTHER]
 
 
+async def test_an_unsupported_virtual_host_refuses_no_other_service(reached):
+    host = "{domains: [a.example], routes: [{match: {prefix: /}, direct_response: {status: 403}}], unknown: 1}"
+    patch = f"applyTo: VIRTUAL_HOST, match: {{context: SIDECAR_OUTBOUND}}, patch: {{operation: ADD, value: {host}}}"
+    text = resource("EnvoyFilter", "a", f"configPatches: [{{{patch}}}]").replace("/v1", "/v1alpha3")
+    text += entry("a", "a.example", 80, "HTTP", OTHER)
+    calls = (Call("dns", name, 80, "http", name) for name in ("a.example", "web"))
+    assert await reached(WEB, text, *calls) == [REFUSED, WEB.server]
+
+
 async def test_an_egress_listener_for_a_unix_socket_takes_no_service(reached):
     unix = "{port: {number: 0, protocol: HTTP, name: a}, bind: 'unix:///a', hosts: ['*/*']}"
     text = resource("Sidecar", "a", f"egress: [{unix}, {{hosts: ['*/*']}}]")

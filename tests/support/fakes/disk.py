@@ -20,5 +20,23 @@ def record_flushes(monkeypatch):
     return flushed
 
 
+def record_descriptors(monkeypatch):
+    """A set that has each descriptor from ``os.open`` until ``os.close``."""
+    descriptors, real_open, real_close = set(), os.open, os.close
+
+    def open_and_record(*arguments, **options):
+        descriptor = real_open(*arguments, **options)
+        descriptors.add(descriptor)
+        return descriptor
+
+    def close(descriptor):
+        descriptors.discard(descriptor)
+        real_close(descriptor)
+
+    monkeypatch.setattr(os, "open", open_and_record)
+    monkeypatch.setattr(os, "close", close)
+    return descriptors
+
+
 def disk_full(*_, **__):
     raise OSError(errno.ENOSPC, "No space left on device")

@@ -70,6 +70,12 @@ def test_losses(name: str, snippet: str, expected: list[bool]) -> None:
     assert protects(ingress({f"{name}-snippet": snippet})) == expected
 
 
+def test_an_unsupported_protection_in_a_block_refuses_only_that_block() -> None:
+    text = ingress({"server-snippet": "location /a { access_by_lua_block { ngx.exit(403) } return 200; }"})
+    (part,) = Mesh.of(documents(SETTING + text)).nginx.unsupported["default", "web"]
+    assert "in one block" in part.what
+
+
 def test_a_condition_that_nginx_never_fulfils_does_not_skip_the_login() -> None:
     assert protects(ingress({"auth-url": "http://login.test/", "auth-snippet": "if ($uri = /a) { return 200; }"})) == [
         True

@@ -7,7 +7,10 @@ from typing import Any
 import pytest
 
 from meshd.analysis.explain.text import explanation_text
+from meshd.config.kinds.fields import Map
+from meshd.config.model.patches.filters.rbac import read_connection_rules
 from meshd.config.model.patches.translation import translate
+from meshd.config.model.patches.values import Message
 from meshd.testing import Mesh
 from tests.support.builders.analysis import explained
 from tests.support.builders.documents import documents
@@ -62,3 +65,8 @@ def test_explain_names_the_policy() -> None:
     found = explained(envoy_filter(rules("DENY", all=policy(path(prefix="/")))), from_="default/web")
     assert not found.served
     assert "the DENY policy all matches" in explanation_text(found)
+
+
+def test_a_network_filter_without_rules_checks_nothing_unlike_one_with_empty_rules() -> None:
+    assert not list(read_connection_rules(Message(Map(), ())))
+    assert list(read_connection_rules(Message(Map({"rules": Map()}), ())))
