@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from meshd.reloader import EDIT, REMOVAL, Reloader, last_line
+from meshd.reloader import COMPLETE, EDIT, REMOVAL, Reloader, classify_pem, last_line
 
 
 @pytest.fixture
@@ -82,3 +82,32 @@ def test_a_missing_file_fails_each_time_but_changes_once(file):
 @pytest.mark.parametrize("line_end", [b"\n", b"\r", b"\r\n"])
 def test_the_last_line(line_end):
     assert last_line(line_end.join([b"a", b"b", b"c", b" ", b""])) == b"c"
+
+
+def test_a_period_has_a_change_if_one_of_the_files_has(file):
+    reloader, changed = Reloader((f"{file}.missing", str(file)), Mock()), file.stat().st_ctime_ns
+    periods = [(0, changed - 1), (changed, changed), (changed + 1, 2 * changed)]
+    assert [reloader.has_changed_between(*period) for period in periods] == [False, True, False]
+
+
+def test_one_missing_file_of_two_changes_once(file):
+    reloader = Reloader((f"{file}.missing", str(file)), Mock())
+    with pytest.raises(FileNotFoundError):
+        reloader.poll(0, Mock(side_effect=FileNotFoundError))
+    assert not reloader.has_changed()
+
+
+@pytest.mark.parametrize(
+    ("stamps", "uses_file_times", "delay"),
+    [([(1e9,), (9e9,)], True, 2), ([(1e9,), ()], True, 3), ([(1e9,), (9e9,)], False, 3)],
+)
+def test_the_wait_for_two_files_begins_at_the_later_change(monkeypatch, stamps, uses_file_times, delay):
+    monkeypatch.setattr("meshd.reloader._read_stamp", dict(zip("ab", stamps, strict=True)).get)
+    reloader = Reloader(("a", "b"), lambda *_: REMOVAL, uses_file_times=uses_file_times)
+    reloader.active = "old"
+    assert (reloader.poll(10, lambda: "new"), reloader.delay) == (None, delay)
+
+
+def test_only_a_pem_file_with_fewer_blocks_waits():
+    block = "-----END CERTIFICATE-----\n"
+    assert [classify_pem(2 * block, count * block) for count in (1, 2, 3)] == [REMOVAL, COMPLETE, COMPLETE]

@@ -1,0 +1,253 @@
+"""The single rules of ``readings.py`` and ``removals.py``. ``tests/control/sources/test_reader.py`` has whole cases."""
+
+import time
+from pathlib import Path
+
+import attrs
+import pytest
+
+from meshd.config.documents.directory import DELETED, DirectoryStore, Tree
+from meshd.config.documents.readings import MAX_WAIT, REMOVAL_REST, REST, Scan, State, decide, start
+from meshd.config.documents.removals import MOUNT_DELETED, REPLACED, Reading, compare
+from meshd.config.yaml.loader import Loader
+
+
+def policy(name, ports="12"):
+    head = f"---\napiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {{name: {name}}}\n"
+    rules = "".join(f"  - to: [{{operation: {{ports: ['{port}']}}}}]\n" for port in ports)
+    return f"{head}spec:\n  action: DENY\n  rules:\n{rules}"
+
+
+def instance(name, host=1, last_line="  weight: 1\n"):
+    head = f"---\napiVersion: networking.istio.io/v1\nkind: WorkloadEntry\nmetadata: {{name: {name}}}\n"
+    return f"{head}spec:\n  address: 10.0.0.{host}\n{last_line}"
+
+
+P, Q, A, B = policy("p"), policy("q"), instance("a"), instance("b")
+INVALID_P = P.replace("action", "acton")
+LOADER = Loader()
+
+
+def names_of(places):
+    return "".join(sorted(key.name for key, _ in places))
+
+
+class Files:
+    """A store in the working directory. A keyword names a YAML file, and None deletes it."""
+
+    def __init__(self, **texts):
+        self.store = DirectoryStore([Path("store")], LOADER, wall_clock=time.time)
+        tree = self.write(**texts)
+        self.state = State(compare(Reading(), tree).reading, Scan(tree))
+
+    def write(self, **texts):
+        for name, text in texts.items():
+            file = Path(f"store/{name}.yaml")
+            file.parent.mkdir(parents=True, exist_ok=True)
+            if text is None:
+                file.unlink()
+            else:
+                # A new inode shows the write, even if the text and the time are the same.
+                Path("new").write_text(text)
+                Path("new").replace(file)
+        return self.store.scan()
+
+    def at(self, now, *, git="", is_torn=False, is_command=False, **texts):
+        """Write, scan and decide. Returns the names of the resources in force."""
+        tree = attrs.evolve(self.write(**texts), is_torn=is_torn)
+        written = {f"store/{name}.yaml" for name in texts if is_command}
+        self.state = decide(self.state, Scan(tree, now, now, git, written))
+        reading = self.state.published
+        keys = [entry.key for file in reading.tree.files for entry in reading.tree.entries_of(file) if entry.key]
+        return names_of([*((key, "") for key in keys), *reading.kept])
+
+    def text_of(self, name):
+        return self.state.published.tree.texts[f"store/{name}.yaml"][1].decode()
+
+    def time_of_rest(self):
+        """Scan whenever the decision asks for it, until nothing waits."""
+        while self.state.pending:
+            self.at(self.state.last_scan.ended_at + self.state.pending.delay)
+        return pytest.approx(self.state.last_scan.began_at, abs=0.02)
+
+
+@pytest.fixture(autouse=True)
+def working_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+MISSING_CASES = {
+    "a move": ({"x": P}, {"x": None, "y": P}, "", ""),
+    "a move out of an invalid file": ({"x": P + Q}, {"x": INVALID_P, "y": Q}, "", ""),
+    "a move out of an unreadable file": ({"x": P}, {"x": P + "[", "y": P}, "", "p"),
+    "a copy remains beside an error": ({"x": P, "y": P, "z": "name: [p"}, {"x": None}, "p", ""),
+    "an invalid copy remains": ({"x": P, "y": INVALID_P}, {"x": None}, "p", "p"),
+    "an error in the own file": ({"x": P + Q}, {"x": INVALID_P}, "q", "q"),
+    "a mistake alone": ({"x": P}, {"x": P + "["}, "", "p"),
+    "a mistake and a comment": ({"x": P, "y": Q}, {"x": P + "[", "y": "#\n" + Q}, "", "p"),
+    "a mistake and an edit": ({"x": P, "y": Q}, {"x": P + "[", "y": "#\n" + policy("q", "32") + A}, "p", "p"),
+    "a shortened file with a mistake": ({"x": P}, {"x": "kind: ["}, "p", "p"),
+    "a lost last rule": ({"x": P}, {"x": policy("p", "3")}, "p", ""),
+    "a lost first rule": ({"x": P}, {"x": policy("p", "2")}, "", ""),
+    "a changed last rule": ({"x": P}, {"x": policy("p", "13")}, "", ""),
+    "a lost last comment": ({"x": P + "# end\n"}, {"x": P}, "", ""),
+    "a shorter resource before another": ({"x": P + Q}, {"x": policy("p", "1") + "#\n" + Q}, "", ""),
+    "a cut instance": ({"x": A}, {"x": instance("a", 1, "")}, "a", ""),
+    "an edited and shorter instance": ({"x": A}, {"x": instance("a", 2, "")}, "", ""),
+    "a cut invalid resource": ({"x": P + "  unknown: 1\n"}, {"x": P}, "", ""),
+    "a cut among other changes": (
+        {"v": Q + "#\n", "x": P, "z": A + "#\n"},
+        {"u": B, "v": "#\n" + Q, "x": policy("p", "1"), "y": policy("r"), "z": "#\n" + A},
+        "p",
+        "",
+    ),
+}
+
+
+@pytest.mark.parametrize(("before", "after", "missing", "kept"), MISSING_CASES.values(), ids=MISSING_CASES)
+def test_what_a_writer_may_bring_back_and_what_an_error_keeps(before, after, missing, kept):
+    files = Files(**before)
+    change = compare(files.state.published, files.write(**after))
+    assert (names_of(change.missing), names_of(change.reading.kept)) == (missing, kept)
+
+
+@pytest.mark.parametrize(("path", "kept"), [("store/team/", "p"), ("store/lost+found/", "")])
+def test_an_unreadable_directory_could_hold_any_resource(path, kept):
+    files = Files(p=P)
+    tree = attrs.evolve(files.write(p=None), uncertain=(path,))
+    assert names_of(compare(files.state.published, tree).reading.kept) == kept
+
+
+def test_a_dangling_link_with_another_name_holds_nothing():
+    files = Files(p=P)
+    Path("store/team").symlink_to("missing")
+    assert names_of(compare(files.state.published, files.write(p=None)).removed) == "p"
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "facts", "loss"),
+    [
+        ("1:1:0 2:2:0", "1:1:0 1:3:0", (), REPLACED),
+        ("1:1:0 1:2:0", "1:1:0 1:3:0", (), None),
+        ("1:1:0 1:2:0", "1:1:0 1:3:0", ("links",), REPLACED),
+        ("1:1:0 1:2:0", "1:1:0 1:3:0", ("empty",), REPLACED),
+        ("1:1:0 1:2:0", "1:4:0 1:3:0", ("empty",), None),
+        ("1:1:0 2:2:0", "1:1:0 2:2:0", ("empty",), None),
+        ("1:1:0 2:2:0", "1:1:0", (), None),
+        ("1:1:0", "1:1:0 1:3:0", ("empty",), None),
+        (" 1:2:0", "1:1:0 1:3:0", ("empty",), None),
+        (f"1:1:0 {DELETED}", f"1:1:0 {DELETED}", (), MOUNT_DELETED),
+    ],
+)
+def test_which_subdirectory_is_lost(before, after, facts, loss):
+    """``before`` and ``after`` have the identities of the store and of the subdirectory."""
+    old, new = (dict(zip(("store", "store/team"), text.split(" "), strict=False)) for text in (before, after))
+    files = Files(q=Q, **{"team/p": P})
+    tree = attrs.evolve(files.write(**{"team/p": None}), identities=new, empty=())
+    tree = attrs.evolve(tree, **dict.fromkeys(facts, ("store/team",)))
+    reading = compare(attrs.evolve(files.state.published, identities=old), tree).reading
+    assert reading.losses.get("store/team") == loss
+
+
+REST_CASES = {
+    "an edit": ({"q": Q}, {}, REST),
+    "two edits": ({"q": Q}, {"r": policy("r"), "b": B}, 0.2 + REST),
+    "an edit, then an instance": ({"q": Q}, {"b": B}, REST),
+    "an edit, then the same instance again": ({"q": Q}, {"a": A}, REST),
+    "an edit, then the same policy again": ({"q": Q}, {"p": P}, 0.2 + REST),
+    "an edit, then a new empty file": ({"q": Q}, {"new": ""}, REST),
+    "an edit, then a growing comment": ({"q": Q, "new": "#\n"}, {"new": "#\n#\n"}, 0.2 + REST),
+    "two empty files": ({"x": ""}, {"y": ""}, 0.2 + REST),
+    "a removal, then an instance": ({"p": None, "a": None}, {"b": B}, 0.2 + REMOVAL_REST),
+    "a removed instance": ({"a": None}, {}, REMOVAL_REST),
+    "a removed instance, then another one": ({"a": None}, {"b": B}, REMOVAL_REST),
+    "a removed instance, then an edit": ({"a": None}, {"q": Q}, 0.2 + REMOVAL_REST),
+    "a removed instance, then the same policy again": ({"a": None}, {"p": P}, 0.2 + REMOVAL_REST),
+    "a file that returns at once": ({"p": None}, {"p": P + Q}, 0.2 + REST),
+}
+
+
+@pytest.mark.parametrize(("first", "second", "expected"), REST_CASES.values(), ids=REST_CASES)
+def test_when_two_writes_are_published(first, second, expected):
+    files = Files(p=P, a=A)
+    files.at(0, **first)
+    files.at(0.2, **second)
+    assert files.time_of_rest() == expected
+
+
+@pytest.mark.parametrize("name", ["p", "a"])
+def test_a_writer_that_has_paused_may_pause_again(name):
+    files = Files(p=P, a=A)
+    text = files.text_of(name)
+    files.at(0, q=Q, **{name: None})
+    files.at(1, **{name: text})
+    assert files.state.pending.is_held
+    assert files.at(2) == "ap"
+    assert files.time_of_rest() == 1 + REMOVAL_REST
+
+
+def test_a_waiting_edit_names_its_resources():
+    files = Files(p=P)
+    files.at(5, q=Q)
+    pending = files.state.pending
+    assert ([key.name for key in pending.keys], pending.since, pending.is_held) == (["q"], 5, False)
+    assert (files.state.wait.changed_path, files.state.overdue) == ("store/q.yaml", set())
+
+
+def test_git_may_have_written_after_the_scan_at_whose_end_it_has_finished():
+    files = Files(p=P)
+    files.at(0, q=Q, git="index.lock")
+    assert files.at(10) == "p"
+    assert files.time_of_rest() == 10 + REST
+
+
+@pytest.mark.parametrize("texts", [{}, {"a": A}])
+def test_nothing_of_a_torn_scan_is_published(texts):
+    files = Files(p=P)
+    files.at(0, is_torn=True, **texts)
+    assert files.at(2 * MAX_WAIT, is_torn=True) == "p"
+    assert files.state.pending.delay == pytest.approx(REST)
+
+
+def test_the_longest_wait_publishes_no_policy_that_was_cut_later():
+    files = Files(p=P, q=Q)
+    files.at(0, p=policy("p", "1"), git="index.lock")
+    files.at(MAX_WAIT - 10, q=policy("q", "1"), git="index.lock")
+    files.at(MAX_WAIT, git="index.lock")
+    assert (files.text_of("p"), files.text_of("q")) == (policy("p", "1"), Q)
+    assert (files.state.pending.since, files.state.pending.is_first) == (MAX_WAIT - 10, False)
+
+
+def test_each_removed_instance_has_its_own_wait():
+    files = Files(a=A, b=B, c=instance("c"))
+    for now, name in enumerate("abc"):
+        files.at(now, **{name: None})
+    assert files.at(REMOVAL_REST) == "bc"
+    assert files.state.pending.since == 1
+    assert files.at(REMOVAL_REST, is_command=True, p=P) == "bcp"
+    assert [files.at(REMOVAL_REST + seconds) for seconds in (1, 2)] == ["cp", "p"]
+
+
+def test_an_instance_overtakes_a_removal_only_after_the_short_rest():
+    files = Files(p=P)
+    assert files.at(0, p=None, x=Q + A) == "p"
+    assert files.at(REST) == "ap"
+
+
+@pytest.mark.parametrize(("has_record", "expected"), [(True, REST), (False, REMOVAL_REST)])
+def test_a_start_during_an_edit_waits_longer_without_a_record(has_record, expected):
+    files = Files(p=P)
+    tree = files.state.last_scan.tree
+    places = [(entry.key, entry.file) for entry in tree.entries_of("store/p.yaml") if has_record]
+    files.state = start(tree, places, tree.identities, Tree())
+    files.at(0, q=Q)
+    assert files.state.pending.is_first
+    assert files.time_of_rest() == expected
+
+
+def test_a_command_releases_nothing_that_another_error_keeps():
+    files = Files(p=P, q=Q)
+    files.at(0, p=None, x="name: [p")
+    files.time_of_rest()
+    assert files.at(10, is_command=True, q="kind: [") == "pq"
+    assert files.at(10, is_command=True, x=None) == "q"
