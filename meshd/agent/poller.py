@@ -49,6 +49,8 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 PARTS_PER_WRITE = 8
+LOADING_POLL_WAIT = 1.0
+"""Seconds that a poll waits while a filter loads, because only the next poll can confirm the version."""
 
 
 UNUSED_PARTS_DIVISOR = 8
@@ -111,6 +113,9 @@ class Poller:
         self._keystore = keystore
         self._settled = settled
         self.applied = ""
+        self.confirmed = ""
+        """The version that the control plane counts as applied: the last one whose filters have loaded or failed."""
+        self.loading_filter: Callable[[], str] = str
         self.announced_bundle = ""
         """The control plane's version of the roots in the present poll, even if the download then fails."""
         self.from_disk = False
@@ -209,7 +214,9 @@ class Poller:
         waits = waits and not saved
         started = trio.current_time()
         self.announced_bundle = ""
-        reply = await channel.request(self._poll_request(versions, waits=waits))
+        request = self._poll_request(versions, waits=waits)
+        is_loading = self.confirmed != self.applied
+        reply = await channel.request(request)
         self._origin.take_stamp(reply.headers)
         self.announced_bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
         try:
@@ -236,14 +243,22 @@ class Poller:
         if version == self.applied:
             self.from_disk = False
             self.refused = self.refused_reason = ""
-        quick = waits and not changed and trio.current_time() - started < limits.poll_interval
+        min_duration = LOADING_POLL_WAIT / 2 if is_loading else limits.poll_interval
+        quick = waits and not changed and trio.current_time() - started < min_duration
         recall_query = reply.headers.get(RECALL_HEADER) or b""
         taps, pages = tuple(reply.headers.get_all(TAP_HEADER)), tuple(reply.headers.get_all(PAGE_HEADER))
         return PollResult(changed, quick, recall_query, taps, pages)
 
+    def pending_filter(self) -> str:
+        """Why the applied version cannot be confirmed yet, or ""."""
+        return "" if self.confirmed == self.applied else self.loading_filter()
+
     def status_headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Return headers with the present version and the supported snapshot format."""
-        status = PollStatus(self.applied, self.refused, self.refused_reason)
+        loading = self.pending_filter()
+        if not loading:
+            self.confirmed = self.applied
+        status = PollStatus(self.confirmed, self.refused, self.refused_reason or loading[:MAX_REASON_LENGTH])
         return (FORMAT_HEADER, str(FORMAT).encode()), (STATUS_HEADER, write(status))
 
     def _poll_request(self, versions: list[str], *, waits: bool) -> ControlPlaneRequest:
@@ -260,6 +275,8 @@ class Poller:
         if versions:
             # Without a known version, the control plane responds immediately.
             wait = limits.poll_wait if waits else 0.0
+            if self.confirmed != self.applied:
+                wait = min(wait, LOADING_POLL_WAIT)
             headers.append((b"if-none-match", ", ".join(f'"{version}"' for version in versions).encode()))
             headers.append((b"prefer", f"wait={wait:.0f}".encode()))
         timeout = wait + limits.request_timeout
@@ -310,6 +327,9 @@ class Poller:
             report_bug(error, Owner.RESOURCE, "a new configuration", version=version[:12])
             self._refuse(version, f"internal error: {type(error).__name__}")
             return
+        if version == self.confirmed != self.applied:
+            # A change was undone, but a filter may have loaded it already.
+            self.confirmed = ""
         self.applied, self.refused, self.refused_reason = version, "", ""
         self._parts, self.saved, self._lacks_secrets = parts, None, False
         self._fetched_parts, self._fetched_secrets = {}, {}

@@ -47,6 +47,7 @@ from meshd.net.address import Address
 from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.timers import next_tick
 from meshd.net.writes import STATE_WRITES
+from meshd.protocol.messages.problems import HEALTH_PENDING
 from meshd.protocol.messages.proxy import MAX_REASON_LENGTH, ContainerPort, Registration, write
 from meshd.text import mask_unprintable
 
@@ -100,6 +101,7 @@ class Agent:
         save_names = (self._keystore.save_compared_names,) if self._keystore is not None else ()
         self.call_reports = CallReportSender(deps.rng, *save_names)
         self._registration = config.registration
+        self._is_starting = False
         self._ignored_reason = ""
         self._cut_off_reason = ""
         """Why the configuration cannot be updated, although a control plane runs."""
@@ -259,6 +261,27 @@ class Agent:
             attrs.evolve(self._registration, address=address, ports=ports, sites=sites, password=password)
         )
 
+    def follow_filters(self, loading_filter: Callable[[], str]) -> None:
+        """Confirm a version only once this function returns ""."""
+        self._poller.loading_filter = loading_filter
+
+    def set_starting(self, *, is_starting: bool) -> None:
+        """While a sidecar is starting, callers prefer other instances."""
+        if is_starting != self._is_starting:
+            self._is_starting = is_starting
+            for registrar in self._registrars.values():
+                registrar.register_now()
+
+    def _current_registration(self) -> Registration:
+        registration = self._registration
+        if self._is_starting and registration.inbound_port and not registration.problem:
+            return attrs.evolve(registration, problem=HEALTH_PENDING)
+        return registration
+
+    def announce_takeover(self) -> None:
+        """Report that the previous process with this name no longer accepts connections."""
+        self._set_registration(attrs.evolve(self._registration, process=f"{self._deps.rng.getrandbits(64):x}"))
+
     def _set_registration(self, registration: Registration) -> None:
         if registration != self._registration:
             self._registration = registration
@@ -312,7 +335,7 @@ class Agent:
         return ProxyRegistrar(
             address,
             self._control,
-            lambda: self._registration,
+            self._current_registration,
             partial(self._registration_headers, address),
             rejoin=self._enrolment.rejoin,
             on_other_trust_domain=partial(self._follow_trust_domain, address),
@@ -441,6 +464,8 @@ class Agent:
                 await trio.sleep(limits.news_interval)
 
     async def _poll_once(self, channel: Channel, *, waits: bool) -> PollResult:
+        if self._poller.confirmed != self._poller.applied and not self._poller.pending_filter():
+            self._report_version()
         try:
             result = await self._poller.poll(channel, waits=waits and not self._control.origin.is_unconfirmed)
         except EXPECTED_ERRORS:
@@ -448,7 +473,7 @@ class Agent:
             with suppress(*EXPECTED_ERRORS):
                 await self._refresh_bundle(channel)
             raise
-        if result.changed:
+        if result.changed and not self._poller.pending_filter():
             self._report_version()
         await self._refresh_bundle(channel)
         return result

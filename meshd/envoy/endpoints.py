@@ -109,11 +109,19 @@ def load_assignment(cluster: Cluster, group: EndpointGroup) -> Json:
     # Envoy requires priorities without gaps.
     for priority, level in enumerate(sorted(by_priority)):
         weights = _locality_weights(by_priority[level], cluster.zones if not priority else None)
-        localities += [
-            _locality(cluster, priority, locality, by_priority[level][locality], weights)
-            for locality in sorted(by_priority[level])
-        ]
+        for locality, endpoints in sorted(by_priority[level].items()):
+            # The weight of a locality cannot be divided.
+            parts = [endpoints] if weights.get(locality) else _split_by_members(endpoints)
+            localities += [_locality(cluster, priority, locality, part, weights) for part in parts]
     return {"cluster_name": cluster.name, "endpoints": localities}
+
+
+def _split_by_members(endpoints: Iterable[Endpoint]) -> list[list[Endpoint]]:
+    """Local endpoints must keep their connections when those to another network are renewed."""
+    parts: dict[str, list[Endpoint]] = {}
+    for endpoint in endpoints:
+        parts.setdefault(endpoint.members, []).append(endpoint)
+    return list(parts.values())
 
 
 def weighs_localities(cluster: Cluster, group: EndpointGroup | None) -> bool:
@@ -141,9 +149,11 @@ def _locality(
     cluster: Cluster, priority: int, locality: str, endpoints: Sequence[Endpoint], weights: Mapping[str, int]
 ) -> Json:
     region, zone, subzone, *_ = (*locality.split("/"), "", "")
+    # Envoy drains the connections of an endpoint whose locality changes (``updateDynamicHostList``).
+    subzone += "".join(sorted({f"#{endpoint.members}" for endpoint in endpoints if endpoint.members}))
     return non_empty(
         lb_endpoints=[_endpoint(cluster, each) for each in endpoints],
-        locality={"region": region, "zone": zone, "sub_zone": subzone} if locality else None,
+        locality={"region": region, "zone": zone, "sub_zone": subzone} if locality or subzone else None,
         priority=priority,
         load_balancing_weight=weights.get(locality),
     )
@@ -167,11 +177,7 @@ def _destination(cluster: Cluster, endpoint: Endpoint) -> Json:
         local_name = "" if cluster.tls is None else cluster.tls.sni
         server_name = instance_server_name(endpoint.host, endpoint.port, local_name)
         return {"address": internal_address(endpoint, endpoint.via), "hostname": server_name}
-    destination: Json = {"address": {"socket_address": {"address": endpoint.host, "port_value": endpoint.port}}}
-    if endpoint.members:
-        # Envoy drains the connections of an endpoint when this name changes. It has no other effect.
-        destination["health_check_config"] = {"hostname": endpoint.members}
-    return destination
+    return {"address": {"socket_address": {"address": endpoint.host, "port_value": endpoint.port}}}
 
 
 def address_text(address: Json) -> str:
@@ -217,7 +223,6 @@ _INTERNAL: Final = _message_writer({"server_listener_name": (1, _encode_text), "
 _ENDPOINT: Final = _message_writer(
     {
         "address": (1, _message_writer({"socket_address": (1, _SOCKET), "envoy_internal_address": (3, _INTERNAL)})),
-        "health_check_config": (2, _message_writer({"hostname": (2, _encode_text)})),
         "hostname": (3, _encode_text),
     }
 )

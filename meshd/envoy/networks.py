@@ -57,10 +57,10 @@ def network_listener(network: RemoteNetwork) -> Json:
     return {"name": name, "stat_prefix": name, "internal_listener": {}, "filter_chains": [{"filters": [tcp_proxy]}]}
 
 
-def gateway_cluster(network: RemoteNetwork) -> tuple[Cluster, EndpointGroup]:
-    """The cluster of a network's gateways."""
+def gateway_cluster(network: RemoteNetwork, members: str) -> tuple[Cluster, EndpointGroup]:
+    """The cluster of a network's gateways. With new ``members``, a restarted gateway is no longer ejected."""
     name = network_resource_name(network)
-    group = EndpointGroup(name, tuple(Endpoint(host, port) for host, port in network.gateways))
+    group = EndpointGroup(name, tuple(Endpoint(host, port, members=members) for host, port in network.gateways))
     if len(network.gateways) == 1:
         return Cluster(name), group
     limits = ConnectionLimits(connect_timeout=GATEWAY_CONNECT_TIMEOUT)

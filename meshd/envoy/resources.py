@@ -113,7 +113,8 @@ class Translator:
         self._next_name = 0
         self._next_sweep = NAMES_PER_SWEEP
         self._unused_identities: set[EndpointIdentity] = set()
-        self._networks: list[RemoteNetwork] = []
+        self._networks: dict[RemoteNetwork, str] = {}
+        """With the ``members`` of their endpoints."""
 
     def translate(
         self, snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
@@ -140,7 +141,7 @@ class Translator:
         self._update_networks(snapshot)
         for each, group in (
             *all_clusters(snapshot),
-            *map(gateway_cluster, self._networks),
+            *(gateway_cluster(network, members) for network, members in self._networks.items()),
             *_own_ports(snapshot, addresses),
         ):
             translated = self._cluster(each, group, context)
@@ -179,9 +180,9 @@ class Translator:
     def _update_networks(self, snapshot: Snapshot) -> None:
         """The latest unused networks stay, because the removal of their listeners would end open connections."""
         endpoints = (each for group in snapshot.endpoints for each in group.endpoints)
-        used = dict.fromkeys(each.via for each in endpoints if each.via is not None)
+        used = {each.via: each.members for each in endpoints if each.via is not None}
         unused = [each for each in self._networks if each not in used]
-        self._networks = [*used, *unused[:MAX_UNUSED_NETWORKS]]
+        self._networks = used | dict.fromkeys(unused[:MAX_UNUSED_NETWORKS], "")
 
     def _cluster(self, spec: Cluster, group: EndpointGroup | None, context: TranslationContext) -> _TranslatedCluster:
         def make() -> _TranslatedCluster:

@@ -363,6 +363,10 @@ class Engine:
                 upstream_nursery.cancel_scope.cancel()
                 self._ended.set()
 
+    def loading_filter(self) -> str:
+        """Describes a filter of the current configuration that has neither loaded nor failed; "" if there is none."""
+        return self._filter_state.pending_setup() if self.deps.adapters else ""
+
     async def wait_filters(self) -> str:
         """Wait for the filters that load in the background. Returns why this proxy must not replace another, or ""."""
         return await self._filter_state.wait_setup()

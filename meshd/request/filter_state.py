@@ -41,6 +41,14 @@ class FilterStateStore:
         """Create the claim of one snapshot."""
         return FilterStateClaim(self)
 
+    def pending_setup(self) -> str:
+        """Describes an object whose ``wait_setup`` would wait; "" if there is none."""
+        for entry in self._entries.values():
+            pending_setup = getattr(entry.value, "pending_setup", None)
+            if pending_setup is not None and (description := pending_setup()):
+                return str(description)
+        return ""
+
     async def wait_setup(self) -> str:
         """Call ``wait_setup`` of all objects that have this method, and return the first problem, or ""."""
         for entry in tuple(self._entries.values()):

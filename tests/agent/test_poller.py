@@ -311,3 +311,29 @@ async def test_cut_at_any_moment_it_comes_back(control: RunningControl, sidecar:
         assert sidecar.failure is None
         assert mark_of(sidecar.applied[-1]) == f"v{round_}"
     assert control.listener.statistics()["connections"] <= 3
+
+
+async def test_a_loading_filter_delays_only_the_confirmation(control: RunningControl, sidecar: RunningAgent) -> None:
+    def status() -> tuple[str, str]:
+        [row] = control.nodes.rows(control.api.polling.version_of)
+        return row.status, row.reason
+
+    loading = "a filter is loading"
+    sidecar.agent.follow_filters(lambda: loading)
+    # The last change returns to the confirmed version.
+    for mark in ("two", "three", "one"):
+        control.publish(reviews=snapshot(mark))
+        await trio.sleep(2)
+        assert mark_of(sidecar.applied[-1]) == mark
+        assert status() in {("STALE", loading), ("NEVER", loading)}
+    loading = ""
+    await trio.sleep(2)
+    assert status() == ("SYNCED", "")
+
+
+async def test_a_starting_sidecar_is_the_last_choice(control: RunningControl, sidecar: RunningAgent) -> None:
+    for is_starting in (True, False):
+        sidecar.agent.set_starting(is_starting=is_starting)
+        await trio.sleep(1)
+        [registration] = [workload.registration for workload in control.nodes.workloads]
+        assert (registration.healthy, registration.failure, bool(registration.problem)) == (True, "", is_starting)

@@ -15,9 +15,10 @@ import pytest
 
 from tests.support.builders.resources import resource
 from tests.support.servers.redis import RealRedis, needs_redis
-from tests.support.system.http import fetch
+from tests.support.system.http import app, fetch
 from tests.support.system.ports import free_port
 from tests.support.system.programs import (
+    FREE_PORTS,
     ONLY_ADMIN,
     ServerProcess,
     answering,
@@ -25,10 +26,13 @@ from tests.support.system.programs import (
     needs_linux,
     output_of,
     replace_file,
+    running_control,
     running_forked,
     running_gateway,
     until,
 )
+
+__all__ = ["app"]
 
 pytestmark = pytest.mark.slow
 
@@ -193,6 +197,41 @@ def test_meshd_test_runs_all_forms(tmp_path):
     (tmp_path / "test.yaml").write_text(suite)
     status, output = finished(tmp_path, "test", ".", forked=True)
     assert (status, "asyncio" in output) == (0, True), output
+
+
+GATED = """
+import os, time
+
+def setup_filter(settings):
+    while not os.path.exists(settings["gate"]):
+        time.sleep(0.05)
+
+def adapter(request):
+    pass
+"""
+
+
+@needs_linux
+@pytest.mark.parametrize("workers", [pytest.param("1", marks=pytest.mark.long), "2"])
+def test_a_sidecar_is_ready_once_its_filter_has_loaded(tmp_path, app, workers):
+    def run(*arguments):
+        return finished(tmp_path, *arguments, forked=True)
+
+    (tmp_path / "with_gate.py").write_text(GATED)
+    admin = f"127.0.0.1:{free_port()}"
+    flags = ("--service", "hello", "--upstream", f":{app}", "--adapters", ".", "--workers", workers, "--admin", admin)
+    with (
+        running_control(tmp_path, config=adapter("gate", "threaded: true, settings: {gate: open}")),
+        running_forked(tmp_path, "sidecar", *FREE_PORTS, *ONLY_ADMIN, *flags) as sidecar,
+    ):
+        sidecar.wait_for("not ready yet: the Python filter of Adapter istio-system/gate is loading")
+        assert fetch(f"http://{admin}/ready").status == 503
+        assert "NEVER" in run("proxy-status", "-o", "json")[1]
+        (tmp_path / "open").touch()
+        sidecar.wait_for("INFO ready")
+        replace_file(tmp_path / "store/mesh.yaml", adapter("gate", "threaded: true"))
+        until(lambda: re.search("(?s)the previous code remains active.*the only proxy runs", run("wait")[1]))
+        assert fetch(f"http://{admin}/ready").status == 200
 
 
 POOL = """

@@ -385,6 +385,10 @@ class EnvoyDataPlane:
                 logger.error("Envoy keeps its old certificate: %s", error)  # noqa: TRY400 - no bug
                 self._identity = self._feed.identity.current
 
+    def loading_filter(self) -> str:
+        """Envoy runs no Python filters."""
+        return ""
+
     def expect_end(self) -> None:
         """The proxy is about to stop: an Envoy that ends now is not replaced."""
         self._manager.ending = True

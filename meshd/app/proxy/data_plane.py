@@ -39,6 +39,10 @@ class DataPlane(Protocol):
         """Whether it serves, or why it does not."""
         ...
 
+    def loading_filter(self) -> str:
+        """See ``Engine.loading_filter``."""
+        ...
+
     def pack(self, snapshot: Snapshot) -> Any:
         """Encode a snapshot.
 

@@ -30,9 +30,11 @@ from meshd.net.abc import Listener, Network
 from meshd.net.address import Address, is_loopback, is_wildcard_host
 from meshd.net.linux import require_linux
 from meshd.net.owners import process_problems, run_job
+from meshd.net.virtual_time import is_virtual
 from meshd.protocol.messages.admin import RELAY
 from meshd.protocol.messages.problems import UNUSED_SETTING
 from meshd.protocol.snapshot.differences import Difference
+from meshd.protocol.snapshot.instances import MESH_NAME_PREFIX
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import Bindings, ReservedNetwork
 from meshd.proxy.admin.server import (
@@ -69,13 +71,15 @@ logger = logging.getLogger(__name__)
 
 OFF = "off"
 READY_POLL_INTERVAL = 0.1
-"""Seconds between checks whether the proxy is ready. Only the log line depends on it."""
+"""Seconds between checks whether the proxy is ready."""
 BIND_INTERVAL = 2.0
 """Seconds between attempts to bind an address that is not available."""
 FEW_CONNECTIONS = 4096
 """If the limit of open files lowers the default limit of connections below this number, the log has a warning."""
 REGISTRATION_TIME = 5.0
 """Seconds in which a successor with a new name registers itself. Until then, callers need the old registration."""
+PORT_CLOSE_TIME = 0.25
+"""Seconds in which workers, an Envoy or a predecessor stop accepting connections."""
 
 
 class Role(Protocol):
@@ -148,10 +152,14 @@ class Proxy:
     """Set by a feed that reads files."""
     on_end: Callable[[], Awaitable[None]] = attrs.field(default=trio.lowlevel.checkpoint, init=False)
     """Called when the last request has ended. The time is limited."""
+    announce_takeover: Callable[[], None] = attrs.field(default=lambda: None, init=False)
     agent_status: Callable[[], AgentStatus | None] = attrs.field(default=lambda: None, init=False)
     """The link to the control plane. A proxy with a control plane replaces it."""
     accepts_traffic: trio.Event = attrs.field(factory=trio.Event, init=False)
-    """Set when the proxy, with all of its workers, has become ready for the first time."""
+    """Set when the proxy, with all of its workers, runs its first configuration. Its filters may still be loading."""
+    _was_ready: bool = attrs.field(default=False, init=False)
+    """Whether they have loaded or failed, too. Later changes of filters do not affect the readiness."""
+    on_filters_loaded: Callable[[], None] = attrs.field(default=lambda: None, init=False)
     engine: Engine | None = attrs.field(default=None, init=False)
     """The engine that runs the snapshots, once it exists."""
     _data_plane_network: Network | None = attrs.field(default=None, init=False)
@@ -462,6 +470,19 @@ class Proxy:
         if self.certificate_reporter is not None:
             await self.certificate_reporter.refresh()
 
+    def loading_filter(self) -> str:
+        """See ``Engine.loading_filter``."""
+        handler = self._data_plane or self.engine
+        return "" if handler is None else handler.loading_filter()
+
+    @property
+    def may_load_filters(self) -> bool:
+        """Whether callers might have to wait for filters. The proxy registers before it knows whether it has any."""
+        # Each proxy of a simulated mesh has a directory, and calls begin only when all are ready.
+        if self.settings.adapters is None or is_virtual():
+            return False
+        return not (self._was_ready or self._has_predecessor)
+
     def count_calls(self, names: ComparedNames | None) -> None:
         """Begin to count the kinds of calls. ``names``: what to record of them; None to end."""
         assert self._counter is not None
@@ -507,10 +528,27 @@ class Proxy:
         """Sign off from the mesh, let requests finish, write the last log lines."""
         if self._data_plane is not None:
             self._data_plane.expect_end()
-        await self.leave()
-        if (handler := self._data_plane or self.engine) is not None:
-            await handler.drain()
+        if self._is_east_west_gateway():
+            await self._drain_east_west()
+        else:
+            await self.leave()
+            if (handler := self._data_plane or self.engine) is not None:
+                await handler.drain()
         await self._finish()
+
+    def _is_east_west_gateway(self) -> bool:
+        return self.engine is not None and any(name.startswith(MESH_NAME_PREFIX) for name in self.engine.upstreams)
+
+    async def _drain_east_west(self) -> None:
+        """Callers reconnect when this gateway signs off, so its port must be closed by then."""
+        assert self.engine is not None
+        # A failure ends the process, which is stopping anyway.
+        async with trio.open_nursery() as drain_nursery:
+            drain_nursery.start_soon((self._data_plane or self.engine).drain)
+            await trio.sleep(self.engine.deps.limits.drain_grace)
+            self._stop_feed()
+            await trio.sleep(PORT_CLOSE_TIME)
+            await self.leave()
 
     async def leave(self) -> None:
         """Sign off, so that callers avoid this proxy. Its own outgoing requests continue. Idempotent."""
@@ -635,6 +673,7 @@ class Proxy:
                 or (data_plane or engine).ready.reason
                 or self.listener_problem
                 or self._unbound_reason()
+                or ("" if self._was_ready else self.loading_filter())
             )
 
         def set_level(level: str) -> None:
@@ -756,7 +795,7 @@ class Proxy:
         agent, identity = self.agent_status(), self.feed.identity.current
         fields = {
             "uptime": trio.current_time() - started,
-            "was_ready": self.accepts_traffic.is_set(),
+            "was_ready": self._was_ready,
             "agent": attrs.asdict(agent) if agent is not None else None,
             "certificates": attrs.asdict(reporter.report) if reporter is not None else {},
             "identity": identity.spiffe_id if identity is not None else "",
@@ -765,20 +804,31 @@ class Proxy:
         return json_page(fields)
 
     async def _report_ready(self, engine: Engine, feed: Feed) -> None:
-        logged = ""
-        while reason := feed.waiting_for() or (self._data_plane or engine).ready.reason or self._unbound_reason():
-            if reason != logged:
-                logger.info("not ready yet: %s", reason)
-                logged = reason
-            await trio.sleep(READY_POLL_INTERVAL)
+        handler = self._data_plane or engine
+        await _wait_ready(lambda: feed.waiting_for() or handler.ready.reason or self._unbound_reason())
         # Workers do this themselves.
         if self._has_predecessor and self._data_plane is None and (problem := await engine.wait_filters()):
             raise StartError(problem, exit_code=ConfigError.exit_code)
         self.accepts_traffic.set()
+        await _wait_ready(self.loading_filter)
+        self._was_ready = True
+        self.on_filters_loaded()
         self._on_ready()
         logger.info(
             "ready", extra={"pid": os.getpid(), **self.role.describe(engine.addresses), **self._server_addresses}
         )
+        if self._has_predecessor and self._is_east_west_gateway():
+            await trio.sleep(PORT_CLOSE_TIME)
+            self.announce_takeover()
+
+
+async def _wait_ready(unready_reason: Callable[[], str]) -> None:
+    logged = ""
+    while reason := unready_reason():
+        if reason != logged:
+            logger.info("not ready yet: %s", reason)
+            logged = reason
+        await trio.sleep(READY_POLL_INTERVAL)
 
 
 async def _drain_page(data_plane: DataPlane, _query: Mapping[str, str]) -> Page:

@@ -130,6 +130,7 @@ class WorkerHandle:
         """trio's clock: the time of its start or of its last message."""
         self.waiting = f"worker {self.position.index + 1} is starting"
         """Why it does not serve, "" when it does."""
+        self.loading = ""
         self.applied_serial = -1
         """The serial number of its configuration."""
         self._orders: list[Order] = []
@@ -298,10 +299,10 @@ class WorkerHandle:
 
     def _dispatch(self, report: Report, payload: bytes) -> None:
         match report:
-            case messages.Done(serial, waiting, refused):
+            case messages.Done(serial, waiting, refused, loading):
                 if refused:
                     raise ConfigError(f"it rejects a configuration that the supervisor has accepted: {refused}")
-                self.applied_serial, self.waiting = serial, waiting
+                self.applied_serial, self.waiting, self.loading = serial, waiting, loading
                 self.served = self.served or not waiting
                 self._progress.set()
                 self._progress = trio.Event()

@@ -51,6 +51,8 @@ class Start:
     """The names of the last ``CountCalls``."""
     held: bool = False
     """Accept nothing before ``Open``, because another process still serves in this proxy's place."""
+    reports_loading: bool = False
+    """Whether to set ``Done.loading``, which an older supervisor would reject after an upgrade in place."""
 
 
 @attrs.frozen
@@ -201,6 +203,8 @@ class Done:
     serial: int
     waiting: str = ""
     refused: str = ""
+    loading: str = ""
+    """See ``Engine.loading_filter``. The worker repeats the message when its filters have loaded."""
 
 
 @attrs.frozen

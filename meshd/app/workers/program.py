@@ -66,6 +66,7 @@ logger = logging.getLogger(__name__)
 
 REPORT_INTERVAL = 1.0
 """Seconds between two reports of counts. A killed worker loses the counts of this time."""
+FILTER_POLL_INTERVAL = 0.1
 MAX_MESSAGE_SIZE = 64 * 1024 * 1024
 """Maximum bytes of one message from the supervisor: four times the largest part of a configuration."""
 
@@ -130,6 +131,8 @@ class Worker:
         self._spool: Spool | None = None
         self._memo = decoder.DecodeMemo()
         self._config_error = ""
+        self._reports_loading = start.reports_loading
+        self._confirmation_scope = trio.CancelScope()
         self._ending = False
         self._events, self._queued_events = trio.open_memory_channel[
             messages.Ejected | messages.EjectionEnded | messages.ResourceProblem
@@ -202,7 +205,7 @@ class Worker:
             case messages.Configuration():
                 self._configure(order, payload)
             case messages.Confirm(serial):
-                await self._confirm(serial)
+                await self._confirm(serial, worker_nursery)
             case messages.AdminRequest(number, path, as_json):
                 await self._send(messages.Page(number), await self._page(path, as_json=as_json))
             case messages.Eject(cluster, host, row):
@@ -254,12 +257,27 @@ class Worker:
             case Start():
                 raise ConfigError("a worker is started once")
 
-    async def _confirm(self, serial: int) -> None:
+    async def _confirm(self, serial: int, worker_nursery: trio.Nursery) -> None:
+        self._confirmation_scope.cancel()
         opening = self._resources.opening
         has_predecessor = opening is not None and not opening.is_set()
         if has_predecessor and (problem := await self._engine.wait_filters()):
             await self._send(messages.TakeoverFailed(problem))
-        await self._send(messages.Done(serial, self._engine.ready.reason, self._config_error))
+        loading = self._engine.loading_filter() if self._reports_loading else ""
+        done = messages.Done(serial, self._engine.ready.reason, self._config_error, loading)
+        await self._send(done)
+        if loading:
+            self._confirmation_scope = trio.CancelScope()
+            worker_nursery.start_soon(run_job, self._confirm_filters, done, self._confirmation_scope)
+
+    async def _confirm_filters(self, done: messages.Done, scope: trio.CancelScope) -> None:
+        """Further orders do not wait for a filter. The next confirmation cancels ``scope``."""
+        with scope:
+            while self._engine.loading_filter():  # noqa: ASYNC110 - the set of filters can change
+                await trio.sleep(FILTER_POLL_INTERVAL)
+        if not scope.cancel_called:
+            with suppress(ConnectionLost):
+                await self._send(attrs.evolve(done, loading=""))
 
     def _count_calls(self, names: str) -> None:
         if not names:

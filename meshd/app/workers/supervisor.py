@@ -151,6 +151,7 @@ class WorkerSupervisor:
             copies=deps.copies,
             counted=self._compared_names,
             held=self._network.opening is not None and not self._network.opening.is_set(),
+            reports_loading=bool(deps.adapters),
         )
 
     def handle(self, position: WorkerPosition, report: Report, payload: bytes) -> None:
@@ -356,6 +357,19 @@ class WorkerSupervisor:
         elif not self._all_have_served or len(waiting) == len(self._workers):
             return Readiness(waiting[0])
         return Readiness()
+
+    def loading_filter(self) -> str:
+        if not self._engine.deps.adapters:
+            return ""
+        for worker in self._workers:
+            if not worker.pid and worker.served:
+                # It has crashed, and its successor starts with the newest configuration.
+                continue
+            if worker.applied_serial < self.wanted.serial:
+                return f"worker {worker.position.index + 1} is loading the configuration"
+            if worker.loading:
+                return worker.loading
+        return ""
 
     def set_level(self, level: str) -> None:
         self._level = level

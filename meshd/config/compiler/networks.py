@@ -92,6 +92,7 @@ def distinguish_instances(instances: Instances, access: NetworkAccess) -> Instan
 def reachable_endpoints(instances: Instances, access: NetworkAccess, *, headless: bool = False) -> Instances:
     """The endpoints with which a proxy reaches these instances."""
     scale = access.networks.scale
+    processes = dict(access.networks.processes)
     single: Instances = []
     merged: Instances = []
     for backend, unscaled in instances:
@@ -103,7 +104,7 @@ def reachable_endpoints(instances: Instances, access: NetworkAccess, *, headless
             continue
         elif (network := access.network_of(backend)) in access.networks.by_instance:
             via = RemoteNetwork(network, _limit_gateways(gateways, endpoint))
-            single.append((backend, attrs.evolve(endpoint, via=via)))
+            single.append((backend, attrs.evolve(endpoint, via=via, members=f"{processes[network]:08x}")))
         else:
             merged.append((backend, endpoint))
     if headless and single:
@@ -143,7 +144,7 @@ class _GatewayShare:
 
 def _gateway_endpoints(instances: Instances, access: NetworkAccess) -> Iterator[tuple[Backend, Endpoint]]:
     shares: dict[tuple[str, str, NetworkGateway], _GatewayShare] = {}
-    checksums: dict[str, int] = {}
+    checksums = dict(access.networks.processes)
     for backend, endpoint in instances:
         network = access.network_of(backend)
         description = f"{endpoint.name} {endpoint.weight} {endpoint.peer.version};"

@@ -34,7 +34,7 @@ from meshd.config.kinds.security import (
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.ambient import Waypoints
 from meshd.config.model.discovery.accounts import RestrictedServiceIndex
-from meshd.config.model.discovery.announcements import registered_announcements, with_announcements
+from meshd.config.model.discovery.announcements import Announcement, registered_announcements, with_announcements
 from meshd.config.model.discovery.endpoints import ServiceDiscovery, index_by_host, is_endpoint_change
 from meshd.config.model.discovery.membership import ProxyServiceIndex
 from meshd.config.model.discovery.networks import Networks
@@ -330,7 +330,7 @@ class MeshBuilder:
         self._discovery = ServiceDiscovery()
         self._rules: Mesh | None = None
         self._networks = Networks()
-        self._announcements: tuple[tuple[str, bool], ...] = ()
+        self._announcements: tuple[Announcement, ...] = ()
         self._nginx: NginxConverter | None = None
         self._pods: SortedMap[tuple[str, str, str], Document] | None = None
 

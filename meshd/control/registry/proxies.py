@@ -23,7 +23,7 @@ import trio
 from meshd.caches import put_newest
 from meshd.certs import files
 from meshd.config.documents.source import Entry, ListedClusters, SourceSet
-from meshd.config.model.discovery.announcements import announcement_documents
+from meshd.config.model.discovery.announcements import RegisteredGateway, announcement_documents
 from meshd.config.model.hosts import service_host
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
@@ -597,9 +597,14 @@ class ProxySource:
 
     def _announcements(self, workloads: Sequence[Workload]) -> Sequence[Entry]:
         """The resource that describes the gateways. It stays the same object while only other workloads change."""
-        gateways = (each for each in workloads if each.registration.kind == "gateway")
-        abilities = ((each.namespace, dict(each.labels), each.registration.routes_instances) for each in gateways)
-        entries = SourceSet.of(self.name, announcement_documents(abilities, ORIGIN)).entries
+        gateways = []
+        for workload in workloads:
+            registration = workload.registration
+            if registration.kind == "gateway":
+                process = f"{workload.namespace} {workload.node} {registration.process}"
+                labels = dict(workload.labels)
+                gateways.append(RegisteredGateway(workload.namespace, labels, registration.routes_instances, process))
+        entries = SourceSet.of(self.name, announcement_documents(gateways, ORIGIN)).entries
         if entries != self._announced:
             self._announced = entries
         return self._announced

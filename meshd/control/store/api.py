@@ -100,6 +100,15 @@ class RolloutWaiter:
         more = max(0, len(waiting) - MAX_LISTED_WAITING)
         return WaitResponse(self.history.version, done, len(self.nodes), waiting[:MAX_LISTED_WAITING], more)
 
+    def failed_filters(self) -> list[str]:
+        """A proxy confirms a version even if a filter cannot load, and its previous code or settings stay active."""
+        problems: dict[str, str] = {}
+        for node in self.nodes:
+            for row in node.problems.rows:
+                if row.resource.startswith("Adapter "):
+                    problems.setdefault(row.resource, f"{row.resource} at {node.full_name}: {row.problem}")
+        return list(problems.values())
+
     def _waiting(self) -> Iterator[WaitingProxy]:
         for node in self.nodes:
             name = node.full_name
@@ -286,6 +295,7 @@ class ChangeApi:
         errors = self.changer.deps.errors()
         # Neither the kept resources nor the errors that keep them may hide the others.
         causes = [error for error in errors if KEPT_WITHOUT_FILE not in error]
+        causes += self.rollout.failed_filters()
         kept = [error for error in errors if KEPT_WITHOUT_FILE in error]
         return attrs.evolve(response, errors=(*causes[:MAX_LISTED_ERRORS], *kept[:MAX_LISTED_ERRORS]))
 

@@ -6,6 +6,7 @@ It imports neither Trio nor the compiled modules, which would double its size.
 
 from __future__ import annotations
 
+import errno
 import faulthandler
 import gc
 import io
@@ -102,6 +103,8 @@ class Child:
             error = loaded.error
             is_invalid = isinstance(error, ConfigError | NotText | SyntaxError | ImportError | NameError)
             result = LoadResult(describe_load_error(error, origin), is_invalid, find_imports(Path(origin), error))
+            if _is_conflict(error):
+                self._connection.send(messages.CONFLICT)
         else:
             code = loaded.unwrap()
             self._is_ready = True
@@ -176,6 +179,17 @@ class Child:
         if isinstance(result, outcome.Error) and self._is_ready:
             problem = describe_adapter_error(result.error, self._program.origin)
             log.error("the teardown of an adapter failed", extra={"file": self._program.origin, "error": problem})
+
+
+def _is_conflict(error: BaseException | None) -> bool:
+    """Whether another process holds a port or a file lock. Libraries often wrap the system's error."""
+    seen = set()
+    while error is not None and id(error) not in seen:
+        if isinstance(error, OSError) and error.errno in {errno.EADDRINUSE, errno.EWOULDBLOCK}:
+            return True
+        seen.add(id(error))
+        error = error.__cause__ or error.__context__
+    return False
 
 
 def _module_name(path: Path) -> str:

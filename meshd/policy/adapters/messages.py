@@ -60,6 +60,8 @@ LOG: Final = 9
 """The name of the logger, the level, the text, and the extra fields."""
 OUTPUT: Final = 10
 """``stdout`` or ``stderr``, and the text."""
+CONFLICT: Final = 11
+"""No items. The next ``LOADED`` has a problem because a port or a lock is in use. Older proxies ignore this message."""
 
 _LENGTH: Final = struct.Struct("!I")
 _MARSHAL_VERSION: Final = 2

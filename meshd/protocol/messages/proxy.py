@@ -199,6 +199,8 @@ class Registration:
     """The address for Prometheus. The control plane sets it from ``METRICS_HEADER``."""
     routes_instances: bool = False
     """Whether this gateway forwards to the instance that a caller from another network names."""
+    process: str = attrs.field(default="", validator=[at_most(64), one_line])
+    """Changes after a hot restart of an east-west gateway, so that callers leave the old process."""
 
     @property
     def failure(self) -> str:
@@ -272,7 +274,8 @@ class BundleResponse:
 class PollStatus:
     """The state of a node, sent with every poll.
 
-    ``refused`` and ``reason`` describe a version that the node could not apply.
+    ``refused`` and ``reason`` describe a version that the node could not apply. Without ``refused``, ``reason``
+    says why a newer version does not count as applied yet.
     """
 
     applied: str = attrs.field(default="", validator=_version_or_none)

@@ -344,7 +344,10 @@ class Endpoint:
     address_scope: str = ""
     """Its network, if an endpoint of the service in another network has the same IP address."""
     members: str = ""
-    """For a gateway that chooses the instance itself: a hash of these instances. A new value renews the connections."""
+    """In another network: a hash of the running gateways, and of the instances if a gateway chooses among them.
+
+    A new value renews the connections.
+    """
 
     @property
     def name(self) -> str:

@@ -214,9 +214,10 @@ class Upstreams:
 
 
 def _renew_gateways(upstream: Upstream, hosts: list[Host]) -> None:
-    """Renew the connections of east-west gateways a second time, after the instances behind them have changed.
+    """Renew the connections of east-west gateways a second time, after they or the instances behind them have changed.
 
     A gateway that got the change later than this proxy may have chosen a removed instance for the new connections.
+    A load balancer may still have chosen a stopping gateway.
     """
     in_use = [host for host in hosts if host.outcomes.connections and host.healthy and not host.retired]
     if not in_use:

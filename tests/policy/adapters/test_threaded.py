@@ -9,6 +9,7 @@ from pathlib import Path
 import attrs
 import pytest
 import trio
+import trio.testing
 
 from meshd.net.owners import process_problems
 from meshd.net.virtual_time import real_time
@@ -227,19 +228,71 @@ async def test_a_request_of_an_earlier_configuration_still_gets_its_filter(
 
 
 @pytest.mark.slow
-async def test_a_slow_setup_delays_neither_requests_nor_its_correction(nursery, mock_clock, start, events, tmp_path):
+async def test_requests_wait_for_a_slow_setup_but_its_correction_does_not(nursery, mock_clock, start, events, tmp_path):
     proxy = await start(nursery, HELPERS + "note('hanging'); time.sleep(999)", THREADED)
     await wait_until(events)
     mock_clock.jump(11)
-    assert await proxy.status() == 500
     (tmp_path / "rule.py").write_text(HOOKS.replace("N", "slow"))
     await wait_until(lambda: "waiting" in events() and len(children(proxy)) == 1)
     mock_clock.jump(15)
-    assert await proxy.status() == 500
-    (tmp_path / "release").touch()
-    await wait_until(lambda: "setup slow" in events())
+    async with trio.open_nursery() as calls:
+        calls.start_soon(send, proxy)
+        await trio.testing.wait_all_tasks_blocked()
+        assert "mine is loading" in proxy.running.engine.loading_filter()
+        (tmp_path / "release").touch()
+    assert (len(proxy.app.requests), events().count("waiting")) == (1, 1)
+    assert not proxy.running.engine.loading_filter()
+
+
+@pytest.mark.slow
+async def test_requests_that_fail_open_do_not_wait_for_a_hanging_setup(nursery, mock_clock, start, events):
+    proxy = await start(nursery, HELPERS + "wait()", THREADED + ", failOpen: true")
+    await wait_until(events)
+    mock_clock.jump(11)
+    assert await proxy.status() == 200
+    assert proxy.running.engine.loading_filter()
+
+
+@pytest.mark.slow
+@needs_linux
+async def test_a_filter_with_a_port_is_reloaded_or_resumes(nursery, start, events, tmp_path):
+    def change(version):
+        proxy.load(resource("Adapter", "mine", f"{{file: rule.py, {THREADED}, settings: {{version: {version}}}}}"))
+
+    code = """
+import socket
+
+server = socket.socket(socket.AF_UNIX)
+server.bind(f"\\0meshd-test-{os.getppid()}-{here.stat().st_ino}")
+"""
+    hooks = HOOKS.replace('not (here / "down").exists()', 'settings.get("version") != "invalid"')
+    proxy = await start(nursery, hooks + code, THREADED)
     await serving_pid(proxy)
-    assert events().count("waiting") == 1
+    change("slow")
+    await wait_until(lambda: "waiting" in events())
+    async with trio.open_nursery() as calls:
+        calls.start_soon(send, proxy)
+        await trio.testing.wait_all_tasks_blocked()
+        (tmp_path / "release").touch()
+    assert events() == ["setup N", "response N", "teardown N", "waiting", "setup slow", "response slow"]
+    change("invalid")
+    await wait_until(lambda: "teardown slow" in events())
+    assert await proxy.status() == 200
+    assert events()[-4:] == ["teardown failed", "waiting", "setup slow", "response slow"]
+    assert not proxy.running.engine.loading_filter()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("expected_restarts")
+async def test_a_stuck_process_ends_even_without_a_successor(nursery, autojump_clock, start, tmp_path, events):
+    proxy = await start(nursery, HOOKS, "threaded: true, timeout: 200ms")
+    stuck = await serving_pid(proxy)
+    (tmp_path / "down").touch()
+    assert await proxy.status("/wait") == 500
+    autojump_clock.jump(12)
+    await wait_until(lambda: "teardown failed" in events())
+    with pytest.raises(ProcessLookupError):
+        os.kill(stuck, 0)
 
 
 @pytest.mark.slow

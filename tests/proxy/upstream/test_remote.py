@@ -11,6 +11,7 @@ from meshd.config.model.discovery.announcements import INSTANCE_ROUTING
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.proxy.upstream.clusters import RENEWAL_DELAY
 from meshd.proxy.upstream.remote import NEXT_GATEWAY_DELAY
+from meshd.testing import respond
 from tests.support.builders.resources import resource, virtual_service
 from tests.support.mesh.networks import NETWORK, add_east_west_gateway
 
@@ -80,6 +81,33 @@ async def test_the_failure_of_one_gateway_ejects_no_instance(mesh):
     await first.proxy.kill()
     answer = await mesh.call("web", "GET http://shop/")
     assert "in the network west" in answer.expect(status=503).reason
+
+
+@pytest.mark.parametrize(
+    ("labels", "upgrade"),
+    [({}, "DO_NOT_UPGRADE"), pytest.param({}, "UPGRADE", marks=pytest.mark.long), (UNANNOUNCED, "DO_NOT_UPGRADE")],
+)
+async def test_restarting_each_gateway_fails_no_request(mesh, labels, upgrade):
+    async def post_steadily():
+        while not restarted.is_set():
+            answers.update(await served(mesh, 1))
+
+    shop = add_shop(mesh, ["v1"])
+    shop.behave(respond(delay=1.3))
+    gateways = [add_east_west_gateway(mesh, "west", labels) for _ in range(2)]
+    mesh.apply(policy(f"connectionPool: {{http: {{h2UpgradePolicy: {upgrade}}}}}"))
+    await mesh.settled()
+    answers, restarted = Counter(), trio.Event()
+    async with trio.open_nursery() as callers:
+        for _ in range(3):
+            callers.start_soon(post_steadily)
+            await mesh.sleep(0.4)
+        for gateway in gateways:
+            await gateway.proxy.stop()
+            gateway.proxy.start()
+            await gateway.proxy.ready()
+        restarted.set()
+    assert answers.total() == len(shop.requests)
 
 
 async def test_a_gateway_may_learn_of_an_instance_after_the_caller(mesh):

@@ -90,7 +90,11 @@ class ControlFeed:
         proxy.on_problem = self.report_problem
         proxy.on_differences = partial(self.agent.set_report_headers, self._headers)
         proxy.on_end = self.agent.finish
+        proxy.announce_takeover = self.agent.announce_takeover
         proxy.agent_status = lambda: self.agent.status
+        proxy.on_filters_loaded = partial(self.agent.set_starting, is_starting=False)
+        self.agent.set_starting(is_starting=proxy.may_load_filters)
+        self.agent.follow_filters(proxy.loading_filter)
         self.agent.recall = proxy.recall
         self.agent.fetch_page = proxy.fetch_page
         self.agent.on_registered = proxy.expect_configuration

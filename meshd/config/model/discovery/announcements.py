@@ -3,17 +3,21 @@
 A gateway announces this in its registration. The control plane of another cluster gets no registration, so pods announce
 it with a label. An address can belong to a load balancer, which hides the gateways behind it. Therefore all known
 gateways of a network must announce it.
+
+A gateway cannot ask its callers to reconnect, because it sees only encrypted bytes. So callers renew their connections
+whenever the set of a network's gateway processes changes.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
+from zlib import crc32
 
 import attrs
 
-from meshd.config.kinds.fields import Map
+from meshd.config.kinds.fields import Map, grouped
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
 from meshd.config.model.discovery.clusters import Endpoints
@@ -31,13 +35,31 @@ _CONFIG_MAP: Final = "meshd-network-gateways"
 Labels = Mapping[str, str]
 
 
-def announcement_documents(gateways: Iterable[tuple[str, Labels, bool]], origin: Origin) -> tuple[Document, ...]:
-    """The resource that gives the model the namespace, labels and ability of each registered gateway with a network."""
+class RegisteredGateway(NamedTuple):
+    """The relevant parts of a gateway's registration."""
+
+    namespace: str
+    labels: Labels
+    routes_instances: bool
+    process: str
+
+
+class Announcement(NamedTuple):
+    """One running east-west gateway."""
+
+    network: str
+    routes_instances: bool
+    process: str
+    """Distinguishes it from the other gateways; "" if its start and end must not affect callers."""
+
+
+def announcement_documents(gateways: Iterable[RegisteredGateway], origin: Origin) -> tuple[Document, ...]:
+    """The resource that gives the model each registered gateway with a network."""
     texts = set()
-    for namespace, labels, routes_instances in gateways:
+    for namespace, labels, routes_instances, process in gateways:
         if labels.get(NETWORK):
             value = labels.get(INSTANCE_ROUTING, "true") if routes_instances else "false"
-            texts.add(json.dumps([namespace, {**labels, INSTANCE_ROUTING: value}], sort_keys=True))
+            texts.add(json.dumps([namespace, {**labels, INSTANCE_ROUTING: value}, process], sort_keys=True))
     if not texts:
         return ()
     data = Map({f"gateway-{number}": text for number, text in enumerate(sorted(texts))})
@@ -47,23 +69,24 @@ def announcement_documents(gateways: Iterable[tuple[str, Labels, bool]], origin:
 
 def registered_announcements(
     config_maps: Iterable[Document], gateways: Sequence[NamedResource[Gateway]]
-) -> tuple[tuple[str, bool], ...]:
-    """The network and the ability of each registered east-west gateway. Other gateways have a network as callers."""
+) -> tuple[Announcement, ...]:
+    """The registered east-west gateways. Other gateways have a network as callers."""
     document = next((each for each in config_maps if each.derived and each.name == _CONFIG_MAP), None)
     if document is None:
         return ()
     east_west = [each for each in gateways if _has_auto_passthrough(each.resource)]
     announcements = []
     for text in document.resource.data.values():
-        namespace, labels = json.loads(text)
+        namespace, labels, process = json.loads(text)
         owners = {gateway.namespace for gateway in east_west if _selects(gateway, labels)}
         if not owners:
             continue
-        if labels[INSTANCE_ROUTING] != "true":
-            announcements.append((labels[NETWORK], False))
-        elif namespace in owners or namespace in SYSTEM_NAMESPACES:
-            # A team's gateway with the same labels says nothing about the one that callers reach.
-            announcements.append((labels[NETWORK], True))
+        routes_instances = labels[INSTANCE_ROUTING] == "true"
+        if namespace in owners or namespace in SYSTEM_NAMESPACES:
+            announcements.append(Announcement(labels[NETWORK], routes_instances, process))
+        elif not routes_instances:
+            # A team's gateway with the same labels may not be one that callers reach, so it can only withdraw.
+            announcements.append(Announcement(labels[NETWORK], routes_instances, ""))
     return tuple(announcements)
 
 
@@ -77,17 +100,21 @@ def _selects(gateway: NamedResource[Gateway], labels: Labels) -> bool:
     return selects_labels(gateway.resource.selector.items(), labels)
 
 
-def _pod_announcements(networks: Networks, backends: Endpoints) -> Iterator[tuple[str, bool]]:
+def _pod_announcements(networks: Networks, backends: Endpoints) -> Iterator[Announcement]:
     for network, cluster, service_key in networks.services:
         for _, pods in backends.get(service_key, ()):
             for pod in pods:
                 if pod.cluster == cluster:
-                    yield network, pod.labels.get(INSTANCE_ROUTING) == "true"
+                    yield Announcement(network, pod.labels.get(INSTANCE_ROUTING) == "true", pod.host)
 
 
-def with_announcements(networks: Networks, registered: Iterable[tuple[str, bool]], backends: Endpoints) -> Networks:
-    """The networks with their values of ``by_instance`` and ``partly_announced``."""
-    announcements = {*registered, *_pod_announcements(networks, backends)}
-    announced = frozenset(network for network, is_able in announcements if is_able)
-    partly = frozenset(network for network in announced if (network, False) in announcements)
-    return attrs.evolve(networks, by_instance=announced - partly, partly_announced=partly) if announced else networks
+def with_announcements(networks: Networks, registered: Iterable[Announcement], backends: Endpoints) -> Networks:
+    """The networks with their values of ``by_instance``, ``partly_announced`` and ``processes``."""
+    gateways = sorted({*registered, *_pod_announcements(networks, backends)})
+    if not gateways:
+        return networks
+    able = frozenset(gateway.network for gateway in gateways if gateway.routes_instances)
+    unable = frozenset(gateway.network for gateway in gateways if not gateway.routes_instances)
+    processes = grouped((gateway.network, gateway.process) for gateway in gateways if gateway.process)
+    checksums = tuple((network, crc32(";".join(names).encode())) for network, names in processes.items())
+    return attrs.evolve(networks, by_instance=able - unable, partly_announced=able & unable, processes=checksums)

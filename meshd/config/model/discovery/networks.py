@@ -64,6 +64,8 @@ class Networks:
     """The networks in which callers can choose an instance: see ``announcements.py``."""
     partly_announced: frozenset[str] = frozenset()
     """The networks in which they cannot, although some gateways support it."""
+    processes: tuple[tuple[str, int], ...] = ()
+    """For each network, a checksum of its running gateways."""
 
     def __bool__(self) -> bool:
         return bool(self.gateways)
