@@ -184,7 +184,8 @@ def _take_over(progress: Progress, serving: str, now: float) -> Progress:
 def _release_newest(rollout: Rollout, progress: Progress, new: list[str], facts: Facts, now: float) -> Progress:
     *others, version = new
     state, recent = progress.state, facts.recent
-    has_worked = recent.successes(progress.usual or recent) >= 1 and recent.error_rate < ALONE_ERROR_INCREASE
+    max_error_rate = ALONE_ERROR_INCREASE if progress.usual else OUTAGE_ERROR_RATE
+    has_worked = recent.successes(progress.usual or recent) >= 1 and recent.error_rate < max_error_rate
     if progress.phase != PROGRESSING and has_worked:
         # If the new version replaces this one at once, there is nothing else to compare it with.
         progress = attrs.evolve(progress, usual=recent)

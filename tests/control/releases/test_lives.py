@@ -11,6 +11,7 @@ from meshd.config.extensions.rollout import Rollout
 from meshd.errors import ConfigError
 from meshd.protocol.messages.outcomes import FAILED, GOOD, HANGING, REDIRECTED, REJECTED
 from meshd.protocol.messages.rollouts import PROGRESSING, PROMOTED
+from tests.control.releases.deployment import MISTYPED, Deployment
 from tests.control.releases.simulation import Calls, Service, balanced, draw, poisson, with_errors
 
 INTERVAL = 5
@@ -19,6 +20,8 @@ VERDICT_TIME = 60
 TOLERANCE = 0.15
 """Of the requests. Outside a release, a rise of 10 points is allowed, and it must be too large for chance."""
 EVENTS = 10
+BROKEN = None
+"""A caller whose further requests fail before they reach any version."""
 
 
 class Life:
@@ -28,12 +31,31 @@ class Life:
         self.rate = rng.choice((10, 40))
         self.capacity = self.rate / self.size * rng.choice((1.3, 2.5, 10))
         """The requests a second that one instance can serve."""
-        self.service = Service(Rollout(stepDuration=rng.choice((10, 30))), self.size)
+        self.service = self.create(Rollout(stepDuration=rng.choice((10, 30))))
+        self.callers = rng.choice(((1,), (0.8, 0.2), (1, BROKEN)))
+        """Their parts of the requests."""
         self.outcomes = {"v1": GOOD}
         self.succeeded, self.have_failed = set(), set()
         self.excluded = set()
         """The versions against which an operator has decided."""
-        self.log = [f"{self.size} instances, {self.rate}/s, each serves {self.capacity:g}"]
+        self.log = [
+            f"{self.size} instances, {self.rate}/s, each serves {self.capacity:g}, callers {self.callers}, seed {seed}"
+        ]
+
+    def create(self, rollout):
+        return Service(rollout, self.size)
+
+    def call(self, caller, part):
+        calls = {}
+        for version, share in self.service.shares.items():
+            error_rate = 1 if part is BROKEN else round(self.overload(version, share), 2)
+            behaviour = with_errors((Calls(1, self.outcomes[version]),), error_rate)
+            calls[version] = draw(self.rng, behaviour, poisson(self.rng, self.rate * (part or 0.25) * share * INTERVAL))
+        if part is not BROKEN:
+            self.succeeded |= {each for each in calls if self.outcomes[each] == GOOD}
+            self.have_failed |= {each for each in calls if any(kind[1] != GOOD for kind in calls[each])}
+        self.service.now += INTERVAL / len(self.callers)
+        self.service.report(calls, INTERVAL, caller)
 
     def overload(self, version, share):
         return max(0, 1 - self.capacity * self.service.instances[version] / (self.rate * share))
@@ -45,19 +67,14 @@ class Life:
     def run(self, seconds):
         service, worse_time = self.service, 0
         for _ in range(seconds // INTERVAL):
-            shares, calls = service.shares, {}
-            for version, share in shares.items():
-                behaviour = with_errors((Calls(1, self.outcomes[version]),), round(self.overload(version, share), 2))
-                calls[version] = draw(self.rng, behaviour, poisson(self.rng, self.rate * share * INTERVAL))
-            self.succeeded |= {each for each in calls if self.outcomes[each] == GOOD}
-            self.have_failed |= {each for each in calls if any(kind[1] != GOOD for kind in calls[each])}
-            service.now += INTERVAL
-            service.report(calls, INTERVAL)
+            is_worse = self.good_share(service.shares) < self.without_rollout() - TOLERANCE
+            for caller, part in enumerate(self.callers):
+                self.call(caller, part)
             if (line := f"  {service.instances} {service.progress.summary}") != self.log[-1]:
                 self.log.append(line)
             if (service.progress.phase, service.progress.cause) == (PROMOTED, "passed"):
                 assert service.progress.stable in self.succeeded, "\n".join(self.log)
-            worse_time += INTERVAL * (self.good_share(shares) < self.without_rollout() - TOLERANCE)
+            worse_time += INTERVAL * is_worse
             assert worse_time <= VERDICT_TIME, "\n".join(self.log)
 
     def without_rollout(self):
@@ -125,8 +142,55 @@ class Life:
             self.run(self.rng.choice((5, 30, 150)))
 
 
+class DeploymentLife(Life):
+    """The team changes only the Deployment. In the end, it gets the good version that it has asked for."""
+
+    def create(self, rollout):
+        return Deployment(self.size, rollout)
+
+    def call(self, caller, part):
+        deployment = self.service
+        before = deployment.progress
+        super().call(caller, part)
+        after = deployment.progress
+        if after.stable != before.stable and after.cause == "passed":
+            assert after.stable == deployment.tag, "\n".join(self.log)
+        if after.phase == "failed" and before.phase != "failed":
+            assert after.canary in self.have_failed, "\n".join(self.log)
+
+    def update(self):
+        self.service.apply(self.new_version())
+
+    def mistype(self):
+        self.service.apply(MISTYPED)
+
+    def undo(self):
+        self.service.apply(self.rng.choice(list(self.outcomes)[-3:]))
+
+    def evict(self):
+        self.service.evict(self.rng.choice(self.service.pods).tag)
+
+    def scale(self):
+        self.service.resize(self.size + self.rng.choice((0, 1, 3)))
+
+    def live(self):
+        self.run(20)
+        events = (self.update, self.update, self.mistype, self.undo, self.evict, self.scale)
+        for event in self.rng.choices(events, k=EVENTS):
+            event()
+            self.log.append(f"{event.__name__}: {self.service.replicas} of {self.service.tag}")
+            self.run(self.rng.choice((5, 30, 150)))
+        self.outcomes["last"] = GOOD
+        self.service.apply("last")
+        self.run(300)
+        end = self.service.progress.stable, self.service.instances
+        assert end == ("last", {"last": self.service.replicas}), "\n".join((*self.log, self.service.waiting))
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [30, pytest.param(1000, marks=pytest.mark.long)])
-def test_a_rollout_serves_no_worse_than_none(count):
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("kind", [Life, DeploymentLife])
+@pytest.mark.parametrize("count", [6, pytest.param(300, marks=pytest.mark.long)])
+def test_a_rollout_serves_no_worse_than_none(kind, count):
     for seed in range(count):
-        Life(seed).live()
+        kind(seed).live()
