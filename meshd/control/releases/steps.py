@@ -43,6 +43,8 @@ MAX_START_TIME: Final = 600.0
 MAX_CRASHES: Final = 3
 DEADLINE_MARGIN: Final = 60.0
 """Seconds before the deadline of a Deployment at which a quiet release ends. The kubelet must still probe its pods."""
+MIN_WATCH_TIME: Final = 30.0
+"""Seconds until a service counts as quiet. The control plane or the new pod may only just have come back."""
 STEP_MARGIN: Final = 5.0
 """Seconds by which a step with enough requests can be late."""
 
@@ -104,7 +106,7 @@ def _compare(rollout: Rollout, progress: Progress, state: Comparing, facts: Fact
         # Each further step would only send requests to a version that fails them.
         return Decision(_pass(progress, state, _proof(calls), calls.stable, now))
     is_step_over = facts.now - facts.step_start >= rollout.stepDuration
-    is_out_of_time = now >= _deadline(rollout, progress, state)
+    is_out_of_time = now >= _deadline(rollout, progress, state) and facts.now - facts.step_start >= MIN_WATCH_TIME
     decision = Decision(progress, f"step {state.step + 1} of {len(rollout.percentages)}, {_figures(calls)}")
     if not (is_step_over or is_out_of_time):
         return decision

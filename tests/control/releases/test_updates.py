@@ -9,6 +9,7 @@ import pytest
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.builds import Build
+from meshd.control.releases.facts import Facts
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.updates import follow_intents, split_with_holds
 from meshd.errors import ConfigError
@@ -121,6 +122,13 @@ def test_the_deadline_lets_no_suspect_version_pass(outcome):
     serve(deployment, 5, 30, v2=(Calls(outcome=outcome),))
     deployment.now = 900
     assert serve(deployment, 5, 0) == FIRST_STEP
+
+
+def test_a_control_plane_that_was_away_waits_for_reports_in_spite_of_the_deadline():
+    deployment = update()
+    deployment.now, deployment.facts = 900, Facts.starting_at(900)
+    assert serve(deployment, 15, 0) == FIRST_STEP
+    assert serve(deployment, 5, v2=DEAD)[0] == "failed"
 
 
 def test_a_late_start_gets_the_time_for_its_steps():
