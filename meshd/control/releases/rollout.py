@@ -110,15 +110,12 @@ def _first_stable(progress: Progress, facts: Facts) -> str | None:
 def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Progress | None:
     """Return the state after a version has come or gone; None if there is no such change."""
     state = progress.state
-    if isinstance(state, Release | Returning) and progress.is_unwanted(state.version):
+    if _is_abandoned(progress, facts, now):
         return progress.withdraw(now)
+    if isinstance(state, Returning) and state.version in facts.ready:
+        # `with_shares` completes the return.
+        return progress
     new = _new_versions(progress, facts)
-    if isinstance(state, Returning):
-        if state.version in facts.ready:
-            return progress
-        is_starting = state.version in facts.restarts or progress.is_wanted(state.version)
-        if not is_starting and now - progress.since >= MAX_CANARY_ABSENCE:
-            return progress.withdraw(now)
     if isinstance(state, Unjudged) and state.absent is not None and state.absent in facts.ready:
         assert progress.stable is not None
         return _begin(rollout, progress.with_stable(state.absent, now), progress.stable, now)
@@ -133,6 +130,18 @@ def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: fl
         is_back = state.version in facts.ready and not progress.is_unwanted(state.version)
         return progress.begin(state.version, now) if is_back else None
     return None
+
+
+def _is_abandoned(progress: Progress, facts: Facts, now: float) -> bool:
+    """Whether the version that was about to become stable is no longer wanted."""
+    state = progress.state
+    if not isinstance(state, Release | Returning):
+        return False
+    if isinstance(state, Returning) and not progress.is_wanted(state.version):
+        has_instances = state.version in facts.ready or state.version in facts.restarts
+        if not has_instances and now - progress.since >= MAX_CANARY_ABSENCE:
+            return True
+    return progress.is_unwanted(state.version)
 
 
 def _new_versions(progress: Progress, facts: Facts) -> list[str]:
@@ -233,12 +242,20 @@ def _watch_stable(rollout: Rollout, progress: Progress, facts: Facts, now: float
     if problem and standby:
         return progress.with_stable(standby[-1], now).with_state(compare_again(stable, problem, facts, now))
     spare = [inactive.version for inactive in running if not inactive.failed]
+    return progress.with_state(_follow_rolling_return(progress, spare, facts, now, result))
+
+
+def _follow_rolling_return(
+    progress: Progress, spare: list[str], facts: Facts, now: float, result: Result
+) -> Replacing | Result:
+    """While an earlier version replaces the stable instances one by one, it gets the share of those that have left."""
+    stable = progress.stable
+    assert stable is not None
     grown = [version for version in spare if facts.lasting_capacity(version) > facts.settled.get(version, 0)]
     if not grown or facts.capacity(stable) >= facts.peak:
-        return progress.with_state(result)
-    # An earlier version replaces the stable instances one by one, so it gets the share of those that have left.
+        return result
     share = 100 - highest_percent(facts.capacity(stable), facts.capacity(grown[-1]), facts.peak)
-    return progress.with_state(Replacing(stable, grown[-1], progress.started or now, result, bounded_percent(share)))
+    return Replacing(stable, grown[-1], progress.started or now, result, bounded_percent(share))
 
 
 def _compare_with_usual(rollout: Rollout, progress: Progress, facts: Facts) -> str:

@@ -80,8 +80,10 @@ MIN_CHECK_INTERVAL: Final = 0.05
 """The same when reports or changes arrive."""
 REMOVAL_DELAY: Final = 10.0
 """Seconds for which the state of a deleted Rollout stays. A tool may replace its file in two steps."""
-WRITE_TIMEOUT: Final = 2.0
+ROLLBACK_TIMEOUT: Final = 2.0
 """Seconds for which a rollback waits for the shared state."""
+WRITE_TIMEOUT: Final = 6.0
+"""The same for other changes. An API server can be slow, but the next rollback also waits for this write."""
 
 
 @attrs.define(eq=False)
@@ -315,8 +317,9 @@ class Rollouts:
             progress = with_shares(watch.document.resource, informed, watch.facts, now)
         if progress == expected:
             return
-        problem = f"no response within {WRITE_TIMEOUT:g} s"
-        with trio.move_on_after(WRITE_TIMEOUT):
+        timeout = ROLLBACK_TIMEOUT if watch.is_rollback(progress) else WRITE_TIMEOUT
+        problem = f"no response within {timeout:g} s"
+        with trio.move_on_after(timeout):
             try:
                 # An operator or another control plane may have been faster.
                 await self._change(key, lambda stored: progress if stored == expected else stored, "")

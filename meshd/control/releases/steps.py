@@ -105,6 +105,14 @@ def _compare(rollout: Rollout, progress: Progress, state: Comparing, facts: Fact
     if replaces_dead_version and outcomes.verdict < Verdict.SUSPECT and not state.overloaded_at:
         # Each further step would only send requests to a version that fails them.
         return Decision(_pass(progress, state, _proof(calls), calls.stable, now))
+    return _continue_step(rollout, progress, facts, outcomes, now)
+
+
+def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes: Comparison, now: float) -> Decision:
+    """Wait for the end of the step, or for the deadline of a quiet release."""
+    evidence, limits, state = facts.evidence, _limits(rollout), progress.state
+    assert isinstance(state, Comparing)
+    calls = evidence.all_calls.total
     is_step_over = facts.now - facts.step_start >= rollout.stepDuration
     is_out_of_time = now >= _deadline(rollout, progress, state) and facts.now - facts.step_start >= MIN_WATCH_TIME
     decision = Decision(progress, f"step {state.step + 1} of {len(rollout.percentages)}, {_figures(calls)}")
@@ -118,7 +126,8 @@ def _compare(rollout: Rollout, progress: Progress, state: Comparing, facts: Fact
     comparison = max(outcomes, latency)
     if is_step_over:
         decision = _end_step(rollout, progress, facts, comparison, now)
-    if decision.waiting and is_out_of_time and comparison.verdict < Verdict.SUSPECT:
+    is_suspect = comparison.verdict >= Verdict.SUSPECT or has_unconfirmed_failures(evidence, limits)
+    if decision.waiting and is_out_of_time and not is_suspect:
         reason = "there were too few requests before the Deployment's deadline; only callers with a proxy count"
         return Decision(progress.accept(state.version, Unjudged(reason=reason), now))
     return decision

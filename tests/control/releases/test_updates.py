@@ -13,7 +13,7 @@ from meshd.control.releases.facts import Facts
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.updates import follow_intents, split_with_holds
 from meshd.errors import ConfigError
-from meshd.protocol.messages.outcomes import FAILED, REJECTED
+from meshd.protocol.messages.outcomes import FAILED, ONE_VISITOR, REJECTED
 from tests.control.releases.deployment import MISTYPED, START_TIME, Deployment
 from tests.control.releases.simulation import QUICK, Calls, Service, percents, serve
 
@@ -116,12 +116,12 @@ def test_a_quiet_service_goes_on_before_the_deadline(rollout, phase):
     assert serve(deployment, 5, 0)[0] == phase
 
 
-@pytest.mark.parametrize("outcome", [FAILED, REJECTED])
-def test_the_deadline_lets_no_suspect_version_pass(outcome):
+@pytest.mark.parametrize("calls", [*DEAD, Calls(outcome=REJECTED), Calls(10, FAILED, ONE_VISITOR)])
+def test_the_deadline_lets_no_suspect_version_pass(calls):
     deployment = update()
-    serve(deployment, 5, 30, v2=(Calls(outcome=outcome),))
+    serve(deployment, 5, 30, v2=(calls,))
     deployment.now = 900
-    assert serve(deployment, 5, 0) == FIRST_STEP
+    assert serve(deployment, 40, 0)[0] == "progressing"
 
 
 def test_a_control_plane_that_was_away_waits_for_reports_in_spite_of_the_deadline():
