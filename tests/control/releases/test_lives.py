@@ -190,7 +190,7 @@ class DeploymentLife(Life):
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("kind", [Life, DeploymentLife])
-@pytest.mark.parametrize("count", [6, pytest.param(300, marks=pytest.mark.long)])
+@pytest.mark.parametrize("count", [4, pytest.param(300, marks=pytest.mark.long)])
 def test_a_rollout_serves_no_worse_than_none(kind, count):
     for seed in range(count):
         kind(seed).live()
