@@ -8,7 +8,7 @@ import sys
 import time
 from pathlib import Path
 
-PAUSE = 0.3
+PAUSE = 0.15
 MAX_REQUESTS = 20_000
 
 
