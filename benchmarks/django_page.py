@@ -1,4 +1,4 @@
-"""The response time of a Django page with PostgreSQL: without sidecars, with them, and with ``tcpConnectionReuse``."""
+"""The response time of a Django page with PostgreSQL: without sidecars, with them, and without ``tcpConnectionReuse``."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ def latency(lab: Lab) -> list[Figure]:
     database = _start_postgresql(lab, programs[-1].parent)
     ports = {
         "without sidecars": database,
-        "two sidecars": _start_sidecars(lab, database, reuse=False),
-        "tcpConnectionReuse": _start_sidecars(lab, database, reuse=True),
+        "without reuse": _start_sidecars(lab, database, reuse=False),
+        "two sidecars": _start_sidecars(lab, database, reuse=True),
     }
     site = free_port()
     variable = f"DATABASE_PORTS={','.join(map(str, ports.values()))}"

@@ -18,7 +18,8 @@ from benchmarks import counters
 from benchmarks.figures import Figure, Goal, Sample, Samples, ratio, table
 from benchmarks.lab import LOAD_CPU, Lab, cpu_seconds, free_port
 from benchmarks.load import TYPICAL_HEADERS, Door
-from benchmarks.pair import BASELINE, REUSE, grpc_load, grpc_pairs, pairs
+from benchmarks.pair import BASELINE, NO_REUSE, grpc_load, grpc_pairs, pairs
+from benchmarks.pki import Pki
 from benchmarks.targets import gateways
 
 TITLES: Final = {
@@ -31,12 +32,19 @@ TITLES: Final = {
     "queries": "queries on open TCP connections",
     "results": "responses of 1 MiB on an open TCP connection",
     "sessions": "a new TCP connection for five queries",
+    "tls_sessions": "the same with the client's own TLS",
     "burst": "a burst of 300 requests",
     "polls": "a burst of 300 long polls",
 }
-PAIR_GOALS: Final = {"api": 1.0, "grpc": 1.0, "unpooled": 1.0, "queries": 0.9, "sessions": 0.45, "burst": 1.2}
-REUSE_GOALS: Final = {("sessions", "envoy"): 0.85, ("queries", "meshd"): 0.93, ("results", "meshd"): 0.93}
-"""For the pair with ``tcpConnectionReuse``, by load and the pair that it is compared with."""
+PAIR_GOALS: Final = {
+    "api": 1.0,
+    "grpc": 1.0,
+    "unpooled": 1.0,
+    "queries": 0.9,
+    "sessions": 1.0,
+    "tls_sessions": 1.0,
+    "burst": 1.2,
+}
 GATEWAY_GOALS: Final = {"api": 1.3, "events": 1.1, "websockets": 1.1, "browsers": 0.9}
 BROWSERS_PER_SECOND: Final = 10
 FILES: Final = 16
@@ -65,8 +73,10 @@ def grpc(lab: Lab) -> list[Figure]:
 
 def database(lab: Lab) -> list[Figure]:
     """TCP through two sidecars with mutual TLS, without and with ``tcpConnectionReuse``."""
+    Pki(lab.folder).issue("database")
     doors = pairs(lab, _backend(lab), "tcp")
-    return _compare(lab, "sidecar pair", dict.fromkeys(("queries", "results", "sessions"), doors), PAIR_GOALS)
+    loads = ("queries", "results", "sessions", "tls_sessions")
+    return _compare(lab, "sidecar pair", dict.fromkeys(loads, doors), PAIR_GOALS)
 
 
 def burst(lab: Lab, name: str, round_trip: float = 0) -> list[Figure]:
@@ -82,15 +92,13 @@ def burst(lab: Lab, name: str, round_trip: float = 0) -> list[Figure]:
 
 
 def _baseline_figures(what: str, samples: Samples) -> list[Figure]:
-    share = ratio(samples, BASELINE, "envoy")
-    return [] if share is None else [Figure(f"{what}, baseline", share, "of envoy's")]
-
-
-def _reuse_figures(load: str, samples: Samples) -> Iterator[Figure]:
-    for other in ("envoy", "meshd"):
-        if (share := ratio(samples, REUSE, other)) is not None:
-            goal = Goal(target=REUSE_GOALS.get((load, other)))
-            yield Figure(f"with reuse, {TITLES[load]}", share, f"of {other}'s", goal)
+    figures = []
+    for other in (BASELINE, NO_REUSE):
+        if (share := ratio(samples, other, "envoy")) is not None:
+            figures.append(Figure(f"{what}, {other}", share, "of envoy's"))
+        if (share := ratio(samples, "meshd", other)) is not None:
+            figures.append(Figure(f"{what}, beside {other}", share, f"of {other}'s"))
+    return figures
 
 
 def wakeups(lab: Lab) -> list[Figure]:
@@ -156,7 +164,6 @@ def _compare(lab: Lab, where: str, loads: Mapping[str, Mapping[str, Door]], goal
         if (share := ratio(samples, "meshd", "envoy")) is not None:
             figures.append(Figure(f"{where}, {TITLES[name]}", share, "of envoy's", Goal(target=goals.get(name))))
         figures += _baseline_figures(f"{where}, {TITLES[name]}", samples)
-        figures += _reuse_figures(name, samples)
     return figures
 
 

@@ -11,8 +11,12 @@ import asyncio
 import contextlib
 import re
 import selectors
+import socket
+import ssl
+import struct
 import sys
 from base64 import b64encode
+from functools import cache
 from hashlib import sha1
 from random import Random
 from typing import Final
@@ -56,6 +60,21 @@ async def _write_in_two_parts(writer: asyncio.StreamWriter, head: bytes, body: b
         writer.write(body)
 
 
+@cache
+def _database_context() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain("database.crt", "database.key")
+    context.num_tickets = 0
+    return context
+
+
+async def _accept_tls(writer: asyncio.StreamWriter) -> None:
+    """Like PostgreSQL, which sends no session tickets, and whose TLS connections end with a reset."""
+    writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+    await writer.start_tls(_database_context())
+
+
 class Backend:
     """Responds according to the path."""
 
@@ -77,6 +96,8 @@ class Backend:
                         await asyncio.sleep(self._rng.uniform(0.003, 0.04))
                         wire = self._responses[int(kind)].wire(self._rng.getrandbits(64))
                         await _write_in_two_parts(writer, *re.split(rb"(?<=\r\n\r\n)", wire, maxsplit=1))
+                    case [b"tls"]:
+                        await _accept_tls(writer)
                     case [b"poll"]:
                         await asyncio.sleep(POLL_DURATION)
                         writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
@@ -247,6 +268,25 @@ async def sessions(port: int, seconds: float, rng: Random) -> int:
     return len(times)
 
 
+async def tls_sessions(port: int, seconds: float, rng: Random) -> int:
+    """The same with TLS between the applications. Like libpq, a client does not wait for the server's close_notify."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+
+    async def visit(due: float) -> None:
+        await asyncio.sleep(due)
+        reader, writer = await _open(port, b"GET /api/tls HTTP/1.1\r\nHost: backend\r\n\r\n", b"204")
+        with contextlib.closing(writer.transport), contextlib.closing(writer):
+            await writer.start_tls(context)
+            for _ in range(QUERIES_PER_SESSION):
+                await _call((reader, writer), _QUERY)
+
+    times = [rng.uniform(0, seconds) for _ in range(int(SESSIONS_PER_SECOND * seconds))]
+    _begin()
+    await asyncio.gather(*map(visit, times))
+    return len(times)
+
+
 async def burst(port: int, seconds: float, rng: Random) -> str:
     """Mixed requests, all at once."""
     requests = rng.choices(mixed.requests("backend"), k=BURST_SIZE)
@@ -270,7 +310,8 @@ async def _at_once(port: int, seconds: float, requests: list[bytes]) -> str:
 
 
 LOADS: Final = {
-    each.__name__: each for each in (api, rare, events, websockets, unpooled, queries, results, sessions, burst, polls)
+    each.__name__: each
+    for each in (api, rare, events, websockets, unpooled, queries, results, sessions, tls_sessions, burst, polls)
 }
 
 

@@ -27,8 +27,8 @@ HTTP1_OVER_ENVOY = Goal(0.85, 1.2)
 GRPC_OVER_ENVOY = Goal(target=1.2)
 BASELINE = "baseline"
 """The name of the pair of ``--baseline``."""
-REUSE = "reuse"
-"""The name of the pair with ``tcpConnectionReuse``."""
+NO_REUSE = "no-reuse"
+"""The name of the pair with ``tcpConnectionReuse: false``."""
 _GRPC_CALLS = (sys.executable, "-m", "benchmarks.grpc_calls")
 
 
@@ -83,7 +83,7 @@ def pairs(lab: Lab, port: int, protocol: str = "http", *, round_trip: float = 0)
     """
     ways = {"meshd": meshd_pair, "envoy": _envoy_pair}
     if protocol == "tcp":
-        ways[REUSE] = partial(meshd_pair, reuse=True)
+        ways[NO_REUSE] = partial(meshd_pair, reuse=False)
     if lab.terms.baseline is not None:
         ways[BASELINE] = partial(meshd_pair, baseline=lab.terms.baseline)
     doors = {}
@@ -112,12 +112,12 @@ def _template(name: str, protocol: str) -> str:
 
 
 def meshd_pair(
-    lab: Lab, protocol: str, ports: Mapping[str, int], baseline: Path | None = None, *, reuse: bool = False
+    lab: Lab, protocol: str, ports: Mapping[str, int], baseline: Path | None = None, *, reuse: bool = True
 ) -> tuple[int, ...]:
     """Start a control plane and two sidecars. Returns the process IDs of the sidecars."""
     name, home, prefix = "meshd", lab.folder, []
-    if reuse or baseline is not None:
-        name = REUSE if reuse else BASELINE
+    if not reuse or baseline is not None:
+        name = BASELINE if reuse else NO_REUSE
         # Sidecars find their control plane in these directories.
         home = lab.folder / name
         prefix = ["env", f"HOME={home}", f"MESHD_RUNTIME_DIR={home / 'run'}"]
@@ -126,8 +126,8 @@ def meshd_pair(
     store = home / "store"
     store.mkdir(parents=True)
     fill(_template("mesh", protocol), store, {"PROTOCOL": protocol, **ports})
-    if reuse:
-        fill("tcp-reuse.yaml", store, {})
+    if not reuse:
+        fill("no-reuse.yaml", store, {})
     control = free_port()
     command = [*prefix, sys.executable, "-m", "meshd", "control", "--store", str(store), "--console", "off"]
     lab.start(f"{name}-control", [*command, "--listen", f"127.0.0.1:{control}"], control, cpu=LOAD_CPU)

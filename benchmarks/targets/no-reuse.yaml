@@ -3,4 +3,4 @@ kind: ConfigMap
 metadata: {name: istio, namespace: istio-system}
 data:
   mesh: |
-    tcpConnectionReuse: true
+    tcpConnectionReuse: false
