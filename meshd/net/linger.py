@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Final, Protocol, runtime_checkable
+from typing import Final, Protocol, cast
 
 import trio
 
@@ -24,7 +24,6 @@ MIN_POLL_INTERVAL: Final = 0.02
 MAX_POLL_INTERVAL: Final = 1.0
 
 
-@runtime_checkable
 class BufferedConnection(Protocol):
     """A connection that may hold sent data."""
 
@@ -35,7 +34,10 @@ class BufferedConnection(Protocol):
 
 def undelivered(connection: object) -> int:
     """See ``BufferedConnection``. 0 for other connections."""
-    return connection.undelivered() if isinstance(connection, BufferedConnection) else 0
+    # ``isinstance`` with a protocol takes much longer than the system call.
+    if not hasattr(connection, "undelivered"):
+        return 0
+    return cast("BufferedConnection", connection).undelivered()
 
 
 class _Delivery:

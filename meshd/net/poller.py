@@ -1,7 +1,7 @@
 """Waits with epoll until sockets are ready, and reports their events to the connections.
 
 ``trio.lowlevel.wait_readable`` registers a socket with the kernel for every wait. ``EdgePoller`` registers a socket
-once for all events, edge-triggered, in an epoll of its own (measured: 1.4 times as many requests as with
+once, edge-triggered, in an epoll of its own (measured: 1.4 times as many requests as with
 ``trio.socket``). A socket is registered with an ``EventCallback``, which runs outside of any task.
 
 *Waiting.* When events arrive one by one, the processor's caches are cold at each wake-up, and a round of Trio's loop
@@ -78,7 +78,7 @@ HUNG_UP: Final = 0x010
 PEER_ENDED: Final = 0x2000
 """EPOLLIN, EPOLLPRI, EPOLLOUT, EPOLLERR, EPOLLHUP, EPOLLRDHUP: the numbers of Linux, which all pollers here use."""
 EDGE_TRIGGERED: Final = 1 << 31
-ALL_EVENTS: Final = READABLE | URGENT | WRITABLE | PEER_ENDED | EDGE_TRIGGERED
+READ_EVENTS: Final = READABLE | URGENT | PEER_ENDED | EDGE_TRIGGERED
 
 EVENTS_PER_POLL: Final = 256
 """Maximum number of connections that are woken before other tasks run. The rest follows in the next round."""
@@ -108,7 +108,8 @@ class Poller(Protocol):
     """Reports when sockets are ready. ``run`` must be running whenever a connection waits."""
 
     edge_triggered: bool
-    """When False, call ``rearm`` after a read that found no more data, and before waiting to write."""
+    """When False, call ``rearm`` after a read that found no more data, and before waiting to write. When True, call
+    it only before the first wait to write."""
     timers: Timers
     """Ends connections that wait too long while they close. ``run`` also runs these timers."""
     sleeps_in_clock: bool
@@ -170,7 +171,7 @@ class EdgePoller:
 
     def register(self, sock: socket.socket, wake: EventCallback) -> None:
         fd = sock.fileno()
-        self._epoll.register(fd, ALL_EVENTS)
+        self._epoll.register(fd, READ_EVENTS)
         self._callbacks[fd] = wake
 
     def unregister(self, sock: socket.socket) -> None:
@@ -181,7 +182,10 @@ class EdgePoller:
             self._epoll.unregister(fd)
 
     def rearm(self, sock: socket.socket, flags: int) -> None:
-        """Does nothing, because edge-triggered events need no new registration."""
+        """Most sockets are never full. They do not ask for ``WRITABLE``, which each new one would report at once."""
+        fd = sock.fileno()
+        if fd in self._callbacks and not self._epoll.closed:
+            self._epoll.modify(fd, READ_EVENTS | WRITABLE | flags)
 
     def after_brief_wait(self, callback: Callable[[], None], owner: Abortable) -> Timer:
         if not self.sleeps_in_clock:

@@ -55,6 +55,7 @@ class SendBuffer:
         "_delayed_sends",
         "_ended",
         "_error",
+        "_has_waited",
         "_held",
         "_held_size",
         "_poller",
@@ -76,6 +77,7 @@ class SendBuffer:
         self._rest: memoryview | None = None
         self._writer: Task | None = None
         self._ended = False
+        self._has_waited = False
         self._error: Exception | None = None
         self.writable = True
         """Whether the socket was writable at the last report."""
@@ -189,7 +191,8 @@ class SendBuffer:
 
     def _request_writable(self) -> None:
         self.writable = False
-        if not self._poller.edge_triggered:
+        if not (self._has_waited and self._poller.edge_triggered):
+            self._has_waited = True
             self._poller.rearm(self._sock, WRITABLE)
 
     def _abort_wait(self, _: object) -> Abort:

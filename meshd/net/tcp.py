@@ -476,7 +476,6 @@ class SocketConnection:
 
     def _wake(self, flags: int, error: OSError | None = None, /) -> bool:
         """See ``EventCallback``."""
-        # Each new socket reports that it is writable, which needs no round of Trio's loop.
         is_handled = True
         if flags & _CAN_READ:
             self._readable = True
@@ -836,7 +835,7 @@ LAST_DATA_TIMEOUT: Final = 5.0
 async def wait_last_data(source: Connection, sink: Connection, is_forwarded: Callable[[], bool]) -> None:
     """After a failed send to ``sink``, let the other direction forward what it has sent, which often has the reason."""
     receiver, lost = socket_of(source), socket_of(sink)
-    if lost is None or not lost.peer_closed():
+    if lost is None or is_forwarded() or not lost.peer_closed():
         return
     with trio.move_on_after(LAST_DATA_TIMEOUT):
         while not (lost.is_closed or is_forwarded() or (receiver is not None and receiver.peer_closed())):  # noqa: ASYNC110 - the kernel has no event for this

@@ -77,6 +77,7 @@ def test_endless_events_that_need_no_task_do_not_delay_a_deadline(run):
         ours, theirs = socket.socketpair()
         with ours, theirs:
             poller.register(ours, lambda _flags: bool(theirs.send(b"x") and ours.recv(1)))
+            theirs.send(b"x")
             await trio.sleep(0.01)
             poller.unregister(ours)
 
@@ -89,6 +90,7 @@ def test_an_error_in_one_event_is_logged_and_stops_nothing(run, caplog):
         ours, theirs = socket.socketpair()
         with ours, theirs:
             poller.register(ours, lambda _flags: 1 / 0)
+            theirs.send(b"x")
             await wait_for_data(poller)
             poller.unregister(ours)
 

@@ -29,7 +29,7 @@ CONFIGURATIONS = {
     "http": lambda endpoints: gateway(route(forward("c")), endpoints=endpoints),
 }
 LIMITS = {
-    "tcp": {"tasks": 1, "steps": 3, "cancel scopes": 2, "timers": 3, "socket calls": 25},
+    "tcp": {"tasks": 1, "steps": 3, "cancel scopes": 2, "timers": 3, "socket calls": 28},
     "http": {"tasks": 1, "steps": 3, "cancel scopes": 0, "timers": 1, "socket calls": 9},
 }
 """For one connection with one exchange. The server's connection of HTTP is already in the pool."""
@@ -96,7 +96,12 @@ async def measure(kind: str, costs: Costs, listener: socket.socket) -> list[Coun
                     (await readable(server)).recv(1000)
                     server.sendall(RESPONSE)
                     assert (await readable(client)).recv(1000).startswith(b"HTTP/1.1 204")
+                    if kind == "tcp":
+                        # The end of the stream follows before this message is acknowledged.
+                        server.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+                        client.sendall(b"quit")
                 if kind == "tcp":
+                    assert (await readable(server)).recv(1000) == b"quit"
                     assert (await readable(server)).recv(1000) == b""
                     server = server.close()
                 while proxy.engine.open_connections():

@@ -121,8 +121,14 @@ class Framing:
         if size <= self._remaining:
             self._remaining -= size
             return data
-        pieces: list[bytes] = []
         position = 0
+        if not self._remaining:
+            position = self._read_header(data, 0)
+            if size - position <= self._remaining:
+                # Most records have only one frame.
+                self._remaining -= size - position
+                return data[position:]
+        pieces: list[bytes] = []
         while position < size:
             if self._remaining:
                 end = min(size, position + self._remaining)

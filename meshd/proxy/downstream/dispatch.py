@@ -321,7 +321,9 @@ async def _accept_stream(
     Policies decide after the response, as they do after a handshake, so the client does not repeat a denied connection.
     """
     found = _select_chain(matched, accepted.connection.local.host, kept.sniffed)
-    if found is None or found.tls != kept.tls or not _allows_reuse(accepted, config, matched, kept.sniffed, found):
+    if found is None or not kept.has_settings(found.tls):
+        return None
+    if not _allows_reuse(accepted, config, matched, kept.sniffed, found):
         return None
     if not context.deps.tls.is_still_valid(kept.reusable.secured):
         return None

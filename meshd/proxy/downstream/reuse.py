@@ -34,6 +34,10 @@ class KeptConnection:
         self.tls: Final = tls
         self._idle_until: float | None = None
 
+    def has_settings(self, tls: DownstreamTls | None) -> bool:
+        """Whether the handshake had these settings."""
+        return tls is self.tls or tls == self.tls
+
     def first_stream(self) -> Connection:
         """The stream that the handshake has opened."""
         return Stream(self.reusable)

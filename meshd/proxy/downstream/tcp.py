@@ -52,6 +52,8 @@ PEER_CHECK_INTERVAL: Final = 2.0
 """Seconds between two checks whether data arrives (``net/keepalive.py``). An idle connection needs none."""
 MAX_KEEPALIVE_READS: Final = 3
 """The kernel does not show the keep-alive timer of a client at a moment when its data is on the way."""
+MAX_LAST_MESSAGE_SIZE: Final = 256
+"""Most database clients send a short message just before they close. A socket with so few bytes has room for the end."""
 _CONNECTION_ERRORS: Final = (MeshdError, OSError, trio.ClosedResourceError, trio.BrokenResourceError)
 
 RelayStart = Callable[[Connection, Connection, Callable[[int], None]], Awaitable[None]]
@@ -399,7 +401,9 @@ class _Relay:
     async def _finish_at_once(self, flow: Flow) -> bool:
         """End a direction whose source has ended, unless that could wait: the other one is not forwarded meanwhile."""
         sink = socket_of(flow.sink)
-        if flow.source.truncated or self._is_large() or sink is None or sink.undelivered() or not sink.holds(0):
+        if flow.source.truncated or self._is_large() or sink is None:
+            return False
+        if sink.undelivered() > MAX_LAST_MESSAGE_SIZE or not sink.holds(0):
             return False
         try:
             await self._finish(flow.sink)
