@@ -43,7 +43,9 @@ def test_a_site_on_a_node(tmp_path, envoy):
     values += ",control.replicas=1,gateway.replicas=1"
     with node.started(tmp_path) as cluster:
         cluster.run(node.blocks("install", "2. Install the mesh")[0])
-        cluster.run(f"helm install meshd meshd-chart-{__version__}.tgz --namespace meshd-system --set {values}")
+        cluster.until(
+            f"helm upgrade --install meshd meshd-chart-{__version__}.tgz --namespace meshd-system --set {values}"
+        )
         cluster.run("kubectl create namespace shop; kubectl label namespace shop istio-injection=enabled")
         cluster.until(f"{SYSTEM} rollout status deployment")
         cluster.apply(f"{SHOP}---\n{resource('Rollout', 'reviews', '{stepDuration: 10s}', namespace='shop')}")

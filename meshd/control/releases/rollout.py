@@ -42,6 +42,8 @@ MAX_STABLE_ABSENCE: Final = 20.0
 """Seconds without a ready instance after which the version that serves instead is stable. A restart takes less."""
 PAGE_LOAD_TIME: Final = 5.0
 """Seconds for which a split stays at 100 %, so that pages of the old version still get their scripts."""
+OPEN_PAGE_TIME: Final = 60.0
+"""The same while the old version is still ready. The platform usually stops it earlier."""
 MAX_UNSUCCESSFUL: Final = 50
 """The calls in a row without a success after which a stable version is compared with an earlier one."""
 ALONE_ERROR_INCREASE: Final = 0.1
@@ -90,7 +92,8 @@ def _continue_replacing(progress: Progress, state: Replacing, facts: Facts, now:
         return attrs.evolve(state, percent=share, completed=0.0)
     if state.percent < 100:
         return attrs.evolve(state, percent=100, completed=now)
-    return state if now - state.completed < PAGE_LOAD_TIME else state.result
+    duration = OPEN_PAGE_TIME if state.old in facts.ready else PAGE_LOAD_TIME
+    return state if now - state.completed < duration else state.result
 
 
 # Which versions take part.
@@ -201,7 +204,7 @@ def _release_newest(rollout: Rollout, progress: Progress, new: list[str], facts:
     # Only one other version keeps requests, so it must be the one that can serve most of them.
     if isinstance(state, Release) and state.version in facts.ready and facts.evidence.serves_more:
         progress = progress.replace_stable(state.version, Stable(), now)
-    elif isinstance(state, Replacing):
+    elif isinstance(state, Replacing) and state.percent < 100:
         larger = max(state.new, state.old, key=facts.capacity)
         progress = progress.replace_stable(larger, Stable(), now)
     for other in others:

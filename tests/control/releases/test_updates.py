@@ -169,6 +169,16 @@ def test_a_deployed_return_gets_the_requests_as_its_containers_start():
     assert history(service, "v1", 20, v1=DEAD) == [("stable", 100)]
 
 
+@pytest.mark.parametrize(("old", "seconds", "canary"), [(2, 30, "v1"), (2, 70, None), (0, 10, None)])
+def test_open_pages_reach_the_old_version_after_a_return_until_it_stops(old, seconds, canary):
+    service = compose()
+    service.command("deploy", "v1", replicas=1)
+    service.scale(v1=1)
+    service.scale(v2=old)
+    serve(service, seconds)
+    assert service.progress.split.canary == canary
+
+
 def test_a_return_that_never_starts_is_forgotten():
     service = compose()
     service.command("deploy", "v1", replicas=1)
