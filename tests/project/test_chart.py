@@ -238,7 +238,7 @@ def test_permissions_to_start_proxies_can_be_left_out() -> None:
         return {verb for each in rules if "deployments" in each.get("resources", ()) for verb in each["verbs"]}
 
     assert "create" in deployment_verbs()
-    assert deployment_verbs(deployGateways=False) == {"get"}, "a Rollout only reads its Deployment"
+    assert deployment_verbs(deployGateways=False) == {"get", "list", "watch"}, "a Rollout only reads its Deployment"
     without = rendered(control={"deployGateways": False})["Deployment", "meshd-control"]
     assert "--no-deploy-gateways" in without["spec"]["template"]["spec"]["containers"][0]["args"]
 
