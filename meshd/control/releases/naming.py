@@ -99,16 +99,20 @@ def _possible_originals(build: Build, progress: Progress, instances: Sequence[In
     Pods get a new sidecar with ``kubectl rollout restart``, which changes their template.
     """
     own = [each for each in progress.builds if each.has_same_owner(build)]
+    tag = build.label, build.tag
     if own:
         # Kubernetes removes the pods of an unfinished update first, so later builds count even without pods.
         keys = {each.build.key for each in instances}
         oldest = next((index for index, each in enumerate(own) if each.key in keys), -1)
         candidates = own[oldest:]
+        if all((known.label, known.tag) != tag for known in candidates):
+            # Helm and `kubectl apply` keep the annotation of a restart when they return to an earlier tag.
+            candidates = [known for known in own if known.content and (known.label, known.tag) == tag]
         if any(each.restarted_at == build.restarted_at for each in candidates):
             return []
     else:
         candidates = [each for each in progress.builds_of(progress.stable) if each.content and build.is_of_deployment]
-    return [each for each in candidates if (each.label, each.tag) == (build.label, build.tag)]
+    return [each for each in candidates if (each.label, each.tag) == tag]
 
 
 def _copied_version(build: Build, originals: Sequence[Build], progress: Progress) -> str | None:

@@ -112,6 +112,14 @@ def test_a_restart_is_judged_if_it_may_have_the_failed_template(has_pods, failed
     assert versions(progress, *instances[: 1 + has_pods], restart)[-1] == expected
 
 
+@pytest.mark.parametrize(("content", "expected"), [("1", "1.0"), ("other", "1.0-d")])
+def test_a_return_may_keep_the_annotation_of_a_restart(content, expected):
+    progress = stable(instance("a", "1.0", content="1"), instance("b", "1.1", content="2")).promote("1.1", "anna", 100)
+    restart = instance("c", "1.1", content="2", restarted_at="now")
+    back, edit = (instance(build_id, "1.0", content=content, restarted_at="now") for build_id in "de")
+    assert versions(stable(restart, progress=progress), restart, back, edit) == ["1.1", expected, "1.0-e"]
+
+
 def test_an_upgrade_keeps_a_stored_release():
     running = NEW.with_stable("", 0).begin("v2", 0)
     instances = instance("a", "1.0"), instance("b", "1.1"), instance("c", "1.2", "v2")
