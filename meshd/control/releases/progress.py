@@ -192,7 +192,7 @@ class Progress:
             # An intent has only the instances of one cluster or machine.
             return 0
         intents = self.intents_for(old)
-        if any(intent.version == new for intent in intents):
+        if any(intent in intents for intent in self.intents_for(new)):
             return sum(intent.replicas for intent in intents)
         if self.deployed is not None and self.deployed.version == new:
             return self.deployed.replicas

@@ -39,7 +39,7 @@ def replacing_percent(progress: Progress, state: Replacing, facts: Facts) -> int
     old, new = facts.capacity(state.old), facts.capacity(state.new)
     needed = progress.wanted_replicas(state.old, state.new) or state.capacity
     # Without a Deployment, nothing says that further instances will come.
-    is_over = facts.is_settled and not progress.is_wanted(state.new)
+    is_over = facts.is_settled and not progress.intents_for(state.new)
     if new >= needed or is_over or not old:
         return 100
     return bounded_percent(math.floor(highest_percent(new, old, needed)))

@@ -9,7 +9,7 @@ import pytest
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.builds import Build
-from meshd.control.releases.facts import Facts
+from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.updates import follow_intents, split_with_holds
 from meshd.errors import ConfigError
@@ -99,6 +99,16 @@ def test_a_return_is_neither_held_nor_judged():
     serve(deployment, 45)
     deployment.apply("v1")
     assert history(deployment, "v1", 60, v1=DEAD) == [("stable", share) for share in (0, 33, 66, 100)]
+
+
+@pytest.mark.parametrize("rollout", [QUICK, MANUAL])
+def test_an_interrupted_update_overloads_no_pod(rollout):
+    deployment = update(3, rollout)
+    deployment.command("promote")
+    serve(deployment, 5)
+    deployment.apply(MISTYPED)
+    deployment.now += SETTLE_TIME
+    assert (serve(deployment, 10)[2], deployment.instances) == ({"v1": 67, "v2": 33}, {"v1": 2, "v2": 1})
 
 
 def test_an_update_during_the_last_one_is_compared_with_the_larger_version():
