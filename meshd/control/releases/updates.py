@@ -26,8 +26,12 @@ def follow_intents(progress: Progress, intents: Sequence[Intent] | None, now: fl
         version = progress.version_of(intent.build)
         since = before.since if before and before.build == intent.build else now
         followed.append(attrs.evolve(intent, version=version, since=since))
-        is_update = before is not None and before.version != version
-        if version is not None and is_update and before in progress.intents_for(progress.stable):
+        if before is None:
+            # A Deployment whose version already runs may only have been unknown, as before an upgrade.
+            is_update = any(build.gone_at for build in progress.builds_of(version))
+        else:
+            is_update = before.version != version
+        if version is not None and is_update and any(map(intent.owns, progress.builds_of(progress.stable))):
             progress = progress.want(version, now)
     followed.sort(key=lambda intent: (intent.owner, intent.place))
     return attrs.evolve(progress, intents=tuple(followed))

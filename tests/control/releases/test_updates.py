@@ -11,6 +11,7 @@ from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.builds import Build
 from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.intent import Intent
+from meshd.control.releases.states import Returning
 from meshd.control.releases.updates import follow_intents, split_with_holds
 from meshd.errors import ConfigError
 from meshd.protocol.messages.outcomes import FAILED, ONE_VISITOR, REJECTED
@@ -109,6 +110,21 @@ def test_an_interrupted_update_overloads_no_pod(rollout):
     deployment.apply(MISTYPED)
     deployment.now += SETTLE_TIME
     assert (serve(deployment, 10)[2], deployment.instances) == ({"v1": 67, "v2": 33}, {"v1": 2, "v2": 1})
+
+
+def test_a_deployment_that_is_created_again_can_be_a_return():
+    deployment = update()
+    deployment.command("promote")
+    serve(deployment, 10)
+    deleted = follow_intents(deployment.progress, [], 100)
+    assert follow_intents(deleted, [Intent("shop", ("", "hash-v1"), 1)], 101).state == Returning("v1")
+
+
+def test_the_first_sight_of_a_deployment_overrules_no_verdict():
+    deployment = update()
+    serve(deployment, 5, v2=DEAD)
+    deployment.progress = attrs.evolve(deployment.progress, intents=())
+    assert serve(deployment, 5)[0] == "failed"
 
 
 def test_an_update_during_the_last_one_is_compared_with_the_larger_version():
