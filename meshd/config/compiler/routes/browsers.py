@@ -39,8 +39,14 @@ _PAGE_LOAD: Final = (
     _header("sec-fetch-mode", "cors|no-cors|same-origin", invert=True),
     _header("sec-fetch-dest", "i?frame|object|embed", invert=True),
     _header("sec-purpose", "prefetch.*", invert=True),
+    # Over plain HTTP, only these show the calls of jQuery, Inertia and Turbo's frames.
+    _header("x-requested-with", "XMLHttpRequest", invert=True),
+    _header("turbo-frame", ".+", invert=True),
 )
-_PART_OF_PAGE: Final = _header("sec-fetch-dest", "script|style|font|.*worker|i?frame")
+_PART_OF_PAGE: Final = _header("sec-fetch-dest", "document|script|style|font|.*worker|i?frame")
+"""A document that is no page load, such as a prerendered one, gets no cookie. It must still match its scripts."""
+_HIDDEN_REFERER: Final = (_header("sec-fetch-site", "same-origin"), _header("referer", ".+", invert=True))
+"""A call of a page with ``Referrer-Policy: no-referrer``, which is the default of Helmet."""
 _SAME_ORIGIN: Final = _header("sec-fetch-site", "cross-site|same-site", invert=True)
 
 
@@ -101,7 +107,7 @@ def _only_service(route: Route) -> str:
     return "" if name is None else name.host
 
 
-def _browser_routes(route: Route, cookie: VersionCookie, own_page: Sequence[HeaderMatch]) -> Iterator[Route]:
+def _browser_routes(route: Route, cookie: VersionCookie, own_page: Iterable[Sequence[HeaderMatch]]) -> Iterator[Route]:
     forward = route.action
     assert isinstance(forward, Forward)
     canaries = [destination for destination in forward.clusters if stable_cluster(destination.cluster)]
@@ -126,12 +132,12 @@ def _browser_routes(route: Route, cookie: VersionCookie, own_page: Sequence[Head
     yield variant(_PAGE_LOAD, *moving, *staying)
     # A page without the cookie was loaded before the release.
     yield variant((_PART_OF_PAGE,), stable)
-    if own_page:
-        yield variant(own_page, stable)
+    for conditions in own_page:
+        yield variant(conditions, stable)
 
 
-def _from_own_page(host: VirtualHost, service: str) -> tuple[HeaderMatch, ...]:
-    """The conditions for a request whose Referer is a page of this service. An API has no such requests."""
+def _from_own_page(host: VirtualHost, service: str) -> list[Sequence[HeaderMatch]]:
+    """The alternative conditions for a request from a page of this service. An API has no such requests."""
     own: list[str] = []
     foreign: list[str] = []
     for route in host.routes:
@@ -141,12 +147,14 @@ def _from_own_page(host: VirtualHost, service: str) -> tuple[HeaderMatch, ...]:
         elif prefix and destination:
             foreign.append(prefix)
     if not own:
-        return ()
+        return []
     names = "|".join(re.escape(domain).replace(r"\*", "[^/]*") for domain in host.domains)
     conditions = [_header("referer", f"https?://({names})(:[0-9]+)?{_any_prefix(own)}"), _SAME_ORIGIN]
     if nested := [prefix for prefix in foreign if prefix not in own and prefix.startswith(tuple(own))]:
         conditions.append(_header("referer", f"https?://[^/]*{_any_prefix(nested)}", invert=True))
-    return tuple(conditions)
+    if "/" in own:
+        return [conditions, _HIDDEN_REFERER]
+    return [conditions]
 
 
 def _path_prefix(route: Route) -> str:

@@ -76,6 +76,8 @@ def test_browsers_move_once_with_the_share_and_only_at_a_page_load():
         ("GET", {"sec-fetch-mode": "cors"}),
         ("GET", {"sec-fetch-dest": "iframe"}),
         ("GET", {"sec-purpose": "prefetch;prerender"}),
+        ("GET", {"x-requested-with": "XMLHttpRequest"}),
+        ("GET", {"turbo-frame": "cart"}),
     ],
 )
 def test_html_for_an_open_page_moves_nobody(method, headers):
@@ -86,6 +88,10 @@ def test_html_for_an_open_page_moves_nobody(method, headers):
     ("path", "headers", "expected"),
     [
         ("/", {"accept": "*/*"}, BY_SHARE),
+        ("/", PAGE | {"sec-fetch-dest": "document", "sec-purpose": "prefetch;prerender"}, {STABLE: 100}),
+        ("/cart", {"sec-fetch-site": "same-origin"}, {STABLE: 100}),
+        ("/cart", {"sec-fetch-site": "same-origin", "referer": "http://shop.test/api/docs"}, BY_SHARE),
+        ("/api/cart", {"sec-fetch-site": "same-origin"}, BY_SHARE),
         ("/app.js", {"sec-fetch-dest": "script"}, {STABLE: 100}),
         ("/cart", {"referer": "http://shop.test:8080/items"}, {STABLE: 100}),
         ("/cart", {"referer": "http://other.test/"}, BY_SHARE),
