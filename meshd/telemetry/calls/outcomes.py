@@ -142,6 +142,8 @@ class OutcomeCounter:
             if retried_at is not None and retried_at != version and _final_outcome(exchange) == GOOD:
                 visitors.note_served(visit, retried_at)
             visitors.add(visit, version, outcome)
+            if visitors.is_from_old_tab(visit, version, outcome):
+                return
             if visitors.is_personal(visit, version, outcome):
                 bound = _NO_DURATION
                 route = route if outcome == GOOD else ONE_VISITOR

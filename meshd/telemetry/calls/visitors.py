@@ -9,6 +9,7 @@ A visitor is an address with a user agent. Only a hash of them is kept, and it n
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from typing import Final, NamedTuple
 
@@ -24,6 +25,8 @@ MAX_LEAD: Final = 2
 """The factor by which a visitor may exceed the second one."""
 MAX_MOVES: Final = 3
 """The changes of the version that a visitor who stays can have, because its requests end in any order."""
+_HASHED_NAME: Final = re.compile(rb"[0-9]|[-.][\w-]{8}\.")
+"""A path that can change with each build. A hash of Vite has eight characters, which may all be letters."""
 
 
 class Visit(NamedTuple):
@@ -34,6 +37,7 @@ class Visit(NamedTuple):
     path: bytes
     is_asset: bool = False
     """Whether a page has asked for it as a script or style sheet."""
+    is_page: bool = False
 
     @classmethod
     def of(cls, exchange: Exchange, route: str) -> Visit:
@@ -42,7 +46,8 @@ class Visit(NamedTuple):
         forwarded = (headers.get(b"x-forwarded-for") or b"").partition(b",")[0]
         visitor = hash((forwarded or exchange.connection.peer.host, headers.get(b"user-agent")))
         is_linked = b"referer" in headers and path.endswith((b".js", b".mjs", b".css"))
-        return cls(visitor, route, path, is_linked or headers.get(b"sec-fetch-dest") in (b"script", b"style"))
+        is_asset = is_linked or headers.get(b"sec-fetch-dest") in (b"script", b"style")
+        return cls(visitor, route, path, is_asset, is_page=b"text/html" in (headers.get(b"accept") or b""))
 
 
 class _Ranking:
@@ -74,13 +79,25 @@ class _Version:
 
     def __init__(self) -> None:
         self.rankings: defaultdict[str, _Ranking] = defaultdict(_Ranking)
+        self.has_assets = False
         self._served: dict[int, None] = {}
+        self._page_loads: dict[int, int] = {}
+        self._missed_at: dict[int, int] = {}
+        """For a visitor with a path: its page loads when it first missed that file."""
 
     def has_served(self, *subject: object) -> bool:
         """Whether a route, a route with a path, or either of them after a visitor, has worked."""
         return hash(subject) in self._served
 
+    def note_missed(self, visit: Visit) -> bool:
+        """Record a missing file. Return whether the visitor has also missed it before its last page load."""
+        key, loads = hash((visit.visitor, visit.path)), self._page_loads.get(visit.visitor, 0)
+        return put_newest(self._missed_at, key, self._missed_at.get(key, loads), MAX_REMEMBERED) != loads
+
     def note_served(self, visit: Visit) -> None:
+        self.has_assets |= visit.is_asset
+        if visit.is_page:
+            put_newest(self._page_loads, visit.visitor, self._page_loads.get(visit.visitor, 0) + 1, MAX_REMEMBERED)
         for subject in ((visit.route,), (visit.route, visit.path)):
             put_newest(self._served, hash(subject), None, MAX_REMEMBERED)
             put_newest(self._served, hash((visit.visitor, *subject)), None, MAX_REMEMBERED)
@@ -114,12 +131,29 @@ class Visitors:
             self._versions[name] = _Version()
         return self._versions[name]
 
+    def _other(self, own: _Version) -> _Version:
+        return next((candidate for candidate in self._versions.values() if candidate is not own), _Version())
+
+    def is_from_old_tab(self, visit: Visit, version: str, outcome: str) -> bool:
+        """Whether the outcome just added may be a missing file of a page from the other version.
+
+        All tabs share the cookie, so they move together. A reload repairs an old tab, but not a broken build.
+        """
+        if outcome != REJECTED or not visit.is_asset or not _HASHED_NAME.search(visit.path):
+            return False
+        own = self._versions[version]
+        is_repeated = own.note_missed(visit)
+        if is_repeated or not own.has_assets:
+            return False
+        has_moved = 0 < self._moves[visit.visitor][1] <= MAX_MOVES
+        return has_moved or self._other(own).has_served(visit.route, visit.path)
+
     def is_personal(self, visit: Visit, version: str, outcome: str) -> bool:
         """Whether the visitor may be the cause of the outcome just added, or of the duration of a good one."""
         own, visitor = self._versions[version], visit.visitor
         if visit.is_asset or not own.rankings[outcome].is_far_ahead(visitor):
             return False
-        other = next((candidate for candidate in self._versions.values() if candidate is not own), _Version())
+        other = self._other(own)
         # A client without cookies, or many behind one address, are a sample of both versions.
         is_split = self._moves[visitor][1] > MAX_MOVES
         if outcome == GOOD:

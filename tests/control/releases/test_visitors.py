@@ -99,6 +99,20 @@ async def test_a_post_that_the_new_version_may_have_executed_is_not_repeated(mes
     assert (await browser.get("/")).text == "v1"
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("page_loads", "phase"), [(1, "progressing"), (2, "failed")])
+async def test_a_file_of_the_old_version_counts_only_if_a_reload_misses_it_again(mesh, page_loads, phase):
+    gateway, _ = await open_site(mesh)
+    for name in range(30):
+        browser = Browser(gateway, name)
+        for _ in range(page_loads):
+            await browser.load_page()
+            await browser.get("/v1.js", referer="http://shop.test/")
+        await mesh.sleep(0.5)
+    await mesh.sleep(10)
+    assert row(mesh).phase == phase
+
+
 def websocket_server(frames):
     async def act(stream, _request):
         await stream.respond(ResponseHead(101, Headers(), upgrade=b"websocket"), end=False)

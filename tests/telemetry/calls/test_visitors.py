@@ -49,5 +49,31 @@ def test_an_outcome_of_one_visitor_needs_a_confirmation(case):
     assert counted(earlier, outcome) == expected
 
 
-def test_a_missing_script_always_counts():
+def test_a_missing_script_is_never_personal():
     assert counted([], REJECTED, is_asset=True) == CALLS
+
+
+HASHED, PLAIN = "/cart-VUxprihd.js", "/cart.js"
+LOADED = [(BUSY, "v2", "/", GOOD), (BUSY, "v2", "/main-2.js", GOOD)]
+MOVED = [(BUSY, "v1", "/", GOOD), *LOADED]
+OLD_TABS = {
+    "a visitor who has moved": (MOVED, HASHED, True),
+    "a file of the other version": ([(OTHER, "v1", HASHED, GOOD), *LOADED], HASHED, True),
+    "a second click": ([*MOVED, (BUSY, "v2", HASHED, REJECTED)], HASHED, True),
+    "again after a reload": ([*MOVED, (BUSY, "v2", HASHED, REJECTED), *LOADED], HASHED, False),
+    "a new visitor and an unknown file": (LOADED, HASHED, False),
+    "a client that gets both versions": (MOVED * 3, HASHED, False),
+    "a name without a hash": (MOVED, PLAIN, False),
+    "a build without any files": (MOVED[:2], HASHED, False),
+}
+
+
+@pytest.mark.parametrize("case", OLD_TABS)
+def test_an_old_tab_differs_from_a_broken_build(case):
+    earlier, missing, expected = OLD_TABS[case]
+    visitors = Visitors()
+    for visitor, version, path, outcome in [*earlier, (BUSY, "v2", missing, REJECTED)]:
+        visit = Visit(visitor, f"GET {path}", path.encode(), is_asset=path != "/", is_page=path == "/")
+        visitors.add(visit, version, outcome)
+        is_old = visitors.is_from_old_tab(visit, version, outcome)
+    assert is_old == expected
