@@ -537,7 +537,11 @@ class Proxy:
         await self._finish()
 
     def _is_east_west_gateway(self) -> bool:
-        return self.engine is not None and any(name.startswith(MESH_NAME_PREFIX) for name in self.engine.upstreams)
+        if self.engine is None or self.engine.config is None:
+            return False
+        # The clusters cannot show this: in a large mesh, a process loads each one at its first use.
+        listeners = self.engine.config.snapshot.listeners
+        return any(chain.name.startswith(MESH_NAME_PREFIX) for listener in listeners for chain in listener.chains)
 
     async def _drain_east_west(self) -> None:
         """Callers reconnect when this gateway signs off, so its port must be closed by then."""

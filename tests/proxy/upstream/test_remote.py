@@ -7,8 +7,10 @@ from collections import Counter
 import pytest
 import trio
 
+from meshd.app.proxy.program import Proxy
 from meshd.config.model.discovery.announcements import INSTANCE_ROUTING
 from meshd.protocol.messages.health import RESTART_PERIOD
+from meshd.protocol.snapshot.packer import MIN_PACKED_CLUSTERS
 from meshd.proxy.upstream.clusters import RENEWAL_DELAY
 from meshd.proxy.upstream.remote import NEXT_GATEWAY_DELAY
 from meshd.testing import respond
@@ -108,6 +110,20 @@ async def test_restarting_each_gateway_fails_no_request(mesh, labels, upgrade):
             await gateway.proxy.ready()
         restarted.set()
     assert answers.total() == len(shop.requests)
+
+
+async def test_a_gateway_without_loaded_clusters_drains_before_it_signs_off(mesh, monkeypatch):
+    async def record_leave(proxy):
+        was_draining.append(proxy.engine.draining)
+
+    ports = ", ".join(f"{{name: tcp-{port}, port: {port}}}" for port in range(1, MIN_PACKED_CLUSTERS + 1))
+    mesh.apply(resource("Service", "large", f"{{ports: [{ports}]}}"))
+    gateway = add_east_west_gateway(mesh, "west")
+    await mesh.settled()
+    was_draining = []
+    monkeypatch.setattr(Proxy, "leave", record_leave)
+    await gateway.proxy.stop()
+    assert was_draining == [True]
 
 
 async def test_a_gateway_may_learn_of_an_instance_after_the_caller(mesh):
