@@ -70,7 +70,7 @@ def finish_change(response: ChangeResponse, control: str, *, dry_run: bool, wait
             print_message("the control plane would reject it")
             raise typer.Exit(NOT_DONE)
     elif wait:
-        wait_for_proxies(control, response.version, timeout)
+        wait_for_proxies(control, response.version, timeout, response.changes)
     elif any(change.action != "unchanged" for change in response.changes) and not confirmation_warnings(response):
         print_message(f"version {response.version}")
 
@@ -122,14 +122,15 @@ def send_change(control: str, path: str, request: object) -> ChangeResponse:
         raise
 
 
-def wait_for_proxies(control: str, version: str, timeout: float) -> None:
-    """Wait for the proxies. Exit with 1 when some of them do not run the version."""
+def wait_for_proxies(control: str, version: str, timeout: float, changes: Sequence[ObjectChange] = ()) -> None:
+    """Wait for the proxies. Exit with 1 when some of them do not run the version, or one of its ``changes``."""
     from meshd.cli.config.client import wait_for_version
 
     response = wait_for_version(control, version, timeout)
     for error in response.errors:
         print_message(f"warning: this part of the store is not applied: {printable(error)}")
     if response.done:
+        _check_filters_replaced(changes, response.errors)
         proxies = "the only proxy runs" if response.proxies == 1 else f"all {response.proxies} proxies run"
         subject = proxies if response.proxies else "no proxy is connected to run"
         print_message(f"{subject} version {response.version}")
@@ -146,6 +147,17 @@ def wait_for_proxies(control: str, version: str, timeout: float) -> None:
     subject = f"{count} of {total} {'does' if count == 1 else 'do'} not run"
     print_message(f"{subject} version {response.version}")
     raise typer.Exit(NOT_DONE)
+
+
+def _check_filters_replaced(changes: Sequence[ObjectChange], errors: Sequence[str]) -> None:
+    """A filter's previous version may admit the requests that the change is meant to block."""
+    from meshd.protocol.messages.problems import PREVIOUS_CODE_ACTIVE
+
+    outdated = {error.partition(" at ")[0] for error in errors if PREVIOUS_CODE_ACTIVE in error}
+    for change in changes:
+        if change.object in outdated:
+            print_message(f"{printable(change.object)} is stored, but its previous version still runs")
+            raise typer.Exit(NOT_DONE)
 
 
 def show_difference(changes: Sequence[ObjectChange]) -> bool:

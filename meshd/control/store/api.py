@@ -45,6 +45,7 @@ from meshd.protocol.messages.operator import (
     WaitRequest,
     WaitResponse,
 )
+from meshd.protocol.messages.problems import PREVIOUS_CODE_ACTIVE
 from meshd.protocol.messages.proxy import PollStatus, read, write
 from meshd.units import SECONDS
 
@@ -105,8 +106,9 @@ class RolloutWaiter:
         problems: dict[str, str] = {}
         for node in self.nodes:
             for row in node.problems.rows:
-                if row.resource.startswith("Adapter "):
-                    problems.setdefault(row.resource, f"{row.resource} at {node.full_name}: {row.problem}")
+                # `--wait` fails for previous code, so no other problem may hide that.
+                if row.resource.startswith("Adapter ") and PREVIOUS_CODE_ACTIVE not in problems.get(row.resource, ""):
+                    problems[row.resource] = f"{row.resource} at {node.full_name}: {row.problem}"
         return list(problems.values())
 
     def _waiting(self) -> Iterator[WaitingProxy]:
@@ -295,9 +297,9 @@ class ChangeApi:
         errors = self.changer.deps.errors()
         # Neither the kept resources nor the errors that keep them may hide the others.
         causes = [error for error in errors if KEPT_WITHOUT_FILE not in error]
-        causes += self.rollout.failed_filters()
         kept = [error for error in errors if KEPT_WITHOUT_FILE in error]
-        return attrs.evolve(response, errors=(*causes[:MAX_LISTED_ERRORS], *kept[:MAX_LISTED_ERRORS]))
+        listed = (*causes[:MAX_LISTED_ERRORS], *kept[:MAX_LISTED_ERRORS], *self.rollout.failed_filters())
+        return attrs.evolve(response, errors=listed)
 
     async def _change_response(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:
         """Return the result of a change.

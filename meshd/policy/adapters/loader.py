@@ -18,6 +18,7 @@ import trio
 from meshd.errors import ConfigError, describe_os_error
 from meshd.policy.adapters.code import LOAD_TIMEOUT, Code, describe_load_error, execute, find_code, new_module
 from meshd.policy.adapters.watchdog import Watchdog
+from meshd.protocol.messages.problems import PREVIOUS_CODE_ACTIVE
 from meshd.reloader import COMPLETE, REMOVAL, Change, Reloader, last_line
 from meshd.units import SECONDS
 
@@ -62,7 +63,7 @@ class AdapterFile:
     def set_problem(self, problem: str) -> None:
         self.problem = problem
         if self._on_problem is not None:
-            suffix = "; the previous code remains active" if self.has_code else ""
+            suffix = PREVIOUS_CODE_ACTIVE if self.has_code else ""
             self._on_problem(problem and f"cannot load the Python filter{suffix}: {problem}")
 
     def needs_load(self, now: float, *, may_retry: bool) -> bool:
@@ -94,7 +95,7 @@ class AdapterFile:
 
     def note_failure(self, problem: str) -> None:
         if problem != self.problem:
-            suffix = "; the previous code remains active" if self.has_code else ""
+            suffix = PREVIOUS_CODE_ACTIVE if self.has_code else ""
             log.error("cannot load an adapter%s", suffix, extra={"error": problem})
             self.set_problem(problem)
         self._has_failed = True

@@ -9,8 +9,8 @@ import pytest
 import typer
 import yaml
 
-from meshd.cli.config.output import parse_selection, wait_for_proxies
-from meshd.protocol.messages.operator import WaitResponse
+from meshd.cli.config.output import finish_change, parse_selection, wait_for_proxies
+from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, WaitResponse
 from tests.support.system.commands import invoke
 from tests.support.system.programs import finished, running_control
 
@@ -119,3 +119,17 @@ def test_a_change_that_waits_is_not_blamed_on_the_version_in_force(monkeypatch, 
     message = capsys.readouterr().err
     assert "meshd check" in message
     assert "868d99620d59" not in message
+
+
+def test_a_change_fails_while_its_own_filter_keeps_the_previous_version(monkeypatch, capsys):
+    def apply(resource):
+        response = ChangeResponse("868d99620d59", (ObjectChange("configured", resource),))
+        finish_change(response, "", dry_run=False, wait=True, timeout=1)
+
+    error = "Adapter shop/keys at web.shop: cannot load the Python filter; the previous code remains active: keys.py"
+    progress = WaitResponse("868d99620d59", done=True, errors=(error,))
+    monkeypatch.setattr("meshd.cli.config.client.wait_for_version", lambda *_: progress)
+    apply("Adapter shop/key")
+    with pytest.raises(typer.Exit):
+        apply("Adapter shop/keys")
+    assert "its previous version still runs" in capsys.readouterr().err
