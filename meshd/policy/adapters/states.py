@@ -4,7 +4,8 @@ An adapter has two states. ``Service`` is that of the version that last loaded, 
 They are independent, so a crash is repaired while a slow version loads.
 
 The exception is a new version that needs a port or a lock. The old process probably holds it, so the service pauses,
-and the new version loads alone. If it fails again, the old version resumes.
+and the new version loads alone. If it fails again, the old version resumes. After a change of the Adapter's file or
+function, the old process is already retiring, so the new version only waits for its end.
 """
 
 from __future__ import annotations
@@ -55,6 +56,7 @@ class Step(Enum):
     LOAD = auto()
     ADOPT = auto()
     PAUSE = auto()
+    POSTPONE_LOAD = auto()
     FAIL_LOAD = auto()
     FAIL_SERVICE = auto()
     RESTART = auto()
@@ -74,6 +76,8 @@ class Facts:
     candidate: ProcessState = ProcessState.ENDED
     has_conflict: bool = False
     """Whether the candidate has failed because a port or a lock is in use."""
+    had_other_process: bool = False
+    """Whether another process of the Adapter was running when the candidate started."""
     has_processes: bool = False
     """This includes those that are still stopping."""
     is_load_due: bool = False
@@ -113,6 +117,8 @@ def _reload_step(facts: Facts) -> Step:
             return Step.ADOPT
         case Reload.LOADING if facts.has_conflict and facts.service is Service.UP:
             return Step.PAUSE
+        case Reload.LOADING if facts.has_conflict and facts.service is Service.NO_CODE and facts.had_other_process:
+            return Step.POSTPONE_LOAD
         case Reload.LOADING | Reload.LOADING_ALONE if facts.candidate in _FAILED:
             return Step.FAIL_LOAD
     return Step.WAIT

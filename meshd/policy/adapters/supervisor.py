@@ -63,6 +63,7 @@ class _Candidate:
     source: bytes | None = None
     load_at: float = math.inf
     failures: int = 0
+    had_other_process: bool = False
     pending_since: float = math.inf
     """When this specification arrived; infinite once it has loaded or failed."""
 
@@ -70,7 +71,9 @@ class _Candidate:
 class AdapterSupervisor:
     """The processes for one function of one file. It continues to exist when other fields of the Adapter change."""
 
-    def __init__(self, file: AdapterFile, resource: str, context: FilterContext) -> None:
+    def __init__(
+        self, file: AdapterFile, resource: str, context: FilterContext, all_processes: set[AdapterProcess]
+    ) -> None:
         assert context.surroundings is not None
         self._file = file
         self._resource = resource
@@ -80,6 +83,8 @@ class AdapterSupervisor:
         self._current = _Current()
         self._candidate = _Candidate()
         self._processes: list[AdapterProcess] = []
+        self._all_processes = all_processes
+        """Also those for an earlier file or function of the Adapter."""
         self._failed_at = -math.inf
         self._is_closed = False
         self._changed = trio.Event()
@@ -199,6 +204,7 @@ class AdapterSupervisor:
             Step.LOAD: self._load,
             Step.ADOPT: self._adopt,
             Step.PAUSE: self._pause,
+            Step.POSTPONE_LOAD: self._postpone_load,
             Step.FAIL_LOAD: self._fail_load,
             Step.FAIL_SERVICE: self._fail_service,
             Step.RESTART: self._restart,
@@ -219,6 +225,7 @@ class AdapterSupervisor:
 
     def _observe(self, now: float) -> Facts:
         self._processes = [process for process in self._processes if process.state is not ProcessState.ENDED]
+        self._all_processes -= {process for process in self._all_processes if process.state is ProcessState.ENDED}
         current, candidate = self._current, self._candidate
         return Facts(
             service=current.state,
@@ -226,7 +233,8 @@ class AdapterSupervisor:
             current=_state_of(current.process),
             candidate=_state_of(candidate.process),
             has_conflict=candidate.process is not None and candidate.process.has_conflict,
-            has_processes=bool(self._processes),
+            had_other_process=candidate.had_other_process,
+            has_processes=bool(self._all_processes),
             is_load_due=now >= candidate.load_at and not self._imports.delay,
             is_restart_due=now >= current.restart_at,
         )
@@ -238,6 +246,7 @@ class AdapterSupervisor:
     def _start(self, program: Program) -> AdapterProcess:
         process = AdapterProcess(program, self._context, self._notify)
         self._processes.append(process)
+        self._all_processes.add(process)
         return process
 
     # New versions.
@@ -284,6 +293,7 @@ class AdapterSupervisor:
             candidate.load_at, candidate.pending_since = trio.current_time() + CHECK_INTERVAL, math.inf
             return
         self._imports.begin_load()
+        candidate.had_other_process = bool(self._all_processes)
         candidate.process = self._start(program)
         candidate.state = Reload.LOADING if candidate.state is Reload.SCHEDULED else Reload.LOADING_ALONE
 
@@ -303,12 +313,15 @@ class AdapterSupervisor:
         self._serve()
         self._file.note_success()
 
+    def _postpone_load(self) -> None:
+        self._end_attempt()
+        self._candidate.state = Reload.STOPPING_OTHERS
+
     def _pause(self) -> None:
         log.info("an adapter needs a port or a lock, so its old process stops first", extra={"file": self._file.origin})
-        self._end_attempt()
+        self._postpone_load()
         for process in self._processes:
             process.retire(PAUSE_RESPONSE_WAIT)
-        self._candidate.state = Reload.STOPPING_OTHERS
         current = self._current
         current.state, current.process = Service.PAUSED, None
         current.stop_reason = "its process was stopped for a reload"

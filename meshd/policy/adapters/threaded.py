@@ -23,7 +23,8 @@ from meshd.request.exchange import Exchange, Next, Reply, Response
 def find_supervisor(file: AdapterFile, specification: Adapter, context: FilterContext) -> AdapterSupervisor:
     """The supervisor of an Adapter. Another file or function is another filter, which the old code must not replace."""
     key = (AdapterSupervisor, specification.resource, specification.file, specification.name)
-    make = partial(AdapterSupervisor, file, specification.resource, context)
+    processes = context.kept.find((AdapterProcess, specification.resource), set[AdapterProcess], drains=False)
+    make = partial(AdapterSupervisor, file, specification.resource, context, processes)
     supervisor = context.kept.find(key, make, AdapterSupervisor.close, drains=False)
     context.kept.find(
         (AdapterSupervisor, specification),

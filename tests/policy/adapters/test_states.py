@@ -15,6 +15,7 @@ LOADING, SERVING, STOPPING, ENDED = ProcessState
         (Facts(Service.NO_CODE, Reload.SCHEDULED), Step.WAIT),
         (Facts(Service.NO_CODE, Reload.SCHEDULED, is_load_due=True), Step.LOAD),
         (Facts(Service.NO_CODE, Reload.LOADING, has_conflict=True), Step.FAIL_LOAD),
+        (Facts(Service.NO_CODE, Reload.LOADING, has_conflict=True, had_other_process=True), Step.POSTPONE_LOAD),
         (Facts(Service.UP, Reload.LOADING, SERVING, LOADING), Step.WAIT),
         (Facts(Service.UP, Reload.LOADING, SERVING, SERVING), Step.ADOPT),
         (Facts(Service.UP, Reload.LOADING, SERVING, STOPPING), Step.FAIL_LOAD),

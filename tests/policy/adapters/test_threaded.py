@@ -283,6 +283,26 @@ server.bind(f"\\0meshd-test-{os.getppid()}-{here.stat().st_ino}")
 
 
 @pytest.mark.slow
+async def test_another_file_waits_for_the_lock_of_the_previous_one(nursery, start, events, tmp_path):
+    code = """
+import fcntl
+
+note("locking")
+fcntl.flock(os.open(here, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
+"""
+    (tmp_path / "next.py").write_text(HOOKS + code)
+    proxy = await start(nursery, HOOKS + code, THREADED)
+    async with trio.open_nursery() as calls:
+        calls.start_soon(send, proxy, "/wait")
+        await wait_until(lambda: "waiting" in events())
+        proxy.load(resource("Adapter", "mine", f"{{file: next.py, {THREADED}}}"))
+        await wait_until(lambda: events().count("locking") >= 2 and len(children(proxy)) == 1)
+        assert proxy.running.engine.loading_filter()
+        (tmp_path / "release").touch()
+    assert await proxy.status() == 200
+
+
+@pytest.mark.slow
 @pytest.mark.usefixtures("expected_restarts")
 async def test_a_stuck_process_ends_even_without_a_successor(nursery, autojump_clock, start, tmp_path, events):
     proxy = await start(nursery, HOOKS, "threaded: true, timeout: 200ms")
