@@ -28,6 +28,8 @@ POD_HELD: Final = "heldBySidecar"
 """Another such field, while only the readiness probe of a running sidecar fails. It has one of the next two values."""
 SINCE_START: Final = "sinceStart"
 AFTER_READY: Final = "afterReady"
+NODE_UNREADY: Final = "unready"
+"""The control plane adds this field to the status of a node that is not ready."""
 
 ID_LENGTH: Final = 12
 """As in the short IDs of Docker."""

@@ -30,7 +30,8 @@ def pod(*, web=(), sidecar=(), since=CREATED, ready=False, **metadata):
         "containerStatuses": [{"name": "web", "ready": True} | dict(web)],
     }
     metadata |= {"name": "shop-b-x2x5q", "labels": {"app": "shop", "pod-template-hash": "b"}}
-    return {"apiVersion": "v1", "kind": "Pod"} | trim_object("Pod", {"metadata": metadata, "status": status})
+    value = {"metadata": metadata, "spec": {"nodeName": "one"}, "status": status}
+    return {"apiVersion": "v1", "kind": "Pod"} | trim_object("Pod", value)
 
 
 @pytest.mark.parametrize(
@@ -49,18 +50,29 @@ def pod(*, web=(), sidecar=(), since=CREATED, ready=False, **metadata):
     ],
 )
 def test_which_unready_endpoints_serve(split, changes, serves):
+    assert unready_flags(split, pod(**changes)) == [False] * serves
+
+
+@pytest.mark.parametrize(("ready", "serves"), [("True", True), ("Unknown", False), ("False", False)])
+def test_a_held_pod_serves_only_on_a_ready_node(ready, serves):
+    conditions = [{"type": "DiskPressure", "status": "False"}, {"type": "Ready", "status": ready}]
+    node = trim_object("Node", {"metadata": {"name": "one"}, "status": {"conditions": conditions}})
+    assert unready_flags(HOLDING, pod(), {"apiVersion": "v1", "kind": "Node"} | node) == [False] * serves
+
+
+def unready_flags(split, *objects):
     endpoint = {"addresses": ["10.0.0.2"], "conditions": {"ready": False}}
     endpoint["targetRef"] = {"kind": "Pod", "name": "shop-b-x2x5q"}
     listed = {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4"}
     listed["metadata"] = {"name": "shop", "labels": {"kubernetes.io/service-name": "shop"}}
     listed |= {"endpoints": [endpoint], "ports": [{"name": "http", "port": 80}]}
     service = app_service("shop", "{name: http, port: 80}")
-    found = list(documents("\n---\n".join((service, json.dumps(listed), json.dumps(pod(**changes))))))
+    found = list(documents("\n---\n".join((service, json.dumps(listed), *map(json.dumps, objects)))))
     if split is not None:
         (rollout,) = documents(resource("Rollout", "shop", "{}"))
         found.append(attrs.evolve(rollout, status=split.to_status()))
     ((_, backends),) = Mesh.of(found).backends["shop.default.svc.cluster.local", "default"]
-    assert [backend.unready for backend in backends] == [False] * serves
+    return [backend.unready for backend in backends]
 
 
 @pytest.mark.parametrize(

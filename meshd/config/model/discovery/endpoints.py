@@ -60,6 +60,7 @@ from meshd.config.model.settings import settings_of
 from meshd.config.yaml.document import Document, Key
 from meshd.incremental.dataflow import Dataflow, Index, Step
 from meshd.incremental.persistent import SortedMap, difference
+from meshd.protocol.messages.builds import NODE_UNREADY
 
 ENDPOINT_KINDS: Final = frozenset({"WorkloadEntry", "Endpoints", "EndpointSlice", "Pod"})
 """The kinds of documents that only describe endpoints."""
@@ -217,7 +218,8 @@ class _Steps:
         self._dataflow = flow = Dataflow()
         self._nodes, self._documents = Step(flow, self._add_node), Step(flow, self._add_document)
         merge_sidecars, discover = Step(flow, self._merge_sidecars), Step(flow, self._discover)
-        self._localities: Index[str, tuple[str]] = Index(flow)
+        self._node_states: Index[str, tuple[str, bool]] = Index(flow)
+        """The locality of each node, and whether it is ready."""
         self._at_address: Index[tuple[str, str, str], _RankedWorkload] = Index(flow, merge_sidecars)
         """Pods and registrations by namespace, address and service account."""
         self._by_label: Index[tuple[str, str, str], _RankedWorkload] = Index(flow)
@@ -259,7 +261,7 @@ class _Steps:
 
     def _add_node(self, key: Key) -> None:
         if (node := self._kinds["Node"].get(key)) is not None:
-            self._localities.put(node.name, (node_locality(node),))
+            self._node_states.put(node.name, (node_locality(node), not node.status.get(NODE_UNREADY)))
 
     def _add_document(self, key: Key) -> None:
         document, settings = self._kinds[key.kind].get(key), self.settings
@@ -280,9 +282,14 @@ class _Steps:
             case "Endpoints":
                 self._slices.put((key.namespace, key.name), document)
             case "Pod":
-                (locality,) = self._localities.one(str(document.resource.get("spec", "nodeName"))) or ("",)
+                node_name = str(document.resource.get("spec", "nodeName"))
+                locality, is_node_ready = self._node_states.one(node_name) or ("", True)
+                pod = from_pod(document, locality)
+                if not is_node_ready:
+                    # Kubernetes marks the pods of a lost node as unready, which changes nothing in a held pod.
+                    pod = attrs.evolve(pod, held="")
                 self._pod_names.put(key.namespace, key)
-                self._add_at_address((_POD, document.age_key), self._located(from_pod(document, locality)))
+                self._add_at_address((_POD, document.age_key), self._located(pod))
             case "WorkloadEntry":
                 workload = from_document(document)
                 if workload.registered:

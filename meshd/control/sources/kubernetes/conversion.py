@@ -24,6 +24,7 @@ from meshd.control.store.changes import UNKNOWN, ConfigurationHistory
 from meshd.protocol.messages.builds import (
     AFTER_READY,
     ID_LENGTH,
+    NODE_UNREADY,
     POD_CONTENT,
     POD_HELD,
     POD_RESTARTS,
@@ -144,8 +145,12 @@ def _content_field(metadata: Mapping[str, Any], spec: Mapping[str, Any], status:
 def _trim_node(value: Mapping[str, Any]) -> dict[str, Any]:
     metadata = value.get("metadata") or {}
     found = [_select_fields(each, ("type", "address")) for each in (value.get("status") or {}).get("addresses") or ()]
+    status: dict[str, Any] = {"addresses": found}
+    for condition in (value.get("status") or {}).get("conditions") or ():
+        if condition.get("type") == "Ready" and condition.get("status") != "True":
+            status[NODE_UNREADY] = True
     # Gateways may be reachable at nodes with certain labels.
-    return {"metadata": _select_fields(metadata, METADATA), "status": {"addresses": found}}
+    return {"metadata": _select_fields(metadata, METADATA), "status": status}
 
 
 TRIMMERS: Final[Mapping[str, Callable[[Mapping[str, Any]], dict[str, Any]]]] = {"Pod": _trim_pod, "Node": _trim_node}
