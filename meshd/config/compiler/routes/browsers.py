@@ -39,14 +39,16 @@ _PAGE_LOAD: Final = (
     _header("sec-fetch-mode", "cors|no-cors|same-origin", invert=True),
     _header("sec-fetch-dest", "i?frame|object|embed", invert=True),
     _header("sec-purpose", "prefetch.*", invert=True),
-    # Over plain HTTP, only these show the calls of jQuery, Inertia and Turbo's frames.
+    # Over plain HTTP, only these show the calls of jQuery, Inertia and Turbo. A navigation accepts more types.
     _header("x-requested-with", "XMLHttpRequest", invert=True),
-    _header("turbo-frame", ".+", invert=True),
+    _header("accept", r".*text/html, application/xhtml\+xml", invert=True),
 )
 _PART_OF_PAGE: Final = _header("sec-fetch-dest", "document|script|style|font|.*worker|i?frame")
 """A document that is no page load, such as a prerendered one, gets no cookie. It must still match its scripts."""
 _HIDDEN_REFERER: Final = (_header("sec-fetch-site", "same-origin"), _header("referer", ".+", invert=True))
 """A call of a page with ``Referrer-Policy: no-referrer``, which is the default of Helmet."""
+_BROWSER_WEBSOCKET: Final = (_header("sec-websocket-version", ".+"), _header("user-agent", "Mozilla/.*"))
+"""A WebSocket has an Origin, but no Referer. Some libraries send an Origin too."""
 _SAME_ORIGIN: Final = _header("sec-fetch-site", "cross-site|same-site", invert=True)
 
 
@@ -152,9 +154,12 @@ def _from_own_page(host: VirtualHost, service: str) -> list[Sequence[HeaderMatch
     conditions = [_header("referer", f"https?://({names})(:[0-9]+)?{_any_prefix(own)}"), _SAME_ORIGIN]
     if nested := [prefix for prefix in foreign if prefix not in own and prefix.startswith(tuple(own))]:
         conditions.append(_header("referer", f"https?://[^/]*{_any_prefix(nested)}", invert=True))
-    if "/" in own:
-        return [conditions, _HIDDEN_REFERER]
-    return [conditions]
+    if "/" not in own:
+        return [conditions]
+    # A wildcard would also match the pages of other sites.
+    exact_names = "|".join(re.escape(domain) for domain in host.domains if "*" not in domain)
+    own_origin = _header("origin", f"https?://({exact_names})(:[0-9]+)?")
+    return [conditions, _HIDDEN_REFERER, (*_BROWSER_WEBSOCKET, own_origin)]
 
 
 def _path_prefix(route: Route) -> str:

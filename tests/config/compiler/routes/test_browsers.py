@@ -17,7 +17,8 @@ from tests.support.builders.resources import app_service, http_gateway, joined, 
 
 STABLE, NEW = "rollout_stable", "rollout_canary"
 BY_SHARE = {STABLE: 90, NEW: 10}
-PAGE = {"accept": "text/html,*/*;q=0.8"}
+PAGE = {"accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
+SOCKET = {"sec-websocket-version": "13", "origin": "https://shop.test", "user-agent": "Mozilla/5.0"}
 RULES = """{hosts: [shop.test], gateways: [web], http: [
   {match: [{uri: {prefix: /api/}}], route: [{destination: {host: api}}]}, {route: [{destination: {host: shop}}]}]}"""
 
@@ -77,7 +78,8 @@ def test_browsers_move_once_with_the_share_and_only_at_a_page_load():
         ("GET", {"sec-fetch-dest": "iframe"}),
         ("GET", {"sec-purpose": "prefetch;prerender"}),
         ("GET", {"x-requested-with": "XMLHttpRequest"}),
-        ("GET", {"turbo-frame": "cart"}),
+        ("GET", {"accept": "text/html, application/xhtml+xml"}),
+        ("GET", {"accept": "text/vnd.turbo-stream.html, text/html, application/xhtml+xml"}),
     ],
 )
 def test_html_for_an_open_page_moves_nobody(method, headers):
@@ -92,6 +94,10 @@ def test_html_for_an_open_page_moves_nobody(method, headers):
         ("/cart", {"sec-fetch-site": "same-origin"}, {STABLE: 100}),
         ("/cart", {"sec-fetch-site": "same-origin", "referer": "http://shop.test/api/docs"}, BY_SHARE),
         ("/api/cart", {"sec-fetch-site": "same-origin"}, BY_SHARE),
+        ("/live", SOCKET, {STABLE: 100}),
+        ("/live", SOCKET | {"origin": "https://other.test"}, BY_SHARE),
+        ("/live", SOCKET | {"user-agent": "Go-http-client/1.1"}, BY_SHARE),
+        ("/api/live", SOCKET, BY_SHARE),
         ("/app.js", {"sec-fetch-dest": "script"}, {STABLE: 100}),
         ("/cart", {"referer": "http://shop.test:8080/items"}, {STABLE: 100}),
         ("/cart", {"referer": "http://other.test/"}, BY_SHARE),
