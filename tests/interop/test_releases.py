@@ -123,6 +123,7 @@ RELEASES = (
     Release("156a8cc04", None, None, bans_and_quotas=True),
     Release("a4ffd6485", None, None, bans_and_quotas=True),
     Release("0f1f5837c", None, None, bans_and_quotas=True),
+    Release("3a17b2807", None, None, bans_and_quotas=True),
 )
 
 

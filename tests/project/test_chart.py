@@ -366,7 +366,8 @@ def test_the_schema_names_each_misspelt_value(capfd) -> None:
 
 
 @pytest.mark.parametrize(
-    "commit", ["1ad51230", "3e94db04", "7f30aa0e", "93d002fe", "1cb6eff8e", "156a8cc04", "a4ffd6485", "0f1f5837c"]
+    "commit",
+    ["1ad51230", "3e94db04", "7f30aa0e", "93d002fe", "1cb6eff8e", "156a8cc04", "a4ffd6485", "0f1f5837c", "3a17b2807"],
 )
 def test_the_values_of_earlier_releases_work_without_newer_defaults(commit, tmp_path, monkeypatch) -> None:
     """`helm upgrade --reuse-values` renders the chart in this way."""
