@@ -37,6 +37,10 @@ rules:
   - meshd.dev
   resources: ["*"]
   verbs: [list, watch]
+# The versions that the Deployments of Rollouts want
+- apiGroups: [apps]
+  resources: [deployments, replicasets]
+  verbs: [get, list, watch]
 # Whose the tokens are that pods join with
 - apiGroups: [authentication.k8s.io]
   resources: [tokenreviews]
