@@ -47,6 +47,8 @@ def test_a_site_on_a_node(tmp_path, envoy):
             f"helm upgrade --install meshd meshd-chart-{__version__}.tgz --namespace meshd-system --set {values}"
         )
         cluster.run("kubectl create namespace shop; kubectl label namespace shop istio-injection=enabled")
+        # The pods mount the site from the node.
+        cluster.run("kubectl label namespace shop pod-security.kubernetes.io/enforce=privileged")
         cluster.until(f"{SYSTEM} rollout status deployment")
         cluster.apply(f"{SHOP}---\n{resource('Rollout', 'reviews', '{stepDuration: 10s}', namespace='shop')}")
         cluster.run("kubectl -n shop apply -f v1.json")
