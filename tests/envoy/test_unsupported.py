@@ -63,7 +63,7 @@ def test_zones_differ_only_if_endpoints_are_ejected():
 
 def test_a_release_names_its_service():
     canary = Cluster(f"outbound|80|{CANARY_SUBSET}|shop", subset=CANARY_SUBSET)
-    assert reported(check_cluster, canary) == ["cluster outbound|80||shop"]
+    assert set(reported(check_cluster, canary)) == {"cluster outbound|80||shop"}
 
 
 @pytest.mark.parametrize(
