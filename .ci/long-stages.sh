@@ -31,7 +31,13 @@ stage_nodes() {
     audit_skips
 }
 
+# Debian has no Vite. The npm is that of the Node.js from .ci/install.
+install_vite() {
+    "$(dirname "$(readlink -f "$PROGRAMS/bin/node")")/npm" install --silent --prefix "$PROGRAMS/vite" vite@6
+}
+
 stage_machines() {
+    attempt install_vite
     test_release tests/{docker,applications,kubernetes} "${UPGRADES[@]/#/--ignore=}" --ignore=tests/kubernetes/test_failures.py
 }
 

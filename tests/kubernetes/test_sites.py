@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 import pytest
 
 from meshd import __version__
@@ -33,6 +35,13 @@ def deployment(directory, version):
     )
 
 
+def last_stop(cluster):
+    """When a ReplicaSet has last deleted a pod."""
+    events = "kubectl -n shop get events --field-selector reason=SuccessfulDelete"
+    times = cluster.run(events + " -o jsonpath='{.items[*].lastTimestamp}'")
+    return datetime.fromisoformat(max(times.split())).timestamp()
+
+
 @pytest.mark.skipif(bool(node.REASON), reason=node.REASON)
 @pytest.mark.parametrize("envoy", ["false", "true"])
 def test_a_site_on_a_node(tmp_path, envoy):
@@ -57,4 +66,4 @@ def test_a_site_on_a_node(tmp_path, envoy):
         status = f"{CONTROL} meshd rollout status reviews --namespace shop"
         update = "kubectl -n shop rollout status deployment/reviews"
         wait = f"if [ $TAG = bad ]; then {status} --wait --version bad; else {update}; {status}; fi"
-        release_all(cluster, url, f"kubectl -n shop apply -f $TAG.json; {wait}")
+        release_all(cluster, url, f"kubectl -n shop apply -f $TAG.json; {wait}", lambda: last_stop(cluster))

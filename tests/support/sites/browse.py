@@ -38,6 +38,7 @@ class BrowserVisitor:
     def visit(self):
         if self.visits:
             self.visits[-1]["part"] = self.page.evaluate(f"window.more?.().catch(() => '{MISSING}') ?? '{MISSING}'")
+            self.visits[-1]["ended_at"] = time.time()
         self.visits.append(visit_of(self.page.goto(self.url).text()))
 
 
@@ -60,6 +61,7 @@ class ScriptedVisitor:
         script = self.get(find(r'src="(.*?)"', page), referer=self.url)
         path = find(r'"(/cart|\./cart-.*?)"', script).replace("./", "/assets/")
         self.visits.append(visit_of(page) | {"part": find(r"\b(v1|v2|bad)\b", self.get(path, referer=self.url))})
+        self.visits[-1]["ended_at"] = time.time()
 
 
 def find(pattern, text):
