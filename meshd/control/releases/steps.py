@@ -116,7 +116,7 @@ def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes:
     is_step_over = facts.now - facts.step_start >= rollout.stepDuration
     is_out_of_time = now >= _deadline(rollout, progress, state) and facts.now - facts.step_start >= MIN_WATCH_TIME
     decision = Decision(progress, f"step {state.step + 1} of {len(rollout.percentages)}, {_figures(calls)}")
-    if not (is_step_over or is_out_of_time):
+    if not is_step_over and (not is_out_of_time or _is_busy(facts)):
         return decision
     latency = evidence.compare_latency(limits)
     if latency.verdict is Verdict.WORSE:
@@ -131,6 +131,12 @@ def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes:
         reason = "there were too few requests before the Deployment's deadline; only callers with a proxy count"
         return Decision(progress.accept(state.version, Unjudged(reason=reason), now))
     return decision
+
+
+def _is_busy(facts: Facts) -> bool:
+    """Whether a step lacks only time. It starts again after a restart of the control plane, or an eviction."""
+    requests = facts.evidence.all_calls.total.requests - facts.evidence.earlier_requests
+    return requests >= MIN_STEP_REQUESTS * (facts.now - facts.step_start) / MIN_WATCH_TIME
 
 
 def _deadline(rollout: Rollout, progress: Progress, state: Comparing) -> float:

@@ -157,6 +157,14 @@ def test_a_control_plane_that_was_away_waits_for_reports_in_spite_of_the_deadlin
     assert serve(deployment, 5, v2=DEAD)[0] == "failed"
 
 
+@pytest.mark.parametrize(("requests", "phase"), [(100, "promoted"), (1, "unjudged")])
+def test_after_a_restart_the_deadline_ends_only_a_quiet_release(requests, phase):
+    deployment = update(1, Rollout())
+    deployment.now, deployment.facts = 500, Facts.starting_at(500)
+    assert (serve(deployment, 45, requests)[0] == "unjudged") == (phase == "unjudged")
+    assert serve(deployment, 360, requests)[0] == phase
+
+
 def test_a_late_start_gets_the_time_for_its_steps():
     deployment = update(1, MANUAL)
     deployment.now = 900
