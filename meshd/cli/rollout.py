@@ -234,7 +234,7 @@ def _version_to_follow(row: RolloutRow, unready: tuple[str, ...], *, is_due: boo
 
     if row.phase in (HELD, PROGRESSING):
         return row.canary
-    if not is_due:
+    if row.pending or not is_due:
         return None
     if unready:
         return unready[-1]
@@ -263,7 +263,9 @@ def _is_idle(row: RolloutRow, version: str | None) -> bool:
 
 
 def _is_absent(row: RolloutRow, version: str | None) -> bool:
-    return version not in (None, row.stable, row.canary, *(each.version for each in row.inactive))
+    if version is None:
+        return bool(row.pending)
+    return version not in (row.stable, row.canary, *(each.version for each in row.inactive))
 
 
 def _progress_text(row: RolloutRow, version: str | None) -> str:
@@ -272,6 +274,8 @@ def _progress_text(row: RolloutRow, version: str | None) -> str:
 
     if not _is_absent(row, version):
         return row.message
+    if version is None:
+        return f"{row.message}; waiting for a new pod of the Deployment {row.pending[0]}"
     return f"{row.message}; waiting for the release of {version_name(version)} to begin"
 
 

@@ -64,6 +64,13 @@ def test_the_end_of_the_time_is_no_success(state):
     assert "did not finish within 5 s" in wait([state], "v2", 5)
 
 
+def test_the_last_verdict_does_not_count_for_an_update_without_a_pod():
+    pending = attrs.evolve(OLD, pending=("shop",))
+    assert wait([pending]).endswith("waiting for a new pod of the Deployment shop")
+    assert wait([pending] * 99 + [UNREADY, RUNNING, FAILED]) == "v2 gets no requests: it failed"
+    assert wait([pending] * 99 + [OLD]) == ""
+
+
 def test_a_version_that_has_not_started_is_named():
     assert wait([OLD], "v22", 5).endswith("waiting for the release of v22 to begin")
 

@@ -54,7 +54,7 @@ from meshd.control.releases.rollout_status import (
 )
 from meshd.control.releases.states import Comparing
 from meshd.control.releases.steps import Decision
-from meshd.control.releases.updates import follow_intents, split_with_holds
+from meshd.control.releases.updates import follow_intents, pending_updates, split_with_holds
 from meshd.control.releases.verdict import Sample
 from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
@@ -403,6 +403,7 @@ class Rollouts:
         row = attrs.evolve(row, builds=running_builds(watch.progress, watch.instances))
         new = watch.progress.new_versions(watch.unready_since) - set(ready)
         row = with_unready(row, {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)})
+        row = attrs.evolve(row, pending=pending_updates(watch.progress, row.unready))
         row = with_displaced(row, displaced_owners(watch.progress, watch.instances))
         if (deployed := watch.progress.deployed) is not None:
             row = attrs.evolve(row, wanted=deployed.version, wanted_instances=deployed.replicas)

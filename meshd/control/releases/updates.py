@@ -10,6 +10,7 @@ from meshd.config.model.discovery.split import Split
 from meshd.control.releases.builds import Instance
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.progress import Progress
+from meshd.control.releases.states import Returning
 
 
 def follow_intents(progress: Progress, intents: Sequence[Intent] | None, now: float) -> Progress:
@@ -35,6 +36,14 @@ def follow_intents(progress: Progress, intents: Sequence[Intent] | None, now: fl
             progress = progress.want(version, now)
     followed.sort(key=lambda intent: (intent.owner, intent.place))
     return attrs.evolve(progress, intents=tuple(followed))
+
+
+def pending_updates(progress: Progress, unready: Sequence[str]) -> tuple[str, ...]:
+    """Return the Deployments whose release or return has not begun, except for versions that show as ``unready``."""
+    shown = {*progress.versions, *unready}
+    if isinstance(progress.state, Returning):
+        shown.discard(progress.state.version)
+    return tuple(intent.owner for intent in progress.intents if intent.replicas and intent.version not in shown)
 
 
 def split_with_holds(progress: Progress, instances: Sequence[Instance] | None) -> Split | None:

@@ -103,6 +103,8 @@ class RolloutRow:
     wanted: str | None = None
     wanted_instances: int = 0
     """From the last ``DEPLOY``."""
+    pending: tuple[str, ...] = ()
+    """The Deployments with an update that the other fields do not show yet, as with a full quota."""
 
     def version_of_build(self, build_id: str, label: str) -> str | None:
         """Return the version of a build; None if it does not run, or has no name yet."""

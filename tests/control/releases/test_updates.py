@@ -12,7 +12,7 @@ from meshd.control.releases.builds import Build
 from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.states import Returning
-from meshd.control.releases.updates import follow_intents, split_with_holds
+from meshd.control.releases.updates import follow_intents, pending_updates, split_with_holds
 from meshd.errors import ConfigError
 from meshd.protocol.messages.outcomes import FAILED, ONE_VISITOR, REJECTED
 from tests.control.releases.deployment import MISTYPED, START_TIME, Deployment
@@ -118,6 +118,17 @@ def test_a_deployment_that_is_created_again_can_be_a_return():
     serve(deployment, 10)
     deleted = follow_intents(deployment.progress, [], 100)
     assert follow_intents(deleted, [Intent("shop", ("", "hash-v1"), 1)], 101).state == Returning("v1")
+
+
+@pytest.mark.parametrize(
+    ("tag", "replicas", "pending"), [("v1", 1, ("shop",)), ("v2", 1, ()), ("v3", 1, ("shop",)), ("v3", 0, ())]
+)
+def test_an_update_without_a_pod_is_pending(tag, replicas, pending):
+    deployment = update()
+    deployment.command("promote")
+    serve(deployment, 10)
+    progress = follow_intents(deployment.progress, [Intent("shop", ("", f"hash-{tag}"), replicas)], 100)
+    assert pending_updates(progress, ()) == pending
 
 
 def test_the_first_sight_of_a_deployment_overrules_no_verdict():
