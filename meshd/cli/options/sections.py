@@ -63,6 +63,11 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
         "A single proxy": "mode labels namespace proxy-ip",
         "Mesh settings": "mesh-*",
     },
+    "rollout deploy": {
+        COMMON: "build probe probe-rate timeout drain-timeout control",
+        "Volumes": "*-volumes",
+        "Docker Compose": "file project-* env-file profile pull no-deps",
+    },
     "capture install": {
         COMMON: "proxy-uid dns exclude-*-ports dry-run",
         "Traffic to capture": "*-ports *-ranges *groups *-interfaces dns-servers loopback ipv6 drop-invalid",
