@@ -496,10 +496,10 @@ async def test_docker_decides_again_after_a_container_has_changed(sidecars, nurs
     assert await sidecars.count_connections() == 0
 
 
-async def test_a_connection_above_the_limit_of_idle_ones_is_closed(sidecars, autojump_clock, monkeypatch):
-    monkeypatch.setattr("meshd.proxy.upstream.reuse.MAX_IDLE_PER_HOST", 1)
-    await sidecars.finish(*await sidecars.open(), *await sidecars.open())
-    assert await sidecars.count_connections() == 1
+async def test_a_connection_above_the_limit_of_idle_ones_is_closed(sidecars, autojump_clock):
+    ends = [end for _ in range(MAX_IDLE_PER_HOST + 1) for end in await sidecars.open()]
+    await sidecars.finish(*ends)
+    assert await sidecars.count_connections() == MAX_IDLE_PER_HOST
 
 
 @pytest.mark.slow

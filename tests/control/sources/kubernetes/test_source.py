@@ -294,7 +294,9 @@ def test_the_examples_name_all_that_is_looked_for() -> None:
         if each["kind"] == "ClusterRole"
     )
     listed = (rule for rule in role["rules"] if "list" in rule["verbs"])
-    assert {group for rule in listed for group in rule["apiGroups"]} == {kind.group for kind in WATCHED_KINDS}
+    # Rollouts also watch Deployments and ReplicaSets.
+    watched = {"apps", *(kind.group for kind in WATCHED_KINDS)}
+    assert {group for rule in listed for group in rule["apiGroups"]} == watched
 
 
 async def test_a_change_by_an_operator_is_published_whole(cluster: RunningSource, autojump_clock: MockClock) -> None:
