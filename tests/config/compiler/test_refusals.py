@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import attrs
 import pytest
 
 from meshd.errors import MeshdError
@@ -70,7 +71,7 @@ async def test_gateways_refuse_what_is_selected(mesh: Mesh, case: str) -> None:
 
 @pytest.mark.parametrize("case", GATEWAY_CASES)
 def test_the_first_release_can_read_it(case: str) -> None:
-    snapshot = compiled(TWO_SITES + GATEWAY_CASES[case][0], GATEWAY)
+    snapshot = compiled(TWO_SITES + GATEWAY_CASES[case][0], attrs.evolve(GATEWAY, reads=FIRST_FORMAT))
     assert not encode(snapshot, reader=FIRST_FORMAT).left_out
 
 
