@@ -60,6 +60,7 @@ def assert_runs(engine, **versions):
         ("1cb6eff8e", "0.1.0"),
         ("156a8cc04", "0.2.0"),
         ("a4ffd6485", "0.3.0"),
+        ("0f1f5837c", "0.4.0"),
         (LAST_COMMIT, LAST_VERSION),
     ],
 )
@@ -126,7 +127,7 @@ def test_a_canary_release_continues_through_an_upgrade_and_a_rollback(tmp_path):
             wait_mesh(__version__)
             check("gateway-replaced")
 
-            # The new sidecars report their builds.
+            # A new sidecar starts no release.
             engine.run("docker restart store-v1-1 store-v3-1; docker compose up --detach --force-recreate v2")
             assert_versions(engine, v1_1_sidecar=__version__, v2_1_sidecar=__version__, v3_1_sidecar=__version__)
             wait_mesh(__version__)

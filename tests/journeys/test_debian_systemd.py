@@ -250,6 +250,7 @@ def boot_with_release(tmp_path: Path, commit: str, old: str, steps: str) -> tupl
         ("1cb6eff8e", "0.1.0"),
         ("156a8cc04", "0.2.0"),
         ("a4ffd6485", "0.3.0"),
+        ("0f1f5837c", "0.4.0"),
         (LAST_COMMIT, LAST_VERSION),
     ],
 )
