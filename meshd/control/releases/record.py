@@ -46,6 +46,8 @@ class Record:
     capacity: int = 0
     overloaded_at: int = 0
     previous: str | None = None
+    stand_in: InactiveVersion | None = None
+    """Only in the records of 0.5.0, after a return from ``previous`` to this earlier version."""
     usual: Sample = Sample()
     expected: Sample = Sample()
     builds: tuple[Build, ...] = ()
@@ -148,5 +150,8 @@ def _read_result(record: Record) -> Result:
     if record.phase == FAILED and record.canary is not None:
         return Failed(record.canary, record.cause, record.reason)
     if record.phase == UNJUDGED:
+        if record.stand_in is not None:
+            # The previous version may have been stopped for a fault, so it counts as new when it starts again.
+            return Unjudged(record.cause, record.reason)
         return Unjudged(record.cause, record.reason, record.previous)
     return Stable(record.cause, record.reason)

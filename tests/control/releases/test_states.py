@@ -19,7 +19,7 @@ from tests.control.releases.simulation import QUICK, Service, serve
         ('"phase": "progressing", "canary": "v2", "overloaded_at": 1, "reason": "slow", "counts_from": 2.0', "v2"),
         ('"phase": "held", "canary": "v2"', "v2"),
         ('"phase": "failed", "canary": "v2", "inactive": [{"version": "v2", "reason": "", "failed": true}]', "v1"),
-        ('"phase": "unjudged", "previous": "v2", "stand_in": {"version": "v1", "reason": "", "standby": true}', "v1"),
+        ('"phase": "unjudged", "previous": "v2"', "v1"),
         (
             """"phase": "promoted", "substitute": "v2", "percent": 50, "inactive": [{"version": "v2", "reason": ""}],
             "builds": [{"label": "", "id": "b", "version": "v2", "was_stable": true, "is_restored": true}]""",
@@ -33,6 +33,15 @@ def test_a_stored_state_of_0_5_0_finishes(fields, end):
     service.progress = from_record(read_json(stored.encode(), Record))
     service.scale(v2=1)
     assert serve(service, 40)[1:] == (end, {end: 100})
+
+
+def test_a_version_from_which_0_5_0_has_returned_must_pass_a_release():
+    stored = b"""{"host": "shop", "namespace": "default", "phase": "unjudged", "stable": "v1", "previous": "v2",
+        "stand_in": {"version": "v1", "reason": "it was stable before v2", "standby": true}}"""
+    service = Service(QUICK)
+    service.progress = from_record(read_json(stored, Record))
+    service.scale(v2=1)
+    assert (service.progress.stable, service.progress.candidate) == ("v1", "v2")
 
 
 def test_a_guard_of_0_4_0_finishes_its_undo():
