@@ -35,12 +35,13 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.compiler import compile_config, compile_snapshot_observers
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dependencies import ProxyDependencies
+from meshd.proxy.downstream.admission import ConnectionLimits
 from meshd.proxy.downstream.context import ActiveConfiguration, DownstreamContext
 from meshd.proxy.downstream.listeners import Acceptor, Acceptors, Sockets
 from meshd.proxy.downstream.monitor import Overload
 from meshd.proxy.http.headers import RequestIds
 from meshd.proxy.isolation import FailedParts, without_sockets
-from meshd.proxy.limits import ConnectionLimits, Readiness
+from meshd.proxy.limits import Readiness
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.tls.provider import CertificateCheck
 from meshd.proxy.upstream.cluster import Upstream

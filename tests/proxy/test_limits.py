@@ -12,7 +12,8 @@ from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address, client_address_key
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.net.http.limits import HttpLimits
-from meshd.proxy.limits import ConnectionsByClient, ProxyLimits
+from meshd.proxy.downstream.admission import ConnectionsByClient
+from meshd.proxy.limits import ProxyLimits
 from tests.support.builders.snapshots import HELLO, A, gateway_to
 from tests.support.fakes.backends import GRPC, answer
 from tests.support.fakes.connections import receive_until_closed

@@ -11,10 +11,10 @@ from meshd.errors import Denied
 from meshd.net.abc import Connection
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dependencies import ProxyDependencies
+from meshd.proxy.downstream.admission import ConnectionAcceptor, ConnectionLimits
 from meshd.proxy.downstream.strict import RefusedCallers
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.http.logins import Logins
-from meshd.proxy.limits import ConnectionAcceptor, ConnectionLimits
 from meshd.proxy.metrics import ProxyCounters
 from meshd.proxy.overload import OverloadState
 from meshd.request.exchange import ConnectionInfo, Denial

@@ -1,6 +1,6 @@
 """Binds the listeners of a configuration, accepts their connections, and drains listeners that were removed.
 
-Steps: accept (limited, ``proxy/limits.py``) -> filter chain (``dispatch.py``) ->
+Steps: accept (limited, ``admission.py``) -> filter chain (``dispatch.py``) ->
 HTTP (``http.py``) or TCP (``tcp.py``).
 
 A failure in the task of a connection ends only this connection. If the failure is a bug, it is logged. The acceptor
