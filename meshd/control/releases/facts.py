@@ -175,7 +175,7 @@ class Facts:
             return self
         earlier = self.recent.scaled(min(self.recent.requests, RECENT_CALLS))
         unsuccessful = 0.0 if calls.successes(usual) else self.unsuccessful + calls.requests
-        return attrs.evolve(self, recent=earlier + calls.without_durations(), unsuccessful=unsuccessful)
+        return attrs.evolve(self, recent=earlier + calls, unsuccessful=unsuccessful)
 
 
 def _release_of(progress: Progress) -> tuple[object, ...]:

@@ -200,7 +200,7 @@ def _release_newest(rollout: Rollout, progress: Progress, new: list[str], facts:
     has_worked = recent.successes(progress.usual or recent) >= 1 and recent.error_rate < max_error_rate
     if progress.phase != PROGRESSING and has_worked:
         # If the new version replaces this one at once, there is nothing else to compare it with.
-        progress = attrs.evolve(progress, usual=recent)
+        progress = attrs.evolve(progress, usual=recent.without_durations())
     # Only one other version keeps requests, so it must be the one that can serve most of them.
     if isinstance(state, Release) and state.version in facts.ready and facts.evidence.serves_more:
         progress = progress.replace_stable(state.version, Stable(), now)

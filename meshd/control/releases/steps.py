@@ -47,6 +47,8 @@ MIN_WATCH_TIME: Final = 30.0
 """Seconds until a service counts as quiet. The control plane or the new pod may only just have come back."""
 STEP_MARGIN: Final = 5.0
 """Seconds by which a step with enough requests can be late."""
+MAX_SLOW_TIME: Final = 60.0
+"""Seconds for which the step to 100 % may be slow, as with cold caches. Taking it back ends the sessions of visitors."""
 
 
 @attrs.frozen
@@ -214,10 +216,12 @@ def _pass(progress: Progress, state: Comparing, proof: str, expected: Sample, no
 def _confirm(rollout: Rollout, progress: Progress, state: Confirming, facts: Facts, now: float) -> Decision:
     evidence, limits = facts.evidence, _limits(rollout)
     calls = evidence.step_calls.canary
-    cause, comparison = _compare_alone(evidence, state.expected, limits)
+    cause, comparison = _compare_alone(facts, state.expected, limits)
     is_repair = evidence.is_repair(limits)
     is_only_server = is_repair and _serves_much_more(calls, state.expected)
     if comparison.verdict is Verdict.WORSE and not is_only_server:
+        if cause != ERRORS and facts.now - facts.step_start < MAX_SLOW_TIME:
+            return Decision(progress, f"waiting, because {comparison.reason}")
         has_failed_before = facts.capacity(state.version) <= state.overloaded_at and not is_repair
         if has_failed_before or progress.stable not in facts.ready:
             return Decision(progress.fail(cause, f"with all requests, {comparison.reason}", now))
@@ -234,14 +238,15 @@ def _confirm(rollout: Rollout, progress: Progress, state: Confirming, facts: Fac
     return Decision(progress.accept(state.version, Promoted("passed", state.proof), now))
 
 
-def _compare_alone(evidence: Evidence, usual: Sample, limits: Limits) -> tuple[str, Comparison]:
+def _compare_alone(facts: Facts, usual: Sample, limits: Limits) -> tuple[str, Comparison]:
     """Compare the calls of the step to 100 % with those before it. Return the cause of the worst result, too."""
+    evidence = facts.evidence
     if evidence.is_dead:
         return ERRORS, Comparison(Verdict.WORSE, evidence.death)
     calls = evidence.step_calls.canary
     outcomes = compare_outcomes(usual.beside(usual), calls.beside(usual), limits)
     outcomes = max(outcomes, evidence.compare_routes())
-    latency = compare_latency(usual, calls, limits)
+    latency = compare_latency(usual, facts.recent, limits)
     return ("latency", latency) if latency > outcomes else (ERRORS, outcomes)
 
 

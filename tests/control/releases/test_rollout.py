@@ -191,13 +191,20 @@ def test_shares_follow_a_rolling_undo():
     assert percents(service) == {"v1": 75, "v2": 25}
 
 
-@pytest.mark.parametrize("overloaded", [failing(0.3), SLOW, DEAD])
-def test_the_last_step_is_taken_back_until_there_are_more_instances(overloaded):
+@pytest.mark.parametrize(("overloaded", "seconds"), [(failing(0.3), 5), (SLOW, 60), (DEAD, 5)])
+def test_the_last_step_is_taken_back_until_there_are_more_instances(overloaded, seconds):
     service = release(old=2)
     assert serve(service, 20) == CONFIRMING
-    assert serve(service, 5, v2=overloaded) == serve(service, 40) == ("progressing", "v1", {"v1": 67, "v2": 33})
+    assert serve(service, seconds, v2=overloaded) == serve(service, 40) == ("progressing", "v1", {"v1": 67, "v2": 33})
     assert service.waiting.startswith("waiting for more instances of v2")
     service.scale(v2=2)
+    assert serve(service, 10) == PROMOTED
+
+
+def test_a_slow_start_of_the_last_step_sends_no_visitor_back():
+    service = release()
+    assert serve(service, 20) == serve(service, 50, v2=SLOW) == CONFIRMING
+    assert service.waiting.startswith("waiting, because p50 latency was")
     assert serve(service, 10) == PROMOTED
 
 
