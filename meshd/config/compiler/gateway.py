@@ -207,6 +207,11 @@ class TableServers:
     port: int = 0
     """The port for which their routes are compiled; 0 for that of each server."""
 
+    @property
+    def is_https(self) -> bool:
+        """Only the table of ingress-nginx for HTTPS has a port of its own."""
+        return bool(self.port) or self.servers[0].kind == servers.HTTPS
+
 
 @attrs.frozen
 class GatewayListeners:
@@ -489,7 +494,8 @@ def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, 
             for name in host_names:
                 host = hosts.setdefault(name, _Host(port))
                 host.parts.setdefault(source, routes[source])
-                host.cookies += rules.view.destinations(bound.rule).cookies
+                cookies = rules.view.destinations(bound.rule).cookies
+                host.cookies += tuple(attrs.evolve(cookie, is_https=table.is_https) for cookie in cookies)
                 host.requires_tls = host.requires_tls or redirected
         if redirected:
             for _, name in server.hosts:

@@ -43,6 +43,7 @@ from meshd.config.model.routing.rules import gateways_of
 from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.lists import changed_items, find_by_name, splice
 from meshd.incremental.persistent import difference
+from meshd.protocol.snapshot.names import without_rollout
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
 
 _NAME: Final = attrgetter("name")
@@ -87,7 +88,7 @@ def _update(
         return updated
     stale, hosts = updated.uses.keys() ^ gateway.uses.keys(), services | change.moved
     for subset in old ^ new:
-        stale.update([name for name in updated.uses if f"|{subset}|" in name])
+        stale.update([name for name in updated.uses if f"|{subset}|" in without_rollout(name)])
     return _update_backends(updated, stale, hosts, view)
 
 

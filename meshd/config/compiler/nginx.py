@@ -78,19 +78,24 @@ def compile_backends(view: ProxyView, used: Iterable[str]) -> ExtraClusters:
     clusters: list[Cluster] = []
     groups: list[EndpointGroup] = []
     for name in sorted(used):
-        port, subset, host = name.split("|", 3)[1:] if name.count("|") >= 3 else ("", "", "")
+        port, subset, host = names.without_rollout(name).split("|", 3)[1:] if name.count("|") >= 3 else ("", "", "")
         backend = view.mesh.nginx.backends.get(subset)
-        destination = None if backend is None else _destination(view, view.aliases.get(host, host), int(port))
-        if backend is not None and destination is not None:
+        if backend is None:
+            continue
+        destination = _destination(view, view.aliases.get(host, host), int(port), names.rollout_subset(name))
+        if destination is not None:
             cluster, endpoints = destination
+            if cluster.subset:
+                # Gateways up to 0.5.0 do not know such a name, and would not report its calls.
+                cluster = attrs.evolve(cluster, version=names.EITHER_VERSION)
             clusters.append(_with_settings(attrs.evolve(cluster, name=name, addresses=()), backend))
             groups += (attrs.evolve(each, cluster=name) for each in endpoints)
     return ExtraClusters(tuple(clusters), tuple(groups))
 
 
-def _destination(view: ProxyView, host: str, port: int) -> tuple[Cluster, list[EndpointGroup]] | None:
+def _destination(view: ProxyView, host: str, port: int, subset: str) -> tuple[Cluster, list[EndpointGroup]] | None:
     """The ordinary cluster of a service with its endpoints. Other hosts are found by DNS."""
-    name, service = names.outbound_cluster(port, "", host), view.services.get(host)
+    name, service = names.outbound_cluster(port, subset, host), view.services.get(host)
     if service is not None and service.same_node:
         # The controller connects to all pods, whatever the internalTrafficPolicy is.
         service = attrs.evolve(service, same_node=False)

@@ -28,6 +28,8 @@ class RuleAdditions:
     subset: str = ""
     """The settings of its clusters (``NginxIngresses.backends``)."""
     fallback: WeightedCluster | None = None
+    is_hashed: bool = False
+    """Whether its clusters choose the instance by a hash."""
 
     @property
     def location(self) -> NginxLocation | None:

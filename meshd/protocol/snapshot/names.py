@@ -93,14 +93,29 @@ def outbound_cluster(port: int, subset: str, host: str) -> str:
     return f"outbound|{port}|{subset}|{host}"
 
 
+def with_rollout(cluster: str, subset: str) -> str:
+    """The cluster that stands for another one during a release. A cluster of ingress-nginx keeps its own subset too."""
+    name = parse_cluster_name(cluster)
+    if name is None or not subset:
+        return cluster
+    both = f"{subset}_{name.subset}" if name.subset else subset
+    return f"{name.direction}|{name.port}|{both}|{name.host}"
+
+
+def rollout_subset(cluster: str) -> str:
+    """The subset that ``with_rollout`` has added; "" for any other cluster."""
+    return next((subset for subset in (STABLE_SUBSET, CANARY_SUBSET) if f"|{subset}" in cluster), "")
+
+
 def without_rollout(cluster: str) -> str:
-    """The service's own cluster for a subset of a Rollout, which stands for it during a release. Others stay."""
-    return cluster.replace(f"|{STABLE_SUBSET}|", "||").replace(f"|{CANARY_SUBSET}|", "||")
+    """The reverse of ``with_rollout``. Other clusters stay."""
+    subset = rollout_subset(cluster)
+    return cluster.replace(f"|{subset}_", "|").replace(f"|{subset}|", "||") if subset else cluster
 
 
 def stable_cluster(cluster: str) -> str:
     """The cluster of the stable version for that of a Rollout's new version; "" for any other cluster."""
-    stable = cluster.replace(f"|{CANARY_SUBSET}|", f"|{STABLE_SUBSET}|")
+    stable = cluster.replace(f"|{CANARY_SUBSET}", f"|{STABLE_SUBSET}")
     return "" if stable == cluster else stable
 
 

@@ -14,7 +14,7 @@ from meshd.errors import ConfigError
 from meshd.net.owners import Contained, Owner, name_of, run_owned
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint
 from meshd.protocol.snapshot.instances import MESH_NAME_PREFIX
-from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET, without_rollout
+from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET, with_rollout, without_rollout
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dependencies import ProxyDependencies
 from meshd.proxy.metrics import export_circuit_breaker_metrics, forget_cluster_metrics
@@ -79,7 +79,7 @@ class Upstreams:
     def _find(self, name: str) -> Upstream | None:
         """The upstream of a cluster, or one that stands for it because a release has begun or ended."""
         own = without_rollout(name)
-        subsets = (own.replace("||", f"|{each}|") for each in (STABLE_SUBSET, CANARY_SUBSET))
+        subsets = (with_rollout(own, each) for each in (STABLE_SUBSET, CANARY_SUBSET))
         return next((self.present[each] for each in (name, own, *subsets) if each in self.present), None)
 
     def _adopt(self, cluster: Cluster, endpoints: tuple[Endpoint, ...]) -> Upstream:

@@ -15,6 +15,7 @@ from meshd.protocol.messages.outcomes import ONE_VISITOR
 from meshd.testing import reset, respond
 from meshd.testing.apps import Action
 from tests.support.builders.resources import http_gateway, resource
+from tests.support.mesh import nginx
 
 LONG = "{stable: v1, steps: [50], stepDuration: 1h}"
 RETRIES = "retries: {attempts: 2, retryOn: 5xx}, "
@@ -67,6 +68,41 @@ async def browser_at(gateway, version, name=""):
 def row(mesh):
     (found,) = mesh.control.components.api_context.rollouts.rows()
     return found
+
+
+async def open_nginx_site(mesh, annotations=None):
+    shop = await mesh.service("shop", v1=application("v1"), v2=application("v2"))
+    tls = [{"hosts": ["shop.test"], "secretName": "site"}]
+    ingress = nginx.ingress({"ssl-redirect": "false", **(annotations or {})}, host="shop.test", to="shop", tls=tls)
+    gateway = await nginx.serve(mesh, ingress, nginx.certificate("site", "shop.test"))
+    await mesh.apply(resource("Rollout", "shop", LONG))
+    await mesh.sleep(3)
+    return gateway, shop
+
+
+@pytest.mark.slow
+async def test_a_site_of_ingress_nginx_keeps_its_browsers_and_is_judged(mesh):
+    gateway, shop = await open_nginx_site(mesh)
+    old_tab, browser = Browser(gateway, "an old tab"), await browser_at(gateway, "v2")
+    for _ in range(10):
+        assert await browser.load_page() == "v2"
+        assert (await old_tab.get("/v1.js", referer="http://shop.test/")).status == 200
+    page = await gateway.call("GET https://shop.test/", headers={"accept": "text/html"}, trust=nginx.TRUST)
+    assert page.headers["set-cookie"].endswith("Secure; SameSite=None")
+    shop["v2"].app.behave(reset())
+    for _ in range(30):
+        assert await browser.load_page() == "v1"
+        await mesh.sleep(1)
+    assert (row(mesh).phase, row(mesh).cause) == ("failed", "errors")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("annotations", [{"affinity": "cookie"}, {"upstream-hash-by": "$remote_addr"}])
+async def test_the_sticky_sessions_of_ingress_nginx_stay_as_they_are(mesh, annotations):
+    gateway, _ = await open_nginx_site(mesh, annotations)
+    browser = Browser(gateway, "regular")
+    assert len({await browser.load_page() for _ in range(10)}) == 1
+    assert "meshd-version" not in browser.headers.get("cookie", "")
 
 
 @pytest.mark.slow

@@ -26,6 +26,8 @@ USUAL_SHARES: Final = (25, 50, 75, 100)
 """Browsers also move at these percentages, because a share that follows the instances can pass the last step."""
 _NEW: Final = "new"
 _ATTRIBUTES: Final = "Path=/; HttpOnly; SameSite=Lax"
+_HTTPS_ATTRIBUTES: Final = "Path=/; HttpOnly; Secure; SameSite=None"
+"""A login or payment often returns with a POST from another site. Browsers allow ``None`` only with HTTPS."""
 
 
 def _header(name: str, pattern: str, *, invert: bool = False) -> HeaderMatch:
@@ -60,18 +62,22 @@ class VersionCookie:
     release: str
     percent: int
     shares: tuple[int, ...]
+    is_https: bool = False
 
     @property
     def name(self) -> str:
         """Several services can share a host, and visitors need not learn their names."""
-        return f"meshd-version-{_digest(self.service)}"
+        name = f"meshd-version-{_digest(self.service)}"
+        # Plain HTTP can neither read nor replace a secure cookie, so the names must differ.
+        return f"{name}-https" if self.is_https else name
 
     def matching(self, *patterns: str) -> HeaderMatch:
         return _header("cookie", rf"(.*[;,] *)?{self.name}={self.release}-({'|'.join(patterns)})([;,].*)?")
 
     def set_by(self, destination: WeightedCluster, value: str, weight: int) -> WeightedCluster:
         edits = destination.response_headers
-        header = ("set-cookie", f"{self.name}={self.release}-{value}; {_ATTRIBUTES}")
+        attributes = _HTTPS_ATTRIBUTES if self.is_https else _ATTRIBUTES
+        header = ("set-cookie", f"{self.name}={self.release}-{value}; {attributes}")
         return attrs.evolve(destination, weight=weight, response_headers=attrs.evolve(edits, add=(*edits.add, header)))
 
 

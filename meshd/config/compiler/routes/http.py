@@ -345,7 +345,7 @@ def compile_routes(
                 origin_match = rule.http_matches[index]
                 route = _with_missing_cluster_status(route)
             if rule.http_additions:
-                route = _with_additions(route, rule.http_additions[index])
+                route = _with_additions(route, rule.http_additions[index], destinations.splits)
             elif destinations.splits:
                 route = split_route(route, destinations.splits)
             prefix = match.statPrefix if match is not None else ""
@@ -373,7 +373,7 @@ def _with_authorizer(route: Route, authorizer: RouteAuthorizer, bound: BoundVirt
     return attrs.evolve(route, action=action, filters=(*route.filters, check))
 
 
-def _with_additions(route: Route, additions: RuleAdditions) -> Route:
+def _with_additions(route: Route, additions: RuleAdditions, splits: Splits) -> Route:
     """A route of ingress-nginx. It compares the decoded path, and has clusters of its own (``compiler/nginx.py``)."""
     match, action, subset = route.match, route.action, f"|{additions.subset}|"
     if match.path is not None:
@@ -387,7 +387,10 @@ def _with_additions(route: Route, additions: RuleAdditions) -> Route:
             fallback=additions.fallback,
             retry=retry and attrs.evolve(retry, per_try_timeout=0.0, read_timeout=retry.per_try_timeout),
         )
-    return attrs.evolve(route, match=match, action=action, filters=additions.filters, any_upgrade=True)
+    route = attrs.evolve(route, match=match, action=action, filters=additions.filters, any_upgrade=True)
+    if not splits or additions.is_hashed:
+        return route
+    return split_route(route, tuple((name.replace("||", subset), percent) for name, percent in splits))
 
 
 def _with_missing_cluster_status(route: Route) -> Route:

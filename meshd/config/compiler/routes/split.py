@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET
+from meshd.protocol.snapshot.names import CANARY_SUBSET, STABLE_SUBSET, with_rollout
 from meshd.protocol.snapshot.route import Forward, Route, WeightedCluster
 
 MAX_TOTAL_WEIGHT: Final = 2**32 - 1
@@ -39,5 +39,5 @@ def _parts(destination: WeightedCluster, percentages: Mapping[str, int]) -> Iter
     for subset, share in shares.items():
         if not share:
             continue
-        cluster = destination.cluster.replace("||", f"|{subset}|")
+        cluster = with_rollout(destination.cluster, subset)
         yield attrs.evolve(destination, cluster=cluster, weight=destination.weight * share)

@@ -312,7 +312,9 @@ class HostRules:
         limit = settings.body_limit and attrs.evolve(settings.body_limit, superseded=True)
         filters: tuple[FilterSpec | None, ...] = (limit, specification, _older_compression(specification))
         subset = self._subset(self._backend(host, settings))
-        additions = RuleAdditions(tuple(filter(None, filters)), subset, self._fallback(location))
+        additions = RuleAdditions(
+            tuple(filter(None, filters)), subset, self._fallback(location), settings.backend.hashed
+        )
         origin = (specification.resource, location.rule)
         if location.destination is None:
             yield Rule(HTTPRoute(match=(HTTPMatchRequest(uri=uri),), directResponse=_NO_BACKEND), additions, origin)

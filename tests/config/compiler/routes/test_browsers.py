@@ -21,12 +21,19 @@ PAGE = {"accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 SOCKET = {"sec-websocket-version": "13", "origin": "https://shop.test", "user-agent": "Mozilla/5.0"}
 RULES = """{hosts: [shop.test], gateways: [web], http: [
   {match: [{uri: {prefix: /api/}}], route: [{destination: {host: api}}]}, {route: [{destination: {host: shop}}]}]}"""
+HTTP = http_gateway("web")
+HTTPS = resource(
+    "Gateway",
+    "web",
+    """{selector: {istio: ingressgateway}, servers: [
+  {port: {number: 443, name: https, protocol: HTTPS}, hosts: ["*"], tls: {mode: SIMPLE, credentialName: site}}]}""",
+)
 
 
 @cache
-def site(percent=10, release="first", spec="{}", canary="v2"):
+def site(percent=10, release="first", spec="{}", canary="v2", gateway=HTTP):
     """A host with two services, which both have a release."""
-    parts = [http_gateway("web"), resource("VirtualService", "shop", RULES)]
+    parts = [gateway, resource("VirtualService", "shop", RULES)]
     for name in ("shop", "api"):
         parts += [app_service(name, "{name: http, port: 80}"), resource("Rollout", name, spec)]
     status = Split("v1", canary, percent, release=release).to_status()
@@ -121,3 +128,13 @@ def test_a_cookie_opens_no_version_without_a_share():
 @pytest.mark.parametrize("settings", [{"canary": None}, {"spec": "{versionCookie: false}"}])
 def test_there_are_no_further_routes_outside_a_release_or_with_the_setting(settings):
     assert len(site(**settings).virtual_host.routes) == 2
+
+
+@pytest.mark.parametrize(("gateway", "attributes"), [(HTTP, "SameSite=Lax"), (HTTPS, "Secure; SameSite=None")])
+def test_with_https_a_form_from_another_site_has_the_cookie_too(gateway, attributes):
+    destination = site(gateway=gateway).virtual_host.routes[0].action.clusters[0]
+    assert dict(destination.response_headers.add)["set-cookie"].endswith(f"; Path=/; HttpOnly; {attributes}")
+
+
+def test_http_and_https_have_a_cookie_each():
+    assert versions(site(gateway=HTTPS), PAGE, cookie_of(NEW)) == BY_SHARE
