@@ -149,7 +149,7 @@ $(VENV)/.mutants: pyproject.toml constraints.txt tools/venv.sh
 	@touch $@ $(VENV)/.dev $(VENV)/.run $(VENV)/.binary
 
 mutants: $(VENV)/.mutants ## faults in the code that decides who gets in or can lose data, which the fast tests must notice: see docs/develop/tests.md
-	$(BIN)/python -m tools.mutants $(ARGS)
+	$(BIN)/python -m tools.mutants --base=$(BASE) $(ARGS)
 
 bench: $(VENV)/.interop ## meshd beside Envoy, nginx and aiohttp: see benchmarks/README.md
 	@tools/venv.sh dev bench

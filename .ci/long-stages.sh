@@ -56,14 +56,22 @@ stage_long() {
 
 # Mutated code may delete the wrong files.
 stage_mutants() {
-    local results=$SCRATCH/nobody/meshd/build/mutants status=0
+    local results=$SCRATCH/nobody/meshd/build/mutants status=0 base
+    base=${MUTANTS_BASE-$(.venv/bin/python -c 'from tests.support.system.releases import LAST_COMMIT; print(LAST_COMMIT)')}
     clone_for_nobody
+    if [ -n "$base" ]; then
+        # The clone has no history. The files of the base are enough for a comparison.
+        base=$(git rev-parse --verify "$base^{tree}")
+        git rev-list --objects "$base" | git pack-objects --quiet --stdout |
+            setpriv --reuid=nobody --regid=nogroup --clear-groups \
+                env HOME="$SCRATCH/nobody" git -C "$SCRATCH/nobody/meshd" index-pack --stdin >/dev/null
+    fi
     attempt make_as_nobody .venv/.mutants
     # With the results of the last run, it tries only the mutants whose code or tests have changed.
     mkdir -p build/mutants
     install --directory --owner=nobody "$(dirname "$results")"
     rsync --archive --chown=nobody build/mutants/ "$results"
-    make_as_nobody mutants || status=$?
+    make_as_nobody mutants BASE="$base" || status=$?
     rsync --archive --no-owner --no-group --delete "$results/" build/mutants
     return "$status"
 }

@@ -1,7 +1,7 @@
 """Runs mutmut on the code that decides who gets in or can lose data, and lists the faults that no fast test notices.
 
-``python -m tools.mutants [PATTERN...]``, for example with ``'meshd.policy.jwt.*'``. ``mutants.toml`` names the modules
-and the tests. This module adds these things to mutmut:
+``python -m tools.mutants [--base COMMIT] [PATH...]``. ``mutants.toml`` names the modules and the tests, and the
+arguments select some of them. This module adds these things to mutmut:
 
 - Mutations that remove a check. mutmut only inverts conditions, and every test of the usual case notices that.
 - Mutations of properties, context managers and other functions with a decorator.
@@ -13,6 +13,7 @@ and the tests. This module adds these things to mutmut:
 
 from __future__ import annotations
 
+import argparse
 import ast
 import collections
 import contextlib
@@ -28,6 +29,7 @@ import os
 import pkgutil
 import re
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
@@ -46,6 +48,9 @@ from _pytest.config import _prepareconfig
 from hypothesis import Phase, settings
 from mutmut import configuration
 
+from tools.changes import git_paths
+from tools.mutant_rules import CAUGHT, SURVIVED, SUSPICIOUS, TIMEOUT, judge, select_entries, select_modules
+
 LISTS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 # mutmut knows only pyproject.toml and setup.cfg, and reads its configuration while its other modules are imported.
 configuration._config_reader = lambda: LISTS["mutmut"].get
@@ -53,7 +58,7 @@ configuration._config_reader = lambda: LISTS["mutmut"].get
 # ruff: noqa: E402
 from mutmut import __main__ as commands
 from mutmut.configuration import config, get_mutants_dir
-from mutmut.mutation import file_mutation, mutators
+from mutmut.mutation import file_mutation, mutators, trampoline
 from mutmut.mutation.data import MutantLineSpans, SourceFileMutationData
 from mutmut.runners.harness import ListAllTestsResult, TestRunner
 from mutmut.state import state
@@ -63,6 +68,8 @@ from mutmut.workers import isolation
 HARMLESS = {change for group in LISTS["harmless"] for change in group["mutants"].splitlines()}
 ONLY_FUNCTIONS = {path: set(names.split()) for path, names in LISTS.get("only_functions", {}).items()}
 MAX_CHEAP_TEST_TIME = 0.1
+MAX_HARMLESS_TIME = 2.0
+"""The seconds of tests for a mutant that is listed as harmless. Thousands of tests reach some of them."""
 MAX_IDLE_TIME = 1.5
 """The seconds after which a test that uses no processor time counts as hanging. Fast tests do not sleep."""
 MAX_WAIT_TIME = 0.5
@@ -72,13 +79,6 @@ NEARBY_LINES = range(-1, 4)
 ORIGINAL = "__mutmut_orig"
 ALL_LINES = ""
 """In place of the name of a test: all lines that have instructions."""
-
-# mutmut's exit codes.
-SURVIVED = 0
-CAUGHT = 1
-NO_TESTS = 33
-SUSPICIOUS = 35
-TIMEOUT = 36
 
 TRUE, FALSE = cst.Name("True"), cst.Name("False")
 LOG_CALL = m.Call(func=m.Attribute(value=m.Name("logger") | m.Name("log") | m.Name("_log")))
@@ -201,9 +201,15 @@ class Ways:
             instructions = executed[frame.f_globals["__name__"], frame.f_code]
             return lambda frame, *_: instructions.add((frame.f_lineno or 0, frame.f_lasti))
 
-        sys.settrace(trace_call)
+        def start_trace(function: str, **_: object) -> None:
+            # Tracing slows down all code, so it begins only when a test calls a mutated function.
+            state()._stats.add(function)
+            if threading.current_thread() is threading.main_thread():
+                sys.settrace(trace_call)
+
         try:
-            passed = run(test)
+            with mock.patch.object(trampoline, "record_trampoline_hit", start_trace):
+                passed = run(test)
         finally:
             sys.settrace(None)
         for (module, code), instructions in executed.items():
@@ -333,6 +339,9 @@ class SessionRunner(TestRunner):
     failure_file: int | None = None
     """In a child process: the descriptor for its ``Failure``. It is opened early, because tests can break ``open``."""
 
+    def __init__(self, test_paths: list[str]) -> None:
+        self.test_paths = test_paths
+
     def prepare_main_test_run(self) -> None:
         with change_cwd(get_mutants_dir()):
             options = ["-qq", "--capture=no", "--tb=native", "--timeout=120", "-p", "no:cacheprovider"]
@@ -340,7 +349,7 @@ class SessionRunner(TestRunner):
             options += ["-p", "no:unraisableexception", "--assert=plain"]
             # With a seed, a test has the same order of tasks with and without a mutant.
             options += ["--trio-seed=0", "-m", "not slow"]
-            pytest_config = _prepareconfig([*options, *LISTS["tests"]["paths"]], [self])
+            pytest_config = _prepareconfig([*options, *self.test_paths], [self])
             pytest_config._do_configure()
             self.session = pytest.Session.from_config(pytest_config)
             pytest_config.hook.pytest_sessionstart(session=self.session)
@@ -420,7 +429,9 @@ class SessionRunner(TestRunner):
 
     def run_clean_tests(self, *, tests: Iterable[str]) -> int:  # noqa: ARG002 - `run_stats` has seen them pass.
         """Run one test of each file. Otherwise each child process would repeat the work of a first call."""
-        cheap = [test for test, seconds in state().duration_by_test.items() if seconds < MAX_CHEAP_TEST_TIME]
+        used = set().union(*state().tests_by_mangled_function_name.values())
+        durations = state().duration_by_test
+        cheap = [test for test in durations if test in used and durations[test] < MAX_CHEAP_TEST_TIME]
         for test in {test.partition("::")[0]: test for test in cheap}.values():
             self.passes(test)
         clear_caches()
@@ -455,8 +466,11 @@ class SessionRunner(TestRunner):
         self.prepare_child(mutant_name)
         if (first := self.suspects.get(mutant_name) or catches.get(mutant_name)) in tests:
             self.run_in_child(first)
+        is_harmless = describe_change(mutant_name) in HARMLESS
         for test in self.ways.order(mutant_name, list(tests), cost):
             self.run_in_child(test)
+            if is_harmless and time.process_time() > MAX_HARMLESS_TIME:
+                break
         return SURVIVED
 
     def prepare_child(self, name: str) -> None:
@@ -518,7 +532,10 @@ class ConfirmingRunner(isolation.ForkRunner):
     def submit(self, mutant: str, tests: list[str], *limits: float) -> None:
         self.submitted[mutant] = tests, *limits
         usable = [test for test in tests if self.clean_times.get(test, 0) is not None]
-        super().submit(mutant, [] if find_entries(mutant) else usable, *limits)
+        if describe_change(mutant).partition(":")[0] in HARMLESS:
+            # The entry says that the whole function decides nothing, which no test can disprove.
+            usable = []
+        super().submit(mutant, usable, *limits)
 
     def wait_for_result(self) -> isolation.MutantResult:
         while True:
@@ -585,6 +602,13 @@ def remove_outdated_copies() -> None:
                 copy.unlink()
 
 
+def copy_if_changed(create: Callable, source: Path) -> commands.FileMutationResult:
+    """Keep the copy of a module that is not mutated, so that its bytecode stays valid."""
+    if not config().should_mutate(source) and filecmp.cmp(source, get_mutants_dir() / source, shallow=False):
+        return commands.FileMutationResult(ignored=True)
+    return create(source)
+
+
 def mutate_if_changed(mutate: Callable, source: Path, output: Path) -> commands.FileMutationResult:
     """Decide by content whether a mutated file is current. mutmut compares times, which a copy or a clone changes."""
 
@@ -610,7 +634,7 @@ def load_results(load_stats: Callable, runner: ConfirmingRunner, **options: obje
     def is_outdated(mutant: str, exit_code: int) -> bool:
         if exit_code in (CAUGHT, TIMEOUT):
             return not runner.test_runner.catches.is_current(mutant)
-        return not find_entries(mutant)
+        return exit_code != SURVIVED or not find_entries(mutant)
 
     load_stats(runner, **options)
     commands._reset_mutant_results(is_outdated)
@@ -659,55 +683,70 @@ def find_entries(mutant: str) -> set[str]:
     return HARMLESS & {change, change.partition(":")[0]}
 
 
-def report(*, is_whole: bool) -> int:
-    """Print the mutants that survived and are not listed, and the entries that match none. Returns their number."""
-    counts, unused = collections.Counter(), set(HARMLESS)
-    for path in sorted(walk_mutatable_files()):
-        results = SourceFileMutationData(path=path)
-        results.load()
-        functions = {name[2:].rpartition("ǁ")[2] for name in results.hash_by_function_name}
-        unused |= {f"{path} {name}" for name in ONLY_FUNCTIONS.get(str(path), set()) - functions}
-        for mutant, exit_code in results.exit_code_by_key.items():
-            if exit_code in (CAUGHT, TIMEOUT):
-                counts["caught"] += 1
-            elif entries := find_entries(mutant):
-                counts["harmless"] += 1
-                unused -= entries
-            elif exit_code is None:
-                counts["not tried"] += 1
-            elif exit_code not in (SURVIVED, NO_TESTS):
-                counts["crashed"] += 1
-                print(f"The process ended with status {exit_code}, but no test failed: {describe_change(mutant)}")
-            else:
-                counts["survived"] += 1
-                print(describe_change(mutant))
-    for entry in sorted(unused):
-        print(f"Remove or correct this entry of mutants.toml: {entry}")
-    print(", ".join(f"{count} {result}" for result, count in counts.most_common()))
-    return counts["survived"] + counts["crashed"] + len(unused) + (counts["not tried"] if is_whole else 0)
+def report(modules: list[str]) -> bool:
+    """Print the mutants that survived and are not listed, and the stale entries. Returns whether there are none."""
+    results, entries = [], select_entries(HARMLESS, modules)
+    for module in modules:
+        data = SourceFileMutationData(path=Path(module))
+        data.load()
+        functions = {name[2:].rpartition("ǁ")[2] for name in data.hash_by_function_name}
+        entries |= {f"{module} {name}" for name in ONLY_FUNCTIONS.get(module, set()) - functions}
+        results += [(describe_change(mutant), exit_code) for mutant, exit_code in data.exit_code_by_key.items()]
+    counts, problems = judge(results, entries)
+    print(*problems, ", ".join(f"{count} {result}" for result, count in counts.most_common()), sep="\n")
+    return not problems
+
+
+def read_arguments() -> tuple[list[str], list[str]]:
+    """The files to mutate, and the paths of the tests."""
+    parser = argparse.ArgumentParser(prog="python -m tools.mutants")
+    parser.add_argument("--base", metavar="COMMIT", help="only the modules that differ from this commit")
+    parser.add_argument("paths", nargs="*", help="only these files or folders of meshd/, and only these of tests/")
+    arguments = parser.parse_args()
+    test_paths = [path for path in arguments.paths if Path(path).is_relative_to("tests")]
+    source_paths = [path for path in arguments.paths if path not in test_paths]
+    modules = sorted(map(str, walk_mutatable_files()))
+    for path in source_paths:
+        if not select_modules(modules, [path]):
+            parser.error(f"{path} is no file or folder with a module that mutants.toml lists")
+    if source_paths:
+        modules = select_modules(modules, source_paths)
+    if arguments.base:
+        try:
+            changed = git_paths("diff", "--name-only", arguments.base, "--")
+        except subprocess.CalledProcessError:
+            parser.error(f"Git cannot compare this checkout with {arguments.base}")
+        modules = select_modules(modules, changed | git_paths("ls-files", "--others", "--exclude-standard"))
+    return modules, test_paths or LISTS["tests"]["paths"]
 
 
 def main() -> None:
-    """Run the mutants that match the arguments, or all that have no result yet."""
-    patterns = sys.argv[1:]
+    """Run the selected mutants that have no current result."""
+    modules, test_paths = read_arguments()
+    print(f"Modules to mutate: {len(modules)}", flush=True)
+    if not modules:
+        return
+    config().only_mutate[:] = modules
     mutators.mutation_operators.extend(OPERATORS)
     file_mutation.MutationVisitor = Visitor
     file_mutation.create_mutations = functools.partial(select_mutations, file_mutation.create_mutations)
     arrange = file_mutation.function_trampoline_arrangement
     file_mutation.function_trampoline_arrangement = functools.partial(arrange_function, arrange)
-    isolation.PytestRunner = SessionRunner
+    isolation.PytestRunner = functools.partial(SessionRunner, test_paths)
     isolation.ForkRunner = ConfirmingRunner
     # mutmut never cancels this timeout, so its signal could reach a later process with the same ID.
     isolation.register_timeout = lambda **_: None
+    commands.create_file_mutants = functools.partial(copy_if_changed, commands.create_file_mutants)
     commands.create_mutants_for_file = functools.partial(mutate_if_changed, commands.create_mutants_for_file)
     commands.collect_or_load_stats = functools.partial(load_results, commands.collect_or_load_stats)
-    # mutmut would discard the results of every function that a changed test calls.
-    commands._reset_results_for_test_changes = lambda *_: None
+    # A new or changed test may catch a harmless mutant. mutmut would also discard the results of the caught ones.
+    reset_results = commands._reset_results_for_test_changes
+    commands._reset_results_for_test_changes = lambda _functions, tests: reset_results(set(), tests)
     commands.print_stats = functools.partial(print_progress, commands.print_stats, itertools.count())
     remove_outdated_copies()
     # The process of a mutant that hangs needs no processor.
-    commands.cli(["run", f"--max-children={2 * os.cpu_count()}", *patterns], standalone_mode=False)
-    sys.exit(1 if report(is_whole=not patterns) else 0)
+    commands.cli(["run", f"--max-children={2 * os.cpu_count()}"], standalone_mode=False)
+    sys.exit(0 if report(modules) else 1)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,13 @@
-"""The modules, functions and tests that ``tools/mutants.toml`` names exist. mutmut ignores a module that has moved."""
+"""The rules of ``make mutants``, and the names in ``tools/mutants.toml``. mutmut ignores a module that has moved."""
 
 import functools
 import re
 import tomllib
 from pathlib import Path
+
+import pytest
+
+from tools.mutant_rules import CAUGHT, NO_TESTS, SURVIVED, TIMEOUT, judge, select_entries, select_modules
 
 ROOT = Path(__file__).parents[2]
 LISTS = tomllib.loads((ROOT / "tools/mutants.toml").read_text("utf-8"))
@@ -38,3 +42,34 @@ def is_mutated(function: str) -> bool:
 def test_the_functions_of_harmless_mutants_exist():
     functions = {line.partition(":")[0] for group in LISTS["harmless"] for line in group["mutants"].splitlines()}
     assert sorted(function for function in functions if not is_mutated(function)) == []
+
+
+CHANGE = "meshd.a.check: if denied: => if False:"
+
+
+@pytest.mark.parametrize(
+    ("exit_codes", "entries", "problem"),
+    [
+        ([CAUGHT, TIMEOUT], [], ""),
+        ([SURVIVED], [], CHANGE),
+        ([NO_TESTS], [], CHANGE),
+        ([SURVIVED], [CHANGE], ""),
+        ([SURVIVED], ["meshd.a.check"], ""),
+        ([TIMEOUT], [CHANGE], ""),
+        ([CAUGHT, SURVIVED], [CHANGE], ""),
+        ([CAUGHT], [CHANGE], "A test catches"),
+        ([], [CHANGE], "No mutant matches"),
+        ([-11], [CHANGE], "The process ended"),
+        ([None], [CHANGE], "The run has ended"),
+    ],
+)
+def test_what_fails_a_run(exit_codes, entries, problem):
+    _, problems = judge([(CHANGE, exit_code) for exit_code in exit_codes], entries)
+    assert len(problems) == bool(problem)
+    assert "".join(problems).startswith(problem)
+
+
+def test_a_run_for_some_modules_ignores_the_entries_of_the_others():
+    modules = select_modules(["meshd/a.py", "meshd/ab.py", "meshd/c/d.py", "meshd/cd.py"], ["meshd/a.py", "./meshd/c/"])
+    assert modules == ["meshd/a.py", "meshd/c/d.py"]
+    assert select_entries([CHANGE, "meshd.ab.check"], modules) == {CHANGE}
