@@ -39,7 +39,7 @@ stage_release() {
 # A change of the checks or of the manual leaves the programs of a release as they are.
 has_release() {
     [ -e "$RELEASE/SHA256SUMS" ] && [ -s "$RELEASE.commit" ] &&
-        git diff --quiet "$(cat "$RELEASE.commit")" HEAD -- ':!tests' ':!.ci' ':!tools/mutants.*' ':!*.md'
+        git diff --quiet "$(cat "$RELEASE.commit")" HEAD -- ':!tests' ':!.ci' ':!tools/mutant*' ':!*.md'
 }
 
 # Without this stage, `applications` builds the image itself.

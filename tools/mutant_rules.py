@@ -13,6 +13,14 @@ NO_TESTS = 33
 SUSPICIOUS = 35
 TIMEOUT = 36
 
+MAX_WAIT_TIME = 0.5
+"""A test that has waited for more seconds may have missed a real deadline."""
+
+
+def may_be_load(exit_code: int, wait_time: float) -> bool:
+    """Whether a busy machine could have caused a failure. It also increases the processor time of a test."""
+    return exit_code == TIMEOUT or wait_time >= MAX_WAIT_TIME
+
 
 def select_modules(modules: Iterable[str], paths: Iterable[str]) -> list[str]:
     """The files of modules that are one of the paths, or are below one."""

@@ -49,7 +49,7 @@ from hypothesis import Phase, settings
 from mutmut import configuration
 
 from tools.changes import git_paths
-from tools.mutant_rules import CAUGHT, SURVIVED, SUSPICIOUS, TIMEOUT, judge, select_entries, select_modules
+from tools.mutant_rules import CAUGHT, SURVIVED, SUSPICIOUS, TIMEOUT, judge, may_be_load, select_entries, select_modules
 
 LISTS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 # mutmut knows only pyproject.toml and setup.cfg, and reads its configuration while its other modules are imported.
@@ -67,13 +67,13 @@ from mutmut.workers import isolation
 
 HARMLESS = {change for group in LISTS["harmless"] for change in group["mutants"].splitlines()}
 ONLY_FUNCTIONS = {path: set(names.split()) for path, names in LISTS.get("only_functions", {}).items()}
+EXTRA_TIME, LONG_EXTRA_TIME = 0.4, 2.0
+"""The processor time that a test gets beyond twice its usual time, in the first attempt and in later ones."""
 MAX_CHEAP_TEST_TIME = 0.1
 MAX_HARMLESS_TIME = 2.0
 """The seconds of tests for a mutant that is listed as harmless. Thousands of tests reach some of them."""
 MAX_IDLE_TIME = 1.5
 """The seconds after which a test that uses no processor time counts as hanging. Fast tests do not sleep."""
-MAX_WAIT_TIME = 0.5
-"""A test that has waited for more seconds may have missed a real deadline, so it must fail twice."""
 NEARBY_LINES = range(-1, 4)
 """The lines around a change whose instructions show which way a test takes there."""
 ORIGINAL = "__mutmut_orig"
@@ -359,7 +359,8 @@ class SessionRunner(TestRunner):
                 if not module.name.startswith(("meshd.__main__", "meshd.cli")):
                     importlib.import_module(module.name)
         if self.session.testsfailed:
-            sys.exit("The tests cannot be collected. Run `make test` first.")
+            pytest_config.pluginmanager.get_plugin("terminalreporter").summary_errors()
+            sys.exit("The tests cannot be collected. If `make test` passes, `also_copy` may lack a file.")
         self.items = {item.nodeid: item for item in self.session.items if not item.get_closest_marker("xfail")}
         self.children = pytest_config._tmp_path_factory.mktemp("m")
         self.ways = Ways()
@@ -465,10 +466,11 @@ class SessionRunner(TestRunner):
 
         self.prepare_child(mutant_name)
         if (first := self.suspects.get(mutant_name) or catches.get(mutant_name)) in tests:
-            self.run_in_child(first)
+            self.run_in_child(first, LONG_EXTRA_TIME)
         is_harmless = describe_change(mutant_name) in HARMLESS
-        for test in self.ways.order(mutant_name, list(tests), cost):
-            self.run_in_child(test)
+        for test in self.ways.order(mutant_name, [test for test in tests if test != first], cost):
+            # With the short limit, two slow tests could take turns as the suspect forever.
+            self.run_in_child(test, LONG_EXTRA_TIME if mutant_name in self.suspects else EXTRA_TIME)
             if is_harmless and time.process_time() > MAX_HARMLESS_TIME:
                 break
         return SURVIVED
@@ -485,7 +487,7 @@ class SessionRunner(TestRunner):
         signal.signal(signal.SIGPROF, lambda *_: self.exit_with_failure(TIMEOUT))
         threading.Thread(target=self.exit_when_idle, daemon=True).start()
 
-    def run_in_child(self, test: str, extra_cpu_time: float = 0.4) -> None:
+    def run_in_child(self, test: str, extra_cpu_time: float) -> None:
         """Return only if the test passes."""
         self.running = test, os.times().elapsed, time.process_time()
         signal.setitimer(signal.ITIMER_PROF, extra_cpu_time + 2 * state().duration_by_test[test])
@@ -556,13 +558,16 @@ class ConfirmingRunner(isolation.ForkRunner):
 
     def confirm(self, mutant: str, failure: Failure, exit_code: int) -> bool:
         """Whether the mutant is the cause of a failure."""
+        if may_be_load(exit_code, failure.wait_time):
+            if self.test_runner.suspects.get(mutant) != failure.test:
+                return False
+            # The test must pass under the present load.
+            self.clean_times.pop(failure.test, None)
         if failure.test not in self.clean_times:
             self.clean_times[failure.test] = self.run_without_mutant(failure.test)
         if (clean_time := self.clean_times[failure.test]) is None:
             return False
-        if exit_code == TIMEOUT:
-            return failure.cpu_time > 2 * clean_time
-        return failure.wait_time < MAX_WAIT_TIME or self.test_runner.suspects.get(mutant) == failure.test
+        return exit_code == CAUGHT or failure.cpu_time > 2 * clean_time
 
     def run_without_mutant(self, test: str) -> float | None:
         """A test that has passed once can still fail in its second run, or after a fork."""

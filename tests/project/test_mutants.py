@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tools.mutant_rules import CAUGHT, NO_TESTS, SURVIVED, TIMEOUT, judge, select_entries, select_modules
+from tools.mutant_rules import CAUGHT, NO_TESTS, SURVIVED, TIMEOUT, judge, may_be_load, select_entries, select_modules
 
 ROOT = Path(__file__).parents[2]
 LISTS = tomllib.loads((ROOT / "tools/mutants.toml").read_text("utf-8"))
@@ -73,3 +73,9 @@ def test_a_run_for_some_modules_ignores_the_entries_of_the_others():
     modules = select_modules(["meshd/a.py", "meshd/ab.py", "meshd/c/d.py", "meshd/cd.py"], ["meshd/a.py", "./meshd/c/"])
     assert modules == ["meshd/a.py", "meshd/c/d.py"]
     assert select_entries([CHANGE, "meshd.ab.check"], modules) == {CHANGE}
+
+
+def test_only_a_prompt_failure_counts_without_a_second_attempt():
+    assert not may_be_load(CAUGHT, wait_time=0.1)
+    assert may_be_load(CAUGHT, wait_time=1)
+    assert may_be_load(TIMEOUT, wait_time=0)

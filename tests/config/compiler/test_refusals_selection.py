@@ -712,3 +712,9 @@ def test_only_the_listener_of_a_service_stands_for_a_chain_with_a_server_name(ch
     )
     test = chain_test(Snapshot(listeners=listeners), chains)
     assert [each.name for each in listeners if test(each, each.chains[0])] == expected
+
+
+def test_an_inbound_refusal_changes_no_route_table() -> None:
+    refused, usual = (compile_for(REVIEWS_SIDECAR, text, SERVICES) for text in (SIDECARS["inbound"][0], ""))
+    assert refused.listeners != usual.listeners
+    assert refused.route_tables == usual.route_tables

@@ -359,3 +359,9 @@ def test_a_client_that_skips_verification_waits_for_no_roots() -> None:
     settings = ClientTLSSettings(mode=ClientTLSmode.MUTUAL, credentialName="a", caCrl="/crl", insecureSkipVerify=True)
     tls = web_tls(settings, (), TlsDefaults(), credentials=True)
     assert (tls.credential, tls.validation, tls.revocations) == ("kubernetes://a", "", "")
+
+
+def test_a_config_map_has_no_client_certificate() -> None:
+    settings = ClientTLSSettings(mode=ClientTLSmode.MUTUAL, credentialName="configmap://a/b")
+    tls = web_tls(settings, (), TlsDefaults(), credentials=True)
+    assert (tls.credential, tls.validation) == ("", "configmap://a/b-cacert")
