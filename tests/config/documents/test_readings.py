@@ -9,6 +9,9 @@ import pytest
 from meshd.config.documents.directory import DELETED, DirectoryStore, Tree
 from meshd.config.documents.readings import MAX_WAIT, REMOVAL_REST, REST, Scan, State, decide, start
 from meshd.config.documents.removals import MOUNT_DELETED, REPLACED, Reading, compare
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
+from meshd.config.yaml.document import Origin
 from meshd.config.yaml.loader import Loader
 
 
@@ -251,3 +254,132 @@ def test_a_command_releases_nothing_that_another_error_keeps():
     files.time_of_rest()
     assert files.at(10, is_command=True, q="kind: [") == "pq"
     assert files.at(10, is_command=True, x=None) == "q"
+
+
+def test_the_same_text_waits_for_nothing_unlike_a_new_warning():
+    files = Files(p=P)
+    files.at(0, p=P)
+    assert files.state.pending is None
+    Path("store/q.txt").write_text(Q)
+    files.at(1)
+    assert files.time_of_rest() == 1 + REST
+
+
+@pytest.mark.parametrize("texts", [{"x": None}, {"x": A}])
+def test_a_start_publishes_nothing_while_git_runs(texts):
+    files = Files(x="")
+    tree = files.write(**texts)
+    files.state = start(tree, (), tree.identities, Tree())
+    assert [files.at(now, git="index.lock") for now in (0, 1)] == ["", ""]
+    assert files.state.is_starting
+
+
+def test_a_published_removal_does_not_slow_down_the_next_edit():
+    files = Files(a=A, b=B)
+    files.at(0, a=None)
+    assert files.at(REMOVAL_REST, b=None) == "b"
+    files.at(REMOVAL_REST, b=B, p=P)
+    assert files.time_of_rest() == REMOVAL_REST + REST
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_missing_directory_loses_its_identity_at_once(is_replaced):
+    files = Files(p=P)
+    Path("store").rename("away")
+    if is_replaced:
+        Path("store").mkdir()
+    files.at(0)
+    assert bool(files.state.published.identities["store"]) == is_replaced
+
+
+EDIT_CASES = {
+    "a touched instance before a mistake": (A + "---\n[", A + "---\n[", True),
+    "a touched invalid instance": (A + "  unknown: 1\n", A + "  unknown: 1\n", True),
+    "a touched instance beside a policy": (A + P, A + P, True),
+    "a new instance beside a policy": (P + A, P + A + B, False),
+    "a removed instance beside a policy": (P + A + B, P + A, False),
+    "a deleted policy": (P, None, True),
+}
+
+
+@pytest.mark.parametrize(("first", "second", "is_edit"), EDIT_CASES.values(), ids=EDIT_CASES)
+def test_which_write_prolongs_the_wait_of_an_edit(first, second, is_edit):
+    files = Files(q="")
+    files.at(0, q=Q, x=first)
+    files.at(0.2, x=second)
+    assert files.time_of_rest() == REST + 0.2 * is_edit
+
+
+def test_a_growing_temporary_file_prolongs_the_wait():
+    files = Files(p=P)
+    Path("store/.a.yaml.x3Tq9z").write_text("#")
+    files.at(0, q=Q)
+    Path("store/.a.yaml.x3Tq9z").write_text("##")
+    files.at(0.2)
+    assert files.time_of_rest() == 0.2 + REST
+
+
+def test_only_git_needs_frequent_scans_during_a_removal():
+    files = Files(p=P)
+    files.at(0, p=None)
+    files.at(1)
+    assert files.state.pending.delay == REMOVAL_REST - 1
+    assert files.at(10, git="index.lock") == "p"
+    assert (files.state.wait.changed_path, files.state.pending.delay) == ("index.lock", pytest.approx(REST))
+
+
+@pytest.mark.parametrize(("text", "is_starting"), [(P, False), (A, True)], ids=["policy", "instance at a start"])
+def test_a_removal_holds_an_edit_even_if_no_write_was_seen(text, is_starting):
+    files = Files(x=text)
+    files.state = State(files.state.published, Scan(files.write(x=None, q=Q)), is_starting=is_starting)
+    assert "q" not in files.at(0)
+    assert files.at(REMOVAL_REST) == "q"
+
+
+def test_a_removed_instance_holds_an_edit_but_not_its_successor():
+    files = Files(a=A)
+    files.at(0, a=None)
+    assert files.text_of("a") == A
+    assert files.at(0.1, b=B) == "ab"
+    assert files.state.pending.is_held
+    files.at(1, q=Q)
+    assert files.at(2) == "ab"
+
+
+@pytest.mark.parametrize(
+    ("texts", "address"),
+    [
+        ({"a": instance("a", 2)}, "10.0.0.2"),
+        ({"a": instance("a", 1, "")}, "10.0.0.1"),
+        ({"a": None, "b": A}, "10.0.0.1"),
+    ],
+    ids=["changed", "cut", "renamed"],
+)
+def test_only_a_whole_and_changed_instance_overtakes_a_removal(texts, address):
+    files = Files(p=P, a=A)
+    files.at(0, p=None, **texts)
+    assert files.at(1) == "ap"
+    (entry,) = files.state.published.tree.entries_of("store/a.yaml")
+    assert (entry.document.resource.address, entry.document.resource.weight) == (address, 1)
+
+
+def test_a_command_ends_only_the_errors_of_its_own_files():
+    files = Files(p=P)
+    paths = ("store/a.yaml", "store/b.yaml")
+    findings = tuple(Finding("code", Level.ERROR, "unreadable", origin=Origin(path)) for path in paths)
+    tree = attrs.evolve(files.state.published.tree, findings=findings, uncertain=paths)
+    files.state = State(Reading(tree), Scan(tree))
+    files.at(0, is_command=True, git="index.lock", a=A)
+    tree = files.state.published.tree
+    assert (tree.findings, tree.uncertain) == (findings[1:], paths[1:])
+
+
+def test_a_loss_ends_when_its_last_resource_is_dropped():
+    files = Files(p=P, q=Q)
+    Path("store").rename("away")
+    files.at(0)
+    files.time_of_rest()
+    torn = attrs.evolve(files.write(), is_torn=True)
+    for place, losses in zip(files.state.published.kept, (["store"], []), strict=True):
+        files.state = decide(files.state, Scan(torn, 10, 10, dropped=[place]))
+        assert list(files.state.published.losses) == losses
