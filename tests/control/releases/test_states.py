@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.control.releases import states
+from meshd.control.releases.builds import Build
 from meshd.control.releases.guard_states import Event
 from meshd.control.releases.guards import Guard
-from meshd.control.releases.record import Record, from_record
+from meshd.control.releases.progress import Progress
+from meshd.control.releases.record import Record, from_record, to_record
+from meshd.control.releases.verdict import Sample
+from meshd.protocol.messages.rollouts import InactiveVersion
 from meshd.protocol.snapshot.codec import read_json
 from tests.control.releases.simulation import QUICK, Service, serve
 
@@ -52,3 +57,36 @@ def test_a_guard_of_0_4_0_finishes_its_undo():
     # Its usual calls include the redirects.
     assert not guard.watch.baselines[0].counts_redirects
     assert guard.after(Event.UNDONE, "", 6.0).state == "taken_back"
+
+
+@pytest.mark.parametrize(
+    "state",
+    [
+        states.Stable("cause", "reason"),
+        states.Promoted("cause", "reason"),
+        states.Failed("v2", "cause", "reason"),
+        states.Unjudged("cause", "reason", "v0"),
+        states.Held("v2"),
+        states.Comparing("v2", 1, 2, 3, 4, 5, 6, "slow"),
+        states.Confirming("v2", 1, "proof", Sample(2), 3),
+        states.Returning("v0"),
+        states.Replacing("v2", "v1", 1, states.Failed("v2", "cause", "reason"), 2, 3, 4),
+    ],
+)
+def test_a_state_is_read_as_it_was_stored(state):
+    progress = Progress("shop", "default", state, "v1", builds=(Build("", "a", version="v3", was_stable=True),))
+    assert from_record(to_record(progress)) == progress
+
+
+@pytest.mark.parametrize(("phase", "canary"), [("held", None), ("failed", None), ("unknown", "v2")])
+def test_an_incomplete_or_unknown_state_keeps_the_stable_version(phase, canary):
+    assert from_record(Record("shop", "default", phase, "v1", canary)).state == states.Stable()
+
+
+def test_a_restored_build_of_0_5_0_stays_failed():
+    build = Build("", "a", version="v2", was_stable=True, is_restored=True)
+    record = Record(
+        "shop", "default", "stable", "v1", inactive=(InactiveVersion("v2", "", failed=True),), builds=(build,)
+    )
+    progress = from_record(record)
+    assert (progress.failed_versions, progress.builds[0].is_restored) == (["v2"], False)

@@ -36,6 +36,8 @@ LOADING, SERVING, STOPPING, ENDED = ProcessState
         (Facts(Service.RESUMING, Reload.SCHEDULED, LOADING, is_load_due=True), Step.WAIT),
         (Facts(Service.RESUMING, Reload.IDLE, SERVING), Step.SERVE),
         (Facts(Service.RESUMING, Reload.IDLE), Step.FAIL_SERVICE),
+        (Facts(Service.NO_CODE, Reload.LOADING, had_other_process=True), Step.FAIL_LOAD),
+        (Facts(Service.DOWN, Reload.LOADING, has_conflict=True, had_other_process=True), Step.FAIL_LOAD),
     ],
 )
 def test_next_step(facts, step):
