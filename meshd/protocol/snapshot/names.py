@@ -49,6 +49,7 @@ CIPHER_SUITES: Final = frozenset(
 )
 """BoringSSL's names of the supported cipher suites."""
 DEFAULT_ROUTE: Final = "default"
+VERSION_COOKIE_PREFIX: Final = "meshd-version-"
 STABLE_SUBSET: Final = "rollout_stable"
 CANARY_SUBSET: Final = "rollout_canary"
 """The subsets of a Rollout during a release. No DestinationRule can have a subset with an underscore."""

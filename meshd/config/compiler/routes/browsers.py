@@ -19,7 +19,7 @@ import attrs
 
 from meshd.config.model.discovery.split import Split
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, StringMatch
-from meshd.protocol.snapshot.names import parse_cluster_name, stable_cluster, without_rollout
+from meshd.protocol.snapshot.names import VERSION_COOKIE_PREFIX, parse_cluster_name, stable_cluster, without_rollout
 from meshd.protocol.snapshot.route import Forward, Route, VirtualHost, WeightedCluster
 
 USUAL_SHARES: Final = (25, 50, 75, 100)
@@ -52,6 +52,8 @@ _HIDDEN_REFERER: Final = (_header("sec-fetch-site", "same-origin"), _header("ref
 _BROWSER_WEBSOCKET: Final = (_header("sec-websocket-version", ".+"), _header("user-agent", "Mozilla/.*"))
 """A WebSocket has an Origin, but no Referer. Some libraries send an Origin too."""
 _SAME_ORIGIN: Final = _header("sec-fetch-site", "cross-site|same-site", invert=True)
+_PREFIX_REGEX: Final = re.compile(r"(?:\(\?s:\.\*\))?(?:\(\?i:)?\^?(/[\w/-]*+)(?:[()/|$?]|\.[*+]|s?:|\\n)*")
+"""An expression that only stands for a prefix, such as ``/shop(/|$)(.*)``, also with the groups that an Ingress gets."""
 
 
 @attrs.frozen
@@ -67,7 +69,7 @@ class VersionCookie:
     @property
     def name(self) -> str:
         """Several services can share a host, and visitors need not learn their names."""
-        name = f"meshd-version-{_digest(self.service)}"
+        name = f"{VERSION_COOKIE_PREFIX}{_digest(self.service)}"
         # Plain HTTP can neither read nor replace a secure cookie, so the names must differ.
         return f"{name}-https" if self.is_https else name
 
@@ -173,7 +175,10 @@ def _path_prefix(route: Route) -> str:
     path = route.match.path
     if path is None or path.kind is MatchKind.PRESENT:
         return "/"
-    return "" if path.kind is MatchKind.REGEX else path.value
+    if path.kind is not MatchKind.REGEX:
+        return path.value
+    prefix = _PREFIX_REGEX.fullmatch(path.value)
+    return prefix[1] if prefix else ""
 
 
 def _any_prefix(prefixes: Iterable[str]) -> str:

@@ -10,10 +10,12 @@ import pytest
 
 from meshd.config.model.discovery.split import Split
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.snapshot.names import rollout_subset
 from meshd.proxy.http.router import CompiledVirtualHost
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, http_gateway, joined, resource
+from tests.support.mesh import nginx
 
 STABLE, NEW = "rollout_stable", "rollout_canary"
 BY_SHARE = {STABLE: 90, NEW: 10}
@@ -21,6 +23,7 @@ PAGE = {"accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 SOCKET = {"sec-websocket-version": "13", "origin": "https://shop.test", "user-agent": "Mozilla/5.0"}
 RULES = """{hosts: [shop.test], gateways: [web], http: [
   {match: [{uri: {prefix: /api/}}], route: [{destination: {host: api}}]}, {route: [{destination: {host: shop}}]}]}"""
+ROUTES = resource("VirtualService", "shop", RULES)
 HTTP = http_gateway("web")
 HTTPS = resource(
     "Gateway",
@@ -31,15 +34,15 @@ HTTPS = resource(
 
 
 @cache
-def site(percent=10, release="first", spec="{}", canary="v2", gateway=HTTP):
+def site(percent=10, release="first", spec="{}", canary="v2", gateway=HTTP, routes=ROUTES):
     """A host with two services, which both have a release."""
-    parts = [gateway, resource("VirtualService", "shop", RULES)]
+    parts = [gateway, routes]
     for name in ("shop", "api"):
         parts += [app_service(name, "{name: http, port: 80}"), resource("Rollout", name, spec)]
     status = Split("v1", canary, percent, release=release).to_status()
     found = (attrs.evolve(e, status=status) if e.kind == "Rollout" else e for e in documents(joined(*parts)))
     (table,) = compiled(tuple(found), GATEWAY).route_tables
-    return CompiledVirtualHost(table.virtual_hosts[0])
+    return CompiledVirtualHost(next(host for host in table.virtual_hosts if "shop.test" in host.domains))
 
 
 def results(host, headers, cookie="", path="/", method="GET"):
@@ -51,7 +54,7 @@ def results(host, headers, cookie="", path="/", method="GET"):
     total, found = sum(each.weight for each in clusters), {}
     for each in clusters:
         after = dict(each.response_headers.add).get("set-cookie", cookie).partition(";")[0]
-        found[each.cluster.split("|")[2], after] = 100 * each.weight / total
+        found[rollout_subset(each.cluster), after] = 100 * each.weight / total
     return found
 
 
@@ -138,3 +141,16 @@ def test_with_https_a_form_from_another_site_has_the_cookie_too(gateway, attribu
 
 def test_http_and_https_have_a_cookie_each():
     assert versions(site(gateway=HTTPS), PAGE, cookie_of(NEW)) == BY_SHARE
+
+
+@pytest.mark.parametrize("pages", ["/shop(/|$)(.*)", "/shop(/.*)?$", "/shop", "/?(.*)", "/()(.*)"])
+@pytest.mark.parametrize("api", ["/shop/api(/|$)(.*)", "/(shop/api|login)/(.*)"])
+def test_an_old_tab_also_stays_if_the_paths_are_regular_expressions(pages, api):
+    ingresses = "".join(
+        nginx.ingress({"use-regex": "true"}, f"~{path}", name=name, host="shop.test", to=name)
+        for name, path in (("shop", pages), ("api", api))
+    )
+    host = site(gateway=nginx.SETTING, routes=ingresses.replace("9080", "80"))
+    from_page = {"referer": "http://shop.test/shop/"}
+    assert versions(host, from_page, path="/shop/cart") == {STABLE: 100}
+    assert versions(host, from_page, path="/shop/api/cart") == BY_SHARE
