@@ -19,12 +19,13 @@ from meshd.envoy.patches.attempt import (
 )
 from meshd.envoy.patches.merge import get, has_destination, merge, messages
 from meshd.envoy.patches.places import TablePlace, ports_in_name
-from meshd.envoy.routes.actions import GRPC_TIMEOUT, NO_TIMEOUT
+from meshd.envoy.routes.actions import GRPC_TIMEOUT, IDEMPOTENT, NO_TIMEOUT
 from meshd.envoy.routes.hosts import TLS_REDIRECT, domains_of, route_match, without_domains
 from meshd.envoy.values import Json
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.envoy import TCP_PROXY, EnvoyPatch, RouteCondition, current_name
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import VERSION_COOKIE_PREFIX
 
 APPLY_TO: Final = ("ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
 _GENERATED_HOSTS: Final = ("misdirected", "itself")
@@ -104,6 +105,30 @@ def _is_route(condition: RouteCondition, route: Json) -> bool:
     return not generated and condition.name in {"", name} and (action is None or get(route, action) is not None)
 
 
+def _is_last_copy(condition: RouteCondition, routes: list[Json], route: Json) -> bool:
+    """One route of Istio can be several here, as in a release. All but the last one have further header conditions."""
+    if not _is_route(condition, route):
+        return False
+    return not any(_is_copy(route, later) for later in routes[routes.index(route) + 1 :])
+
+
+def _is_copy(route: Json, original: Json) -> bool:
+    match, original_match = (dict(get(entry, "match") or {}) for entry in (route, original))
+    headers, original_headers = match.pop("headers", ()), original_match.pop("headers", ())
+    match.pop("grpc", None)
+    is_narrower = all(header in headers for header in original_headers) and any(
+        _is_generated(header) for header in headers if header not in original_headers
+    )
+    return is_narrower and match == original_match and route.get("name") == original.get("name")
+
+
+def _is_generated(header: Json) -> bool:
+    """Whether meshd adds such a condition to the copy of a route: for browsers, retries or the timeout of gRPC."""
+    pattern = str(get(header, "string_match", "safe_regex", "regex"))
+    is_for_browsers = str(get(header, "name")).startswith("sec-") or VERSION_COOKIE_PREFIX in pattern
+    return is_for_browsers or pattern == "|".join(IDEMPOTENT) or header == GRPC_TIMEOUT
+
+
 def _patch_host(host: Json, place: TablePlace, patches: list[EnvoyPatch], attempt: PatchAttempt) -> bool:
     """Returns False if a patch removes the virtual host."""
     for patch in patches:
@@ -144,6 +169,8 @@ def _patch_routes(routes: list[Json], patch: EnvoyPatch, attempt: PatchAttempt) 
     elif patch.operation == "ADD" or (patch.operation in INSERTIONS and not (condition.name or condition.action)):
         edit_list(routes, patch, None)
     else:
+        if patch.operation == "INSERT_AFTER":
+            is_anchor = partial(_is_last_copy, condition, routes)
         # Istio does not replace routes.
         found = patch.operation in INSERTIONS and any(map(is_anchor, routes)) and edit_list(routes, patch, is_anchor)
         attempt.record(patch, f"the route {condition.name or condition.action} for {patch.operation}", found=found)

@@ -258,6 +258,32 @@ def test_tables_hosts_and_routes():
     assert (closed["name"], closed["match"]["prefix"]) == (CLOSED, "/admin")
 
 
+@pytest.mark.parametrize("envoy", [False, True])
+def test_a_route_is_inserted_after_all_copies_that_a_release_makes_of_its_anchor(envoy):
+    rest = {"name": "rest", "match": {"prefix": "/"}, "direct_response": {"status": 404}}
+    anchor = {"vhost": {"route": {"name": "main"}}}
+    text = RELEASE + envoy_filter(patch("HTTP_ROUTE", "INSERT_AFTER", rest, "GATEWAY", routeConfiguration=anchor))
+    if envoy:
+        names = [route["name"] for route in Result(text).host()["routes"]]
+    else:
+        names = [route.name for route in compiled(text, envoy=False).route_tables[0].virtual_hosts[0].routes]
+    assert names[-3:] == ["main", "main", "rest"]
+
+
+@pytest.mark.parametrize("release", ["", RELEASE], ids=["stable", "release"])
+def test_a_written_route_with_a_further_header_is_no_copy(release):
+    to_web = {"route": [{"destination": {"host": "web.example.com", "port": {"number": 9080}}}], "timeout": "5s"}
+    rules = [to_web | {"match": [{"headers": {"x-team": {"exact": "a"}}}]}, to_web]
+    spec = {"hosts": ["b.example.com"], "gateways": ["edge"], "http": rules}
+    rest = {"name": "rest", "match": {"prefix": "/"}, "direct_response": {"status": 403}}
+    anchor = {"vhost": {"route": {"action": "ROUTE"}}}
+    insertion = envoy_filter(patch("HTTP_ROUTE", "INSERT_AFTER", rest, "GATEWAY", routeConfiguration=anchor))
+    result = Result(release + guard("networking.istio.io/v1", "VirtualService", spec) + insertion)
+    routes = result.host("b.example.com")["routes"]
+    for_team = [route for route in routes if "x-team" in str(route["match"])]
+    assert routes[: len(for_team) + 1] == [*for_team, rest]
+
+
 def test_clusters():
     socket = {"name": "envoy.transport_sockets.tls", "typed_config": {"@type": "a.v3.Tls", "sni": "a"}}
     text = envoy_filter(

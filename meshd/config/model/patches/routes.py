@@ -6,6 +6,7 @@ The header changes of a route come first, then those of its virtual host, then t
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import groupby
 from typing import Any, Final
 
 import attrs
@@ -245,6 +246,12 @@ def _header_match(header: Message) -> HeaderMatch:
     return HeaderMatch(name, match)
 
 
+def _end_of_copies(host: VirtualHost, first: int) -> int:
+    """The index after a route. During a release, its copies for browsers come first, and have the same origin."""
+    _, copies = next(groupby(host.routes[first:], lambda route: (route.origin, route.name, route.match.path)))
+    return first + len(list(copies))
+
+
 def _with_route(host: VirtualHost, route: Route, operation: str, neighbour: Any) -> VirtualHost:
     """Source: ``patchHTTPRoutes`` in Istio's ``rc_patch.go``."""
     name, action = look_up_text(neighbour, "name"), ACTIONS.get(look_up_text(neighbour, "action"), object)
@@ -256,7 +263,7 @@ def _with_route(host: VirtualHost, route: Route, operation: str, neighbour: Any)
     elif (first := next(matched, None)) is None:
         return host
     else:
-        index = {"INSERT_FIRST": 0, "INSERT_BEFORE": first}.get(operation, first + 1)
+        index = {"INSERT_FIRST": 0, "INSERT_BEFORE": first}.get(operation, _end_of_copies(host, first))
     return attrs.evolve(host, routes=(*host.routes[:index], route, *host.routes[index:]))
 
 
