@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.control.releases.periods import Period, Periods
+from meshd.control.releases.periods import CALLER_MEMORY, Period, Periods
 from meshd.control.releases.verdict import Sample
 
 KEY = ("v1", "GET /")
@@ -41,3 +41,25 @@ def test_failures_count_unless_only_their_caller_has_them_at_both_versions(front
     for proxy, (old, new) in (("front", front), ("job", job)):
         periods.add(proxy, {KEY: Sample(50, old), ("v2", "GET /"): Sample(50, new)}, 0, 5)
     assert sum(calls.failed for calls in periods.close(5, 5).calls.values()) == counted
+
+
+def test_no_period_begins_without_a_call():
+    periods = Periods()
+    assert report(periods, "job", 0, requests=0) is None
+    assert report(periods, "front", 1) == Period({KEY: Sample(1)}, -4)
+
+
+def test_a_second_report_does_not_prolong_a_period():
+    periods = Periods()
+    report(periods, "job", 0)
+    assert report(periods, "front", 1) is None
+    assert report(periods, "front", 6)
+
+
+@pytest.mark.parametrize(("pause", "counted"), [(CALLER_MEMORY, Sample(10)), (CALLER_MEMORY + 1, Sample(50, 40))])
+def test_the_problem_of_a_silent_caller_is_remembered_for_some_time(pause, counted):
+    periods, new = Periods(), ("v2", "GET /")
+    periods.add("job", {KEY: Sample(50, 40)}, 0, 0)
+    assert report(periods, "front", pause, requests=50)
+    periods.add("job", {new: Sample(50, 40)}, pause, pause)
+    assert periods.close(pause + 5, 5).calls == {new: counted}

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.net.address import Address
 from meshd.protocol.messages.outcomes import FAILED, GOOD, REFUSED, REJECTED
 from meshd.telemetry.calls.visitors import FREE_CALLS, MAX_REMEMBERED, Visit, Visitors
+from tests.support.builders.exchanges import gateway_exchange, request
 
 BUSY, OTHER = 1, 2
 CALLS = 20
@@ -77,3 +79,28 @@ def test_an_old_tab_differs_from_a_broken_build(case):
         visitors.add(visit, version, outcome)
         is_old = visitors.is_from_old_tab(visit, version, outcome)
     assert is_old == expected
+
+
+def visit_of(path="/", peer="10.0.0.1", **headers):
+    return Visit.of(gateway_exchange(request(path, **headers), peer=Address(peer, 1)), "route")
+
+
+def test_a_visitor_is_the_first_forwarded_address_or_the_peer():
+    assert visit_of() != visit_of(peer="10.0.0.2")
+    assert visit_of(x_forwarded_for="10.1.0.1") != visit_of(x_forwarded_for="10.1.0.2")
+    assert visit_of(x_forwarded_for="10.1.0.1") == visit_of(x_forwarded_for="10.1.0.1, 10.2.0.1, 10.3.0.1")
+
+
+@pytest.mark.parametrize(
+    ("path", "headers", "kind"),
+    [
+        ("/a.js", {}, ""),
+        ("/a.js", {"referer": "/"}, "asset"),
+        ("/a", {"referer": "/", "accept": "text/html"}, "page"),
+        ("/a", {"sec_fetch_dest": "script"}, "asset"),
+        ("/a", {"sec_fetch_dest": "style"}, "asset"),
+    ],
+)
+def test_the_headers_tell_pages_from_their_assets(path, headers, kind):
+    visit = visit_of(path, **headers)
+    assert (visit.is_page, visit.is_asset) == (kind == "page", kind == "asset")
