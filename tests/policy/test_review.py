@@ -97,3 +97,14 @@ async def test_the_public_host_with_the_rewritten_path_is_an_alias():
     copy = exchange(host="public")
     await find_refusal(copy, (), (), exchange(host="inner", target="/admin").request)
     assert (b"public", b"/admin") in [(alias.request.authority, alias.request.target) for alias in all_aliases(copy)]
+
+
+async def test_a_policy_decides_after_an_authorizer_has_agreed():
+    async def agree(copy, forward):
+        return await forward(copy)
+
+    filters = [
+        AccessFilter(AUTHORIZER, agree),
+        AccessFilter(Authorization(), NonCallableMock(review=lambda _: REFUSAL)),
+    ]
+    assert await find_refusal(exchange(), filters, (), None) is REFUSAL

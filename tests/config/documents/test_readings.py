@@ -6,9 +6,9 @@ from pathlib import Path
 import attrs
 import pytest
 
-from meshd.config.documents.directory import DELETED, DirectoryStore, Tree
+from meshd.config.documents.directory import DELETED, DirectoryStore, Tree, unreadable_finding
 from meshd.config.documents.readings import MAX_WAIT, REMOVAL_REST, REST, Scan, State, decide, start
-from meshd.config.documents.removals import MOUNT_DELETED, REPLACED, Reading, compare
+from meshd.config.documents.removals import GONE, MOUNT_DELETED, REPLACED, Reading, compare, places_of
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Origin
@@ -95,6 +95,9 @@ MISSING_CASES = {
     "a changed last rule": ({"x": P}, {"x": policy("p", "13")}, "", ""),
     "a lost last comment": ({"x": P + "# end\n"}, {"x": P}, "", ""),
     "a shorter resource before another": ({"x": P + Q}, {"x": policy("p", "1") + "#\n" + Q}, "", ""),
+    "a move with a mistake": ({"x": P}, {"x": None, "y": INVALID_P}, "p", "p"),
+    "lost empty lines": ({"x": P + "\n\n"}, {"x": policy("p", "13")}, "", ""),
+    "an empty line for the last rule": ({"x": P}, {"x": policy("p", "3") + "\n"}, "p", ""),
     "a cut instance": ({"x": A}, {"x": instance("a", 1, "")}, "a", ""),
     "an edited and shorter instance": ({"x": A}, {"x": instance("a", 2, "")}, "", ""),
     "a cut invalid resource": ({"x": P + "  unknown: 1\n"}, {"x": P}, "", ""),
@@ -383,3 +386,69 @@ def test_a_loss_ends_when_its_last_resource_is_dropped():
     for place, losses in zip(files.state.published.kept, (["store"], []), strict=True):
         files.state = decide(files.state, Scan(torn, 10, 10, dropped=[place]))
         assert list(files.state.published.losses) == losses
+
+
+def test_an_instance_that_is_only_added_to_a_file_is_no_edit():
+    files = Files(x=P + A)
+    files.at(0, q=Q)
+    tree = files.state.last_scan.tree
+    without_instance = tree.with_entries(places_of(tree.entries_of("store/x.yaml")[1:]), ())
+    files.state = attrs.evolve(files.state, last_scan=Scan(without_instance))
+    files.at(0.2, x=P + A)
+    assert files.time_of_rest() == REST
+
+
+def test_an_unreadable_directory_keeps_its_resources_and_its_identity():
+    published = Files(**{"team/p": P}).state.published
+    reading = compare(published, Tree(uncertain=("store/team/",))).reading
+    assert (list(reading.kept.values()), reading.identities) == (["store/team"], published.identities)
+
+
+def test_an_error_of_a_path_without_content_holds_nothing():
+    tree = Tree(findings=(unreadable_finding("store/pipe.yaml", "it is no file"),))
+    assert names_of(compare(Files(p=P).state.published, tree).removed) == "p"
+
+
+def with_unreadable(tree, path):
+    """The file must be empty. Permissions would not stop root."""
+    file = attrs.evolve(tree.files[path], findings=(unreadable_finding(path, "denied"),), uncertain=True)
+    return tree.with_files({path: file})
+
+
+def test_an_unreadable_file_keeps_a_moved_resource_without_a_wait():
+    files = Files(x=P)
+    change = compare(files.state.published, with_unreadable(files.write(x="", y=P), "store/x.yaml"))
+    assert (names_of(change.missing), names_of(change.reading.kept)) == ("", "p")
+
+
+def test_a_new_directory_with_an_unreadable_file_is_not_lost():
+    files = Files(x=P)
+    Path("store").rename("away")
+    reading = compare(files.state.published, with_unreadable(files.write(y=""), "store/y.yaml")).reading
+    assert (names_of(reading.kept), reading.losses) == ("p", {})
+
+
+@pytest.mark.parametrize(("file", "directory"), [("p.yaml", "."), ("/p.yaml", "/")])
+def test_the_outermost_directory_of_a_file(file, directory):
+    (entry,) = Files(p=P).state.published.tree.entries_of("store/p.yaml")
+    published = Reading(kept={(entry.key, file): ""})
+    assert compare(published, Tree(absent=(".", "/"))).reading.losses == {directory: GONE}
+
+
+def with_last_entry(tree, entry):
+    file = tree.files[entry.file]
+    content = attrs.evolve(file.content, entries=(*file.content.entries[:-1], entry))
+    return tree.with_files({entry.file: attrs.evolve(file, content=content)})
+
+
+def test_a_shorter_resource_before_an_unchanged_one_is_not_truncated():
+    files = Files(x=P + Q)
+    unchanged = files.state.published.tree.entries_of("store/x.yaml")[-1]
+    tree = with_last_entry(files.write(x="#\n" + policy("p", "1") + Q), unchanged)
+    assert not compare(files.state.published, tree).truncated
+
+
+def test_a_resource_that_becomes_invalid_with_the_same_text_is_not_truncated():
+    published = Files(x=P).state.published
+    (entry,) = published.tree.entries_of("store/x.yaml")
+    assert not compare(published, with_last_entry(published.tree, attrs.evolve(entry, document=None))).truncated

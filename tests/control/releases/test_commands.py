@@ -77,3 +77,8 @@ def test_a_deployment_records_a_valid_number_of_instances():
     assert command(STABLE, DEPLOY, "v2", replicas=3).deployed == Deployed("v2", 3)
     with pytest.raises(ConfigError, match="number of instances"):
         command(STABLE, DEPLOY, "v2", replicas=-1)
+
+
+@pytest.mark.parametrize(("version", "ready"), [("v2", "v1 v2"), (None, "v2")])
+def test_the_named_or_only_version_is_promoted(version, ready):
+    assert command(STABLE, PROMOTE, version, ready).stable == "v2"

@@ -51,9 +51,9 @@ def test_no_period_begins_without_a_call():
 
 def test_a_second_report_does_not_prolong_a_period():
     periods = Periods()
-    report(periods, "job", 0)
-    assert report(periods, "front", 1) is None
-    assert report(periods, "front", 6)
+    report(periods, "job", 100)
+    assert report(periods, "front", 101) is None
+    assert report(periods, "front", 106)
 
 
 @pytest.mark.parametrize(("pause", "counted"), [(CALLER_MEMORY, Sample(10)), (CALLER_MEMORY + 1, Sample(50, 40))])
@@ -63,3 +63,20 @@ def test_the_problem_of_a_silent_caller_is_remembered_for_some_time(pause, count
     assert report(periods, "front", pause, requests=50)
     periods.add("job", {new: Sample(50, 40)}, pause, pause)
     assert periods.close(pause + 5, 5).calls == {new: counted}
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [(Sample(1), Sample(50, 40)), (Sample(50, 40), Sample(1)), (Sample(1, 1), Sample(1, 1))]
+)
+def test_a_single_call_shows_no_problem_of_its_caller(old, new):
+    periods = Periods()
+    for key, calls in ((KEY, old), (("v2", "GET /"), new)):
+        periods.add("front", {key: Sample(50)}, 0, 5)
+        periods.add("job", {key: calls}, 0, 5)
+    assert sum(calls.failed for calls in periods.close(5, 5).calls.values()) == old.failed + new.failed
+
+
+def test_a_period_omits_routes_without_calls():
+    periods = Periods()
+    periods.add("front", {KEY: Sample()}, 0, 5)
+    assert periods.close(5, 5).calls == {}

@@ -90,3 +90,7 @@ def test_a_restored_build_of_0_5_0_stays_failed():
     )
     progress = from_record(record)
     assert (progress.failed_versions, progress.builds[0].is_restored) == (["v2"], False)
+
+
+def test_a_record_without_a_stable_version_is_undecided():
+    assert from_record(Record("shop", "default")).state == states.Undecided()

@@ -39,3 +39,10 @@ def test_many_failures_of_a_visitor_at_only_the_new_version_are_unconfirmed(stab
     evidence = Evidence().add({"GET /": Samples(Sample(100), Sample(100))}, is_warm=True)
     evidence = attrs.evolve(evidence, personal=Samples(Sample(stable, stable), Sample(canary, canary)))
     assert has_unconfirmed_failures(evidence, Limits()) == expected
+
+
+def test_the_failures_of_rare_routes_are_not_expected_of_their_whole_folder():
+    routes = {"GET /": Samples(Sample(270), Sample(120, 120))}
+    routes |= {f"GET /files/old{number}": Samples(stable=Sample(3, 3)) for number in range(10)}
+    routes |= {f"GET /files/new{number}": Samples(canary=Sample(3)) for number in range(60)}
+    assert compare(routes).verdict is Verdict.WORSE

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.net.address import Address
-from meshd.protocol.messages.outcomes import FAILED, GOOD, REFUSED, REJECTED
+from meshd.protocol.messages.outcomes import FAILED, GOOD, REDIRECTED, REFUSED, REJECTED
 from meshd.telemetry.calls.visitors import FREE_CALLS, MAX_REMEMBERED, Visit, Visitors
 from tests.support.builders.exchanges import gateway_exchange, request
 
@@ -38,6 +38,10 @@ CASES = {
     "errors that it brings along": ([*[(BUSY, "v1", 1, FAILED)] * 5, *SPLIT[:2]], FAILED, FREE_CALLS),
     "errors of a client that gets both versions": ([*[(BUSY, "v1", 1, FAILED)] * 5, *SPLIT], FAILED, CALLS),
     "errors that another visitor has, too": ([(OTHER, "v2", 1, FAILED)] * 4, FAILED, FREE_CALLS + 8),
+    "a login that has worked for another item": ([(BUSY, "v1", 2, GOOD)], REFUSED, FREE_CALLS),
+    "a route that redirects at the other version": ([(OTHER, "v1", 2, REDIRECTED)], FAILED, CALLS),
+    "a release whose first call gets the new version": ([(OTHER, "v2", 1, REJECTED), *WORKS], FAILED, CALLS),
+    "its durations after a move": ([(BUSY, "v1", 1, GOOD)], GOOD, FREE_CALLS),
     "its durations": (WORKS, GOOD, FREE_CALLS),
     "the durations of a client that gets both versions": (SPLIT, GOOD, CALLS),
     "a success in an earlier release": ([*WORKS, (OTHER, "v0", 1, GOOD)], FAILED, FREE_CALLS),
@@ -62,6 +66,7 @@ OLD_TABS = {
     "a visitor who has moved": (MOVED, HASHED, True),
     "a file of the other version": ([(OTHER, "v1", HASHED, GOOD), *LOADED], HASHED, True),
     "a second click": ([*MOVED, (BUSY, "v2", HASHED, REJECTED)], HASHED, True),
+    "again after another script": ([*MOVED, (BUSY, "v2", HASHED, REJECTED), LOADED[1]], HASHED, True),
     "again after a reload": ([*MOVED, (BUSY, "v2", HASHED, REJECTED), *LOADED], HASHED, False),
     "a new visitor and an unknown file": (LOADED, HASHED, False),
     "a client that gets both versions": (MOVED * 3, HASHED, False),
@@ -104,3 +109,24 @@ def test_a_visitor_is_the_first_forwarded_address_or_the_peer():
 def test_the_headers_tell_pages_from_their_assets(path, headers, kind):
     visit = visit_of(path, **headers)
     assert (visit.is_page, visit.is_asset) == (kind == "page", kind == "asset")
+
+
+@pytest.mark.parametrize(("is_asset", "outcome"), [(True, FAILED), (False, REJECTED)])
+def test_an_old_tab_explains_only_missing_assets(is_asset, outcome):
+    visitors, visit = Visitors(), Visit(BUSY, "route", HASHED.encode(), is_asset)
+    for version in ("v1", "v2"):
+        visitors.add(Visit(BUSY, "route", b"/main.js", is_asset=True), version, GOOD)
+    visitors.add(visit, "v2", outcome)
+    assert not visitors.is_from_old_tab(visit, "v2", outcome)
+
+
+@pytest.mark.parametrize(
+    ("order", "expected"),
+    [("11121", False), ("111121", True), ("111112", False), ("112221111111", True), ("11122311", False)],
+)
+def test_a_visitor_is_compared_with_the_second_one(order, expected):
+    visitors = Visitors()
+    for visitor in order:
+        visit = Visit(int(visitor), "route", b"/")
+        visitors.add(visit, "v2", FAILED)
+    assert visitors.is_personal(visit, "v2", FAILED) == expected
