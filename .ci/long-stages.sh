@@ -9,6 +9,7 @@ NEED_RELEASE="upgrades nodes machines tutorials artefacts modules"
 
 UPGRADES=(
     tests/interop/test_releases.py
+    tests/interop/test_last_release.py
     tests/journeys/test_debian_systemd.py
     tests/docker/test_upgrades.py
     tests/kubernetes/test_upgrade.py
