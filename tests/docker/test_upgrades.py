@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
 from meshd import __version__
+from tests.support.builders.resources import resource
 from tests.support.servers.docker import commands_of, reason_against, started
 from tests.support.servers.node import RELEASE
 from tests.support.system.canary import canary_release
@@ -137,3 +139,51 @@ def test_a_canary_release_continues_through_an_upgrade_and_a_rollback(tmp_path):
             switch(engine, earlier)
             wait_mesh(LAST_VERSION)
             check("gateway-replaced")
+
+
+def site(name, version, page="index.html"):
+    labels = {"sidecar.istio.io/inject": "true", "meshd.dev/host": f"{name}.localhost", "meshd.dev/ports": "80/http"}
+    return {
+        "image": "busybox:local",
+        "init": True,
+        "command": ["sh", "-c", f"echo {version} >/tmp/{page}; exec httpd -f -h /tmp"],
+        "labels": labels | {"meshd.dev/rollout": "true", "version": version},
+    }
+
+
+def test_the_new_command_finishes_the_deployments_that_the_old_one_has_begun(tmp_path):
+    earlier = built(LAST_COMMIT, "image")
+    export = commands_of("install/from-0.5.md", "meshd-export").replace("sudo ", "").replace("/usr/local", "local")
+    deploy = "../local/bin/meshd rollout deploy web"
+    # On a busy machine, latency says nothing about a version.
+    spec = "{steps: [50], stepDuration: 2s, maxLatencyFactor: 1000}"
+    with started(tmp_path, RELEASE) as engine:
+
+        def install(release):
+            engine.run(f"cp {release.resolve()}/compose.yaml meshd; cd meshd; docker compose up --detach --wait")
+            engine.run(export)
+
+        def write_project(name, *arguments):
+            engine.run(f"cat >{name}/compose.yaml", json.dumps({"services": {"web": site(name, *arguments)}}))
+
+        engine.run(f"docker load --input {earlier}/*.tar; rm .env; mkdir -m 755 meshd meshd/mesh good bad local")
+        install(earlier)
+        for name, page in (("good", "index.html"), ("bad", "misplaced.html")):
+            engine.run(f"umask 022; cat >meshd/mesh/{name}.yaml", resource("Rollout", "web", spec, namespace=name))
+            write_project(name, "v1")
+            engine.run(f"cd {name}; {deploy}")
+            write_project(name, "v2", page)
+            # Without requests, there is no verdict.
+            engine.run(f"cd {name}; {deploy} >log 2>&1 & until grep -q 'v2 gets' log; do sleep 1; done; kill -9 $!")
+
+        install(RELEASE)
+        assert engine.run("local/bin/meshd version").startswith(f"meshd {__version__}")
+        for name, code, verdict, version in (
+            ("good", 0, "v2 was promoted", "v2"),
+            ("bad", 1, "v2 was rolled back", "v1"),
+        ):
+            done = engine.attempt(f"cd {name}; {deploy} --probe / 2>&1", timeout=400)
+            assert (done.returncode, verdict in done.stdout) == (code, True), done.stdout
+            containers = engine.run(f"docker ps --all --filter name={name}- --format '{{{{.Names}}}}' | sort")
+            assert re.fullmatch(rf"({name}-web-\d+)\n\1-sidecar\n", containers)
+            assert engine.run(f"curl --silent --max-time 60 http://{name}.localhost/") == f"{version}\n"
