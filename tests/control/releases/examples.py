@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import attrs
+
+from meshd.control.releases.builds import Build
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
+from meshd.control.releases.intent import Intent
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import (
     Comparing,
+    Confirming,
 )
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.graph import BOUNDS, CLIENT, LOST, TrafficRow
@@ -16,6 +21,7 @@ GATEWAY = GraphNode("mesh/door", "door", "mesh", "gateway")
 NO_ROUTE = "no route: shop.example.com"
 STABLE = Progress("shop", "default").with_stable("v1", 0)
 RELEASE = STABLE.begin("v2", 0)
+CONFIRMING = RELEASE.with_state(Confirming("v2", 0, "proof", Sample(1000)))
 BOTH = Facts().at(0, {"v1": 1, "v2": 1}, RELEASE)
 
 
@@ -51,3 +57,13 @@ def evidence_of(*reports, route="GET /", is_warm=True):
     for each in reports:
         evidence = evidence.add({route: Samples(*each)}, is_warm=is_warm)
     return evidence
+
+
+def deployed(progress, version="v2", replicas=4, **fields):
+    """One Deployment has run v0, v1 and v2, and wants this version."""
+    builds = tuple(
+        Build(name, name, owner="shop", is_of_deployment=True, version=name, was_stable=name != "v2")
+        for name in ("v0", "v1", "v2")
+    )
+    intent = Intent("shop", (version, version), replicas, version=version, **fields)
+    return attrs.evolve(progress, builds=builds, intents=(intent,))

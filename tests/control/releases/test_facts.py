@@ -6,14 +6,18 @@ import attrs
 import pytest
 
 from meshd.config.extensions.rollout import Rollout
-from meshd.control.releases.facts import Facts
+from meshd.control.releases.builds import Build, Instance
+from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.periods import Period
-from meshd.control.releases.progress import Progress
+from meshd.control.releases.progress import NO_INSTANCE, Progress
 from meshd.control.releases.states import (
+    Replacing,
+    Stable,
     Unjudged,
 )
 from meshd.control.releases.verdict import Sample
-from tests.control.releases.examples import BOTH, RELEASE, STABLE, comparing
+from meshd.protocol.messages.outcomes import ONE_VISITOR
+from tests.control.releases.examples import BOTH, CONFIRMING, RELEASE, STABLE, comparing, deployed
 
 REPORT = {("v1", "GET /"): Sample(7), ("v2", "GET /"): Sample(5), ("v3", "GET /"): Sample(3)}
 
@@ -76,3 +80,37 @@ def test_the_settled_capacities_are_the_lowest_until_the_stable_version_changes(
         assert (facts.settled["a"], facts.lasting_capacity("a")) == (lowest, capacity)
     facts = facts.after(progress, Progress("web", "shop", stable="b"))
     assert (facts.settled, facts.peak) == (facts.ready, 5)
+
+
+def test_the_additional_pods_of_a_restart_are_no_capacity():
+    facts = Facts({"v1": 5}, peak=4, restarting=frozenset({"v1"}), now=SETTLE_TIME)
+    assert (facts.lasting_capacity("v1"), facts.at(SETTLE_TIME, facts.ready, STABLE).peak) == (0, 4)
+
+
+def test_ready_versions_are_seen():
+    facts = BOTH.at(9, BOTH.ready, RELEASE)
+    assert (facts.stable_seen, facts.canary_seen) == (9, 9)
+
+
+def test_the_last_step_needs_no_stable_instance_and_omits_a_single_visitor():
+    period = Period(REPORT | {("v2", ONE_VISITOR): Sample(9, 9)}, 1000)
+    facts = BOTH.at(9, {"v2": 1}, CONFIRMING).with_period(period, Rollout(), CONFIRMING)
+    assert (facts.step_start, facts.evidence.step_calls.canary, facts.recent) == (0, Sample(5), Sample(5))
+
+
+def test_neither_an_eviction_nor_an_outage_of_both_versions_is_a_crash():
+    assert not BOTH.at(9, {"v1": 1}, deployed(RELEASE)).crashes
+    assert not Facts(restarts={"v2": 0}).with_instances([Instance(Build("v2", ""), restarts=1)], RELEASE).crashes
+
+
+@pytest.mark.parametrize(
+    ("cause", "version", "crashes"), [(NO_INSTANCE, "v2", 2), (NO_INSTANCE, "v3", 0), ("errors", "v2", 0)]
+)
+def test_crashes_still_count_only_for_a_version_that_was_absent(cause, version, crashes):
+    failed = RELEASE.fail(cause, "", 1)
+    assert Facts(crashes=2).after(failed, failed.begin(version, 2)).crashes == crashes
+
+
+def test_the_end_of_a_replacement_keeps_the_recent_calls():
+    replacing = STABLE.with_state(Replacing("v0", "v1", 5, Stable()))
+    assert Facts(recent=Sample(5)).after(replacing, STABLE).recent == Sample(5)

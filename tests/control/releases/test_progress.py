@@ -10,20 +10,25 @@ from meshd.control.releases.builds import Build
 from meshd.control.releases.commands import apply_request
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
-from meshd.control.releases.progress import Progress
+from meshd.control.releases.intent import Deployed
+from meshd.control.releases.progress import NO_INSTANCE, Progress
 from meshd.control.releases.rollout import decide
 from meshd.control.releases.shares import canary_percent
 from meshd.control.releases.states import (
     Comparing,
     Confirming,
     Failed,
+    Promoted,
     Replacing,
+    Returning,
     Stable,
+    Undecided,
+    Unjudged,
 )
 from meshd.control.releases.verdict import Sample
 from meshd.errors import ConfigError
 from meshd.protocol.messages.rollouts import ERRORS, RolloutRequest
-from tests.control.releases.examples import BOTH, RELEASE, STABLE, comparing, evidence_of
+from tests.control.releases.examples import BOTH, RELEASE, STABLE, comparing, deployed, evidence_of
 
 QUICK = Rollout(steps=(10, 50), stepDuration=10)
 HELD = STABLE.hold("v2", 0)
@@ -184,3 +189,76 @@ def test_the_oldest_build_is_stable_only_if_the_others_replace_it(last, stable):
 def test_the_latest_build_or_the_highest_label_is_released(has_labels, canary):
     builds = tuple(build(each, label=each if has_labels else "") for each in ("v1", "v3", "v2"))
     assert decided(attrs.evolve(STABLE, builds=builds), ready=THREE).canary == canary
+
+
+@pytest.mark.parametrize(
+    ("state", "summary"),
+    [
+        (Undecided(), "the stable version is not known yet"),
+        (Replacing("v0", "v1", 0, Promoted("", "why"), 100), "v1 was promoted: why"),
+        (Failed("v2", "", "why"), "v2 was rolled back to v1: why"),
+        (Unjudged("", "why"), "v1 has replaced the stable version, and was not judged: why"),
+        (Stable("", "why"), "v1 is stable again: why"),
+    ],
+)
+def test_the_summary_has_the_result(state, summary):
+    assert STABLE.with_state(state).summary == summary
+
+
+def test_only_the_split_of_a_release_has_its_start():
+    assert (STABLE.split.release, STABLE.begin("v2", 5).split.release) == ("", "5.000")
+
+
+def test_a_deployment_wants_and_holds_only_its_present_version():
+    progress = deployed(STABLE)
+    assert progress.new_versions({"v0", "v2"}) == set(filter(progress.is_wanted, ("v0", "v2"))) == {"v2"}
+    assert not deployed(STABLE, replicas=0).is_wanted("v2")
+    assert progress.intents_for("v3") == progress.held_updates("v0") == []
+    assert not deployed(STABLE, can_hold=False).held_updates("v2")
+
+
+def test_a_deployment_does_not_decide_for_another_cluster():
+    progress = deployed(STABLE)
+    assert (progress.is_unwanted("v0"), progress.wanted_replicas("v0", "v2")) == (True, 4)
+    progress = attrs.evolve(progress, builds=(*progress.builds, attrs.evolve(progress.builds[0], place="east")))
+    assert (progress.is_unwanted("v0"), progress.wanted_replicas("v0", "v2")) == (False, 0)
+
+
+def test_the_replicas_of_a_command_apply_only_to_its_version():
+    progress = attrs.evolve(STABLE, deployed=Deployed("v2", 3))
+    assert [progress.wanted_replicas("v1", version) for version in ("v2", "v3")] == [3, 0]
+
+
+@pytest.mark.parametrize(
+    "progress", [Progress("shop", "default"), STABLE.begin("v0", 0), STABLE.with_state(Returning("v0"))]
+)
+def test_a_repeated_or_early_request_for_a_version_changes_nothing(progress):
+    assert deployed(progress).want("v0", 9) == deployed(progress)
+
+
+def test_an_earlier_version_that_has_failed_needs_a_release():
+    progress = deployed(STABLE).without_traffic("v0", "", failed=True).want("v0", 9)
+    assert (progress.state, progress.was_stable("v0"), progress.was_stable("v1")) == (Stable(), False, True)
+
+
+@pytest.mark.parametrize("progress", [Progress("shop", "default"), STABLE])
+def test_the_first_or_same_stable_version_replaces_nothing(progress):
+    progress = deployed(progress, "v1").accept("v1", Stable(), 9)
+    assert (progress.state, progress.inactive) == (Stable(), ())
+
+
+def test_a_replacement_keeps_the_start_and_capacity_of_its_release():
+    progress = deployed(STABLE)
+    assert progress.accept("v2", Stable(), 9).started == 9
+    state = progress.with_state(Comparing("v2", 5, capacity=4)).accept("v2", Stable(), 9).state
+    assert (state.started, state.capacity) == (5, 4)
+
+
+def test_the_failure_of_another_version_excludes_no_report():
+    assert RELEASE.fail(ERRORS, "", 5).begin("v3", 6).state.counts_from == 0
+
+
+def test_an_absent_version_may_serve_again_unlike_an_unwanted_one():
+    assert RELEASE.fail(NO_INSTANCE, "", 0).inactive[-1].standby
+    assert not RELEASE.withdraw(0).inactive[-1].standby
+    assert not STABLE.complete_return("v0", 1, 0).inactive[-1].standby
