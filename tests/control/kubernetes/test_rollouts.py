@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from meshd.app.control.kubernetes.intents import assess
-from meshd.control.kubernetes.deployments import REVISION
+from meshd.control.kubernetes.deployments import REVISION, Deployment, current_deployments, trim_controller
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.rollout_status import status_of
 from meshd.control.kubernetes.rollouts import RESYNC_INTERVAL, RolloutReporter
@@ -144,6 +144,7 @@ async def test_unreadable_deployments(nursery, autojump_clock, status, intents, 
     [
         ({"pod-template-hash": "a"}, [], "have no sidecar"),
         ({"controller-revision-hash": "x", "statefulset.kubernetes.io/pod-name": "db-0"}, [], "StatefulSet db "),
+        ({"controller-revision-hash": "x"}, [], "DaemonSet"),
         ({}, [{"type": "ReplicaFailure", "reason": "FailedCreate", "message": "exceeded quota"}], "exceeded quota"),
     ],
 )
@@ -179,3 +180,20 @@ def test_the_sidecars_of_a_rollout_are_probed_often(namespace, period):
     pod = {"metadata": {"labels": {"app": "shop"}}, "spec": {"containers": [{"name": "web"}]}}
     proxy = inject(pod, sidecar, "shop", namespace)["spec"]["initContainers"][-1]
     assert proxy["readinessProbe"]["periodSeconds"] == period
+
+
+def test_only_the_controller_of_a_replica_set_has_a_template():
+    deployments = [
+        trim_controller({"metadata": {"name": name, "uid": name}, "spec": {"template": {}}}) for name in "ab"
+    ]
+    replica_set = {
+        "metadata": {"ownerReferences": [{"uid": "a"}, {"uid": "b", "controller": True}]},
+        "status": {"conditions": [{"type": "ReplicaFailure", "reason": "FailedDelete"}]},
+    }
+    (current,) = current_deployments(deployments, [trim_controller(replica_set)])
+    assert (current.name, current.problem, dict(current.spec)) == ("b", "", {})
+
+
+def test_a_service_without_a_selector_has_no_deployment():
+    (document,) = documents(resource("Rollout", "shop", "{}"))
+    assert not assess(RolloutSummary(document, ROW, (), ()), [Deployment("shop", {}, {"app": "shop"}, 1, 600)]).intents

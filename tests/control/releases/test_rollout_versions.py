@@ -130,3 +130,11 @@ def test_only_the_pods_of_deployments_are_held():
     builds = tuple(attrs.evolve(build, is_of_deployment=False) for build in progress.builds)
     assert split_with_holds(progress, None).withheld == ("v2",)
     assert not split_with_holds(attrs.evolve(progress, builds=builds), None).withheld
+
+
+def test_a_failed_version_is_held_only_beside_ready_pods():
+    assert not split_with_holds(deployed(ABSENT), []).withheld
+
+
+def test_an_earlier_version_is_held_while_it_is_judged():
+    assert "v0" in split_with_holds(deployed(STABLE.begin("v0", 0), "v0"), None).withheld

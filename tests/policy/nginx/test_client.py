@@ -6,6 +6,10 @@ import json
 
 import pytest
 
+from meshd.net.address import Address
+from meshd.policy.nginx.client import MAX_ADDRESSES, ClientSearch
+from meshd.protocol.snapshot.nginx import Forwarding
+from tests.support.builders.exchanges import gateway_exchange
 from tests.support.builders.resources import ingress_policy, mesh_config, resource
 from tests.support.mesh.nginx import config_map, ingress
 from tests.support.mesh.proxies import CLIENT, GATEWAY, start_proxy
@@ -95,3 +99,44 @@ async def test_a_rewrite_does_not_select_the_route_of_a_later_filter(
     proxy = await start_proxy(nursery, text, GATEWAY)
     assert await proxy.status("/api") == 200
     assert (proxy.received("x-by"), proxy.app.requests[-1].target) == expected
+
+
+def search_in(headers, trusted=("10.0.0.0/8",), direct=None, **settings):
+    """The client's address and port behind the peer 10.1.2.3:4567, and whether the chain is too long."""
+    exchange = gateway_exchange(direct=direct)
+    search = ClientSearch(exchange)
+    search.run(exchange, Forwarding(trusted, **settings), tuple(headers), lambda name: headers[name.decode()])
+    return exchange.remote_host, search.port, search.has_long_chain
+
+
+@pytest.mark.parametrize(
+    ("entry", "host", "port"),
+    [
+        (b"192.0.2.1:80", "192.0.2.1", b"80"),
+        (b"[2001:db8::1]:80", "2001:db8::1", b"80"),
+        (b"[2001:db8::1]", "2001:db8::1", b""),
+        (b"unknown", "", b"4567"),
+        (b"fe80::1%eth0", "", b"4567"),
+    ],
+)
+def test_the_forms_of_a_forwarded_address(entry, host, port):
+    assert search_in({"x-forwarded-for": [entry]}) == (host, port, False)
+
+
+@pytest.mark.parametrize(
+    ("headers", "settings", "host"),
+    [
+        ({"x-forwarded-for": [b"192.0.2.1", b"192.0.2.2"]}, {}, "192.0.2.2"),
+        ({"x-real-ip": [b"192.0.2.1", b"192.0.2.2"]}, {}, "192.0.2.1"),
+        ({"x-real-ip": [b"10.0.0.1"], "x-forwarded-for": [b"192.0.2.1"]}, {}, "10.0.0.1"),
+        ({"x-forwarded-for": [b"192.0.2.1, 10.0.0.1"]}, {"recursive": False}, "10.0.0.1"),
+        ({}, {"trusted": (), "direct": Address("192.0.2.1", 1)}, ""),
+    ],
+)
+def test_which_of_several_addresses_counts(headers, settings, host):
+    assert search_in(headers, **settings)[0] == host
+
+
+def test_the_last_address_that_is_read_can_be_the_client():
+    lines = [b"192.0.2.1", b"192.0.2.2", *[b"10.0.0.1"] * (MAX_ADDRESSES - 1)]
+    assert search_in({"x-forwarded-for": lines}) == ("192.0.2.2", b"", False)

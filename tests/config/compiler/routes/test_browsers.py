@@ -8,9 +8,12 @@ from functools import cache
 import attrs
 import pytest
 
+from meshd.config.compiler.routes.browsers import VersionCookie, version_cookie, with_browser_routes
 from meshd.config.model.discovery.split import Split
 from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.snapshot.matches import MatchKind, RouteMatch, StringMatch
 from meshd.protocol.snapshot.names import rollout_subset
+from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, VirtualHost, WeightedCluster
 from meshd.proxy.http.router import CompiledVirtualHost
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.documents import documents
@@ -154,3 +157,55 @@ def test_an_old_tab_also_stays_if_the_paths_are_regular_expressions(pages, api):
     from_page = {"referer": "http://shop.test/shop/"}
     assert versions(host, from_page, path="/shop/cart") == {STABLE: 100}
     assert versions(host, from_page, path="/shop/api/cart") == BY_SHARE
+
+
+@pytest.mark.parametrize(
+    "split", [None, Split("v1", None, 10, cookie_steps=(10,)), Split("v1", "v2", 0, cookie_steps=(10,))]
+)
+def test_a_cookie_needs_a_new_version_with_a_share(split):
+    assert version_cookie("shop", split) is None
+
+
+SHOP = tuple(WeightedCluster(f"outbound|80|{subset}|shop", share) for subset, share in BY_SHARE.items())
+OTHER = (WeightedCluster("outbound|80||other"),)
+ANY_WORD = StringMatch(MatchKind.REGEX, "/[a-z]+")
+
+
+def route_to(clusters, path="/"):
+    match = RouteMatch(path=StringMatch(MatchKind.PREFIX, path) if isinstance(path, str) else path)
+    return Route("", match, Forward(clusters) if clusters else DirectResponse(404))
+
+
+def host_with(*routes):
+    host = VirtualHost("shop", ("shop.test", "*.test"), routes)
+    return with_browser_routes(host, (VersionCookie("shop", "first", 10, (5, 100)),))
+
+
+@pytest.mark.parametrize("clusters", [(), OTHER, SHOP[:1], (*SHOP, WeightedCluster("outbound|81||shop"))])
+def test_only_a_route_that_the_rollout_alone_divides_gets_more_routes(clusters):
+    assert host_with(route_to(clusters)).routes == (route_to(clusters),)
+
+
+PAGE_CASES = {
+    "an unknown own path": ([route_to(SHOP, ANY_WORD)], BY_SHARE),
+    "an unknown own path beside a known one": ([route_to(SHOP, ANY_WORD), route_to(SHOP, "/other")], BY_SHARE),
+    "an unknown foreign path": ([route_to(SHOP), route_to(OTHER, ANY_WORD)], {STABLE: 100}),
+    "any path": ([route_to(SHOP, StringMatch(MatchKind.PRESENT))], {STABLE: 100}),
+    "a route without a service": ([route_to(SHOP), route_to((), "/shop")], {STABLE: 100}),
+    "a shorter foreign path": ([route_to(SHOP, "/shop"), route_to(OTHER)], {STABLE: 100}),
+    "a shared path": ([route_to(SHOP), route_to(OTHER)], {STABLE: 100}),
+}
+
+
+@pytest.mark.parametrize(("routes", "expected"), PAGE_CASES.values(), ids=PAGE_CASES)
+def test_the_routes_tell_whose_page_a_referer_is(routes, expected):
+    host = CompiledVirtualHost(host_with(*routes))
+    assert versions(host, {"referer": "http://shop.test/shop"}, path="/shop") == expected
+
+
+def test_a_wildcard_is_no_own_origin():
+    assert versions(CompiledVirtualHost(host_with(route_to(SHOP))), SOCKET | {"origin": "https://*.test"}) == BY_SHARE
+
+
+def test_no_browser_waits_for_a_share_that_has_passed():
+    assert sorted(results(CompiledVirtualHost(host_with(route_to(SHOP))), PAGE).values()) == [10, 90]
