@@ -647,10 +647,15 @@ def load_results(load_stats: Callable, runner: ConfirmingRunner, **options: obje
 
 @functools.cache
 def find_caches() -> list[functools._lru_cache_wrapper]:
-    """The memoized functions of the mutated modules."""
+    """The memoized functions of the mutated modules, and those that test files define."""
     names = [".".join(path.with_suffix("").parts) for path in walk_mutatable_files()]
     values = [value for name in names if name in sys.modules for value in vars(sys.modules[name]).values()]
-    return [value for value in values if isinstance(value, functools._lru_cache_wrapper)]
+    caches = [value for value in values if isinstance(value, functools._lru_cache_wrapper)]
+    for name in filter(re.compile(r"tests\b.*\.test_").match, list(sys.modules)):
+        for value in vars(sys.modules[name]).values():
+            if isinstance(value, functools._lru_cache_wrapper) and value.__module__ == name:
+                caches.append(value)
+    return caches
 
 
 def clear_caches() -> None:
