@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import subprocess
@@ -230,3 +231,22 @@ def test_a_flush_leaves_no_descriptor_open(tmp_path: Path, monkeypatch: pytest.M
     descriptors = record_descriptors(monkeypatch)
     files._flush_directory(tmp_path)
     assert not descriptors
+
+
+def test_an_existing_file_needs_no_space(tmp_path, monkeypatch):
+    files.write(tmp_path / "a", b"same")
+    monkeypatch.setattr(files, "write_temporary", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    files.write_if_changed(tmp_path / "a", b"same")
+    assert not files.create(tmp_path / "a", b"other")
+
+
+def test_a_file_that_appears_after_the_check_is_not_created(tmp_path, monkeypatch):
+    files.write(tmp_path / "a", b"first")
+    monkeypatch.setattr(os.path, "lexists", lambda _: False)
+    assert not files.create(tmp_path / "a", b"second")
+    assert (tmp_path / "a").read_bytes() == b"first"
+
+
+@pytest.mark.parametrize(("code", "is_full"), [(errno.ENOSPC, True), (errno.EDQUOT, True), (errno.EIO, False)])
+def test_a_quota_counts_as_a_full_disk(code, is_full):
+    assert files.is_disk_full(OSError(code, "failed")) == is_full

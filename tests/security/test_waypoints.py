@@ -223,6 +223,7 @@ CALLER_CASES = {
     "denied caller": (API + deny(AT_WAYPOINT, when("source.principal", values=WEB)), "!web:api.test envoy:api.test"),
     "header": (API + policy(AT_WAYPOINT, when("request.headers[a]", values=["b"])), "!web:api.test"),
     "address": (API + policy(AT_WAYPOINT, when("source.ip", values=["10.0.0.2"])) + policy("ServiceEntry/api", PATH_A), "envoy:api.test"),
+    "second port": (API.replace('"ports": [', '"ports": [{"name": "a", "number": 79, "protocol": "HTTP"}, ') + deny(AT_WAYPOINT, to(ports=["80"])), "!web:api.test"),
     "tokens": (API + NEEDS_TOKENS, "!web:api.test"),
     "accepted tokens": (API + resource("RequestAuthentication", "a", TOKENS, annotations={"meshd.dev/accept-unenforced": "true"}), "web:api.test"),
     "authorizer": (API + resource("AuthorizationPolicy", "a", CUSTOM), "!web:api.test"),
@@ -316,3 +317,8 @@ def test_a_check_of_requests_does_not_hide_the_refusal_of_connections() -> None:
     snapshot = with_checks(compiled(SETTING + TCP_ROUTE), tuple(checks))
     assert is_refused(snapshot, Direction.OUTBOUND, Call.of("GET", "tcp://240.0.0.9:80"))
     assert any(each.tcp_refusal for each in snapshot.clusters)
+
+
+def test_envoy_refuses_a_denied_caller_without_a_difference() -> None:
+    snapshot = compiled(SETTING + API + policy(AT_WAYPOINT), attrs.evolve(REVIEWS_SIDECAR, envoy=True))
+    assert not snapshot.process.envoy_differences

@@ -638,3 +638,9 @@ def test_an_expired_root_is_not_loaded_beside_a_valid_one(ca, clock, contexts):
 def test_a_block_without_a_certificate_is_no_root():
     with pytest.raises(IdentityError, match="not PEM certificates"):
         read_trust(ssl.DER_cert_to_PEM_cert(b"\x30\x03\x02\x01\x01"))
+
+
+def test_only_suites_of_1_3_leave_the_others_as_they_are(ca, contexts):
+    identity = ca.issue(dns=["x"])
+    context = server_of(contexts, identity, cipher_suites=("TLS_AES_128_GCM_SHA256",))
+    assert context.get_ciphers() == server_of(contexts, identity).get_ciphers()

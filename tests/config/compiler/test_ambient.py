@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from meshd.app.envoy.preview import snapshot_differences
-from meshd.config.compiler.ambient import pod_addresses
+from meshd.config.compiler.ambient import pod_address_differences, pod_addresses
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import MeshBuilder
@@ -241,3 +241,15 @@ def test_the_snapshot_says_what_envoy_does_not_get(text, problem):
     (difference,) = snapshot_differences(compiled(mesh + text, with_envoy))
     assert problem in difference.problem
     assert not compiled(mesh + text).process.envoy_differences
+
+
+@pytest.mark.parametrize(
+    ("is_ambient", "action", "has_source", "expected"),
+    [(True, "DENY", True, 1), (False, "DENY", True, 0), (True, "ALLOW", True, 0), (True, "DENY", False, 0)],
+)
+def test_pod_addresses_matter_to_envoy_only_for_denied_callers(is_ambient, action, has_source, expected):
+    rules = [{"to": [{"operation": {"ports": ["80"]}}]}]
+    if has_source:
+        rules.append({"from": [{"source": {"namespaces": ["other"]}}]})
+    mesh = MeshBuilder().build(documents(resource("AuthorizationPolicy", "p", {"action": action, "rules": rules})))
+    assert len(pod_address_differences(mesh, ProxyAttributes(ambient=is_ambient, envoy=True))) == expected

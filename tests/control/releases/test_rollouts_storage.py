@@ -136,3 +136,26 @@ async def test_callers_without_a_sidecar_are_reported_until_another_one_calls(tm
     control.rollouts.add_report(Signals(5, (reported,)), 1, "front")
     (row,) = control.rollouts.rows()
     assert (row.warning, row.blind, row.failing) == ("", "", "")
+
+
+@pytest.mark.parametrize(("outcome", "has_given_up"), [("good", False), ("failed", True)])
+async def test_a_rollback_waits_less_for_its_write(tmp_path, autojump_clock, outcome, has_given_up):
+    control = ControlPlane(tmp_path)
+
+    async def hang(_action):
+        await trio.sleep_forever()
+
+    control.settle = hang
+    assert ("no response" in (await control.decide(outcome)).warning) == has_given_up
+
+
+async def test_an_unstored_rollback_does_not_end_a_later_release(tmp_path, autojump_clock):
+    control = ControlPlane(tmp_path)
+
+    def retry():
+        control.files.write(RUNNING.with_state(Comparing("v2", 1, percent=10, capacity=1)))
+        control.rollouts.refresh()
+        full_disk()
+
+    control.before_write = retry
+    assert (await control.decide("failed")).percent == 10

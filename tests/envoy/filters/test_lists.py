@@ -47,3 +47,7 @@ def test_an_allowed_pattern_does_not_match_several_values_of_a_header(entry):
 def test_only_a_chain_with_lists_gets_their_body():
     assert denial_mappers([Authorization(), AccessLists(())])
     assert not denial_mappers([Authorization()])
+
+
+def test_a_denied_value_matches_in_each_spelling_of_its_header():
+    assert "x_key" in str(denials(AccessList("keys", by="request.headers[x-key]", entries=("stolen",))))

@@ -209,3 +209,8 @@ def test_a_wildcard_is_no_own_origin():
 
 def test_no_browser_waits_for_a_share_that_has_passed():
     assert sorted(results(CompiledVirtualHost(host_with(route_to(SHOP))), PAGE).values()) == [10, 90]
+
+
+def test_a_prefix_is_not_read_as_a_regular_expression():
+    host = CompiledVirtualHost(host_with(route_to(SHOP, "/v1.0")))
+    assert versions(host, {"referer": "http://shop.test/v1.0"}, path="/v1.0") == {STABLE: 100}
