@@ -276,3 +276,9 @@ def test_envoy_gets_the_content_of_a_certificate_file_that_was_read() -> None:
 def test_the_lists_among_the_system_s_roots_stay() -> None:
     found = secret("file-root:system|servers", None, {}, system_trust=lambda: TrustMaterial(ROOT, LIST))
     assert LIST in found["validation_context"]["trusted_ca"]["inline_string"]
+
+
+def test_an_unknown_suite_beside_a_known_one_is_omitted():
+    known = ["ECDHE-RSA-AES128-GCM-SHA256", "ALL", "!SHA1"]
+    socket = downstream_socket(DownstreamTls(cipher_suites=("NO-SUCH", *known)), SOCKETS)
+    assert socket["typed_config"]["common_tls_context"]["tls_params"]["cipher_suites"] == known

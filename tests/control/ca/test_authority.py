@@ -387,3 +387,15 @@ def test_only_the_own_ca_ends_the_lists_of_a_removed_root(tmp_path: Path, is_own
     path.touch()
     authority.reload()
     assert bool(authority.bundle.revocations) != is_own
+
+
+def test_a_new_list_is_announced_and_a_problem_stays_until_the_next_change(tmp_path):
+    signer = open_with(tmp_path, make_crl(CA, SOMEBODY)).signer
+    lists = RevocationLists(tmp_path / "ca-crl.pem", time.time)
+    lists.on_change = Mock()
+    lists.open(signer)
+    lists.path.write_text("no list")
+    for _ in range(2):
+        lists.read(signer)
+        assert lists.problem
+    lists.on_change.assert_called_once()

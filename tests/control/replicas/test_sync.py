@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from contextlib import nullcontext
 from unittest.mock import AsyncMock, Mock
@@ -235,3 +236,10 @@ async def test_a_copy_that_was_never_filled_waits_for_the_store(start, autojump_
     prepare = Mock(side_effect=[ServiceError("etcd", "does not respond"), None])
     copy = await start("new", prepare=prepare)
     assert (prepare.call_count, copy.mark == INITIAL_MARK) == (2, False)
+
+
+@pytest.mark.parametrize(("code", "mark"), [(errno.EIO, "mesh"), (errno.ENOSPC, None), (errno.ENOSPC, INITIAL_MARK)])
+async def test_a_disk_error_ends_the_start_unless_a_complete_copy_only_lacks_space(monkeypatch, code, mark):
+    monkeypatch.setattr("meshd.control.replicas.sync._try_initialize", Mock(side_effect=OSError(code, "failed")))
+    with pytest.raises(OSError, match="failed"):
+        await initialize_copy(Mock(mark=mark), Mock())

@@ -37,3 +37,8 @@ def test_a_lower_index_keeps_services_for_ever_only_with_another_sign(version, p
     known = known.after_index_fall(version, present).at_version(version).with_services(present, 0, 5)
     assert sorted(known.in_force) == at_first.split()
     assert sorted(known.with_services(present, 5, 5).in_force) == later.split()
+
+
+def test_the_lower_index_of_other_servers_is_not_adopted():
+    known = KnownInstances(RegistryVersion(9, ("a",)), {"web": (A,)}, {})
+    assert known.after_index_fall(RegistryVersion(2, ("b",)), ["web"]) == known

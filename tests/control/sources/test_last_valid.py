@@ -437,6 +437,7 @@ def test_a_path_with_the_length_of_a_digest_is_refused():
 def test_a_reading_that_keeps_other_resources_may_lose_versions():
     (entry,) = read_entries(Loader(), policy(), "a.yaml")
     assert may_lose_versions(SourceSet("", ()), SourceSet("", (), kept={(entry.key, "a.yaml"): ""}))
+    assert may_lose_versions(SourceSet("", (), kept={(entry.key, "a.yaml"): ""}), SourceSet("", ()))
 
 
 def test_a_record_is_saved_without_a_change_of_the_index(root):
