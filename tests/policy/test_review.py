@@ -7,7 +7,8 @@ from unittest.mock import AsyncMock, Mock, NonCallableMock
 import attrs
 import pytest
 
-from meshd.policy.authz.aliases import all_aliases
+from meshd.policy.authz.aliases import all_aliases, copy_aliases, remember_url
+from meshd.policy.authz.filter import RequestAuthorization
 from meshd.policy.review import AccessFilter, access_filters, find_refusal, reads_lists
 from meshd.policy.scopes import scoped_filter
 from meshd.protocol.snapshot.filters import (
@@ -18,6 +19,7 @@ from meshd.protocol.snapshot.filters import (
     AuthorizationRule,
     ExternalAuthorization,
     Scoped,
+    Source,
     TokenRules,
 )
 from meshd.request.exchange import NamedFilter, Reply
@@ -108,3 +110,18 @@ async def test_a_policy_decides_after_an_authorizer_has_agreed():
         AccessFilter(Authorization(), NonCallableMock(review=lambda _: REFUSAL)),
     ]
     assert await find_refusal(exchange(), filters, (), None) is REFUSAL
+
+
+def test_the_copy_of_a_request_has_its_earlier_paths():
+    original, copy = exchange(target="/second"), exchange(target="/third")
+    original.earlier_urls = ((original.request.authority, b"/first"),)
+    remember_url(original)
+    copy_aliases(original, copy)
+    assert {b"/first", b"/second"} <= {alias.request.target for alias in all_aliases(copy)}
+
+
+@pytest.mark.parametrize("allow", [None, (AuthorizationPolicy("all", (AuthorizationRule(),)),)])
+def test_an_allowed_request_is_not_counted_again(monkeypatch, allow):
+    monkeypatch.setattr(RequestAuthorization, "request", Mock(return_value=REFUSAL))
+    others = AuthorizationPolicy("others", (AuthorizationRule((Source(ip_blocks=("192.0.2.0/24",)),)),))
+    assert RequestAuthorization(Authorization((others,), allow)).review(exchange()) is None
