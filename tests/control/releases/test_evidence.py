@@ -111,3 +111,7 @@ FAST, SLOW, ERRORS = timed({10: 20}), timed({1000: 20}), Sample(200, 200)
 )
 def test_latency_counts_after_the_warm_up_if_calls_have_durations(stable, canary, is_warm, verdict):
     assert evidence_of((stable, canary), is_warm=is_warm).compare_latency(Limits()).verdict is verdict
+
+
+def test_a_frequent_route_does_not_count_for_its_folder():
+    assert list(evidence_of((Sample(2), Sample(2)), route="GET /shop/a").routes) == ["GET /shop/a"]

@@ -458,3 +458,12 @@ def test_a_failed_save_is_repeated_without_another_change(root, monkeypatch):
         patch.setattr("meshd.certs.files.write_all", Mock(side_effect=OSError("full")))
         assert not life.memory.save()
     assert life.memory.save()
+
+
+def test_a_new_version_beside_an_invalid_copy_is_saved(root):
+    life = Life(root)
+    for texts in ([policy()], [policy(path="/b"), broken()]):
+        write(root, *texts)
+        in_force = life.read()
+    write(root, broken())
+    assert Life(root).read() == in_force == {"p": "/b"}

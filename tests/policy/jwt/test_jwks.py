@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -215,3 +215,15 @@ async def test_the_server_of_keys_is_external_and_its_query_is_not_logged(nurser
 
 def test_an_unusable_key_is_left_out():
     assert read_keys({"keys": [{"kty": "unknown"}]}) == ()
+
+
+async def test_another_verifier_gets_no_published_secret(autojump_clock, monkeypatch):
+    public = json.loads(SIGNER.jwks)
+    published = {"keys": [{"kty": "oct", "k": "c2VjcmV0"}, *public["keys"]]}
+    monkeypatch.setattr(KeySource, "_get_json", AsyncMock(return_value=published))
+    source = KeySource(
+        "issuer", "http://10.0.0.9/keys", Mock(copies=None, wall_clock=lambda: EPOCH), Mock(), refresh=60
+    )
+    assert source.key_set == b""
+    await source.fetch(1)
+    assert (json.loads(source.key_set), source.next_fetch) == (public, trio.current_time() + 60)
