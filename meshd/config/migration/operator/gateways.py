@@ -154,4 +154,6 @@ def _select_gateways(components: Field, helm: Field) -> list[Field]:
             selected.append(component)
     if not selected:
         helm.leave_out(ConversionEffect.NOTE, "no gateway uses these values")
+    elif enables_all is False:
+        helm["enabled"].leave_out(ConversionEffect.DIFFERS, "the gateway stays enabled: disable it under `components`")
     return selected

@@ -113,6 +113,9 @@ def _merge_with_profile(report: Report) -> Field:
     if len(report.operators) > 1:
         origins = ", ".join(str(operator.origin) for operator in report.operators)
         spec.remark(ConversionEffect.NOTE, f"merged from {origins}: later values and lists replace earlier ones")
+    for operator in report.operators[:-1]:
+        own_report = Report([operator], messages=report.messages)
+        _report_dropped_fields(Field(own_report, (), operator.value)["spec"], spec.value)
     profile = spec["profile"]
     name = profile.take(str) or "default"
     if name not in PROFILES:
@@ -123,6 +126,21 @@ def _merge_with_profile(report: Report) -> Field:
         profile.remark(ConversionEffect.NOTE, "its provider `skywalking` is left out: meshd does not support it")
     defaults = {"spec": overlay(BASE, PROFILES[name])}
     return Field(report, (), overlay(defaults, written))
+
+
+def _report_dropped_fields(field: Field, merged: Any) -> None:
+    """Report the parts of one file that the merged files lack, such as the annotation of a private load balancer."""
+    if merged is None:
+        reason = "a later file replaces its list, but older versions of istioctl merge by name: repeat it in that file"
+        field.leave_out(ConversionEffect.LOST, reason)
+    elif isinstance(field.value, dict) and isinstance(merged, dict):
+        for name in field.value:
+            _report_dropped_fields(field[name], merged.get(name))
+    elif isinstance(field.value, list) and isinstance(merged, list) and field.value != merged:
+        items = {str(item.get("name")): item for item in merged if isinstance(item, dict)}
+        for element in field.elements():
+            if isinstance(element.value, dict) and element["name"].is_set:
+                _report_dropped_fields(element, items.get(str(element["name"].value)))
 
 
 def _convert_mesh(spec: Field) -> dict[str, Any]:

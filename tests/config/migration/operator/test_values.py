@@ -64,6 +64,22 @@ def test_a_lost_patch_does_not_expose_a_gateway(kind, service_type):
     assert (values["gateway"]["serviceType"], list(effects.values())) == (service_type, ["lost"])
 
 
+def test_the_fields_that_a_later_list_drops_are_named():
+    base = ingress("{name: a}", "{name: b, k8s: {replicaCount: 1, serviceAnnotations: {internal: 'true'}}}")
+    _, effects = convert(base, ingress("{name: b, k8s: {replicaCount: 3}}"))
+    assert [path for path, effect in effects.items() if effect == "lost"] == [
+        "spec.components.ingressGateways[0]",
+        "spec.components.ingressGateways[1].k8s.serviceAnnotations",
+    ]
+    assert "lost" not in convert(base, base, "{profile: demo}")[1].values()
+
+
+@pytest.mark.parametrize(("profile", "effects"), [("default", ["differs"]), ("minimal", ["note"])])
+def test_a_gateway_that_only_helm_values_disable_is_reported(profile, effects):
+    spec = f"{{profile: {profile}, values: {{gateways: {{istio-ingressgateway: {{enabled: false}}}}}}}}"
+    assert list(convert(spec)[1].values()) == effects
+
+
 def test_mesh_config_is_merged_from_all_places():
     values, effects = convert(
         "{meshConfig: {trustDomain: a.org}, values: {pilot: {traceSampling: 5}, "
