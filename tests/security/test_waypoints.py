@@ -322,3 +322,14 @@ def test_a_check_of_requests_does_not_hide_the_refusal_of_connections() -> None:
 def test_envoy_refuses_a_denied_caller_without_a_difference() -> None:
     snapshot = compiled(SETTING + API + policy(AT_WAYPOINT), attrs.evolve(REVIEWS_SIDECAR, envoy=True))
     assert not snapshot.process.envoy_differences
+
+
+def test_a_hidden_service_with_the_same_host_does_not_end_the_checks() -> None:
+    hidden = (API + policy(AT_WAYPOINT)).replace('"hosts"', '"exportTo": ["."], "hosts"')
+    visible = API.replace(waypoint(), "").replace("name: api", "name: z").replace("api.test", "z.test")
+    caller = attrs.evolve(REVIEWS_SIDECAR, namespace="b")
+    snapshot = compiled(SETTING + hidden + HIDDEN_ENTRY + visible.replace("240.0.0.9", "240.0.0.8"), caller)
+    verdicts = [
+        decide(snapshot, Direction.OUTBOUND, Call.of("GET", f"http://{name}.test")).verdict for name in ("api", "z")
+    ]
+    assert [each == "allow" for each in verdicts] == [True, False]

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from meshd.certs.spiffe.federation import write_banned
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls import contexts as contexts_module
 from meshd.certs.tls.contexts import (
@@ -644,3 +645,21 @@ def test_only_suites_of_1_3_leave_the_others_as_they_are(ca, contexts):
     identity = ca.issue(dns=["x"])
     context = server_of(contexts, identity, cipher_suites=("TLS_AES_128_GCM_SHA256",))
     assert context.get_ciphers() == server_of(contexts, identity).get_ciphers()
+
+
+@pytest.mark.parametrize("banned", [RATINGS, REVIEWS])
+async def test_a_ban_needs_no_foreign_roots(ca, banned):
+    server = mesh_context(attrs.evolve(ca.issue(REVIEWS), banned=write_banned([banned], [])), server=True)
+    _, served = await handshake(mesh_context(ca.issue(RATINGS), server=False), server)
+    assert isinstance(served, TlsConnection) == (banned != RATINGS)
+
+
+def test_without_a_wall_clock_openssl_checks_the_times(ca):
+    assert not mesh_context(ca.issue(REVIEWS), server=True).verify_flags & NO_CHECK_TIME
+
+
+async def test_an_intermediate_can_be_trusted_without_its_root(ca):
+    issuer = ca.intermediate("issuer")
+    server = mesh_context(attrs.evolve(issuer.issue(REVIEWS), bundle_pem=issuer.pem), server=True)
+    _, served = await handshake(mesh_context(issuer.issue(RATINGS), server=False), server)
+    assert isinstance(served, TlsConnection)

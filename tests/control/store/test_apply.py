@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import attrs
 import pytest
@@ -30,7 +30,16 @@ from meshd.control.store.apply import (
 )
 from meshd.control.store.changes import Change, ConfigurationHistory
 from meshd.control.store.history import History, VersionHistory
-from meshd.control.store.plan import ChangeNotPossible, NotWritable, Plan, StoreContent, StoreView, place_of, plan_texts
+from meshd.control.store.plan import (
+    ChangeNotPossible,
+    NotWritable,
+    Plan,
+    StoreContent,
+    StoreView,
+    digest_of,
+    place_of,
+    plan_texts,
+)
 from meshd.protocol.messages.operator import SentText
 from tests.support.builders.resources import resource
 
@@ -228,3 +237,30 @@ async def test_a_rollback_must_result_in_its_version_unless_it_is_forced(tmp_pat
     )
     with pytest.raises(ChangeNotPossible):
         verify(attrs.evolve(OPTIONS, version="2"))
+
+
+async def test_only_a_change_of_resources_is_analyzed(tmp_path):
+    changer = changer_for(FakeKeeper(), tmp_path, audit := [])
+    changer.deps = attrs.evolve(changer.deps, analyze=lambda *_: (Finding("MD0130", Level.ERROR, "no"),))
+    with pytest.raises(ChangeRefused):
+        await changer.apply([SentText("sent.yaml", ROUTE)], "default", OPTIONS)
+    result = await changer.apply([], "default", OPTIONS)
+    assert (result.findings, result.previous, audit) == ((), "", [])
+
+
+async def test_a_kept_resource_is_dropped_although_no_text_changes(tmp_path, autojump_clock):
+    kept, changer = document_of("a", "a.yaml"), changer_for(FakeKeeper(), tmp_path, [])
+    changer.deps = attrs.evolve(
+        changer.deps, documents=lambda: (kept,), kept=lambda: [(kept.key, "a.yaml")], drop=Mock()
+    )
+    await changer.delete([kept.key], OPTIONS)
+    changer.deps.drop.assert_called_once_with({kept.key})
+
+
+@pytest.mark.parametrize(("whole", "before"), [(False, {"a": "1"}), (True, {"a": "1", "b": "2"})])
+async def test_a_change_is_announced_with_the_texts_that_it_replaces(tmp_path, monkeypatch, whole, before):
+    monkeypatch.setattr(History, "announce", announce := Mock())
+    result = DryRunResult(Plan((), {"a": b"new"}, {"a": "1", "b": "2"}), AsyncMock())
+    await changer_of_files(tmp_path)._write_texts(result, attrs.evolve(OPTIONS, whole=whole))
+    (announced,) = announce.call_args.args
+    assert (announced.by, announced.texts, announced.before) == ("anna", {"a": digest_of(b"new")}, before)

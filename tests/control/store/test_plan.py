@@ -318,3 +318,24 @@ def test_a_change_depends_on_each_file_that_may_be_a_link_to_its_own() -> None:
     present = store(a=VALID, link=VALID)
     present.content = attrs.evolve(present.content, digests={"link.yaml": digest_of(VALID.encode())})
     assert "link.yaml" in present.expected_for(["a.yaml", "new.yaml"])
+
+
+DROP = Plan((Step(KEY, Action.DELETED, "a.yaml"),), dropped=frozenset({KEY}))
+
+
+@pytest.mark.parametrize(
+    ("text", "stays"), [("a: [", False), (VALID.replace("200", "1"), True)], ids=["gone", "invalid"]
+)
+def test_a_dropped_resource_stays_while_its_file_has_an_invalid_version(text, stays) -> None:
+    present = with_last_valid(a=text)
+    assert list(deviations(DROP, outcome_of(DROP, present))) == (present.last_valid["a.yaml"] if stays else [])
+
+
+def test_a_substitute_for_a_dropped_resource_is_no_deviation() -> None:
+    (route,) = wanted(VALID)
+    assert not list(deviations(DROP, {KEY: attrs.evolve(route.entry.document, stands_in=True)}))
+
+
+def test_a_kept_resource_is_dropped_without_a_change_of_its_handwritten_copy() -> None:
+    plan = plan_delete([KEY], store(b=VALID), kept={KEY: "a.yaml"})
+    assert (plan.steps, plan.dropped, plan.texts) == (DROP.steps, DROP.dropped, {})

@@ -212,3 +212,11 @@ async def test_a_failed_send_waits_for_the_last_data_of_that_side(monkeypatch, s
     await served.send(b"late")
     await served.done.wait()
     wait.assert_awaited_once()
+
+
+@pytest.mark.parametrize(("has_ended", "expected"), [(False, b"piece"), (True, b"")])
+async def test_the_first_download_is_reported_once(has_ended, expected):
+    client, pieces = TunnelEnd(), []
+    client.ended = has_ended
+    await relay(TunnelEnd(), client, on_first_download=pieces.append)
+    assert pieces == [expected]

@@ -314,3 +314,21 @@ async def test_a_saved_list_is_unconfirmed_and_stays_while_it_is_used(tmp_path, 
     with trio.move_on_after(1):
         await refresher.run()
     assert (refresher.content.confirmed, refresher.copy.read(10)) == (-math.inf, (b"old", EPOCH))
+
+
+async def test_only_another_content_counts_as_a_change(tmp_path, autojump_clock):
+    refresher = attrs.evolve(refresher_of(tmp_path / "a.txt"), on_change=Mock(), copy=Mock())
+    for text in (b"1", b"1", b"2"):
+        await refresher._adopt(text)
+    assert refresher.on_change.call_count == 2
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(4, [b"1\n2\n3"]), (5, [b"1\n2\n", b"1\n2\n3"])])
+async def test_a_growing_file_is_not_cut_to_fit_the_limit(tmp_path, autojump_clock, monkeypatch, limit, expected):
+    monkeypatch.setattr(loader, "MAX_LIST_SIZE", limit)
+    origin, results = loader.FileOrigin("a.txt", str(tmp_path)), []
+    for text in (b"1\n", b"1\n2", b"1\n2\n3"):
+        (tmp_path / "a.txt").write_bytes(text)
+        results.append(await read_later(origin))
+    results += [await read_later(origin) for _ in range(2)]
+    assert [each for each in results[1:] if each] == expected

@@ -140,3 +140,9 @@ def test_which_of_several_addresses_counts(headers, settings, host):
 def test_the_last_address_that_is_read_can_be_the_client():
     lines = [b"192.0.2.1", b"192.0.2.2", *[b"10.0.0.1"] * (MAX_ADDRESSES - 1)]
     assert search_in({"x-forwarded-for": lines}) == ("192.0.2.2", b"", False)
+
+
+async def test_a_server_snippet_sees_the_client_on_a_gateway_without_filters(nursery, autojump_clock):
+    snippet = {"server-snippet": f"if ($remote_addr = {STRANGER}) {{ return 403; }}"}
+    proxy = await start_proxy(nursery, SETTING + config_map(BALANCER | SNIPPETS) + ingress(snippet), GATEWAY)
+    assert [await proxy.status("/", {"x-forwarded-for": each}) for each in (STRANGER, OFFICE)] == [403, 200]

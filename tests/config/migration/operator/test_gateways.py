@@ -91,3 +91,9 @@ def test_a_port_needs_its_number():
 
 def test_the_default_node_selector_applies_to_gateways():
     assert convert("{values: {global: {defaultNodeSelector: {a: b}}}}")[0]["gateway"]["nodeSelector"] == {"a": "b"}
+
+
+@pytest.mark.parametrize("enabled", ["true", "false"])
+def test_a_helm_value_is_reported_only_if_it_would_disable_the_gateway(enabled):
+    found = messages(ingress("{enabled: true}"), helm_values(f"enabled: {enabled}"))
+    assert ("enabled" in found) == (enabled == "false")
