@@ -19,6 +19,8 @@ from meshd.envoy.tls import (
     downstream_socket,
     mesh_client_socket,
     names_of_mesh,
+    roots_of_clients,
+    roots_of_servers,
     secret,
     trust_source,
     web_client_socket,
@@ -282,3 +284,9 @@ def test_an_unknown_suite_beside_a_known_one_is_omitted():
     known = ["ECDHE-RSA-AES128-GCM-SHA256", "ALL", "!SHA1"]
     socket = downstream_socket(DownstreamTls(cipher_suites=("NO-SUCH", *known)), SOCKETS)
     assert socket["typed_config"]["common_tls_context"]["tls_params"]["cipher_suites"] == known
+
+
+def test_a_peer_that_is_not_verified_needs_no_roots():
+    assert roots_of_servers(UpstreamTls(mode=TlsMode.DISABLE)) == ""
+    assert roots_of_clients(DownstreamTls(certificate="site", validation="")) == ""
+    assert roots_of_clients(DownstreamTls(certificate="site", validation="roots", trust_anyone=True)) == ""

@@ -435,3 +435,15 @@ def test_the_limit_for_the_chain_of_a_client(mode: str, limits: set[str]) -> Non
 @pytest.mark.parametrize("name", ["auth-snippet", "stream-snippet", "modsecurity-snippet"])
 def test_a_forbidden_snippet_closes_its_paths(name: str) -> None:
     assert protects(config_map({}) + ingress({name: "# a"})) == [True]
+
+
+async def test_a_request_that_leaves_a_location_gets_only_the_checks_of_the_next(nursery, autojump_clock) -> None:
+    old = ingress(OUTSIDE | {"configuration-snippet": "rewrite ^/old/moved /new last;"}, "/old", name="old")
+    proxy = await start_proxy(nursery, SETTING + old + ingress({}, "/new"), GATEWAY)
+    assert [await proxy.status(each) for each in ("/old/moved", "/old/other")] == [200, 403]
+
+
+async def test_the_script_of_a_location_runs_once(nursery, autojump_clock) -> None:
+    text = location('set $runs "${runs}x"; proxy_set_header x-runs $runs;')
+    proxy = await start_proxy(nursery, SETTING + text, GATEWAY)
+    assert (await proxy.status("/"), proxy.received("x-runs")) == (200, "x")

@@ -243,3 +243,10 @@ async def test_a_disk_error_ends_the_start_unless_a_complete_copy_only_lacks_spa
     monkeypatch.setattr("meshd.control.replicas.sync._try_initialize", Mock(side_effect=OSError(code, "failed")))
     with pytest.raises(OSError, match="failed"):
         await initialize_copy(Mock(mark=mark), Mock())
+
+
+async def test_the_first_copy_reports_that_its_state_is_now_shared(start, caplog):
+    caplog.set_level("INFO", "meshd")
+    await start("first")
+    await start("second")
+    assert caplog.text.count("is now the shared state") == 1
