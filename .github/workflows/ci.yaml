@@ -110,7 +110,7 @@ jobs:
       - *prerequisites
       - *checkout
       - *micromamba
-      - run: HOME=/root MUTANTS_BASE= .ci/before-release ${{ matrix.stage }}
+      - run: HOME=/root MUTANTS_BASE='' .ci/before-release ${{ matrix.stage }}
 
   release:
     if: github.ref_type == 'tag'
