@@ -135,7 +135,8 @@ class SharedNotes:
             offset = self._place_for(item, offset)
             entry = _ENTRY.unpack_from(self._memory, offset)
             expiry = 0.0 if entry[0] == item else entry[-1]
-        _ENTRY.pack_into(self._memory, offset, item, *note)
+        # ``pack_into`` clears the bytes first, so another worker could find no note.
+        self._memory[offset : offset + _ENTRY.size] = _ENTRY.pack(item, *note)
         return expiry
 
     def _place_for(self, item: int, start: int) -> int:

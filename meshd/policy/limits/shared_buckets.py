@@ -51,7 +51,8 @@ class WorkerBuckets:
             if moment > since:
                 level, counted, since = noted_level, noted_count, moment
         if total > counted:
-            level += total - counted
+            # Each process can exceed the burst by one request. More would come from a note that was read wrongly.
+            level = min(level + total - counted, self._burst + len(notes))
         if now > since:
             level -= self.rate * (now - since)
         else:

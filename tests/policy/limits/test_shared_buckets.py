@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import mmap
 import random
+from types import SimpleNamespace
 
 import attrs
 import pytest
 
 from meshd.app.workers.limits import NOTE_TABLE_SIZE, SharedNotes, WorkerPosition
 from meshd.policy.limits.filter import RateLimiter
+from meshd.policy.limits.shared_buckets import WorkerBuckets
 from meshd.protocol.snapshot.filters import RateLimit
 from tests.support.builders.exchanges import exchange_at
 from tests.support.mesh.filters import LIMIT, limiter
@@ -80,3 +82,11 @@ def test_limits_and_values_do_not_mix() -> None:
         ask(items, number % 2, 0.0, path=path) for number, path in enumerate(("/a", "/b", "/a", "/b", "/c", "/d"))
     ]
     assert answers == [True, True, False, False, True, False]
+
+
+def test_a_note_that_was_missed_once_does_not_block_the_client():
+    own = (1.0, 1.0, 1.0, 100.0, 101.0)
+    missed = (50_000.0, 1.0, 50_000.0, 99.0, 100.0)
+    notes = SimpleNamespace(ahead=0.0, read=lambda _: [own, missed])
+    buckets = WorkerBuckets(RateLimit("limit", 0, 10, 1.0, 30), (), notes, lambda: None)
+    assert buckets.left(b"ann", SimpleNamespace(started=101.0)) == pytest.approx(8)
