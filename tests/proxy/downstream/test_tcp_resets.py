@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from unittest.mock import AsyncMock, Mock, call
 
 import pytest
@@ -10,6 +11,8 @@ from meshd.errors import ConnectionLost
 from meshd.net.memory import MemoryConnection
 from meshd.net.reuse.connection import Stream
 from meshd.proxy.downstream import tcp
+
+pytestmark = pytest.mark.skipif(not inspect.isfunction(tcp._can_reset), reason="the relay is compiled")
 
 ERROR = ConnectionLost("reset")
 
