@@ -57,6 +57,18 @@ def test_the_chart_accepts_a_converted_istio_operator() -> None:
     assert yaml.safe_load(found["ConfigMap", "istio"]["data"]["meshNetworks"]) == {"networks": networks}
 
 
+def test_converted_gateways_do_not_get_the_resources_of_sidecars() -> None:
+    small = {"requests": {"cpu": "10m", "memory": "40Mi"}, "limits": {"cpu": "100m", "memory": "128Mi"}}
+    gateways = [{"name": "istio-ingressgateway"}, {"name": "partners", "k8s": {"resources": {"limits": {"cpu": "4"}}}}]
+    spec = {"components": {"ingressGateways": gateways}, "values": {"global": {"proxy": {"resources": small}}}}
+    (values,) = convert_to_values([Text("a.yaml", yaml.safe_dump({"kind": "IstioOperator", "spec": spec}))]).documents
+    found = rendered(**values)
+    assert parse_resources(control_flags(found)["--proxy-resources"]) == small
+    for name, cpus in (("meshd-gateway", "2"), ("partners", "4")):
+        (proxy,) = found["Deployment", name]["spec"]["template"]["spec"]["containers"]
+        assert proxy["resources"] == {**DEFAULT_RESOURCES, "limits": {"cpu": cpus, "memory": "1Gi"}}
+
+
 def test_the_installation_page_creates_all_namespaces_before_helm_needs_them() -> None:
     preparation = "".join(blocks("install", "2. Install the mesh")).partition("helm install")[0]
     for resource in rendered(meshConfig={"accessLogFile": "/dev/stdout"}).values():

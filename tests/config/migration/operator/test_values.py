@@ -98,7 +98,7 @@ def test_helm_values_apply_to_all_gateways_and_k8s_has_priority():
     first, second = values["extraGateways"].values()
     assert (first["serviceType"], second["serviceType"]) == ("NodePort", "ClusterIP")
     assert first["serviceSpec"] == second["serviceSpec"] == {"loadBalancerSourceRanges": ["10.0.0.0/8"]}
-    assert second["resources"] == {"limits": {"cpu": 2, "memory": "1Gi"}}
+    assert second["resources"]["limits"] == {"cpu": 2, "memory": "1Gi"}
     assert values["gateway"] == {"enabled": False}
 
 
