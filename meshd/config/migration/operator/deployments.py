@@ -41,7 +41,16 @@ def convert_resources(*places: Field) -> dict[str, Any]:
     """The requests and limits of a container. Earlier places have priority."""
     requests = take_merged(*(place["requests"] for place in places))
     limits = take_merged(*(place["limits"] for place in places))
+    for place in places:
+        report_nulls(place, place["requests"], place["limits"])
     return without_empty({"requests": requests, "limits": limits})
+
+
+def report_nulls(*fields: Field) -> None:
+    """Report those of these fields that remove a default of Istio, because the chart keeps its own."""
+    for field in fields:
+        if field.is_null:
+            field.remark(ConversionEffect.LOST, "left out: the chart's default applies, so set a value instead of null")
 
 
 def _convert_autoscaling(hpa: Field, helm: Field, replicas: int | None) -> dict[str, Any]:

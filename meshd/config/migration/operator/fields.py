@@ -73,7 +73,16 @@ class Field:
     @property
     def is_written(self) -> bool:
         """Whether a file sets the field, and not only the profile."""
-        return self.value is not None and any(operator.marks.has(self.path) for operator in self.report.operators)
+        return self.value is not None and self._is_in_file
+
+    @property
+    def is_null(self) -> bool:
+        """Whether a file sets the field to null, with which Helm removes a default."""
+        return self.value is None and self._is_in_file
+
+    @property
+    def _is_in_file(self) -> bool:
+        return any(operator.marks.has(self.path) for operator in self.report.operators)
 
     def elements(self) -> list[Field]:
         """The items of this list."""

@@ -40,6 +40,21 @@ def test_ambient_policies_stay_in_force():
     assert convert("{profile: ambient}")[0]["ambientOnSidecars"]
 
 
+@pytest.mark.parametrize(
+    ("resources", "omitted"),
+    [
+        ("null", ["resources"]),
+        ("{limits: null, requests: null}", ["resources.limits", "resources.requests"]),
+        ("{limits: {cpu: null, memory: 2Gi}}", ["resources.limits.cpu"]),
+        ("{limits: {memory: 2Gi}}", []),
+    ],
+)
+def test_a_removed_limit_that_the_chart_keeps_is_named(resources, omitted):
+    values, effects = convert(ingress(f"{{name: istio-ingressgateway, k8s: {{resources: {resources}}}}}"))
+    assert values["gateway"]["resources"]["limits"]["cpu"] == "2"
+    assert sorted(name.partition(".k8s.")[2] for name in effects) == omitted
+
+
 def test_each_omitted_field_is_named():
     ports = "[{port: 80, typo: 1}, {port: 443, protocol: UDP}]"
     values, effects = convert(
