@@ -26,7 +26,7 @@ def convert_deployment(k8s: Field, helm: Field, global_values: Field) -> dict[st
         {
             "replicas": replicas,
             "autoscaling": _convert_autoscaling(k8s["hpaSpec"], helm, replicas),
-            "resources": convert_resources(k8s["resources"], helm["resources"]),
+            "resources": _convert_own_resources(k8s["resources"], helm["resources"]),
             "podAnnotations": _convert_annotations(k8s["podAnnotations"], helm["podAnnotations"]),
             "nodeSelector": take_merged(k8s["nodeSelector"], helm["nodeSelector"]),
             "tolerations": take_first(list, k8s["tolerations"], helm["tolerations"]),
@@ -42,11 +42,21 @@ def convert_resources(*places: Field) -> dict[str, Any]:
     requests = take_merged(*(place["requests"] for place in places))
     limits = take_merged(*(place["limits"] for place in places))
     for place in places:
-        report_nulls(place, place["requests"], place["limits"])
+        _report_nulls(place, place["requests"], place["limits"])
     return without_empty({"requests": requests, "limits": limits})
 
 
-def report_nulls(*fields: Field) -> None:
+def _convert_own_resources(*places: Field) -> dict[str, Any]:
+    """Like ``convert_resources``, without nulls. Only for sidecars does a null remove one of the chart's limits."""
+    resources = {}
+    for group, quantities in convert_resources(*places).items():
+        for place in places:
+            _report_nulls(*(place[group][name] for name in quantities))
+        resources[group] = without_empty(quantities)
+    return without_empty(resources)
+
+
+def _report_nulls(*fields: Field) -> None:
     """Report those of these fields that remove a default of Istio, because the chart keeps its own."""
     for field in fields:
         if field.is_null:

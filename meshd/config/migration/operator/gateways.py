@@ -11,7 +11,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.mesh.installation import overlay
-from meshd.config.migration.operator.deployments import convert_deployment, report_nulls
+from meshd.config.migration.operator.deployments import convert_deployment
 from meshd.config.migration.operator.fields import Field, take_first, take_merged, without_empty
 from meshd.config.migration.operator.profiles import EGRESS, INGRESS
 from meshd.config.migration.results import ConversionEffect
@@ -73,9 +73,6 @@ class GatewayConverter:
         gateway |= self._convert_service(k8s, helm)
         gateway |= convert_deployment(k8s, helm, global_values)
         gateway["resources"] = overlay(_DEFAULT_RESOURCES, gateway.get("resources"))
-        for resources in (k8s["resources"], helm["resources"]):
-            for group, defaults in _DEFAULT_RESOURCES.items():
-                report_nulls(*(resources[group][name] for name in defaults))
         # Istio applies these two defaults to gateways, but not to istiod.
         node_selector = take_first(dict, helm["nodeSelector"], global_values["defaultNodeSelector"]) or {}
         gateway["nodeSelector"] = node_selector | take_merged(k8s["nodeSelector"])

@@ -55,6 +55,14 @@ def test_a_removed_limit_that_the_chart_keeps_is_named(resources, omitted):
     assert sorted(name.partition(".k8s.")[2] for name in effects) == omitted
 
 
+def test_only_sidecars_get_a_null_as_their_limit():
+    component = "{resources: {limits: {cpu: null}}}"
+    values, effects = convert(f"{{values: {{pilot: {component}, global: {{proxy: {component}}}}}}}")
+    assert values["sidecar"]["resources"] == {"limits": {"cpu": None}}
+    assert "resources" not in values.get("control", {})
+    assert list(effects) == ["spec.values.pilot.resources.limits.cpu"]
+
+
 def test_each_omitted_field_is_named():
     ports = "[{port: 80, typo: 1}, {port: 443, protocol: UDP}]"
     values, effects = convert(
