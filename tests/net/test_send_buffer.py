@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import socket
 from contextlib import closing
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -32,6 +33,8 @@ async def fill(connection: SocketConnection) -> int:
         taken = connection.send_nowait(b"f" * MEGABYTE)
         sent += taken
         if taken < MEGABYTE:
+            # Otherwise a delayed acknowledgement would make room again.
+            connection._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, sent // 8)
             return sent
 
 
