@@ -249,6 +249,13 @@ def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
     return result
 
 
+def pytest_sessionfinish() -> None:
+    """Save the data of `make coverage` now, because pytest-xdist kills a worker that needs ten seconds to exit."""
+    coverage = sys.modules.get("coverage")
+    if coverage and (measurement := coverage.Coverage.current()):
+        measurement.save()
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if terminalreporter.stats.get("skipped") and not terminalreporter.hasopt("s"):
         terminalreporter.line("Skipped tests need other programs or data. ARGS=-rs shows the reasons.")
