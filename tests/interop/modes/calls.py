@@ -61,7 +61,7 @@ class Call:
         raise NotImplementedError
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen
 class Request(Call):
     """A request for a URL to the gateway.
 
@@ -132,7 +132,7 @@ class Request(Call):
         return context
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen
 class Outbound(Request):
     """A request of the application ``client``, whose sidecar is its HTTP proxy."""
 
@@ -152,7 +152,7 @@ class Outbound(Request):
         return connection
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen
 class Tcp(Call):
     """A connection to an ``Address``. The client observes the ``greeting``, and the ``reply`` to its data."""
 
