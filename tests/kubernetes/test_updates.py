@@ -102,6 +102,8 @@ def full_quota(fleet):
     tag = fleet.deploy()
     fleet.wait_calls(50)
     fleet.kubectl("delete resourcequota web")
+    # Unless a ReplicaSet changes, Kubernetes waits up to 17 minutes before it tries again to create a pod.
+    fleet.kubectl("annotate replicasets --all --overwrite quota=deleted")
     wait_promoted(fleet, tag)
 
 
