@@ -4,6 +4,7 @@ Each process that inherits the environment appends these events to a file. Conta
 for restarts.
 """
 
+import glob
 import os
 import tempfile
 from contextlib import contextmanager, suppress
@@ -30,7 +31,9 @@ def watch_logs(directory, pattern):
 
     def search():
         lines = set()
-        for log in directory.glob(pattern):
+        # In Python 3.11, `Path.glob` fails if a container is removed during the search.
+        for name in glob.glob(pattern, root_dir=directory):  # noqa: PTH207
+            log = directory / name
             with suppress(OSError), log.open(errors="replace") as file:
                 lines.update(f"{log}: {line}" for line in file if any(text in line for text in RESTART_MESSAGES))
         if lines - seen:
