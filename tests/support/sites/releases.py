@@ -13,7 +13,11 @@ from pathlib import Path
 ROOT = Path(__file__).parents[3]
 
 
-def browse(machine, url, command, verdict, orders, last_stop):
+def never():
+    return math.inf
+
+
+def browse(machine, url, command, verdict, orders, last_stop=never):
     """Check the visits during a release. ``orders``: the sequences of versions that a visitor may see."""
     program = shlex.join([sys.executable, "-m", "tests.support.sites.browse", url, command])
     done = machine.attempt(f"PYTHONPATH={ROOT} {program}", timeout=700)
@@ -33,7 +37,7 @@ def browse(machine, url, command, verdict, orders, last_stop):
             assert visit["ended_at"] >= stopped_at, name
 
 
-def release_all(machine, url, command, last_stop=lambda: math.inf):
+def release_all(machine, url, command, last_stop=never):
     """``command`` releases the version in ``$TAG``, and prints the verdict.
 
     ``last_stop`` returns when the platform has stopped the old version, if it does so while its pages are open.
