@@ -184,7 +184,11 @@ end
 PATCHES = [
     *(Case(f"Lua at {context}", patched(lua(API_KEY), context=context), [
         call(url, {"status": 401}), call(url, {"body": "shop", "header.x-frame-options": "DENY"}, headers={"x-api-key": "a"}),
-    ]) for context, call, url in (("GATEWAY", Request, f"{SITE}/"), ("SIDECAR_INBOUND", Outbound, "http://shop/"), ("SIDECAR_OUTBOUND", Outbound, "http://shop/"))),
+    ], differences=differences) for context, call, url, differences in (
+        ("GATEWAY", Request, f"{SITE}/", ()),
+        ("SIDECAR_INBOUND", Outbound, "http://shop/", ("accepts only HTTP at port 8080",)),
+        ("SIDECAR_OUTBOUND", Outbound, "http://shop/", ()),
+    )),
     Case("Lua calls a service", outside("auth") + patched(lua(LOOKUP)), [Request(f"{SITE}/", {"shop.header.x-user": "auth"}, ignore=("auth.header.x-envoy", "auth.header.x-forwarded-for"))]),
     Case("patched trusted hops", patched(manager({"xff_num_trusted_hops": 1, "use_remote_address": True})),
          [Request(f"{PLAIN}/", {"shop.header.x-envoy-external-address": "203.0.113.9", "shop.header.x-forwarded-host": "a.test"}, headers=FORWARDED)]),
