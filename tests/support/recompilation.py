@@ -7,12 +7,15 @@ an input that the dataflow does not track. The control plane then ends with an `
 from __future__ import annotations
 
 import functools
+from contextvars import ContextVar
 
 import attrs
 
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.config.compiler.incremental import IncrementalCompiler
 from meshd.config.model.mesh import Mesh
+
+is_recompiling = ContextVar("is_recompiling", default=False)
 
 
 class Recompilation:
@@ -38,6 +41,17 @@ class Recompilation:
         published, documents = self._compiled, self._documents.get(self._compiled)
         if documents is None or self._pipeline._components.compiler.findings([scope]):
             return joined
+        token = is_recompiling.set(True)
+        try:
+            fresh = self._recompile(published, documents, scope)
+        finally:
+            is_recompiling.reset(token)
+        if fresh.version != joined.version:
+            only_published, only_fresh = _other_parts(joined, fresh), _other_parts(fresh, joined)
+            raise AssertionError(f"{scope} gets {only_published}, but a new compiler gives {only_fresh}")
+        return joined
+
+    def _recompile(self, published, documents, scope):
         if self._published is not published:
             # The proxies of one generation share a compiler, which has never seen another mesh.
             self._published, self._compiler = published, IncrementalCompiler()
@@ -46,11 +60,7 @@ class Recompilation:
         halves = self._compiler.compile(self._mesh, scope)
         if (access := self._pipeline._components.secret_access) is not None:
             halves = [half and access._restrict(half, self._mesh, scope) for half in halves]
-        fresh = self._compiler.write(*halves, scope)
-        if fresh.version != joined.version:
-            only_published, only_fresh = _other_parts(joined, fresh), _other_parts(fresh, joined)
-            raise AssertionError(f"{scope} gets {only_published}, but a new compiler gives {only_fresh}")
-        return joined
+        return self._compiler.write(*halves, scope)
 
 
 def _other_parts(one, other):

@@ -13,6 +13,7 @@ from tests.robustness.sizes.scenario import Scenario
 from tests.robustness.sizes.thresholds import CONTROL, FILE_VARIABLE, LAUNCHER, PROXIES, THRESHOLDS, Crossings
 from tests.support.fakes.process import memory_dependencies
 from tests.support.mesh.workers import run_workers_in_memory
+from tests.support.recompilation import is_recompiling
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.paths import ROOT
 from tests.support.system.programs import needs_linux, output_of
@@ -27,7 +28,8 @@ def watch(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=":")
 
     def watch(mode, stand_ins=True):
-        crossings = Crossings.create(tmp_path / "thresholds", stand_ins=stand_ins)
+        # The second compiler writes all parts in each step, so its sizes would hide those of the control plane.
+        crossings = Crossings.create(tmp_path / "thresholds", stand_ins=stand_ins, is_paused=is_recompiling.get)
         crossings.watch([*CONTROL, mode], monkeypatch.setattr)
         return crossings
 

@@ -143,16 +143,17 @@ WATCHERS = {"MAX_BATCH_PARTS": WatchedPageSize, "BATCH_SIZE": WatchedPageSize, "
 class Crossings:
     """The file has a flag for each side of each threshold, and a last one that selects the stand-ins."""
 
-    def __init__(self, file):
+    def __init__(self, file, is_paused=lambda: False):
+        self._is_paused = is_paused
         with file.open("r+b") as opened:
             self._flags = mmap.mmap(opened.fileno(), 0)
         self.history = dict.fromkeys(THRESHOLDS, "")
         """For each step that has used the constant, "+" if a size was above it, or else "-"."""
 
     @classmethod
-    def create(cls, file, *, stand_ins):
+    def create(cls, file, *, stand_ins, is_paused):
         file.write_bytes(bytes(2 * len(THRESHOLDS)) + bytes([stand_ins]))
-        return cls(file)
+        return cls(file, is_paused)
 
     def watch(self, users, replace):
         """Replace the constants of these users with ``replace(object, name, value)``."""
@@ -170,7 +171,8 @@ class Crossings:
             replace(importlib.import_module("meshd.proxy.engine"), "SWEEP_INTERVAL", SWEEP_INTERVAL)
 
     def _record(self, row, side):
-        self._flags[2 * row + side] = 1
+        if not self._is_paused():
+            self._flags[2 * row + side] = 1
 
     def begin_step(self):
         self._flags[:-1] = bytes(2 * len(THRESHOLDS))
