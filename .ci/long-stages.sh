@@ -51,6 +51,7 @@ stage_tutorials() {
 stage_artefacts() { .ci/install-artefacts "$RELEASE"; }
 
 stage_long() {
+    attempt install_vite
     SELECTION="${UPGRADES[*]/#/--ignore=} --ignore=tests/tutorials $(resume_flag)" tests test-long MESHD_RELEASE=
     audit_skips
 }
