@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 
 import attrs
 
 from tests.security.recipes.manual import SELECTOR, Check, Recipe
 from tests.security.recipes.servers import MOVED, SERVERS
-from tests.security.recipes.spellings import HOST
+from tests.security.recipes.spellings import HOST, Request
 from tests.support.builders.resources import http_gateway, resource
 
 ALIAS = "alias.example.com"
@@ -27,7 +28,11 @@ class Feature:
     page: str = ""
     """The page that the server gets instead of the protected one."""
     flags: tuple[str, ...] = ()
-    envoy: bool = True
+    refused: str = ""
+    """A regular expression for the paths that Envoy refuses, because it cannot apply the feature to them."""
+
+    def is_refused_by_envoy(self, request: Request) -> bool:
+        return re.fullmatch(self.refused, request.target) is not None
 
     def routes(self) -> str:
         http = []
@@ -44,7 +49,6 @@ class Feature:
             recipe,
             config=lambda: f"{recipe.config()}\n---\n{self.config}",
             checks=list(map(self._check, recipe.checks)),
-            envoy=recipe.envoy and self.envoy,
         )
 
     def _check(self, check: Check) -> Check:
@@ -83,13 +87,15 @@ STRIP = {"uriRegexRewrite": {"match": "^/v[0-9]+/(.*)$", "rewrite": r"/\1"}}
 PROTECTED = {"regex": "/(login|mcp|(admin|api|account|reports)/page)"}
 FEATURES = {
     "policy prefix": Feature(
-        config=_header_policy(match=[{"uri": V1}], rewrite={"uri": "/"}), prefix="/v1", envoy=False
+        config=_header_policy(match=[{"uri": V1}], rewrite={"uri": "/"}), prefix="/v1", refused="/v1/.*"
     ),
     "policy moves": Feature(
-        config=_header_policy(match=[{"uri": PROTECTED}], rewrite={"uri": MOVED}), page=MOVED, envoy=False
+        config=_header_policy(match=[{"uri": PROTECTED}], rewrite={"uri": MOVED}),
+        page=MOVED,
+        refused=PROTECTED["regex"],
     ),
-    "policy to host": Feature(config=_header_policy(rewrite={"authority": HOST}), host=ALIAS, envoy=False),
-    "policy from host": Feature(config=_header_policy(rewrite={"authority": ALIAS}), envoy=False),
+    "policy to host": Feature(config=_header_policy(rewrite={"authority": HOST}), host=ALIAS, refused=".*"),
+    "policy from host": Feature(config=_header_policy(rewrite={"authority": ALIAS}), refused=".*"),
     "route prefix": Feature(_before_default(match={"uri": V1}, rewrite={"uri": "/"}), prefix="/v1"),
     "route regex": Feature(_before_default(rewrite=STRIP), prefix="/v1"),
     "route moves": Feature(_before_default(match={"uri": PROTECTED}, rewrite={"uri": MOVED}), page=MOVED),

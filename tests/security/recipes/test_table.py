@@ -17,7 +17,7 @@ from tests.security.recipes.spellings import ADMIN, Request, send, spellings
 from tests.support.builders.resources import resource
 from tests.support.system.http import Handler, ThreadedServer
 from tests.support.system.ports import free_port
-from tests.support.system.programs import FREE_PORTS, needs_linux, replace_file, running, running_control, until
+from tests.support.system.programs import FREE_PORTS, needs_linux, running, running_control, until
 
 pytestmark = [pytest.mark.slow, needs_linux]
 
@@ -46,23 +46,17 @@ def bypasses(home, servers, recipe, proxy, step=1, feature=Feature()):
         (home / name).write_text(text)
     with ThreadedServer(Authorizer) as authorizer:
         authorizer.socket.listen(64)
-        policies, is_enforced = recipe.config(), recipe.envoy or proxy != "envoy"
+        policies = recipe.config()
         config = "" if "HTTPRoute" in policies else feature.routes()
         config += "".join(service_entry(f"{name}.test", port) for name, port in servers.items())
         config += service_entry("authorizer.example", authorizer.server_port)
         config += service_entry("login.internal", authorizer.server_port, 4180)
-        with gateway(home, config + policies if is_enforced else config, *proxy_flags(proxy), *feature.flags) as port:
-            if not is_enforced:
-                # If the policies have a rewrite, the page is not served before the change either.
-                get_page = partial(send, port, recipe.checks[0].allowed, "nginx")
-                before = get_page()
-                # At its start, the gateway would exit instead.
-                replace_file(home / "mesh.yaml", config + policies)
-                until(lambda: (page := get_page()) != before and "served" not in page)
+        with gateway(home, config + policies, *proxy_flags(proxy), *feature.flags) as port:
             for check in recipe.checks:
+                is_served = proxy != "envoy" or (recipe.envoy and not feature.is_refused_by_envoy(check.allowed))
                 for server in SERVERS:
                     body = send(port, attrs.evolve(check.allowed, http2=server == "nginx"), server)
-                    assert (check.expected in body) == is_enforced, (server, check.allowed, body)
+                    assert (check.expected in body) == is_served, (server, check.allowed, body)
                 for _ in range(recipe.allowance):
                     send(port, check.request, "nginx")
                 yield from _passed(port, check, step)
