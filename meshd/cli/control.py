@@ -241,7 +241,7 @@ class ListenFlags(NamedTuple):
 
 def resources(text: str) -> str:
     """Check the resources of a container."""
-    from meshd.control.kubernetes.injection.resources import parse_resources
+    from meshd.config.kinds.containers import parse_resources
 
     parsers.flag_parser(parse_resources, str)(text or "{}")
     return text

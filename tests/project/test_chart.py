@@ -10,10 +10,11 @@ import pytest
 import yaml
 
 from meshd import __version__
+from meshd.config.kinds.containers import DEFAULT_RESOURCES, parse_resources, requests_above_limit
 from meshd.config.migration.converter import Text
+from meshd.config.migration.operator.resources import CONTROL_RESOURCES
 from meshd.config.migration.operator.values import convert_to_values
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
-from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES, parse_resources
 from meshd.control.sources.kubernetes.cache import CHART_ANNOTATION, CHART_REMOVAL_DELAY
 from tests.support.servers.node import blocks
 from tests.support.system.programs import run_command
@@ -67,6 +68,35 @@ def test_converted_gateways_do_not_get_the_resources_of_sidecars() -> None:
     for name, cpus in (("meshd-gateway", "2"), ("partners", "4")):
         (proxy,) = found["Deployment", name]["spec"]["template"]["spec"]["containers"]
         assert proxy["resources"] == {**DEFAULT_RESOURCES, "limits": {"cpu": cpus, "memory": "1Gi"}}
+
+
+@pytest.mark.parametrize(
+    "resources",
+    [
+        {"requests": {"cpu": "4", "memory": "2Gi"}},
+        {"limits": {"cpu": "50m", "memory": "60Mi"}},
+        {"requests": {"cpu": "4", "memory": None}, "limits": {"cpu": None, "memory": "60Mi"}},
+    ],
+)
+def test_no_default_puts_a_converted_request_above_its_limit(resources) -> None:
+    own = {"resources": resources}
+    spec = {"values": {"pilot": own, "global": {"proxy": own}, "gateways": {"istio-ingressgateway": own}}}
+    (values,) = convert_to_values([Text("a.yaml", yaml.safe_dump({"kind": "IstioOperator", "spec": spec}))]).documents
+    found = rendered(**values)
+    results = [parse_resources(control_flags(found)["--proxy-resources"])]
+    for (kind, _), resource in found.items():
+        if kind == "Deployment":
+            results += [container["resources"] for container in resource["spec"]["template"]["spec"]["containers"]]
+    assert len(results) == 3
+    for result in results:
+        assert not requests_above_limit(result)
+        for group, quantities in resources.items():
+            assert all(result[group][name] == amount for name, amount in quantities.items() if amount)
+
+
+def test_the_converter_knows_the_resources_of_the_control_plane() -> None:
+    resources = yaml.safe_load((chart.CHART / "values.yaml").read_text())["control"]["resources"]
+    assert {"limits": {}} | resources == CONTROL_RESOURCES
 
 
 def test_the_installation_page_creates_all_namespaces_before_helm_needs_them() -> None:

@@ -17,6 +17,7 @@ from meshd.app.control.protections import admission_warnings
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.contexts import TlsContexts
+from meshd.config.kinds.containers import DEFAULT_RESOURCES, parse_resources
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.settings import ProxyVariables, concurrency_values
 from meshd.config.yaml.document import Document
@@ -28,7 +29,6 @@ from meshd.control.kubernetes.admission.server import Webhooks
 from meshd.control.kubernetes.gateways.environment import GatewayEnvironments
 from meshd.control.kubernetes.injection.annotations import ENVOY_IMAGE
 from meshd.control.kubernetes.injection.pod import Sidecar
-from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES, parse_resources
 from meshd.net.owners import run_job
 
 if TYPE_CHECKING:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from meshd.config.kinds.containers import Resources
 from meshd.config.migration.operator.fields import Field, take_first, take_merged, without_empty
+from meshd.config.migration.operator.resources import convert_resources
 from meshd.config.migration.results import ConversionEffect
 
 DEFAULT_REPLICAS: Final = 2
@@ -17,7 +19,7 @@ DEFAULT_MAX_REPLICAS: Final = 5
 """The default of both Istio and the chart."""
 
 
-def convert_deployment(k8s: Field, helm: Field, global_values: Field) -> dict[str, Any]:
+def convert_deployment(k8s: Field, helm: Field, global_values: Field, default_resources: Resources) -> dict[str, Any]:
     """The values that the chart's control plane and gateways have in common."""
     replicas = take_first(int, k8s["replicaCount"], helm["replicaCount"])
     for variable in k8s["env"].elements():
@@ -26,7 +28,7 @@ def convert_deployment(k8s: Field, helm: Field, global_values: Field) -> dict[st
         {
             "replicas": replicas,
             "autoscaling": _convert_autoscaling(k8s["hpaSpec"], helm, replicas),
-            "resources": _convert_own_resources(k8s["resources"], helm["resources"]),
+            "resources": convert_resources(default_resources, k8s["resources"], helm["resources"]),
             "podAnnotations": _convert_annotations(k8s["podAnnotations"], helm["podAnnotations"]),
             "nodeSelector": take_merged(k8s["nodeSelector"], helm["nodeSelector"]),
             "tolerations": take_first(list, k8s["tolerations"], helm["tolerations"]),
@@ -35,32 +37,6 @@ def convert_deployment(k8s: Field, helm: Field, global_values: Field) -> dict[st
             "podDisruptionBudget": _convert_budget(k8s["podDisruptionBudget"], global_values),
         }
     )
-
-
-def convert_resources(*places: Field) -> dict[str, Any]:
-    """The requests and limits of a container. Earlier places have priority."""
-    requests = take_merged(*(place["requests"] for place in places))
-    limits = take_merged(*(place["limits"] for place in places))
-    for place in places:
-        _report_nulls(place, place["requests"], place["limits"])
-    return without_empty({"requests": requests, "limits": limits})
-
-
-def _convert_own_resources(*places: Field) -> dict[str, Any]:
-    """Like ``convert_resources``, without nulls. Only for sidecars does a null remove one of the chart's limits."""
-    resources = {}
-    for group, quantities in convert_resources(*places).items():
-        for place in places:
-            _report_nulls(*(place[group][name] for name in quantities))
-        resources[group] = without_empty(quantities)
-    return without_empty(resources)
-
-
-def _report_nulls(*fields: Field) -> None:
-    """Report those of these fields that remove a default of Istio, because the chart keeps its own."""
-    for field in fields:
-        if field.is_null:
-            field.remark(ConversionEffect.LOST, "left out: the chart's default applies, so set a value instead of null")
 
 
 def _convert_autoscaling(hpa: Field, helm: Field, replicas: int | None) -> dict[str, Any]:

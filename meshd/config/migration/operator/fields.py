@@ -73,16 +73,20 @@ class Field:
     @property
     def is_written(self) -> bool:
         """Whether a file sets the field, and not only the profile."""
-        return self.value is not None and self._is_in_file
+        return self.value is not None and any(operator.marks.has(self.path) for operator in self.report.operators)
 
     @property
     def is_null(self) -> bool:
-        """Whether a file sets the field to null, with which Helm removes a default."""
-        return self.value is None and self._is_in_file
-
-    @property
-    def _is_in_file(self) -> bool:
-        return any(operator.marks.has(self.path) for operator in self.report.operators)
+        """Whether the last file with this field sets it to null, with which Helm removes an earlier value."""
+        values: list[Any] = [operator.value for operator in self.report.operators]
+        for step in self.path:
+            if isinstance(step, int):
+                # The last list replaces the others.
+                lists = [value for value in values if isinstance(value, list)]
+                values = [items[step] for items in lists[-1:]]
+            else:
+                values = [value[step] for value in values if isinstance(value, dict) and step in value]
+        return bool(values) and values[-1] is None
 
     def elements(self) -> list[Field]:
         """The items of this list."""

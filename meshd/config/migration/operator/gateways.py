@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.kinds.containers import DEFAULT_RESOURCES
 from meshd.config.kinds.mesh.installation import overlay
 from meshd.config.migration.operator.deployments import convert_deployment
 from meshd.config.migration.operator.fields import Field, take_first, take_merged, without_empty
@@ -34,8 +35,6 @@ SERVICE_FIELDS: Final[dict[str, type]] = {
     "trafficDistribution": str,
 }
 """The fields of the chart's ``serviceSpec``."""
-_DEFAULT_RESOURCES: Final = {"requests": {"cpu": "100m", "memory": "64Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}
-"""The chart's defaults. Unless the values repeat them, a gateway gets the resources of sidecars, unlike in Istio."""
 _EXCLUSIVE_FIELDS: Final = ("clusterIP", "externalIPs", "healthCheckNodePort", "loadBalancerIP")
 _IN_USE: Final = "Istio's gateway still uses it"
 
@@ -71,8 +70,9 @@ class GatewayConverter:
         k8s = component["k8s"]
         gateway = {"podLabels": self._convert_labels(component, usual_name)}
         gateway |= self._convert_service(k8s, helm)
-        gateway |= convert_deployment(k8s, helm, global_values)
-        gateway["resources"] = overlay(_DEFAULT_RESOURCES, gateway.get("resources"))
+        gateway |= convert_deployment(k8s, helm, global_values, DEFAULT_RESOURCES)
+        # Unless the values repeat the defaults, a gateway gets the resources of sidecars, unlike in Istio.
+        gateway["resources"] = overlay(DEFAULT_RESOURCES, gateway.get("resources"))
         # Istio applies these two defaults to gateways, but not to istiod.
         node_selector = take_first(dict, helm["nodeSelector"], global_values["defaultNodeSelector"]) or {}
         gateway["nodeSelector"] = node_selector | take_merged(k8s["nodeSelector"])
@@ -137,7 +137,11 @@ def _convert_service_type(k8s: Field, helm: Field) -> str | None:
     service_type = take_first(str, k8s["service"]["type"], helm["type"])
     has_patch = any(patch["kind"].value == "Service" for patch in k8s["overlays"].elements())
     if has_patch and service_type != "ClusterIP":
-        reason = f"a patch may keep the Service private, so serviceType is ClusterIP instead of {service_type}"
+        # The other fields stay, so that the gateway still has its loadBalancerSourceRanges if the user exposes it.
+        reason = (
+            f"a patch may keep the Service private, so serviceType is ClusterIP instead of {service_type}: "
+            "change it back, or remove any node ports, externalTrafficPolicy and load balancer settings"
+        )
         k8s["overlays"].leave_out(ConversionEffect.LOST, reason)
         return "ClusterIP"
     return service_type

@@ -13,10 +13,11 @@ from typing import Any, Final
 from meshd.config.kinds.fields import thaw
 from meshd.config.kinds.mesh.installation import INSTALLATION, overlay
 from meshd.config.migration.converter import Conversion, Text
-from meshd.config.migration.operator.deployments import convert_deployment, convert_resources
+from meshd.config.migration.operator.deployments import convert_deployment
 from meshd.config.migration.operator.fields import Field, Operator, Report, take_first, without_empty
 from meshd.config.migration.operator.gateways import CHART_KEYS, GatewayConverter
 from meshd.config.migration.operator.profiles import BASE, INGRESS, PROFILE_DIFFERENCES, PROFILES
+from meshd.config.migration.operator.resources import CONTROL_RESOURCES, convert_sidecar_resources
 from meshd.config.migration.operator.settings import convert_settings
 from meshd.config.migration.results import ConversionEffect
 from meshd.config.yaml.loader import objects_of
@@ -157,8 +158,9 @@ def _convert_mesh(spec: Field) -> dict[str, Any]:
         spec["components"]["ztunnel"].remark(ConversionEffect.DIFFERS, message)
     values["cluster"] = global_values["multiCluster"]["clusterName"].take(str)
     values["imagePullSecrets"] = [{"name": secret.take(str)} for secret in global_values["imagePullSecrets"].elements()]
-    values["sidecar"] = without_empty({"resources": convert_resources(global_values["proxy"]["resources"])})
-    values["control"] = convert_deployment(spec["components"]["pilot"]["k8s"], helm["pilot"], global_values)
+    values["sidecar"] = without_empty({"resources": convert_sidecar_resources(global_values["proxy"]["resources"])})
+    pilot = spec["components"]["pilot"]
+    values["control"] = convert_deployment(pilot["k8s"], helm["pilot"], global_values, CONTROL_RESOURCES)
     values["control"] |= helm["pilot"].take_fields(podLabels=dict)
     return without_empty(values)
 

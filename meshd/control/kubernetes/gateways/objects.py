@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.kinds.containers import override_resources
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, SERVICE_TYPE
@@ -35,7 +36,6 @@ from meshd.config.yaml.parser import read_value
 from meshd.control.kubernetes.injection.annotations import TEMPLATES
 from meshd.control.kubernetes.injection.patch import apply_strategic_patch
 from meshd.control.kubernetes.injection.pod import Sidecar, canonical_labels, inject
-from meshd.control.kubernetes.injection.resources import override_resources
 from meshd.control.kubernetes.injection.selection import INJECT, PROXY, object_at
 from meshd.control.sources.kubernetes.kinds import collection_path
 from meshd.errors import ConfigError

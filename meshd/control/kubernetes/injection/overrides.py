@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from meshd.config.kinds.containers import override_resources
 from meshd.control.kubernetes.injection import probes
 from meshd.control.kubernetes.injection.annotations import is_istio_image
 from meshd.control.kubernetes.injection.metrics import PATH, PORT, SCRAPE
 from meshd.control.kubernetes.injection.patch import apply_strategic_patch
-from meshd.control.kubernetes.injection.resources import override_resources
 from meshd.control.kubernetes.injection.selection import (
     INIT,
     PROXY,

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.kinds.containers import DEFAULT_RESOURCES, Resources, override_resources
 from meshd.control.kubernetes.injection import probes
 from meshd.control.kubernetes.injection.ambient import dns_settings, is_ambient_pod, without_sidecar_settings
 from meshd.control.kubernetes.injection.annotations import (
@@ -46,12 +47,7 @@ from meshd.control.kubernetes.injection.overrides import (
     without_auto_image,
     without_istio,
 )
-from meshd.control.kubernetes.injection.resources import (
-    DEFAULT_RESOURCES,
-    Resources,
-    annotated_resources,
-    override_resources,
-)
+from meshd.control.kubernetes.injection.resources import annotated_resources
 from meshd.control.kubernetes.injection.selection import (
     AGENT_PORT,
     HEALTH_PORT,

@@ -66,6 +66,12 @@ def test_an_omitted_part_of_a_gateway_has_its_reason(gateway, helm, field, reaso
     assert reason in messages(ingress(gateway), helm_values(helm))[field]
 
 
+def test_a_patched_service_keeps_its_source_ranges_and_the_message_has_the_remedy():
+    spec = ingress("{k8s: {service: {loadBalancerSourceRanges: [10.0.0.0/8]}, overlays: [kind: Service]}}")
+    assert convert(spec)[0]["gateway"]["serviceSpec"] == {"loadBalancerSourceRanges": ["10.0.0.0/8"]}
+    assert "change it back, or remove" in messages(spec)["overlays"]
+
+
 def test_a_patch_does_not_change_the_type_of_a_private_service():
     assert "instead of" not in str(messages(ingress("{k8s: {service: {type: ClusterIP}, overlays: [kind: Service]}}")))
 

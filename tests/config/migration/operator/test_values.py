@@ -60,7 +60,47 @@ def test_only_sidecars_get_a_null_as_their_limit():
     values, effects = convert(f"{{values: {{pilot: {component}, global: {{proxy: {component}}}}}}}")
     assert values["sidecar"]["resources"] == {"limits": {"cpu": None}}
     assert "resources" not in values.get("control", {})
-    assert list(effects) == ["spec.values.pilot.resources.limits.cpu"]
+    assert not effects
+
+
+def sidecar(resources):
+    return "{values: {global: {proxy: {resources: " + resources + "}}}}"
+
+
+@pytest.mark.parametrize("earlier", ["{profile: demo}", sidecar("{requests: {cpu: 1}}")])
+def test_a_null_removes_an_earlier_quantity(earlier):
+    specs = [earlier, sidecar("{requests: {cpu: null}}"), sidecar("{limits: {cpu: 5m}}")]
+    assert convert(*specs)[0]["sidecar"]["resources"]["requests"]["cpu"] is None
+    assert convert(*specs, sidecar("{requests: {cpu: 1m}}"))[0]["sidecar"]["resources"]["requests"]["cpu"] == "1m"
+
+
+def test_only_a_null_that_counts_is_named():
+    removed, four = "{resources: {limits: {cpu: null}}}", ingress("{k8s: {resources: {limits: {cpu: 4}}}}")
+    helm = "{values: {gateways: {istio-ingressgateway: " + removed + "}}}"
+    assert "lost" not in convert(helm, four)[1].values()
+    assert "lost" not in convert(*[ingress("{k8s: {resources: null}}")] * 2, ingress("{enabled: true}"))[1].values()
+    assert (
+        "lost" in convert(four, ingress("{k8s: " + removed + "}"), "{components: {ingressGateways: null}}")[1].values()
+    )
+
+
+@pytest.mark.parametrize("resources", ["null", "{limits: null}", "{limits: {cpu: null}}"])
+def test_a_later_null_removes_a_limit_of_the_control_plane(resources):
+    values, _ = convert(*("{values: {pilot: {resources: " + each + "}}}" for each in ("{limits: {cpu: 1}}", resources)))
+    assert "resources" not in values.get("control", {})
+
+
+@pytest.mark.parametrize(
+    ("resources", "cause"),
+    [
+        ("{requests: {cpu: 100m}, limits: {cpu: 0}}", "below the request of 100m"),
+        ("{limits: {cpu: 5m}}", "below the profile's request of 10m"),
+        ("{limits: {cpu: 1 core}}", "not a quantity"),
+    ],
+)
+def test_resources_that_kubernetes_refuses_are_an_error(resources, cause):
+    with pytest.raises(ConfigError, match=f"0.yaml:2.*limits.cpu.*{cause}"):
+        convert(sidecar(resources), "{profile: demo}")
 
 
 def test_each_omitted_field_is_named():

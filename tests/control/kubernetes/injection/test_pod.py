@@ -10,8 +10,8 @@ import attrs
 import pytest
 
 from meshd.app.proxy.probes import HEADERS, parse
+from meshd.config.kinds.containers import DEFAULT_RESOURCES
 from meshd.control.kubernetes.injection.pod import inject, injection_warnings
-from meshd.control.kubernetes.injection.resources import DEFAULT_RESOURCES
 from meshd.control.kubernetes.injection.selection import PROXY, injection_skip_reason
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.root import Probe
