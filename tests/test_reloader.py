@@ -43,6 +43,15 @@ def test_a_copy_with_the_same_size_and_time_is_a_change(file):
     assert [reloader.poll(now, file.read_text) for now in (1, 2)] == [None, "new"]
 
 
+def test_a_copy_into_the_same_file_with_the_same_size_and_time_is_a_change(file):
+    reloader, before = follow(file, EDIT), file.stat()
+    # The clock of a file system advances in steps of several milliseconds.
+    while file.stat().st_ctime_ns == before.st_ctime_ns:
+        file.write_text("new")
+        os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert [reloader.poll(now, file.read_text) for now in (1, 2)] == [None, "new"]
+
+
 def test_a_file_that_is_truncated_during_the_last_read_waits_again(file):
     def truncate_and_read():
         file.write_text("")

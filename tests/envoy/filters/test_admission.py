@@ -60,6 +60,12 @@ def test_an_authorizer_needs_the_first_byte_at_its_ports():
     assert plan(authorizer, port=26) == Admission()
 
 
+@pytest.mark.parametrize("source", [Source(namespaces=exact("a")), Source(namespaces=exact("n" * 90))])
+def test_an_authorizer_for_only_some_clients_needs_the_first_byte(source):
+    authorizer = ExternalAuthorization("a", (policy(AuthorizationRule((source,))),), grpc=True)
+    assert plan(authorizer) == Admission(connect_mode="ON_DOWNSTREAM_DATA", calls_authorizer=True)
+
+
 @pytest.mark.parametrize("source", [Source(namespaces=exact("n" * 90)), Source(principals=exact("p" * 100_000))])
 def test_rules_beyond_the_limits_of_cel_need_the_first_byte(source):
     assert plan(Authorization((policy(AuthorizationRule((source,))),))).waits_for_client

@@ -110,6 +110,14 @@ async def test_only_the_denied_client_loses_its_stream(nursery, autojump_clock, 
     assert await still_open(*streams, after=0.2) == [True, False]
 
 
+async def test_a_client_behind_a_load_balancer_is_judged_by_its_own_address(nursery, autojump_clock):
+    site = SITE + mesh_config("defaultConfig: {gatewayTopology: {numTrustedProxies: 1}}")
+    proxy = await start(nursery, site)
+    streams = [await open_stream(proxy, "192.0.2.9", f"x-forwarded-for: {client}\r\n") for client in (ANN, BOB)]
+    proxy.load(site + deny(f"from: [{{source: {{remoteIpBlocks: [{BOB}]}}}}]"))
+    assert await still_open(*streams) == [True, False]
+
+
 async def test_the_other_calls_of_a_connection_continue(nursery, autojump_clock):
     proxy = await start(nursery)
     client = Peer(await connect(proxy, ANN), client=True)
