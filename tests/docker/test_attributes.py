@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.docker import reason_against, started
+from tests.support.servers.docker import commands_of, reason_against, started
 from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
 
@@ -133,3 +133,13 @@ def test_down_removes_the_rules_also_without_an_agent(engine, is_external, comma
     engine.until("docker ps --all --quiet", r"\A\Z")
     assert "meshd" not in engine.run("iptables-save; ip6tables-save; nft list tables").lower()
     assert not engine.run("docker network rm --force shared >/dev/null; docker network ls --quiet --filter type=custom")
+
+
+def test_the_manual_removes_the_rules_of_a_removed_agent(engine):
+    engine.run("rm -f compose.override.yaml; cat >compose.yaml", SHARED % "false")
+    engine.run("docker compose up --detach")
+    engine.until("nft list tables", "meshd_")
+    engine.run("docker compose kill mesh-agent; docker compose rm --force mesh-agent")
+    remove_rules = commands_of("reference/compose.md", "nft list tables").replace("sudo ", "")
+    engine.run(f"set +o pipefail\n{remove_rules}")
+    assert "meshd" not in engine.run("iptables-save; ip6tables-save; nft list tables").lower()

@@ -5,12 +5,10 @@
 3. The agent's health and ``meshd check`` are green if the mesh works, and not while a container is open.
 
 A sequence has rounds of actions that do not wait for the mesh. After each round, the mesh must work without help.
-``MESHD_TEST_SEEDS="4 11"`` selects the long sequences.
 """
 
 from __future__ import annotations
 
-import os
 import random
 import shutil
 import time
@@ -19,6 +17,7 @@ from pathlib import Path
 import attrs
 import pytest
 
+from tests.support.seeds import more_seeds
 from tests.support.servers.docker import IMAGE, Engine, reason_against, started
 from tests.support.servers.node import RELEASE
 from tests.support.system.pages import example
@@ -26,7 +25,6 @@ from tests.support.system.pages import example
 REASON = reason_against(RELEASE)
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(REASON), reason=REASON)]
 
-SEEDS = [int(each) for each in os.environ.get("MESHD_TEST_SEEDS", "").split()] or range(1, 11)
 ROUND_SIZE = 10
 TIMED_OUT = 124
 AGENT = "store-mesh-agent-1"
@@ -285,7 +283,7 @@ def test_a_short_sequence(engine):
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [1, *more_seeds()])
 def test_a_long_sequence(engine, seed):
     chance = random.Random(seed)
     run_sequence(engine, chance, [*FAULTS, *chance.sample(COMMANDS, 4 * ROUND_SIZE - len(FAULTS))])

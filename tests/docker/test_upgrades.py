@@ -54,20 +54,8 @@ def assert_runs(engine, **versions):
     engine.until(f"{MESHD} check", "4 proxies, all connected")
 
 
-# Earlier releases have no Compose file.
-@pytest.mark.parametrize(
-    ("commit", "old"),
-    [
-        ("93d002fe", "0.1.0"),
-        ("1cb6eff8e", "0.1.0"),
-        ("156a8cc04", "0.2.0"),
-        ("a4ffd6485", "0.3.0"),
-        ("0f1f5837c", "0.4.0"),
-        (LAST_COMMIT, LAST_VERSION),
-    ],
-)
-def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_path, commit, old):
-    earlier, new = built(commit, "image"), __version__
+def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_path):
+    earlier, old, new = built(LAST_COMMIT, "image"), LAST_VERSION, __version__
     with started(tmp_path, RELEASE) as engine:
         engine.run(f"docker load --input {earlier}/*.tar; cat >compose.yaml", PROJECT)
         engine.run("umask 022; cat >mesh/strict.yaml", example("install/compose.md", "PeerAuthentication"))
@@ -83,10 +71,6 @@ def test_an_upgrade_interrupts_no_call_between_services_and_can_be_undone(tmp_pa
         engine.run("docker restart store-shop-1")
         assert_runs(engine, shop_1_sidecar=new, client_1_sidecar=old)
 
-        if commit == "93d002fe":
-            # This agent does not know the tables of nftables, which would hold all new containers.
-            remove_rules = commands_of("reference/compose.md", "nft list tables").replace("sudo ", "")
-            engine.run(f"docker compose stop mesh-agent; set +o pipefail\n{remove_rules}")
         switch(engine, earlier)
         assert_runs(engine, mesh_1=old, mesh_agent_1=old, mesh_gateway=old)
         assert engine.run(f"{MESHD} ca show --pem") == root

@@ -5,7 +5,6 @@ A failure names its seed and its site. ``generate(SEED)`` in ``nginx/generator.p
 
 from __future__ import annotations
 
-import os
 import re
 
 import pytest
@@ -15,11 +14,9 @@ from meshd.policy.nginx.variables import FAMILIES, VARIABLES
 from meshd.protocol.snapshot.nginx import CONSTANTS
 from tests.interop.nginx.comparison import Report, compare
 from tests.interop.nginx.generator import SITES, generate
+from tests.support.seeds import more_ranges, range_id
 
 pytestmark = pytest.mark.slow
-
-FIRST_SEED = int(os.environ.get("MESHD_TEST_FIRST_SEED", "5000"))
-"""The long test has 400 seeds. Another value searches for new differences."""
 
 NOT_GENERATED = {
     "Lua code of the controller carries them out, and not nginx": (
@@ -46,10 +43,9 @@ async def test_the_first_configurations(tmp_path, count: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("part", range(20))
-async def test_ten_thousand_configurations(tmp_path, part: int) -> None:
-    first = FIRST_SEED + part * 500 // SITES
-    report = await check(range(first, first + 500 // SITES), tmp_path)
+@pytest.mark.parametrize("seeds", [range(5000, 5020), *more_ranges(20)], ids=range_id)
+async def test_more_configurations(tmp_path, seeds: range) -> None:
+    report = await check(seeds, tmp_path)
     # Findings excuse about a sixth of the hosts, and up to a fifth in one part.
     assert report.compared > 3 * report.excused
 

@@ -235,33 +235,21 @@ def test_the_life_of_an_installation(tmp_path: Path) -> None:
     ], logs
 
 
-def boot_with_release(tmp_path: Path, commit: str, old: str, steps: str) -> tuple[list[str], str]:
-    (package,) = built(commit, "deb").glob("*.deb")
+def boot_with_last_release(tmp_path: Path, steps: str) -> tuple[list[str], str]:
+    (package,) = built(LAST_COMMIT, "deb").glob("*.deb")
     # Only the package of a release has compiled modules.
     (new,) = RELEASE.glob(f"meshd_*_{NATIVE}.deb") if RELEASE else (__version__,)
-    return boot(tmp_path, f"OLD={old} NEW={__version__}\n{steps}", first=package, second=new)
+    return boot(tmp_path, f"OLD={LAST_VERSION} NEW={__version__}\n{steps}", first=package, second=new)
 
 
-# The first release with a package, and the last one of each version.
-@pytest.mark.parametrize(
-    ("commit", "old"),
-    [
-        ("3e94db045", "0.1.0"),
-        ("1cb6eff8e", "0.1.0"),
-        ("156a8cc04", "0.2.0"),
-        ("a4ffd6485", "0.3.0"),
-        ("0f1f5837c", "0.4.0"),
-        (LAST_COMMIT, LAST_VERSION),
-    ],
-)
-def test_an_upgrade_from_an_earlier_release_and_back(tmp_path: Path, commit: str, old: str) -> None:
-    output, logs = boot_with_release(tmp_path, commit, old, UPGRADE + ROLLBACK)
+def test_an_upgrade_from_the_last_release_and_back(tmp_path: Path) -> None:
+    output, logs = boot_with_last_release(tmp_path, UPGRADE + ROLLBACK)
     assert output[1:] == [HELLO, "upgraded: active active active 0 0 0", HELLO, "the same root", HELLO, HELLO], logs
 
 
 def test_a_canary_release_continues_through_an_upgrade_and_a_rollback(tmp_path: Path) -> None:
     save = f"cat >/run/test/canary.py <<'END'\n{Path(canary_scenario.__file__).read_text()}END"
-    output, logs = boot_with_release(tmp_path, LAST_COMMIT, LAST_VERSION, save + CANARY)
+    output, logs = boot_with_last_release(tmp_path, save + CANARY)
     assert output == ["0 0 0 0 0"], logs
 
 

@@ -15,6 +15,7 @@ from tests.analysis.analyzers.cases import istio, join, namespace, pod, service,
 from tests.support.builders.documents import accepted_documents, documents
 from tests.support.builders.random_mesh import RandomMesh
 from tests.support.builders.resources import app_policy, app_service, http_gateway, route_to
+from tests.support.seeds import more_seeds
 
 PROXY = "containers: [{name: istio-proxy, image: meshd}]"
 WEB = pod("web", "app: web", spec=PROXY)
@@ -70,7 +71,7 @@ def test_the_grace_period_begins_again_after_an_interruption():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 50))])
+@pytest.mark.parametrize("seed", [*range(3), *more_seeds()])
 def test_the_findings_after_changes_are_those_of_a_new_analysis(seed):
     world, analysis, builder, present, seen = RandomMesh(seed), DelayedAnalysis(), MeshBuilder(), {}, set()
     for number in range(80):

@@ -21,6 +21,7 @@ from tests.support.builders.large_mesh import service_text
 from tests.support.builders.random_mesh import RandomMesh
 from tests.support.builders.resources import resource
 from tests.support.counting import calls
+from tests.support.seeds import more_seeds
 
 
 def check_changes(changes):
@@ -36,7 +37,7 @@ def check_changes(changes):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 100))])
+@pytest.mark.parametrize("seed", [*range(3), *more_seeds()])
 def test_random_changes(seed):
     world = RandomMesh(seed)
     values = (world.random.choice((world.usual, world.unusual, world.unusual))() for _ in range(120))

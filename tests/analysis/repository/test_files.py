@@ -12,6 +12,7 @@ from meshd.analysis.repository.files import Outcome
 from meshd.config.kinds.problems import Level
 from tests.support.builders.documents import LOADER
 from tests.support.builders.repositories import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, write
+from tests.support.seeds import more_seeds
 
 BROKEN = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: shop}\nspec: {acton: DENY}\n"
 STACK = "Resources:\n  Files:\n    Properties: {BucketName: !Ref Name}\n"
@@ -81,14 +82,14 @@ def check_repository(root, files, *, rendered):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(20), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(20, 300))])
+@pytest.mark.parametrize("seed", [*range(20), *more_seeds()])
 def test_results_cover_all_files_and_do_not_depend_on_the_named_directory(tmp_path, seed):
     check_repository(tmp_path, random_repository(Random(seed)), rendered=False)
 
 
 @pytest.mark.slow
 @pytest.mark.skipif(not (shutil.which("helm") and shutil.which("kubectl")), reason="helm or kubectl is not installed")
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))])
+@pytest.mark.parametrize("seed", [*range(3), *more_seeds()])
 def test_the_same_holds_with_rendering(tmp_path, seed):
     files = random_repository(Random(seed)) | {Path(name): text for name, text in (CHART | OVERLAYS).items()}
     check_repository(tmp_path, files, rendered=True)

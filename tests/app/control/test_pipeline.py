@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +29,7 @@ from tests.support.builders.documents import LOADER
 from tests.support.builders.large_mesh import SOURCES, Plane
 from tests.support.builders.random_mesh import FILES, NAMES, SCOPES, RandomMesh
 from tests.support.counting import calls
+from tests.support.seeds import more_seeds
 
 STEPS = 40
 
@@ -51,12 +52,8 @@ def facts(mesh: Mesh) -> dict[str, Any]:
     return found
 
 
-def seeds() -> Iterator[Any]:
-    yield from (pytest.param(seed, marks=pytest.mark.slow) for seed in range(3))
-    yield from (pytest.param(seed, marks=(pytest.mark.slow, pytest.mark.long)) for seed in range(3, 100))
-
-
-@pytest.mark.parametrize("seed", list(seeds()))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [*range(3), *more_seeds()])
 @pytest.mark.sample(2)
 def test_random_changes_give_the_results_of_full_computations(
     seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -20,10 +20,11 @@ from tests.support.builders.large_mesh import LAYOUTS, changed_route, new_servic
 from tests.support.builders.random_mesh import EDIT_SCOPES, random_ingress, random_published, random_resource
 from tests.support.counting import calls
 from tests.support.mesh.nginx import SETTING
+from tests.support.seeds import more_seeds
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 300))])
+@pytest.mark.parametrize("seed", [*range(6), *more_seeds()])
 @pytest.mark.sample(1)
 def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
     random, present, builder, flow = Random(seed), {}, MeshBuilder(), MeshDataflow()
@@ -48,7 +49,7 @@ def test_random_changes_give_the_result_of_a_new_compilation(seed, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 150))])
+@pytest.mark.parametrize("seed", [*range(4), *more_seeds()])
 @pytest.mark.sample(1)
 def test_random_ingresses_give_the_result_of_a_new_compilation(seed, monkeypatch):
     random, present, builder, flow = Random(seed), {}, MeshBuilder(), MeshDataflow()

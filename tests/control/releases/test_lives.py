@@ -13,6 +13,7 @@ from meshd.protocol.messages.outcomes import FAILED, GOOD, HANGING, REDIRECTED, 
 from meshd.protocol.messages.rollouts import PROGRESSING, PROMOTED
 from tests.control.releases.deployment import MISTYPED, Deployment
 from tests.control.releases.simulation import Calls, Service, balanced, draw, poisson, with_errors
+from tests.support.seeds import more_ranges, range_id
 
 INTERVAL = 5
 VERDICT_TIME = 60
@@ -190,7 +191,9 @@ class DeploymentLife(Life):
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("kind", [Life, DeploymentLife])
-@pytest.mark.parametrize("count", [4, pytest.param(300, marks=pytest.mark.long)])
-def test_a_rollout_serves_no_worse_than_none(kind, count):
-    for seed in range(count):
+@pytest.mark.parametrize(
+    "seeds", [range(4), pytest.param(range(4, 20), marks=pytest.mark.long), *more_ranges(100)], ids=range_id
+)
+def test_a_rollout_serves_no_worse_than_none(kind, seeds):
+    for seed in seeds:
         kind(seed).live()

@@ -25,6 +25,7 @@ from meshd.protocol.snapshot.limits import Allowance, LeaseReport
 from meshd.request.filter_state import FilterStateStore
 from tests.policy.limits.pools import ControlPlanes, Process, Redis, Standalone
 from tests.support.builders.exchanges import exchange_at
+from tests.support.seeds import more_seeds
 from tests.support.servers.redis import RealRedis, needs_redis
 
 CUSTOMERS = "abcde"
@@ -37,7 +38,7 @@ POOLS = {
     "shared-directory": partial(ControlPlanes, "one", "one"),
     "etcd": partial(ControlPlanes, "one", "two", etcd=True),
 }
-SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.slow if seed < 6 else pytest.mark.long) for seed in range(1, 120))]
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6)), *more_seeds()]
 
 
 class Model:

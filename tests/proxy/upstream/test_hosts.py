@@ -30,6 +30,7 @@ from meshd.proxy.upstream.weights import levels_of, slow_start_factor
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, gateway_to, route
 from tests.support.fakes.backends import answer
 from tests.support.mesh.engine import RunningProxy
+from tests.support.seeds import more_seeds
 
 C = Cluster("c", outlier_detection=OutlierDetection())
 
@@ -224,10 +225,8 @@ def anything(rng: random.Random, version: int) -> Snapshot:
 
 @pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
-    "seed",
-    [*range(3), *(pytest.param(at, marks=pytest.mark.slow if at < 40 else pytest.mark.long) for at in range(3, 200))],
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11)), *more_seeds()]
 )
-@pytest.mark.sample(8)
 async def test_requests_go_to_who_is_there_and_well(nursery, autojump_clock, seed: int) -> None:
     rng = random.Random(seed)
     proxy = await RunningProxy.start(nursery, anything(rng, 0), backends=HOSTS)

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import secrets
-
 import pytest
 
 from meshd.config.documents.directory import Tree
 from tests.robustness.changes.model import Timeline
 from tests.robustness.changes.runner import simulate
+from tests.support.seeds import more_seeds
 
 ETCD_SEEDS, DIRECTORY_SEEDS = range(0, 80, 2), range(1, 80, 2)
 SEARCH = "meshd.config.documents.removals._Search"
@@ -45,21 +44,16 @@ def is_found(seeds, events):
     return any(each.startswith(("missing", "returned", "mixed")) for each in violations)
 
 
+# Seed 2235 has found a crash of a control plane that was stopping.
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [3, 4, 7, 10])
-def test_fixed_seeds(seed):
+@pytest.mark.parametrize("seed", [3, 4, 7, 10, 2235, *more_seeds()])
+def test_seeds(seed):
     check_seed(seed)
 
 
 @pytest.mark.slow
 def test_nobody_stays_stuck():
     assert not simulate(1, ["bind_mount", "long_downtime", "foreign_file"]).violations
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("part", range(100))
-def test_new_seeds(part):
-    check_seed(secrets.randbelow(10**9))
 
 
 @pytest.mark.long

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import secrets
 
 import h11
 import pytest
@@ -19,14 +18,11 @@ from tests.robustness.chaos.simulation.protocols import Http1Stream
 from tests.robustness.chaos.simulation.runner import repeat_command, simulate
 from tests.robustness.chaos.simulation.scenario import Action
 from tests.support.fakes.connections import begin_request, receive_body
+from tests.support.seeds import more_ranges, range_id
 from tests.support.system.programs import needs_linux
 
 
-def check_seeds(first, count, *, sockets=False):
-    check_each(range(first, first + count), sockets=sockets)
-
-
-def check_each(seeds, *, sockets):
+def check_seeds(seeds, *, sockets=False):
     successes = 0
     for seed in seeds:
         history = simulate(seed, sockets=sockets)
@@ -37,35 +33,24 @@ def check_each(seeds, *, sockets):
     assert successes > len(seeds) / 4
 
 
-@pytest.mark.parametrize(("first", "count"), [(0, 2), pytest.param(2, 6, marks=pytest.mark.slow)])
-def test_fixed_seeds(first, count):
-    check_seeds(first, count)
+@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 8), marks=pytest.mark.slow)], ids=range_id)
+def test_first_seeds(seeds):
+    check_seeds(seeds)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", range(8, 168, 40))
-@pytest.mark.sample(1)
-def test_more_fixed_seeds(first):
-    check_seeds(first, 40)
+@pytest.mark.parametrize(
+    "seeds", [range(8, 48), pytest.param(range(48, 168), marks=pytest.mark.long), *more_ranges(800)], ids=range_id
+)
+def test_more_seeds(seeds):
+    check_seeds(seeds)
 
 
 @needs_linux
 @pytest.mark.slow
-def test_fixed_seeds_on_sockets():
-    check_seeds(80, 24, sockets=True)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("part", range(8))
-def test_new_seeds(part):
-    check_seeds(secrets.randbelow(10**9), 800)
-
-
-@needs_linux
-@pytest.mark.long
-@pytest.mark.parametrize("part", range(4))
-def test_new_seeds_on_sockets(part):
-    check_seeds(secrets.randbelow(10**9), 200, sockets=True)
+@pytest.mark.parametrize("seeds", [range(80, 104), *more_ranges(200)], ids=range_id)
+def test_seeds_on_sockets(seeds):
+    check_seeds(seeds, sockets=True)
 
 
 def seeds_with_tcp_reuse(first, count):
@@ -74,14 +59,9 @@ def seeds_with_tcp_reuse(first, count):
 
 
 @pytest.mark.slow
-def test_fixed_seeds_with_tcp_reuse():
-    check_each(seeds_with_tcp_reuse(0, 16), sockets=False)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("sockets", [False, pytest.param(True, marks=needs_linux)])
-def test_new_seeds_with_tcp_reuse(sockets):
-    check_each(seeds_with_tcp_reuse(secrets.randbelow(10**9), 300), sockets=sockets)
+@pytest.mark.parametrize("sockets", [False, pytest.param(True, marks=[needs_linux, pytest.mark.long])])
+def test_seeds_with_tcp_reuse(sockets):
+    check_seeds(seeds_with_tcp_reuse(0, 16), sockets=sockets)
 
 
 @pytest.mark.slow

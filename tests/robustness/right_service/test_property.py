@@ -22,6 +22,7 @@ from meshd.protocol.snapshot.names import PASSTHROUGH, outbound_cluster
 from tests.robustness.right_service.caller import REFUSED, Call, Caller, answer
 from tests.robustness.right_service.meshes import OUTSIDE, PORTS, generate
 from tests.support.builders.packed import Sender
+from tests.support.seeds import more_ranges, range_id
 
 SPOKEN = {"auto": ("http", "tcp", "tls"), "http": ("http",), "tls": ("tls",), "tcp": ("tcp", "http"), "mysql": ("tcp",)}
 SCHEMES = {"http": "http", "tls": "https", "tcp": "tcp"}
@@ -118,16 +119,8 @@ async def check_mesh(nursery, seed):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
-    [
-        range(8),
-        range(8, 30),
-        pytest.param(range(30, 100), marks=pytest.mark.long),
-        *(
-            pytest.param(range(each, each + 100), marks=(pytest.mark.slow, pytest.mark.long))
-            for each in range(100, 10_100, 100)
-        ),
-    ],
-    ids=lambda seeds: f"from-{seeds.start}",
+    [range(8), range(8, 30), pytest.param(range(30, 100), marks=pytest.mark.long), *more_ranges(100)],
+    ids=range_id,
 )
 async def test_a_call_reaches_the_service_that_it_names(autojump_clock, seeds):
     for seed in seeds:

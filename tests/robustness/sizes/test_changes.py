@@ -14,6 +14,7 @@ from tests.robustness.sizes.thresholds import CONTROL, FILE_VARIABLE, LAUNCHER, 
 from tests.support.fakes.process import memory_dependencies
 from tests.support.mesh.workers import run_workers_in_memory
 from tests.support.recompilation import is_recompiling
+from tests.support.seeds import more_seeds
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.paths import ROOT
 from tests.support.system.programs import needs_linux, output_of
@@ -136,7 +137,7 @@ async def test_a_sample_with_processes(mode, watch, process_mesh):
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("seed", range(3, 8))
+@pytest.mark.parametrize("seed", [3, *more_seeds()])
 @pytest.mark.parametrize("mode", PROXIES)
 async def test_more_seeds_in_memory(mode, seed, watch, memory_mesh, autojump_clock):
     crossings, scenario = watch(mode), Scenario(memory_mesh(mode), seed)

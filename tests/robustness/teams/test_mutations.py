@@ -65,12 +65,12 @@ TEAM_B = {
     )
     for port in PORTS
 }
+PARTS = 19
 
 
-def accepted(count):
-    """A sample of the mutations that validation lets pass."""
-    sample = Random(0).sample(MUTATIONS, min(count, len(MUTATIONS)))
-    return ((each, found) for each in sample if (found := each.documents()))
+def accepted(mutations):
+    """The mutations that validation lets pass."""
+    return ((each, found) for each in mutations if (found := each.documents()))
 
 
 class Team:
@@ -139,11 +139,12 @@ def clock(mock_clock):
     return mock_clock
 
 
-def sizes(slow, long):
-    marks = [pytest.mark.long, pytest.mark.timeout(3600)]
-    return pytest.mark.parametrize(
-        "count", [pytest.param(slow, marks=pytest.mark.slow), pytest.param(long, marks=marks)]
-    )
+def sample_and_parts():
+    """A sample of the mutations, and all of them in parts that are short enough for CI."""
+    sample = pytest.param(Random(0).sample(MUTATIONS, 60), False, marks=pytest.mark.slow, id="sample")
+    marks = [pytest.mark.long, pytest.mark.timeout(900)]
+    parts = [pytest.param(MUTATIONS[part::PARTS], True, marks=marks, id=f"part{part}") for part in range(PARTS)]
+    return pytest.mark.parametrize(("mutations", "repairs"), [sample, *parts])
 
 
 def test_the_unchanged_resources_are_valid():
@@ -155,20 +156,20 @@ def test_a_long_type_of_a_filter_is_unknown():
     assert Mesh.of(Mutation(len(DOCUMENTS) - 1, path, "a" * 70_000 + ".cors.v3.Cors").documents()).refusals
 
 
-@sizes(60, len(MUTATIONS))
+@sample_and_parts()
 @pytest.mark.parametrize("attributes", [GATEWAY, SIDECAR], ids=["gateway", "sidecar"])
 @pytest.mark.sample(1)
-async def test_the_changes_of_the_other_team_arrive(nursery, clock, tmp_path, attributes, count):
+async def test_the_changes_of_the_other_team_arrive(nursery, clock, tmp_path, attributes, mutations, repairs):
     team = await Team().start(nursery, attributes)
     judge = EnvoyJudge(team.envoy_bootstrap(await team.change(DOCUMENTS), tmp_path), tmp_path)
-    for mutation, team_a in accepted(count):
+    for mutation, team_a in accepted(mutations):
         try:
             judge.add(team.envoy_bootstrap(await team.change(team_a), tmp_path), MUTATIONS.index(mutation))
         except Exception as error:
             error.add_note(str(mutation))
             raise
     # Each rejection needs many runs of Envoy.
-    for index in judge.rejections() if count == len(MUTATIONS) else ():
+    for index in judge.rejections() if repairs else ():
         snapshot = await team.change(MUTATIONS[index].documents())
         repaired = await team.repaired_bootstrap(snapshot, tmp_path)
         assert EnvoyJudge(repaired, tmp_path).rejections() == {}, str(MUTATIONS[index])

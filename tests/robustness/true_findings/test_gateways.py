@@ -28,6 +28,7 @@ from tests.support.fakes.backends import FakeClient
 from tests.support.findings import analyzed
 from tests.support.mesh.engine import RunningProxy
 from tests.support.mesh.proxies import GATEWAY, OWN_IDENTITY
+from tests.support.seeds import more_ranges, range_id
 
 LOADER = Loader()
 ANY_SERVER = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -135,9 +136,7 @@ def follow_hints(site: Site) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seeds",
-    [range(24), *(pytest.param(range(each, each + 100), marks=pytest.mark.long) for each in range(24, 1124, 100))],
-    ids=lambda seeds: f"from-{seeds.start}",
+    "seeds", [range(24), pytest.param(range(24, 124), marks=pytest.mark.long), *more_ranges(100)], ids=range_id
 )
 async def test_findings_agree_with_the_proxy_and_their_hints_help(autojump_clock, seeds):
     for seed in seeds:

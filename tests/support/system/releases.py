@@ -33,14 +33,11 @@ def export(repository, source, original=release.export):
     return exported
 
 release.export = export
-if hasattr(release, "ARCHITECTURES"):
-    release.libraries.Compiler = Mock()
-    sys.argv.append("--quick")
-else:
-    release.compiled_versions = lambda *_: []
+release.libraries.Compiler = Mock()
+sys.argv.append("--quick")
 release.main()
 """
-"""Runs the tools of any release without their compiler, which takes minutes and changes nothing about an upgrade."""
+"""Runs the tools of a release without their compiler, which takes minutes and changes nothing about an upgrade."""
 
 
 def released(commit: str, cache: Path) -> str:

@@ -11,10 +11,11 @@ from meshd.config.model.nginx.conversion import served_names
 from meshd.config.yaml.loader import Loader
 from tests.support.builders.random_mesh import random_ingress
 from tests.support.mesh.nginx import SETTING
+from tests.support.seeds import more_seeds
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(5), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(5, 60))])
+@pytest.mark.parametrize("seed", [*range(5), *more_seeds()])
 def test_groups_give_the_result_of_one_conversion(seed, monkeypatch):
     random = Random(seed)
     text = "\n---\n".join((SETTING, *(random_ingress(random, 0.25, "nginx") for _ in range(20))))
