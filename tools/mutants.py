@@ -8,19 +8,16 @@ arguments select some of them. This module adds these things to mutmut:
 - A test runner that collects the tests once. A new pytest session for each mutant would take most of the time.
 - An order of the tests. Hundreds of tests call a function, but most of them take the same way through it.
 - A check that a test has failed because of the mutant, and not by itself or because the machine is busy.
-- A record of the test that has caught each mutant. The result is kept until the function or that test changes.
+- A record of the test that has caught each mutant.
 """
 
 from __future__ import annotations
 
 import argparse
-import ast
 import collections
 import contextlib
 import difflib
-import filecmp
 import functools
-import hashlib
 import importlib
 import io
 import itertools
@@ -28,6 +25,7 @@ import json
 import os
 import pkgutil
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -233,10 +231,10 @@ class Ways:
         return json.loads(path.read_text("utf-8")) if path.exists() else {}
 
     def save(self) -> None:
-        """Add the recorded tests to the files."""
+        """Write the records into files, so that the process of a mutant loads only its own."""
         while self.recorded:
             function, tests = self.recorded.popitem()
-            (self.directory / function).write_text(json.dumps(self.load(function) | tests), "utf-8")
+            (self.directory / function).write_text(json.dumps(tests), "utf-8")
 
     def order(self, mutant: str, tests: list[str], cost: Callable[[str], float]) -> list[str]:
         """The tests that reach the change of a mutant. The same cost is spent on each way through it."""
@@ -277,60 +275,20 @@ class Failure(NamedTuple):
 
 
 class Catches:
-    """The test that has last caught each mutant, with its hash at that time."""
+    """The test that has caught each mutant."""
 
     def __init__(self) -> None:
         self.path = get_mutants_dir().resolve() / "catches.tsv"
-        self.by_function = collections.defaultdict(dict)
-        for line in self.path.read_text("utf-8").splitlines() if self.path.exists() else ():
-            mutant, test, digest = line.split("\t")
-            self.of_function(mutant)[mutant] = test, digest
+        self.tests_by_function = collections.defaultdict(set)
 
-    def of_function(self, mutant: str) -> dict[str, tuple[str, str]]:
-        """The records for all mutants of the same function."""
-        return self.by_function[mutant.partition("__mutmut_")[0]]
+    def of_function(self, mutant: str) -> set[str]:
+        """The tests that have caught a mutant of the same function."""
+        return self.tests_by_function[mutant.partition("__mutmut_")[0]]
 
     def add(self, mutant: str, test: str) -> None:
-        digest = hash_test(function_of(test))
-        self.of_function(mutant)[mutant] = test, digest
+        self.of_function(mutant).add(test)
         with self.path.open("a", encoding="utf-8") as file:
-            print(mutant, test, digest, sep="\t", file=file)
-
-    def is_current(self, mutant: str) -> bool:
-        """Whether the test is unchanged, is still fast, and still calls the function."""
-        test, digest = self.of_function(mutant).get(mutant, ("", ""))
-        callers = state().tests_by_mangled_function_name.get(mutant.partition("__mutmut_")[0], ())
-        return test in callers and digest == hash_test(function_of(test))
-
-
-@functools.cache
-def read_statements(path: str) -> dict[str, str]:
-    """The code of a test file, by the name that it defines. Code that may concern every test has the name ""."""
-    statements = collections.defaultdict(str)
-    text = (get_mutants_dir() / path).read_text("utf-8")
-    lines = text.split("\n")
-    for node in ast.parse(text).body:
-        first_line = min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
-        code = "\n".join(lines[first_line - 1 : node.end_lineno])
-        match node:
-            case ast.Import() | ast.ImportFrom():
-                pass
-            case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.ClassDef(name) | ast.Assign([ast.Name(name)]):
-                statements["" if "autouse" in code or name == "pytestmark" else name] += code
-            case _:
-                statements[""] += code
-    return dict(statements)
-
-
-@functools.cache
-def hash_test(test: str) -> str:
-    """The hash of a test function, and of the tables, fixtures and helpers that it uses from its own file."""
-    path, function, *_ = test.split("::")
-    statements, used, names = read_statements(path), set(), {"", function}
-    while names := (names & statements.keys()) - used:
-        used |= names
-        names = {word for name in names for word in re.findall(r"\w+", statements[name])}
-    return hashlib.sha256("".join(statements[name] for name in sorted(used)).encode()).hexdigest()[:16]
+            print(mutant, test, sep="\t", file=file)
 
 
 class SessionRunner(TestRunner):
@@ -365,11 +323,6 @@ class SessionRunner(TestRunner):
         self.children = pytest_config._tmp_path_factory.mktemp("m")
         self.ways = Ways()
         self.catches = Catches()
-        stats = get_mutants_dir() / "mutmut-stats.json"
-        self.new_tests = (
-            self.items.keys() - json.loads(stats.read_bytes())["duration_by_test"] if stats.exists() else ()
-        )
-        """They run early, because they were probably written for a survivor."""
         self.suspects: dict[str, str] = {}
         """For a mutant that runs again: the test that has failed."""
         for test in {item.function for item in self.session.items if hasattr(item.function, "hypothesis")}:
@@ -397,24 +350,11 @@ class SessionRunner(TestRunner):
         os._exit(exit_code)
 
     def list_all_tests(self) -> ListAllTestsResult:
-        # mutmut records only new tests again. But a new function has no tests yet, and a changed one has other lines.
-        old, callers = state().old_function_hashes, state().tests_by_mangled_function_name
-        by_module = collections.defaultdict(set)
-        for function, tests in callers.items():
-            by_module[function.rpartition(".")[0]] |= tests
-        for function, digest in state().current_function_hashes.items():
-            if old.get(function) != digest:
-                (self.ways.directory / function).unlink(missing_ok=True)
-                for test in callers.pop(function, None) or by_module[function.rpartition(".")[0]] or self.items:
-                    state().duration_by_test.pop(test, None)
         return ListAllTestsResult(ids=set(self.items))
 
     def run_stats(self, *, tests: Iterable[str]) -> int:
         """Record the functions that each test calls, and its processor time."""
-        tests = set(tests or self.items)
-        for callers in state().tests_by_mangled_function_name.values():
-            callers.difference_update(tests)
-        for test in filter(tests.__contains__, self.items):
+        for test in tests or self.items:
             clear_caches()
             state()._stats.clear()
             started = time.process_time()
@@ -445,8 +385,7 @@ class SessionRunner(TestRunner):
     def run_tests(self, *, mutant_name: str, tests: Iterable[str]) -> int:
         """Run the tests that called the function, the most promising first, until one fails."""
         function = mutant_name.partition("__mutmut_")[0]
-        catches = {mutant: test for mutant, (test, _) in self.catches.of_function(mutant_name).items()}
-        killers = set(catches.values())
+        killers = self.catches.of_function(mutant_name)
         *folders, module = function.split(".")[1:-1]
         folder = "/".join(["tests", *folders])
         nearest = f"{folder}/test_{module}"
@@ -456,7 +395,6 @@ class SessionRunner(TestRunner):
         def cost(test: str) -> float:
             """The time of a test, reduced by each sign that it checks this function."""
             signs = (
-                test in self.new_tests,
                 test in killers,
                 function_of(test) in tables,
                 test.startswith(nearest) or test.partition("::")[0] in files,
@@ -465,7 +403,7 @@ class SessionRunner(TestRunner):
             return state().duration_by_test[test] / 3 ** sum(signs)
 
         self.prepare_child(mutant_name)
-        if (first := self.suspects.get(mutant_name) or catches.get(mutant_name)) in tests:
+        if (first := self.suspects.get(mutant_name)) in tests:
             self.run_in_child(first, LONG_EXTRA_TIME)
         is_harmless = describe_change(mutant_name) in HARMLESS
         for test in self.ways.order(mutant_name, [test for test in tests if test != first], cost):
@@ -595,56 +533,6 @@ def print_progress(print_stats: Callable, calls: Iterator[int], results: dict, *
         print_stats(results, force_output=True)
 
 
-def remove_outdated_copies() -> None:
-    """Delete the copies of deleted and changed files. mutmut would keep them, and run tests that no longer exist."""
-    directory = get_mutants_dir()
-    for folder in (*config().source_paths, *config().also_copy):
-        for copy in list((directory / folder).rglob("*")):
-            if copy.is_dir() or copy.suffix in (".pyc", ".meta", ".spans", ".input"):
-                continue
-            source = copy.relative_to(directory)
-            if not source.is_file() or (copy.suffix != ".py" and not filecmp.cmp(source, copy, shallow=False)):
-                copy.unlink()
-
-
-def copy_if_changed(create: Callable, source: Path) -> commands.FileMutationResult:
-    """Keep the copy of a module that is not mutated, so that its bytecode stays valid."""
-    if not config().should_mutate(source) and filecmp.cmp(source, get_mutants_dir() / source, shallow=False):
-        return commands.FileMutationResult(ignored=True)
-    return create(source)
-
-
-def mutate_if_changed(mutate: Callable, source: Path, output: Path) -> commands.FileMutationResult:
-    """Decide by content whether a mutated file is current. mutmut compares times, which a copy or a clone changes."""
-
-    def hash_input() -> str:
-        names = " ".join(sorted(ONLY_FUNCTIONS.get(str(source), ())))
-        return hashlib.sha256(source.read_bytes() + names.encode() + output.read_bytes()).hexdigest()
-
-    record, results = output.with_suffix(".input"), SourceFileMutationData(path=source)
-    # An interrupted run can leave the file with the results empty, and its mutants would then be omitted.
-    results.load()
-    is_current = results.exit_code_by_key and record.exists() and record.read_text("utf-8") == hash_input()
-    modified = source.stat().st_mtime + (1 if is_current else -1)
-    os.utime(output, (modified, modified))
-    result = mutate(source, output)
-    if result.error is None:
-        record.write_text(hash_input(), "utf-8")
-    return result
-
-
-def load_results(load_stats: Callable, runner: ConfirmingRunner, **options: object) -> None:
-    """Keep only the results of harmless mutants, and of those that a current test has caught."""
-
-    def is_outdated(mutant: str, exit_code: int) -> bool:
-        if exit_code in (CAUGHT, TIMEOUT):
-            return not runner.test_runner.catches.is_current(mutant)
-        return exit_code != SURVIVED or not find_entries(mutant)
-
-    load_stats(runner, **options)
-    commands._reset_mutant_results(is_outdated)
-
-
 @functools.cache
 def find_caches() -> list[functools._lru_cache_wrapper]:
     """The memoized functions of the mutated modules, and those that test files define."""
@@ -687,12 +575,6 @@ def describe_change(mutant: str) -> str:
     return f"{module}.{function[2:].replace('ǁ', '.')}: {old} => {new}"
 
 
-def find_entries(mutant: str) -> set[str]:
-    """The lines of ``mutants.toml`` that list a mutant or its function as harmless."""
-    change = describe_change(mutant)
-    return HARMLESS & {change, change.partition(":")[0]}
-
-
 def report(modules: list[str]) -> bool:
     """Print the mutants that survived and are not listed, and the stale entries. Returns whether there are none."""
     results, entries = [], select_entries(HARMLESS, modules)
@@ -731,7 +613,7 @@ def read_arguments() -> tuple[list[str], list[str]]:
 
 
 def main() -> None:
-    """Run the selected mutants that have no current result."""
+    """Run the mutants of the selected modules."""
     modules, test_paths = read_arguments()
     print(f"Modules to mutate: {len(modules)}", flush=True)
     if not modules:
@@ -746,14 +628,9 @@ def main() -> None:
     isolation.ForkRunner = ConfirmingRunner
     # mutmut never cancels this timeout, so its signal could reach a later process with the same ID.
     isolation.register_timeout = lambda **_: None
-    commands.create_file_mutants = functools.partial(copy_if_changed, commands.create_file_mutants)
-    commands.create_mutants_for_file = functools.partial(mutate_if_changed, commands.create_mutants_for_file)
-    commands.collect_or_load_stats = functools.partial(load_results, commands.collect_or_load_stats)
-    # A new or changed test may catch a harmless mutant. mutmut would also discard the results of the caught ones.
-    reset_results = commands._reset_results_for_test_changes
-    commands._reset_results_for_test_changes = lambda _functions, tests: reset_results(set(), tests)
     commands.print_stats = functools.partial(print_progress, commands.print_stats, itertools.count())
-    remove_outdated_copies()
+    # mutmut would keep the results of an earlier run, also for tests that have changed since.
+    shutil.rmtree(get_mutants_dir(), ignore_errors=True)
     # The process of a mutant that hangs needs no processor.
     commands.cli(["run", f"--max-children={2 * os.cpu_count()}"], standalone_mode=False)
     sys.exit(0 if report(modules) else 1)
