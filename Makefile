@@ -6,6 +6,10 @@ BIN := $(VENV)/bin
 JOBS ?= auto
 # Slow tests wait for programs and clocks as often as they work.
 SLOW_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) * 3)))
+# The durations of the slices are for this number of workers on each processor.
+SLICE_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) * 2)))
+# Each commit has the slice after that of its parent.
+SLICE ?= $(shell git rev-list --count HEAD)
 # Further dependency groups of pyproject.toml for the tests.
 GROUPS ?=
 # The branch or commit with which `make test-changed` compares. The default is origin/main, or else main.
@@ -20,7 +24,7 @@ WITHOUT_REQUESTS := tests/config tests/analysis/analyzers tests/cli tests/projec
 # The tests that install a release on a real engine or node.
 ON_MACHINES := tests/docker tests/applications tests/kubernetes
 
-.PHONY: help install uninstall demo test fast test-changed test-slow test-long test-schedules test-node test-nodes test-docker test-server test-tutorials test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
+.PHONY: help install uninstall demo test fast test-changed test-slow test-essential test-slice test-long test-schedules test-node test-nodes test-docker test-server test-tutorials test-applications test-arm test-compiled test-libraries test-no-internals lint types types-darwin format coverage mutants bench binary wheel-compiled release version docs docs-serve docs-reference lock clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "%-17s %s\n", $$1, $$2}'
@@ -63,15 +67,17 @@ test-changed: $(VENV)/.dev ## the fast tests that are nearest to your changes si
 		$(BIN)/pytest -q -n $(JOBS) --dist worksteal -m "not slow" $(ARGS) $$files || [ $$? = 5 ]; fi
 
 test-slow: $(VENV)/.interop ## the tests that take longer or need other programs
-	$(BIN)/pytest -n $(SLOW_JOBS) --dist loadgroup -m "slow and not long" --ignore tests/kubernetes --ignore tests/docker --ignore tests/applications $(ARGS)
+	$(BIN)/pytest -n $(SLOW_JOBS) --dist loadgroup -m "slow and not long" $(ON_MACHINES:%=--ignore=%) $(ARGS)
 
-# The tests of a module with a real engine build on each other, so they run whole, and in their order.
-test-long: $(VENV)/.interop ## many more cases, for hours; with MESHD_RELEASE=DIRECTORY also on Docker and Kubernetes
-	status=0; \
+test-essential: $(VENV)/.interop ## the slow tests that CI runs every time: see docs/develop/ci.md
+	$(BIN)/pytest -n $(SLICE_JOBS) --dist loadgroup --essential $(ON_MACHINES:%=--ignore=%) $(ARGS)
+
+test-slice: $(VENV)/.interop ## the slice of the other slow and long tests that the commit or SLICE=NUMBER chooses
+	MESHD_RELEASE=$(wildcard $(RELEASE)) $(BIN)/pytest -n $(SLICE_JOBS) --dist loadgroup --no-loadscope-reorder --slice $(SLICE) $(ARGS)
+
+test-long: $(VENV)/.interop ## many more cases, for hours; MESHD_SEEDS=FIRST-LAST adds seeds to each random test
 	$(BIN)/pytest -n $(JOBS) --dist worksteal -m "long or hypothesis" --hypothesis-profile=thorough \
-		$(ON_MACHINES:%=--ignore=%) --ignore=tests/server $(ARGS) || status=1; \
-	[ -z "$(MESHD_RELEASE)" ] || $(BIN)/pytest --verbose $(ON_MACHINES) --ignore=tests/kubernetes/test_failures.py || status=1; \
-	exit $$status
+		$(ON_MACHINES:%=--ignore=%) --ignore=tests/server $(ARGS)
 
 SEEDS ?= 1 2 3 4 5
 test-schedules: $(VENV)/.dev ## the fast tests of the proxy, with another random order of tasks for each of SEEDS

@@ -3,8 +3,6 @@
 
 # The exit code after `run_stages`. A caller cannot test a return value, because that would turn off `set -e` in the stages.
 STATUS=0
-# Set to let a stage continue with the results of an earlier commit.
-KEEP=""
 
 is_one_of() { [[ " ${*:2} " == *" $1 "* ]]; }
 
@@ -17,43 +15,18 @@ exit_with_help() {
 
 has_passed() { grep -qs '^passed' "$SCRATCH/$1.result"; }
 
-# Prints nothing if the checkout has other changes.
-clean_commit() { [ -n "$(git status --porcelain 2>/dev/null)" ] || git rev-parse --quiet --verify HEAD 2>/dev/null || true; }
-
-passed_at() { cat "$REPORTS/$1.commit" 2>/dev/null || echo -; }
-
-# A checkout that has changed during the run proves nothing about a commit.
-record_commit() {
-    if [ -n "$COMMIT" ] && [ "$COMMIT" = "$(clean_commit)" ]; then echo "$COMMIT" >"$REPORTS/$1.commit"; fi
-}
-
-begun_at() { cat "$REPORTS/$1.begun" 2>/dev/null || echo -; }
-
-# Prints the flag with which pytest continues an unfinished stage.
-resume_flag() {
-    if [ ! -s "$REPORTS/$STAGE.tests" ] || { [ -z "$KEEP" ] && [ "$(begun_at "$STAGE")" != "$COMMIT" ]; }; then
-        rm -f "$REPORTS/$STAGE.tests"
-        echo "$COMMIT" >"$REPORTS/$STAGE.begun"
-    fi
-    echo "--resume=$REPORTS/$STAGE.tests"
-}
-
 run_stage() {
-    local STAGE=$1 started status=0 result=passed
-    rm -f "$REPORTS/$STAGE".{log,xml,commit} "$REPORTS/$STAGE"-*.xml
+    local STAGE=$1 started result=passed
+    rm -f "$REPORTS/$STAGE".{log,xml} "$REPORTS/$STAGE"-*.xml
     if is_one_of "$STAGE" "$NEED_RELEASE" && is_one_of release "${SELECTED[@]}" && ! has_passed release; then return 0; fi
     started=$SECONDS
-    touch "$SCRATCH/$STAGE.started"
     echo "== $STAGE starts after $SECONDS s, and writes ${REPORTS#"$PWD"/}/$STAGE.log"
     # In a condition, Bash would ignore `set -e` for the whole function.
     "stage_$STAGE" >"$REPORTS/$STAGE.log" 2>&1 &
-    wait $! || status=$?
-    if [ "$status" = 0 ]; then record_commit "$STAGE"; else result=FAILED; fi
+    wait $! || result=FAILED
     echo "$result $((SECONDS - started))" >"$SCRATCH/$STAGE.result"
-    # Only an unfinished stage resumes, and only with the results of a commit.
-    if [ "$status" = 0 ] || [ "$COMMIT" != "$(clean_commit)" ]; then rm -f "$REPORTS/$STAGE.tests"; fi
     # The output of a failed stage comes last, where readers look for it.
-    [ "$status" != 0 ] || print_log "$STAGE"
+    [ "$result" = FAILED ] || print_log "$STAGE"
     echo "== $STAGE: $result"
 }
 
@@ -119,27 +92,18 @@ descendants() {
     for child in $(pgrep --parent "$1"); do echo "$child" && descendants "$child"; done
 }
 
-# The tests of an interrupted stage may have passed only with the changes in the checkout.
-forget_interrupted_tests() {
-    local stage
-    for stage in "${SELECTED[@]}"; do
-        if [ -e "$SCRATCH/$stage.started" ] && [ ! -e "$SCRATCH/$stage.result" ]; then rm -f "$REPORTS/$stage.tests"; fi
-    done
-}
-
 # After Ctrl-C, the stages in the background would continue.
 clean_up() {
     # shellcheck disable=SC2046
     [ -z "$(jobs -rp)" ] || kill $(for job in $(jobs -rp); do echo "$job" && descendants "$job"; done) 2>/dev/null || true
-    [ "$COMMIT" = "$(clean_commit)" ] || forget_interrupted_tests
     rm -rf "$SCRATCH"
 }
 
 run_stages() {
     local phase
+    if is_one_of --help "$@" || is_one_of -h "$@"; then exit_with_help; fi
     select_stages "$@"
     require_commit
-    COMMIT=$(clean_commit)
     SCRATCH=$(mktemp -d)
     trap clean_up EXIT
     mkdir -p "$REPORTS"

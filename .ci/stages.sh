@@ -4,14 +4,14 @@
 # A phase starts when the previous one has ended. `|` separates its lanes, which run side by side.
 PHASES=(
     # The builds, and the checks that do not depend on real time.
-    "release compiled | static image fast"
-    # Tests with real deadlines. They often wait, so they share the machine.
-    "node | docker applications | slow"
-    # Each of these runs the demo, whose certificates would expire beside the slow tests.
-    "files | libraries | demo"
+    "release compiled | static fast"
+    # Tests with real deadlines. `files` and `demo` run the demo, whose certificates would expire beside `essential`.
+    "node | docker | essential files demo"
+    # A slice can have an engine or node of its own.
+    slice
 )
 LAST_STAGE=skips
-NEED_RELEASE="node docker applications files compiled libraries"
+NEED_RELEASE="compiled node docker slice files"
 
 # The Debian package of meshd uses the Python of the system. Distributions also build it with optimizations, which saves a
 # fifth of the time.
@@ -23,6 +23,8 @@ REPORTS=$PWD/build/reports
 # Runs a target of the Makefile, and keeps the report of pytest for the list of skips.
 tests() { make "$@" ARGS="--junit-xml=$REPORTS/$STAGE.xml ${SELECTION:-}"; }
 
+lower_priority() { renice --priority "$1" --pid "$BASHPID" >/dev/null; }
+
 stage_install() {
     .ci/install
     attempt make .venv/.interop GROUPS="bench wheel"
@@ -30,20 +32,18 @@ stage_install() {
 
 # Tests do not need the optimizations of the C compiler.
 stage_release() {
+    local commit
+    commit=$(git rev-parse HEAD)
     rm -f "$RELEASE.commit"
     .venv/bin/python -m tools.release --quick --output "$RELEASE"
-    # HEAD may have moved during the build.
-    [ "$COMMIT" != "$(clean_commit)" ] || echo "$COMMIT" >"$RELEASE.commit"
+    echo "$commit" >"$RELEASE.commit"
 }
 
 # A change of the checks or of the manual leaves the programs of a release as they are.
 has_release() {
     [ -e "$RELEASE/SHA256SUMS" ] && [ -s "$RELEASE.commit" ] &&
-        git diff --quiet "$(cat "$RELEASE.commit")" HEAD -- ':!tests' ':!.ci' ':!tools/mutant*' ':!*.md'
+        git diff --quiet "$(cat "$RELEASE.commit")" HEAD -- ':!tests' ':!.ci' ':!*.md'
 }
-
-# Without this stage, `applications` builds the image itself.
-stage_image() { .venv/bin/python -m tests.applications.image; }
 
 # The README's commands, as a newcomer runs them: without root rights, in a shallow clone with nothing beside it.
 make_as_nobody() {
@@ -64,7 +64,7 @@ clone_for_nobody() {
 stage_fast() {
     local home=$SCRATCH/nobody files
     # Most steps of the release use one core. If they had to share it, the other core would be idle in the end.
-    renice --priority 4 --pid "$BASHPID" >/dev/null
+    lower_priority 4
     clone_for_nobody
     attempt make_as_nobody .venv/.dev
     make_as_nobody test ARGS="--junit-xml=$home/fast.xml"
@@ -86,11 +86,10 @@ stage_demo() {
     "$home/.local/bin/meshd" version | grep "request path: plain Python"
 }
 
-# Its many processes would delay the commands for the real nodes and engines, which have time limits.
-stage_slow() {
-    renice --priority 2 --pid "$BASHPID" >/dev/null
-    tests test-slow
-}
+# Its many processes would delay the commands for the real node and engine, which have time limits.
+stage_essential() { lower_priority 2 && tests test-essential; }
+
+stage_slice() { tests test-slice RELEASE="$RELEASE"; }
 
 stage_files() { .ci/install-artefacts "$RELEASE" --quick; }
 
@@ -111,18 +110,10 @@ stage_static() {
     make types-darwin
 }
 
-# Users install the wheel without the lock file.
-stage_libraries() {
-    local age
-    for age in newest oldest; do .venv/bin/python -m tools.libraries demo "$age" "$RELEASE"/*-any.whl; done
-}
+stage_node() { SELECTION=--essential tests test-node RELEASE="$RELEASE"; }
 
-stage_node() { tests test-node RELEASE="$RELEASE"; }
-
-stage_docker() { tests test-docker RELEASE="$RELEASE"; }
-
-stage_applications() { SELECTION='-m "not long"' tests test-applications RELEASE="$RELEASE"; }
+stage_docker() { SELECTION=--essential tests test-docker RELEASE="$RELEASE"; }
 
 stage_skips() {
-    "$PYTHON" -m tools.skips --further "$REPORTS/fast-nobody.xml" "$REPORTS"/{fast,slow,compiled,node,docker,applications}.xml
+    "$PYTHON" -m tools.skips --further "$REPORTS/fast-nobody.xml" "$REPORTS"/{fast,compiled,node,docker,essential,slice}.xml
 }

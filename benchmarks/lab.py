@@ -21,8 +21,8 @@ import attrs
 from benchmarks.figures import Sample
 
 PROXY_CPU, LOAD_CPU = "0", "1"
-PATIENCE = 30.0
-"""Seconds for a program to listen."""
+PATIENCE = 120.0
+"""Seconds for a program to listen. In CI, it shares its CPU with other tests."""
 
 Target = TypeVar("Target")
 

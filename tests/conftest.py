@@ -48,14 +48,14 @@ pytest_plugins = [
     "tests.support.mesh.networks",
     "tests.support.overhead",
     "tests.support.reports",
-    "tests.support.resume",
     "tests.support.samples",
+    "tests.support.selection",
 ]
 
 THOROUGH = "thorough"
 PART = 8
 FEWEST = 5
-THOROUGH_TIMEOUT = 1800
+LONG_TIMEOUT = 1800
 TESTS = Path(__file__).parent
 EXAMPLES = f"{TESTS.parent / 'examples'}{os.sep}"
 
@@ -167,13 +167,16 @@ def pytest_collection(session: pytest.Session) -> None:
     own = slice(int(worker["workerid"].removeprefix("gw")), None, worker["workercount"])
     for path in sorted(TESTS.rglob("test_*.py"))[own]:
         compiled = path.parent / "__pycache__" / f"{path.stem}{rewrite.PYC_TAIL}"
-        if not compiled.exists() and is_needed(path, session.config.option.markexpr):
+        if not compiled.exists() and not session.config.hook.pytest_ignore_collect(
+            collection_path=path, config=session.config
+        ):
             compiled.parent.mkdir(exist_ok=True)
             digest, code = rewrite._rewrite_test(path, session.config)
             rewrite._write_pyc(state, code, digest, compiled)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    is_thorough = config.getoption("--hypothesis-profile") == THOROUGH
     for item in items:
         # They are for readers, whom a mark would only puzzle; the fast suite plays the same stories in tests/journeys.
         if str(item.path).startswith(EXAMPLES):
@@ -181,10 +184,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         # So `-m "not slow"` leaves them out, too.
         if item.get_closest_marker("long"):
             item.add_marker(pytest.mark.slow)
-    if config.getoption("--hypothesis-profile") == THOROUGH:
-        for item in items:
-            if not item.get_closest_marker("timeout"):
-                item.add_marker(pytest.mark.timeout(THOROUGH_TIMEOUT))
+        if (is_thorough or item.get_closest_marker("long")) and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT))
+    if is_thorough:
         return
     # Hypothesis also tries the constants of all loaded modules, and these depend on the tests that ran before.
     providers._get_local_constants = providers.Constants

@@ -23,6 +23,7 @@ PROJECT_CHECKS = {
     r"meshd/.*\.py": ("tests/project/test_complexity.py", "tests/project/test_owners.py"),
     r"meshd/.*|.*\.md": ("tests/project/test_pages.py", "tests/project/test_metrics_page.py"),
     r"meshd/config/.*|deploy/chart/definitions/.*": ("tests/project/test_crds.py",),
+    r"tests/(.*/)?test_.*\.py|tests/selection\.toml|tests/durations\.txt": ("tests/project/test_selection.py",),
     r"\.ci/.*": ("tests/project/test_stages.py",),
 }
 """Tests that read or generate whole directories, by the pattern of the paths that they depend on."""

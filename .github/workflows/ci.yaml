@@ -45,7 +45,7 @@ jobs:
       fail-fast: false
       matrix:
         # A job builds the release itself if its stage needs one.
-        stage: [fast, demo, slow, files, compiled, libraries, static, node, docker, applications]
+        stage: [fast, demo, essential, slice, files, compiled, static, node, docker]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # The tests need Debian's packages, and start nodes and engines in namespaces of their own.
@@ -101,16 +101,15 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The stage `tutorials` needs Istio's samples, which are not in this repository.
-        stage: [upgrades, nodes, machines, artefacts, long, mutants, coverage, schedules, internals, versions, modules]
+        stage: [upgrades, nodes, oversized, slow, modules, schedules, internals, versions, artefacts, libraries]
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 90
     container: *debian
     steps:
       - *prerequisites
       - *checkout
       - *micromamba
-      - run: HOME=/root MUTANTS_BASE='' .ci/before-release ${{ matrix.stage }}
+      - run: HOME=/root .ci/before-release ${{ matrix.stage }}
 
   release:
     if: github.ref_type == 'tag'

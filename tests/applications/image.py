@@ -1,15 +1,10 @@
-"""The file system of an image with applications from Debian, which keep their default settings.
-
-``python -m tests.applications.image`` builds the one for CI in advance.
-"""
+"""The file system of an image with applications from Debian, which keep their default settings."""
 
 from __future__ import annotations
 
 import subprocess
 from hashlib import sha256
 
-from tests.applications.scenarios import SCENARIOS
-from tests.applications.topologies import STACKS
 from tests.support.servers.docker import UNPACKED
 from tests.support.system.paths import locked
 from tools.artefacts.pythons import apt_sources
@@ -32,7 +27,3 @@ def root_archive(packages):
         subprocess.run(["mmdebstrap", *options, SUITE, incomplete, "-"], input=apt_sources(SUITE), check=True)
         incomplete.rename(archive)
     return archive
-
-
-if __name__ == "__main__":
-    root_archive(name for each in (*SCENARIOS, *STACKS) if each.in_ci for name in each.packages)

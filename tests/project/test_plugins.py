@@ -90,19 +90,6 @@ def test_the_report_names_a_fast_test_above_its_budget(tmp_path):
     ]
 
 
-def test_a_resumed_run_omits_only_what_has_passed(tmp_path):
-    def run(*arguments):
-        done = run_pytest(tmp_path, "-ptests.support.resume", "--resume=record", "--junit-xml=report.xml", *arguments)
-        return done.returncode, {test.rpartition(".test_")[2] for test in skips.read_report(tmp_path / "report.xml")}
-
-    (tmp_path / "tests/docker").mkdir(parents=True)
-    (tmp_path / "tests/docker/test_steps.py").write_text(STEPS)
-    still_open = {"skipped", "fails", "setup", "teardown", "first", "second"}
-    assert run() == (1, still_open | {"good_expensive", "good_waiting", "good_slow"})
-    assert run("-n0") == (1, still_open)
-    assert run("-n0", "-kgood") == (0, set())
-
-
 def test_a_fast_sample_has_each_value_and_the_other_cases_are_slow(tmp_path):
     def cases(marks):
         done = run_pytest(tmp_path, "-ptests.support.samples", "--collect-only", "-m", marks, tests=TABLE)

@@ -11,6 +11,7 @@ from tests.support.system.programs import needs_linux, run_command
 
 pytestmark = needs_linux
 
+JOBS = yaml.safe_load((ROOT / ".github/workflows/ci.yaml").read_text())["jobs"]
 STAGES = """
 PHASES=("release | fast" "node | slow")
 LAST_STAGE=skips NEED_RELEASE=node REPORTS=$PWD/reports
@@ -19,24 +20,17 @@ for name in install release fast node slow skips; do
     eval "stage_$name() { echo $name has started; [ $name != \\"\\$FAILING\\" ]; echo $name has ended; }"
 done
 """
-RESUMING_STAGES = """
-stage_node() { touch edited; }
-stage_slow() {
-    echo slow has started
-    flag=$(resume_flag)
-    echo test >>"${flag#*=}"
-    cp "${flag#*=}" reports/seen
-    if [ "$FAILING" = interrupt ]; then kill $$ && sleep 60; fi
-    [ "$FAILING" != slow ]
-}
-"""
 
 
 def run_ci(directory, *stages, failing="", functions=""):
     shutil.copytree(ROOT / ".ci", directory / ".ci")
     (directory / ".ci/stages.sh").write_text(STAGES + functions)
     done = run_command(["env", f"FAILING={failing}", "bash", directory / ".ci/run", *stages])
-    return done, dict(re.findall(r"^(\w+) +(passed|FAILED|omitted) +\d+:\d\d$", done.stdout, re.MULTILINE))
+    return done, results_of(done)
+
+
+def results_of(done):
+    return dict(re.findall(r"^(\w+) +(passed|FAILED|omitted) +\d+:\d\d$", done.stdout, re.MULTILINE))
 
 
 @pytest.mark.slow
@@ -95,74 +89,41 @@ def test_a_stage_that_tests_the_commit_refuses_other_changes(tmp_path, stage, st
     assert (done.returncode, "tests only the last commit" in done.stderr) == (status, bool(status))
 
 
+def stages_of(script):
+    return set(re.findall(r"^stage_(\w+)\(", script, re.MULTILINE))
+
+
+def stages_in_lanes(script):
+    phases = re.search(r"PHASES=\((.*?)\n\)", script, re.DOTALL)[1]
+    return set(re.findall(r"\w+", re.sub(r"#.*", "", phases)))
+
+
+def stages_in_table(page):
+    return set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/develop" / page).read_text(), re.MULTILINE))
+
+
 def test_each_stage_has_a_lane_a_job_and_a_row_in_the_manual():
     script = (ROOT / ".ci/stages.sh").read_text()
-    stages = set(re.findall(r"^stage_(\w+)\(", script, re.MULTILINE))
-    phases = re.search(r"PHASES=\((.*?)\n\)", script, re.DOTALL)[1]
-    assert set(re.findall(r"\w+", re.sub(r"#.*", "", phases))) == stages - {"install", "skips"}
-    jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yaml").read_text())["jobs"]
-    assert set(jobs["stage"]["strategy"]["matrix"]["stage"]) == stages - {"install", "release", "image", "skips"}
-    assert jobs["skips"]["steps"][-1]["run"] == ".ci/run skips"
-    assert "skips" in jobs["release"]["needs"]
-    assert set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/develop/ci.md").read_text(), re.MULTILINE)) == stages
+    stages = stages_of(script)
+    assert stages_in_lanes(script) == stages - {"install", "skips"}
+    assert set(JOBS["stage"]["strategy"]["matrix"]["stage"]) == stages - {"install", "release", "skips"}
+    assert JOBS["skips"]["steps"][-1]["run"] == ".ci/run skips"
+    assert "skips" in JOBS["release"]["needs"]
+    assert stages_in_table("ci.md") == stages
 
 
-def test_each_check_before_a_release_has_a_job_and_a_row_in_the_manual():
-    script = (ROOT / ".ci/long-stages.sh").read_text()
-    stages = re.findall(r"^stage_(\w+)\(", script, re.MULTILINE)
-    assert f"CHECKS=({' '.join(stages)})" in script
-    jobs = yaml.safe_load((ROOT / ".github/workflows/ci.yaml").read_text())["jobs"]
-    assert {*jobs["night"]["strategy"]["matrix"]["stage"], "tutorials"} == set(stages)
-    assert "night" in jobs["release"]["needs"]
-    assert re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/develop/release.md").read_text(), re.MULTILINE) == stages
+def test_each_check_before_a_release_has_a_lane_a_job_and_a_row_in_the_manual():
+    script = (ROOT / ".ci/before-release").read_text()
+    stages = stages_of(script)
+    assert stages_in_lanes(script) == stages | {"release"}
+    assert set(JOBS["night"]["strategy"]["matrix"]["stage"]) == stages
+    assert "night" in JOBS["release"]["needs"]
+    assert stages_in_table("release.md") == stages
 
 
-@pytest.mark.slow
-def test_the_checks_before_a_release_resume_and_name_their_commits(tmp_path):
-    def commit():
-        git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com"]
-        run_command([*git, "add", "."])
-        run_command([*git, "commit", "--allow-empty", "--message=test"])
-        return run_command([*git, "rev-parse", "HEAD"]).stdout[:12]
-
-    def check(*arguments, failing=""):
-        """The exit code, the stages that ran, and the commit of each stage."""
-        done = run_command(["env", f"FAILING={failing}", "bash", tmp_path / ".ci/before-release", *arguments])
-        started = re.findall(r"(fast|slow) has started", done.stdout)
-        return done.returncode, started, done.stdout.partition("passed at")[2].split()[1::2]
-
-    def has_resumed():
-        return (tmp_path / "reports/seen").read_text() != "test\n"
-
+def test_the_checks_before_a_release_run_the_named_stages(tmp_path):
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
-    (tmp_path / ".ci/stages.sh").write_text(STAGES + RESUMING_STAGES)
-    (tmp_path / ".ci/long-stages.sh").write_text("CHECKS=(fast slow) PHASES=(fast node slow) LAST_STAGE=")
-    (tmp_path / ".gitignore").write_text("reports")
-    run_command(["git", "init", tmp_path])
-    first = commit()
-    assert check(failing="slow") == (1, ["fast", "slow"], [first, "-"])
-    assert check() == (0, ["slow"], [first, first])
-    assert has_resumed()
-    assert check() == check("--status") == (0, [], [first, first])
-    check("slow", failing="slow")
-    assert not has_resumed()
-    second = commit()
-    assert check("slow") == (0, ["slow"], [first, second])
-    assert not has_resumed()
-    assert check("--status") == (1, [], [first, second])
-    check("slow", failing="slow")
-    third = commit()
-    assert check("--keep") == (0, ["fast", "slow"], [third, f"{second}..{third}"])
-    assert has_resumed()
-    assert check("--status")[0] == 1
-    assert check("node", "slow") == (1, ["slow"], [third, "-"]), "the checkout has changed during the run"
-    assert check() == (2, [], [])
-    assert check("--help")[:2] == (0, [])
-    (tmp_path / "edited").unlink()
-    check("slow", failing="interrupt")
-    check("slow")
-    assert has_resumed()
-    check("node", "slow", failing="interrupt")
-    (tmp_path / "edited").unlink()
-    check("slow")
-    assert not has_resumed(), "the checkout had changed before the interruption"
+    (tmp_path / ".ci/stages.sh").write_text(STAGES + 'lower_priority() { :; }; make() { echo "$1"; return 3; }')
+    done = run_command(["env", "FAILING=", "bash", tmp_path / ".ci/before-release", "internals"])
+    assert (done.returncode, results_of(done)) == (1, {"install": "passed", "internals": "FAILED"})
+    assert "test-no-internals" in done.stdout

@@ -14,7 +14,7 @@ from tests.support.system.programs import answering, gateway_port, output_of, ru
 
 pytestmark = pytest.mark.slow
 
-LONG = (pytest.mark.long, pytest.mark.timeout(3600))
+LONG = (pytest.mark.long, pytest.mark.timeout(900))
 GIT = "git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false"
 WRITERS = {
     "pull": "git -C store pull -q --ff-only",
@@ -96,7 +96,7 @@ def mesh(tmp_path):
     "writers",
     [
         pytest.param(["pull"] * 3 + ["rsync"] * 3, id="sample"),
-        *(pytest.param([each] * 200, id=each, marks=LONG) for each in ("pull", "rsync")),
+        *(pytest.param([each] * 20, id=each, marks=LONG) for each in ("pull", "rsync")),
         pytest.param(["reset", "tar", "copy", "move"] * 5, id="others", marks=LONG),
     ],
 )

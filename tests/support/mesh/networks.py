@@ -42,7 +42,7 @@ SAMPLE = {
     "test_grpc_of_a_service_that_has_said_nothing",
     "test_headers_choose_the_version",
 }
-"""CI runs these, and the others are long."""
+"""These are slow, and the others are long."""
 
 
 def add_east_west_gateway(mesh, network, labels=()):
