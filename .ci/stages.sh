@@ -3,15 +3,15 @@
 
 # A phase starts when the previous one has ended. `|` separates its lanes, which run side by side.
 PHASES=(
-    # The builds, and the checks that do not depend on real time.
-    "release compiled | static fast"
-    # Tests with real deadlines. `files` and `demo` run the demo, whose certificates would expire beside `essential`.
-    "node | docker | essential files demo"
+    # The build, the checks that do not depend on real time, and the demo, whose certificates would expire beside slow tests.
+    "release compiled static | fast demo"
+    # Tests with real deadlines. They often wait, so they share the machine.
+    "node | docker | essential"
     # A slice can have an engine or node of its own.
     slice
 )
 LAST_STAGE=skips
-NEED_RELEASE="compiled node docker slice files"
+NEED_RELEASE="compiled node docker slice"
 
 # The Debian package of meshd uses the Python of the system. Distributions also build it with optimizations, which saves a
 # fifth of the time.
@@ -90,8 +90,6 @@ stage_demo() {
 stage_essential() { lower_priority 2 && tests test-essential; }
 
 stage_slice() { tests test-slice RELEASE="$RELEASE"; }
-
-stage_files() { .ci/install-artefacts "$RELEASE" --quick; }
 
 # The tests of the compiled modules themselves. .ci/before-release runs all that send requests.
 stage_compiled() {

@@ -4,8 +4,8 @@ import math
 
 import attrs
 
-SLICE_SECONDS = 1300
-"""The sum of the durations in one slice. Four workers on two cores need about seven minutes for it."""
+SLICE_SECONDS = 1000
+"""The sum of the durations in one slice. Four workers on two cores need about five minutes for it."""
 MAX_PART_SECONDS = 300
 """The cases of a module may share a fixture, and so a worker."""
 DEFAULT_SECONDS = 1
