@@ -6,7 +6,7 @@ BIN := $(VENV)/bin
 JOBS ?= auto
 # Slow tests wait for programs and clocks as often as they work.
 SLOW_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) * 3)))
-# The durations of the slices are for this number of workers on each processor.
+# The durations of the slices are for two workers on each CPU.
 SLICE_JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) * 2)))
 # Each commit has the slice after that of its parent.
 SLICE ?= $(shell git rev-list --count HEAD)

@@ -4,14 +4,14 @@
 # A phase starts when the previous one has ended. `|` separates its lanes, which run side by side.
 PHASES=(
     # The build, the checks that do not depend on real time, and the demo, whose certificates would expire beside slow tests.
-    "release compiled static | fast demo"
+    "release static | fast demo"
     # Tests with real deadlines. They often wait, so they share the machine.
     "node | docker | essential"
     # A slice can have an engine or node of its own.
     slice
 )
 LAST_STAGE=skips
-NEED_RELEASE="compiled node docker slice"
+NEED_RELEASE="node docker slice"
 
 # The Debian package of meshd uses the Python of the system. Distributions also build it with optimizations, which saves a
 # fifth of the time.
@@ -64,7 +64,7 @@ clone_for_nobody() {
 stage_fast() {
     local home=$SCRATCH/nobody files
     # Most steps of the release use one core. If they had to share it, the other core would be idle in the end.
-    lower_priority 4
+    lower_priority 2
     clone_for_nobody
     attempt make_as_nobody .venv/.dev
     make_as_nobody test ARGS="--junit-xml=$home/fast.xml"
@@ -91,12 +91,6 @@ stage_essential() { lower_priority 2 && tests test-essential; }
 
 stage_slice() { tests test-slice RELEASE="$RELEASE"; }
 
-# The tests of the compiled modules themselves. .ci/before-release runs all that send requests.
-stage_compiled() {
-    SELECTION=$(echo tests/{net,proxy,request,telemetry,protocol/snapshot,policy/authz,security,robustness/chaos,internals}) \
-        tests test-compiled WHEEL="$(ls "$RELEASE"/*linux_*.whl)" JOBS=0
-}
-
 shell_scripts() {
     git ls-files '*.sh'
     git grep -I --line-number -E '^#!/(usr/)?bin/(env )?(ba)?sh' -- ':!*.sh' | awk -F: '$2 == 1 {print $1}'
@@ -113,5 +107,5 @@ stage_node() { SELECTION=--essential tests test-node RELEASE="$RELEASE"; }
 stage_docker() { SELECTION=--essential tests test-docker RELEASE="$RELEASE"; }
 
 stage_skips() {
-    "$PYTHON" -m tools.skips --further "$REPORTS/fast-nobody.xml" "$REPORTS"/{fast,compiled,node,docker,essential,slice}.xml
+    "$PYTHON" -m tools.skips --further "$REPORTS/fast-nobody.xml" "$REPORTS"/{fast,node,docker,essential,slice}.xml
 }

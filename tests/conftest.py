@@ -164,12 +164,11 @@ def pytest_collection(session: pytest.Session) -> None:
     if worker is None or not whole_suite(session.config):
         return
     state = session.config.stash[rewrite.assertstate_key]
+    is_ignored = session.config.hook.pytest_ignore_collect
     own = slice(int(worker["workerid"].removeprefix("gw")), None, worker["workercount"])
     for path in sorted(TESTS.rglob("test_*.py"))[own]:
         compiled = path.parent / "__pycache__" / f"{path.stem}{rewrite.PYC_TAIL}"
-        if not compiled.exists() and not session.config.hook.pytest_ignore_collect(
-            collection_path=path, config=session.config
-        ):
+        if not compiled.exists() and not is_ignored(collection_path=path, config=session.config):
             compiled.parent.mkdir(exist_ok=True)
             digest, code = rewrite._rewrite_test(path, session.config)
             rewrite._write_pyc(state, code, digest, compiled)

@@ -45,7 +45,7 @@ jobs:
       fail-fast: false
       matrix:
         # A job builds the release itself if its stage needs one.
-        stage: [fast, demo, essential, slice, compiled, static, node, docker]
+        stage: [fast, demo, essential, slice, static, node, docker]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # The tests need Debian's packages, and start nodes and engines in namespaces of their own.

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -17,7 +18,8 @@ def engine(request, tmp_path_factory):
     """One engine for all tests. Its image has the packages of CI, and those of each kind of the selected long tests."""
     if reason := reason_against(RELEASE) or ("" if shutil.which("mmdebstrap") else "needs mmdebstrap"):
         pytest.skip(reason)
-    long_tests = [item for item in request.session.items if item.get_closest_marker("long")]
+    own_tests = [item for item in request.session.items if item.path.parent == Path(__file__).parent]
+    long_tests = [item for item in own_tests if item.get_closest_marker("long")]
     packages = []
     for parameter, cases in (("scenario", SCENARIOS), ("stack", STACKS)):
         needs_all = any(parameter in item.fixturenames for item in long_tests)

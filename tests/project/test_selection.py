@@ -15,7 +15,7 @@ from tests.support.system.programs import run_command
 
 DURATIONS = parse_durations((ROOT / "tests/durations.txt").read_text("utf-8"))
 LISTS = """
-oversized = ["tests/test_a.py::test_huge"]
+oversized = ["tests/test_a.py::test_huge", "tests/docker/test_engine.py::test_huge"]
 elsewhere = ["tests/server"]
 divisible = []
 [essential]
@@ -114,11 +114,13 @@ def test_each_slow_test_is_in_one_selection(run_pytest):
         "test_a.py::test_table[long1]",
         "test_a.py::test_table[short]",
     ]
-    assert oversized == ["test_a.py::test_huge[all]"]
+    everything = run_pytest("-mslow", "--ignore=tests/server")[1]
+    # The tests of a module with an engine build on each other, so they also run beside its essential or oversized ones.
+    with_engine = [test for test in everything if test.startswith("docker/")]
+    assert oversized == [*with_engine, "test_a.py::test_huge[all]"]
     sliced = [test for number in "123" for test in run_pytest("--slice", number)[1]]
-    # A slice runs a module with an engine whole, because its long tests build on the essential ones.
-    others = [test for test in essential if not test.startswith("docker/")] + oversized
-    assert sorted(sliced + others) == run_pytest("-mslow", "--ignore=tests/server")[1]
+    others = [test for test in essential + oversized if test not in with_engine]
+    assert sorted([*sliced, *others, "docker/test_engine.py::test_huge[all]"]) == everything
 
 
 @pytest.mark.slow

@@ -63,9 +63,7 @@ class Lists:
         return is_listed(item.nodeid, self.essential)
 
     def is_oversized(self, item):
-        if item.get_closest_marker("long") or self.is_whole(module_of(item.nodeid)):
-            return is_listed(item.nodeid, self.oversized)
-        return False
+        return bool(item.get_closest_marker("long")) and is_listed(item.nodeid, self.oversized)
 
     def is_in_slices(self, item):
         if self.is_oversized(item):
@@ -108,7 +106,7 @@ class Oversized(Selection):
         return is_listed(module, map(module_of, self.lists.oversized))
 
     def select(self, items):
-        return list(filter(self.lists.is_oversized, items))
+        return [item for item in items if self.lists.is_oversized(item) or self.lists.is_whole(module_of(item.nodeid))]
 
 
 class Slice(Selection):
