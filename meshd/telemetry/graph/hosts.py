@@ -16,7 +16,16 @@ from typing import Any, Final, NamedTuple
 import attrs
 
 from meshd.protocol.messages import outcomes
-from meshd.protocol.messages.graph import LOST, MAX_NAME_LENGTH, NOT_SENT, SERVER, TrafficRow, upper_bound
+from meshd.protocol.messages.graph import (
+    BLOCKED_PREFIX,
+    LOST,
+    MAX_NAME_LENGTH,
+    NO_ROUTE_PREFIX,
+    NOT_SENT,
+    SERVER,
+    TrafficRow,
+    upper_bound,
+)
 from meshd.protocol.messages.reasons import reason_of
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import BLACK_HOLE, BLOCK_ALL, PASSTHROUGH
@@ -29,8 +38,6 @@ from meshd.telemetry.tunnels import is_failed_tunnel, is_opened_tunnel
 from meshd.text import mask_unprintable
 
 NO_SERVICE: Final = frozenset({"", PASSTHROUGH, BLACK_HOLE})
-BLOCKED: Final = "blocked: "
-NO_ROUTE: Final = "no route: "
 MAX_HOSTS: Final = 20
 """Maximum number of hosts for one row of a report. The calls to all others stay together."""
 _OUTCOME_FIELDS: Final = {
@@ -200,10 +207,10 @@ def destination_of(entry: Entry) -> tuple[str, str]:
     if not host or cluster not in NO_SERVICE:
         return "", ""
     if cluster == BLACK_HOLE:
-        return cluster, f"{BLOCKED}{host}"
+        return cluster, f"{BLOCKED_PREFIX}{host}"
     # A redirect succeeds without a cluster, and a tunnel needs no route.
     known = cluster == PASSTHROUGH or 0 < entry.status < 400 or is_failed_tunnel(entry.method, entry)
-    return cluster, host if known else f"{NO_ROUTE}{host}"
+    return cluster, host if known else f"{NO_ROUTE_PREFIX}{host}"
 
 
 def _host(entry: Entry) -> str:
@@ -225,4 +232,4 @@ def _connection_host(connection: ConnectionInfo) -> str:
 
 
 def _printable(host: str) -> str:
-    return mask_unprintable(host)[: MAX_NAME_LENGTH - len(NO_ROUTE)]
+    return mask_unprintable(host)[: MAX_NAME_LENGTH - len(NO_ROUTE_PREFIX)]

@@ -17,7 +17,7 @@ from meshd.control.graph import builder
 from meshd.control.graph.builder import FIRST_BUCKET, OPEN, REQUESTS, SLOT, WAITING, duration_quantile
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.history import ALL, SERVED, Calls, History, Interval, Part, Subject, View
-from meshd.control.health.incidents.measures import LATENCY_FACTOR, Comparison, Kind, Measure
+from meshd.control.health.incidents.measures import LATENCY_FACTOR, MIN_EXCESS, Comparison, Kind, Measure
 from meshd.control.health.incidents.reasons import main_reason
 from meshd.control.health.incidents.symptoms import NEARLY_ALL, WINDOWS, Search, Symptom, calls_just_before
 from meshd.protocol.messages.graph import BOUNDS
@@ -25,7 +25,6 @@ from meshd.protocol.messages.outcomes import HANG_TIME
 
 MIN_EXPLAINED: Final = 0.4
 """The share of a caller's additional bad calls, or of its additional time, that a called service must have."""
-MIN_EXCESS: Final = 3
 MIN_EVIDENCE: Final = 10
 """The bad calls of a symptom that are compared. Only the latest count, because the cause can change."""
 MIN_DELAY: Final = 0.2
@@ -49,6 +48,8 @@ class Cause:
     usual: Calls
     callers: tuple[str, ...] = ()
     """The services between it and the symptom, the direct caller first."""
+    part: Part = ALL
+    """The calls in which it was found."""
 
 
 @attrs.frozen(eq=False)
@@ -56,6 +57,7 @@ class _Explanation:
     strength: float
     subject: Subject
     comparison: Comparison
+    part: Part = ALL
 
 
 @attrs.frozen(eq=False)
@@ -80,19 +82,19 @@ class CauseSearch:
 
     def find(self) -> Cause:
         subject, callers = self.symptom.subject, tuple[str, ...]()
-        comparison = self._comparison_of(self.symptom)
+        comparison, part = self._comparison_of(self.symptom), self.symptom.part
         while self._reaches_application(subject, comparison):
             explanations = self._explanations(subject, comparison, (subject.service, *callers))
             best = max(explanations, key=_rank, default=None)
             if best is None:
                 break
             callers = (subject.service, *callers)
-            subject, comparison = best.subject, best.comparison
+            subject, comparison, part = best.subject, best.comparison, best.part
             for other in self._begun_together(subject):
                 if other.measure.kind is comparison.measure.kind:
                     # Its own symptom leaves out the calls that have always been bad, such as long polls.
-                    comparison = self._comparison_of(other)
-        return Cause(subject, comparison.measure, self._usual(subject, ALL), callers)
+                    comparison, part = self._comparison_of(other), other.part
+        return Cause(subject, comparison.measure, self._usual(subject, ALL), callers, part)
 
     def _comparison_of(self, symptom: Symptom) -> Comparison:
         return Comparison(symptom.measure, symptom.usual, self._recent(symptom.subject, symptom.part))
@@ -136,12 +138,13 @@ class CauseSearch:
                 yield from self._by_missing_calls(above, subject)
 
     def _by_routes(self, above: Comparison, subject: Subject) -> Iterator[_Explanation]:
-        """Long polls and scanners can hide slower calls in the totals of a caller."""
-        part = Search(self.history, subject).short_routes(self.symptom.began)
-        usual = self._usual(subject, part)
-        comparison = Comparison(_slow_measure_below(above, usual), usual, self._recent(subject, part))
-        if comparison.excess >= max(MIN_EXCESS, MIN_EXPLAINED * above.excess) and comparison.is_suspect:
-            yield _Explanation(MIN_EXPLAINED, subject, comparison)
+        """Long polls, scanners and routes that have always been slow can hide slower calls in the totals."""
+        for part in Search(self.history, subject).short_routes(self.symptom.began):
+            usual = self._usual(subject, part)
+            comparison = Comparison(_slow_measure_below(above, usual), usual, self._recent(subject, part))
+            if comparison.excess >= max(MIN_EXCESS, MIN_EXPLAINED * above.excess) and comparison.is_suspect:
+                yield _Explanation(MIN_EXPLAINED, subject, comparison, part)
+                return
 
     def _was_down(self, subject: Subject) -> bool:
         """Whether all its instances have stopped, or have started only a moment ago and after the symptom."""

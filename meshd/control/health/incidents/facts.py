@@ -22,8 +22,8 @@ from meshd.control.graph.instances import Instance
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.causes import Cause
 from meshd.control.health.incidents.history import ALL, SERVED, History, Part, Subject, View
-from meshd.control.health.incidents.measures import Comparison, Kind, Measure
-from meshd.control.health.incidents.parts import MIN_EXCESS, Breakdown
+from meshd.control.health.incidents.measures import MIN_EXCESS, Comparison, Kind, Measure
+from meshd.control.health.incidents.parts import Breakdown
 from meshd.control.health.incidents.reasons import main_reason
 from meshd.control.health.incidents.sites import affected_hosts
 from meshd.control.health.incidents.symptoms import MIN_ROUTE_CALLS
@@ -52,6 +52,8 @@ MIN_RISE: Final = 20
 """The additional requests or retries below which a rise can be chance."""
 MIN_OPEN_RISE: Final = 5
 MOST: Final = 0.6
+MIN_SHOWN_INCREASE: Final = 0.01
+"""A smaller rise does not show in the percentages of a headline."""
 MIN_MISSING_CALLS: Final = 10
 """The expected calls of an instance whose absence is no chance."""
 
@@ -79,7 +81,7 @@ def describe_cause(breakdown: Breakdown, cause: Cause, callers: Sequence[str], f
     history, subject = breakdown.history, breakdown.subject
     sent, served = attrs.evolve(breakdown.compare(ALL), usual_calls=cause.usual), breakdown.compare(SERVED)
     is_hidden = served.is_suspect and (subject.is_tcp or not sent.is_suspect) and sent.excess < served.excess / 2
-    shown = served if is_hidden else sent
+    shown, scope = _shown_calls(breakdown, served if is_hidden else sent, cause.part)
     typical = attrs.evolve(shown, measure=_typical_measure(shown))
     parts = attrs.evolve(breakdown, measure=typical.measure)
     instances = parts.limited_to(View.INSTANCE, typical.excess)
@@ -88,6 +90,7 @@ def describe_cause(breakdown: Breakdown, cause: Cause, callers: Sequence[str], f
     events = _closest_events(all_events, name)
     others = f"; and {len(all_events) - len(events)} more" if len(all_events) > len(events) else ""
     details = (
+        f"these figures are for {scope}" if scope else "",
         "; ".join(filter(None, (*_limits(parts, instances, typical), main_reason(sent, served).text))),
         "callers have noticed few of them" if is_hidden and not subject.is_tcp else "",
         "no request has ended in that time" if measures.STALLED.share(sent.calls).bad and not subject.is_tcp else "",
@@ -110,6 +113,28 @@ def describe_cause(breakdown: Breakdown, cause: Cause, callers: Sequence[str], f
         tuple(filter(None, details)),
         changes[-1] if changes else "",
     )
+
+
+def _shown_calls(breakdown: Breakdown, all_calls: Comparison, part: Part) -> tuple[Comparison, str]:
+    """Return the calls for the headline, and their name if they are only a part."""
+    if all_calls.is_suspect or all_calls.increase >= MIN_SHOWN_INCREASE:
+        return all_calls, ""
+    return _part_of(breakdown, part) or (all_calls, "")
+
+
+def _part_of(breakdown: Breakdown, part: Part) -> tuple[Comparison, str] | None:
+    """Return the calls in which a cause was found, with their name. A change of the other calls can hide them."""
+    comparison = breakdown.compare(part)
+    if not comparison.is_suspect:
+        return None
+    if part.view is View.ROUTES:
+        return comparison, "the routes that usually work"
+    if part.view is View.ROUTE:
+        return comparison, _route_name(part)
+    if part.view is View.CALLER:
+        return comparison, f"the calls from {_name(breakdown.history, part.key)}"
+    instances = _instances_of(breakdown, [part])
+    return (comparison, _name_instances(breakdown, instances)) if instances else None
 
 
 def _typical_measure(shown: Comparison) -> Measure:
@@ -164,9 +189,13 @@ def _last_minute(breakdown: Breakdown) -> Iterator[str]:
 
 
 def _route_text(breakdown: Breakdown, part: Part) -> str:
+    return f"{_route_name(part)} ({percent(breakdown.compare(part).recent.value)})"
+
+
+def _route_name(part: Part) -> str:
     assert isinstance(part.key, tuple)
     method, host, path = part.key
-    return f"{method} {host}{path} ({percent(breakdown.compare(part).recent.value)})"
+    return f"{method} {host}{path}"
 
 
 def _name(history: History, service: object) -> str:

@@ -20,6 +20,8 @@ from meshd.protocol.messages.graph import DURATION_BUCKETS
 
 MIN_USUAL_CALLS: Final = 10
 """With fewer earlier calls, it is unknown what is usual."""
+MIN_EXCESS: Final = 3
+"""The additional bad calls that a service, or a part of it, needs to be named."""
 LATENCY_FACTOR: Final = 3.0
 MIN_LATENCY_INCREASE: Final = 100.0
 """Milliseconds. A busy machine adds less, and users hardly notice it."""

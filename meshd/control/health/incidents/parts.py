@@ -9,11 +9,10 @@ import attrs
 
 from meshd.control.graph.builder import SLOT
 from meshd.control.health.incidents.history import History, Interval, Part, Subject, View
-from meshd.control.health.incidents.measures import Comparison, Kind, Measure, Share
+from meshd.control.health.incidents.measures import MIN_EXCESS, Comparison, Kind, Measure, Share
 from meshd.control.releases.verdict import Verdict
 
 MAX_NAMED_PARTS: Final = 3
-MIN_EXCESS: Final = 3
 MIN_LEAD: Final = 4.0
 """The factor by which the share of the named parts exceeds that of all others."""
 MIN_COVERED: Final = 0.4

@@ -19,6 +19,7 @@ from meshd.control.health.incidents.history import ALL, SERVED, History, Part, S
 from meshd.control.health.incidents.measures import Kind
 from meshd.control.health.incidents.parts import Breakdown
 from meshd.control.health.incidents.symptoms import Search, Symptom, follow_symptom, has_calls_after, has_ended
+from meshd.protocol.messages.graph import BLOCKED_PREFIX, NO_ROUTE_PREFIX
 
 MAX_COMPARED_TIME: Final = 50.0 * MINUTE
 """After this time, few earlier calls are left. Failures stay an incident, and anything else has become usual."""
@@ -27,8 +28,6 @@ WARM_UP_TIME: Final = 60.0
 ENOUGH_USUAL_CALLS: Final = 50
 MAX_MINOR_SHARE: Final = 0.5
 MAX_INCIDENTS: Final = 500
-_UNROUTED_PREFIXES: Final = ("no route: ", "blocked: ")
-"""Proxies report these before the host of such calls (``telemetry/graph/hosts.py``)."""
 
 
 @attrs.frozen(eq=False)
@@ -126,7 +125,7 @@ def _withdrawn(earlier: Trace | None, trace: Trace) -> Iterator[Subject]:
 
 
 def _searches(history: History, service: str, incidents: Sequence[Incident], episodes: Episodes) -> Iterator[Search]:
-    if service.startswith(_UNROUTED_PREFIXES):
+    if service.startswith((BLOCKED_PREFIX, NO_ROUTE_PREFIX)):
         # Such calls are a fault only if their caller gets worse.
         return
     ends = (each.last_bad for each in incidents if each.has_ended and service in (each.subject.service, *each.callers))

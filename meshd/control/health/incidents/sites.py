@@ -14,8 +14,8 @@ import attrs
 from meshd.control.graph.builder import good_calls
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.history import Calls, Part, Subject, View
-from meshd.control.health.incidents.measures import Comparison
-from meshd.control.health.incidents.parts import MIN_EXCESS, Breakdown
+from meshd.control.health.incidents.measures import MIN_EXCESS, Comparison
+from meshd.control.health.incidents.parts import Breakdown
 from meshd.control.health.incidents.symptoms import MIN_ROUTE_CALLS
 from meshd.net.address import is_ip_literal
 

@@ -143,7 +143,7 @@ class Search:
 
     def _parts(self, begin: float) -> Iterator[Part]:
         if routes := self._usual_routes(begin):
-            yield self.short_routes(begin)
+            yield self.short_routes(begin)[0]
         yield ALL
         for view in (View.CALLER, View.INSTANCE):
             parts = self.history.parts(self.subject, view)
@@ -152,10 +152,10 @@ class Search:
                 yield from parts
         yield from routes
 
-    def short_routes(self, begin: float) -> Part:
-        """Return the usual routes without long polls. Together they show best how the calls of real clients go."""
-        short = (route for route in self._usual_routes(begin) if not measures.has_long_polls(self._usual(route, begin)))
-        return Part(View.ROUTES, frozenset(route.key for route in short))
+    def short_routes(self, begin: float) -> list[Part]:
+        """Return the usual routes without long polls: first together, which shows best how real clients fare, then each."""
+        short = [route for route in self._usual_routes(begin) if not measures.has_long_polls(self._usual(route, begin))]
+        return [Part(View.ROUTES, frozenset(route.key for route in short)), *short]
 
     def _usual_routes(self, begin: float) -> list[Part]:
         if begin not in self._routes:

@@ -245,9 +245,11 @@ async def live_healthy(shop, hours):
     level, leaving, old = 1.0, None, []
     for step in range(int(hours * 180)):
         # The level changes slowly most of the time, and sometimes at once.
-        level = rng.choice((0.0, 1.0)) if rng.random() < 0.02 else min(1.0, max(0.0, level + rng.gauss(0, 0.05)))
+        jumps = rng.random() < 0.02
+        level = rng.choice((0.0, 1.0)) if jumps else min(1.0, max(0.0, level + rng.gauss(0, 0.05)))
         shop.rate = 1.5 * 10**level
-        if rng.random() < 0.03:
+        # Without routes, a scanner that takes the place of the visitors looks like new 404s for their pages.
+        if rng.random() < 0.03 and (shop.has_routes or not jumps):
             shop.clients[scanner] = rng.choice((0, 0, 2, 20))
         shop.clients |= {polls: 0.7, reports: 0.5 if rng.random() < 0.01 else 0.003}
         if step % 90 == 45:

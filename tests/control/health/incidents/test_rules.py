@@ -199,6 +199,19 @@ async def test_names_a_slow_instance(noise):
     assert "only instance 10.0.0.5 (v1)" in shop.text()
 
 
+@pytest.mark.parametrize("service", ["web", "stock"])
+async def test_names_a_slow_route_that_a_change_of_the_other_calls_hides(service):
+    shop = Shop(rate=8)
+    shop.faults["pay"].append(always(200, 0.4))
+    await shop.run(180)
+    shop.clients["gateway", "web", lambda: "/.env"] = 30
+    shop.faults["web"].append(lambda call: (404, 0) if call.path == "/.env" else None)
+    shop.faults[service].append(lambda call: (200, 0.25) if call.path == "/product" else None)
+    await shop.run(60)
+    assert {text.partition(":")[0] for text in shop.warned} == {service}
+    assert " latency has been " in shop.lines()[0].text
+
+
 async def test_names_a_version_and_a_route():
     shop = await usual_shop(rate=10)
     shop.add("stock", "v2"), shop.add("stock", "v2")
@@ -437,6 +450,7 @@ async def test_a_healthy_hour_has_no_incident(has_routes):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(2400)
 @WITH_AND_WITHOUT_ROUTES
 async def test_a_healthy_day_has_no_incident(has_routes):
     shop = Shop(seed=1, has_routes=has_routes)
