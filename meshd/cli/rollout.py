@@ -243,10 +243,10 @@ def _version_to_follow(row: RolloutRow, unready: tuple[str, ...], *, is_due: boo
 
 def _is_final(row: RolloutRow, version: str | None, waited: float, watched: float) -> bool:
     """Whether the result for a version counts. ``watched``: the seconds for which the command has seen the stable one."""
-    from meshd.protocol.messages.rollouts import BY_OPERATOR, PROMOTED, UNJUDGED
+    from meshd.protocol.messages.rollouts import BY_OPERATOR, NO_REQUESTS, PROMOTED, UNJUDGED
 
     if version == row.stable:
-        has_known_calls = row.phase in (PROMOTED, UNJUDGED) and row.cause != BY_OPERATOR
+        has_known_calls = row.phase in (PROMOTED, UNJUDGED) and row.cause not in (BY_OPERATOR, NO_REQUESTS)
         return has_known_calls or watched >= WATCH_TIME
     # A return may have been deployed a moment ago.
     may_return = any(inactive.version == version and not inactive.failed for inactive in row.inactive)
@@ -281,12 +281,12 @@ def _progress_text(row: RolloutRow, version: str | None) -> str:
 
 def _problem(row: RolloutRow, version: str | None) -> str | None:
     """Return why a version was not promoted; "" if it was, and None if this is open."""
-    from meshd.protocol.messages.rollouts import ERRORS, SERVING, UNJUDGED, version_name
+    from meshd.protocol.messages.rollouts import ERRORS, NO_REQUESTS, SERVING, UNJUDGED, version_name
 
     if version is not None and version == row.stable:
         if row.failing and (row.phase, row.cause) != (UNJUDGED, ERRORS):
             return f"{version_name(version)} is the stable version, but {row.failing}"
-        if row.phase != UNJUDGED or row.cause == SERVING:
+        if row.phase != UNJUDGED or row.cause in (SERVING, NO_REQUESTS):
             return ""
         return row.message if row.cause == ERRORS else None
     if version == row.canary and row.percent == 100 and row.cause:

@@ -468,10 +468,9 @@ def _with_rerouting(filters: tuple[NamedFilter, ...], action: Next) -> Next:
 def _plan_route(entry: RouteEntry, context: FilterContext) -> RoutePlan:
     mark = context.kept.mark()
     filters = _http_filters(entry.route.filters, context)
-    state_keys = context.kept.since(mark)
     action = entry.forward
     if action is None:
-        direct = _with_rerouting(filters, _direct_response)
+        direct, state_keys = _with_rerouting(filters, _direct_response), context.kept.since(mark)
         return RoutePlan(compile_chain(filters, direct), kept=state_keys, filters=filters, action=direct)
     policy = action.retry
     retry = RetryPlan.of(policy) if policy is not None and (policy.attempts > 0 or policy.per_try_timeout) else None
@@ -480,7 +479,8 @@ def _plan_route(entry: RouteEntry, context: FilterContext) -> RoutePlan:
     if action.session is not None:
         from meshd.proxy.http.sessions import make_sticky_forwarder
 
-        run_action = make_sticky_forwarder(action.session, context.wall_clock)
+        run_action = make_sticky_forwarder(action.session, context.wall_clock, context.kept)
+    state_keys = context.kept.since(mark)
     if action.mirrors:
         from meshd.proxy.http.subrequests import make_mirroring_forwarder
 

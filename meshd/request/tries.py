@@ -30,6 +30,11 @@ class DroppedWebSocket:
     is_refusal: bool
 
 
+@attrs.frozen
+class MovedSession:
+    """The state of a request whose sticky session has lost its instance. The next one cannot know that session."""
+
+
 def note_failed_peer(exchange: Exchange) -> None:
     """Remember the workload of the first attempt, because another attempt begins."""
     if exchange.upstream_peer is not None and exchange.get_state(FirstFailure) is None:

@@ -145,7 +145,7 @@ def test_a_quiet_project_with_replicas_volumes_and_a_migration(engine):
     run_in(engine, "blog", f"echo TAG=1 >prod.env; {DEPLOY_BLOG}; echo TAG=2 >prod.env")
     assert "--share-volumes" in run_in(engine, "blog", f"meshd rollout deploy web {BLOG_FLAGS}", 65)
     volumes = set(engine.run("docker volume ls --quiet").split())
-    assert "The old version stays" in run_in(engine, "blog", f"{DEPLOY_BLOG} --timeout 40s", 1)
+    assert "The old version stays" in run_in(engine, "blog", f"{DEPLOY_BLOG} --timeout 40s --probe /missing", 1)
     assert images_of(engine, "blog") == ["web:1", "web:1"]
 
     run_in(engine, "blog", f"{DEPLOY_BLOG} >log 2>&1 & until grep -q '2 gets' log; do sleep 1; done; kill -9 $!")

@@ -30,7 +30,8 @@ INJECT: Final = "sidecar.istio.io/inject"
 HOST: Final = "meshd.dev/host"
 PASSWORD: Final = "meshd.dev/password"  # noqa: S105 - the name of a label
 ROLLOUT: Final = "meshd.dev/rollout"
-"""The control plane reads it among the labels of the workload."""
+STICKY: Final = "meshd.dev/sticky"
+"""The control plane reads these two among the labels of the workload."""
 SERVICE: Final = "meshd.dev/service"
 NAMESPACE: Final = "meshd.dev/namespace"
 SERVICE_ACCOUNT: Final = "meshd.dev/service-account"
@@ -40,7 +41,7 @@ EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
 INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
 PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
 _SERVICE_LABELS: Final = frozenset({HOST, PASSWORD, REDIRECT_WWW_LABEL, ROLLOUT, SERVICE, NAMESPACE, SERVICE_ACCOUNT})
-KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT}
+KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT, STICKY}
 """The labels that users set. ``meshd check`` warns about similar ones."""
 ROLE: Final = "meshd.dev/role"
 """On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``sidecar`` or ``gateway``."""

@@ -31,7 +31,7 @@ def parse_probe(text: str) -> str:
 
 
 def deploy(
-    service: Annotated[str, typer.Argument(metavar="SERVICE", help="The service in the Compose file.")],
+    services: Annotated[list[str], typer.Argument(metavar="SERVICE...", help="The services in the Compose file.")],
     *,
     probe: Annotated[
         list[str] | None,
@@ -50,7 +50,7 @@ def deploy(
         float,
         parsers.duration_option(
             "--timeout",
-            help="Keep the old version after this time; 0 means 20m, or more for a label with long steps.",
+            help="Keep the old version of a service without a verdict in this time. With 0, a quiet one goes on.",
             show_default="0",
         ),
     ] = 0.0,
@@ -79,10 +79,12 @@ def deploy(
     Run it in the project, instead of `docker compose up`. It starts the new containers, waits for the verdict, and
     drains and removes the losers. After an interruption, run it again. It never removes a volume.
 
-    Exit code 0 means that the file's version serves. 1: it has failed, or had no verdict in time. 65: the service was
+    Several services go out one after the other, in the order of depends_on, and otherwise as given.
+
+    Exit code 0 means that the file's versions serve. 1: one has failed, or had no verdict in time. 65: a service was
     refused before any change. 69: Docker or the control plane cannot be reached.
     """
-    from meshd.cli.deploy import release
+    from meshd.cli.deploy import release, stack
 
     if "-" in (file or ()):
         raise typer.BadParameter("Compose reads it several times, so it cannot be standard input", param_hint="--file")
@@ -99,7 +101,7 @@ def deploy(
     if build:
         image_flags.append("--build")
     options = release.Options(
-        service=service,
+        services=tuple(services),
         compose_flags=compose_flags,
         image_flags=tuple(image_flags),
         no_deps=no_deps,
@@ -113,7 +115,7 @@ def deploy(
     )
     # A release can take hours.
     gc.enable()
-    print(f"{service}: {release.run_command(options, _confirm, time.time())}")  # noqa: TID251 - the wall clock
+    stack.run_command(options, _confirm, time.time())  # noqa: TID251 - the wall clock
 
 
 def _flags(name: str, values: list[str] | None) -> list[str]:

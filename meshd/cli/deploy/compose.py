@@ -19,7 +19,7 @@ import trio
 from meshd.capture.docker.containers import COMPOSE_PROJECT
 from meshd.cli.deploy.docker import EXIT_TIMEOUT, QUERY_TIMEOUT, Docker, DockerError
 from meshd.cli.deploy.probes import script_command
-from meshd.cli.deploy.project import Build, Replica, Service
+from meshd.cli.deploy.project import Build, Replica, Service, wanted_count
 from meshd.cli.output import print_message
 from meshd.errors import ConfigError
 from meshd.text import format_count
@@ -150,6 +150,19 @@ class Compose:
         if not self.no_deps:
             await self._update_dependencies(deadline)
         await self._show(await self._up_arguments(0, "--detach", SAME_IMAGE), deadline)
+
+    async def update(self, deadline: float) -> None:
+        """Replace the containers of the service as ``docker compose up`` does, but no running dependency."""
+        replicas = await self.list_replicas()
+        count = wanted_count(self.service, replicas)
+        if not any(replica.is_running for replica in replicas):
+            await self.replace_stopped(count, deadline)
+            await self.start(deadline)
+            return
+        # This runs a migration before the new version starts.
+        await self.start(deadline)
+        name = self.service.name
+        await self._show(["up", "--detach", "--no-deps", *self.image_flags, f"--scale={name}={count}", name], deadline)
 
     async def _up_arguments(self, additional: int, *flags: str) -> list[str]:
         """Return an ``up`` that replaces and removes no container, also of a dependency."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from meshd.protocol.messages.builds import build_key, creation_time
+from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.messages.proxy import RegisteredWorkload
 from meshd.protocol.messages.rollouts import RolloutRow
 
@@ -21,6 +22,8 @@ class Sidecar:
     created: int = 0
     """When its application's container was created. A sidecar up to 0.4.0 reports neither this nor its build."""
     is_ready: bool = False
+    has_listened: bool = True
+    """False for a worker, and for a server that is still starting."""
 
     @classmethod
     def of(cls, workload: RegisteredWorkload) -> Sidecar:
@@ -34,6 +37,7 @@ class Sidecar:
             build=build,
             created=creation_time(labels),
             is_ready=bool(registration.ports) and registration.healthy and not registration.problem,
+            has_listened=bool(registration.ports) and registration.fault is not ApplicationFault.NEVER_LISTENED,
         )
 
 

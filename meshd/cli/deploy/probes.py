@@ -20,11 +20,14 @@ from meshd.cli.deploy.docker import Docker, DockerError
 from meshd.cli.deploy.project import Replica
 from meshd.cli.output import print_message
 from meshd.config.documents.publish import parse_site
+from meshd.config.model.discovery.services import is_sticky
 from meshd.units import SECONDS
 
 APPLICATION_USER: Final = "65532"
 """The connections of the sidecar's own user are not captured."""
 REPORT_INTERVAL: Final = 10 * SECONDS
+STICKY_VISITORS: Final = 1000
+"""With sticky sessions, each visitor reaches only one version."""
 
 
 class Probe(NamedTuple):
@@ -36,6 +39,8 @@ class Probe(NamedTuple):
     path: str
     tls_port: int = 0
     """Only a request at the gateway has one."""
+    visitors: int = 1
+    """The number of different user agents."""
 
 
 def script_command(*arguments: str) -> tuple[str, ...]:
@@ -45,11 +50,12 @@ def script_command(*arguments: str) -> tuple[str, ...]:
 
 
 def plan_probe(text: str, workload: ContainerWorkload, listening: frozenset[int]) -> Probe:
-    """Return the request for ``[:PORT]/PATH``. It takes the way of visitors if the path is published."""
+    """Return the request for ``[:PORT]/PATH``. Without the colon, a published path takes the way of visitors."""
+    is_direct = text.startswith(":")
     port, slash, rest = text.removeprefix(":").partition("/")
     path = quote(slash + rest.partition("#")[0], safe="/?%&=+,;:@!$'()*")
     for site in map(parse_site, workload.sites):
-        if not port and re.match(f"{re.escape(site.path)}($|[/?])", path):
+        if not is_direct and re.match(f"{re.escape(site.path)}($|[/?])", path):
             return Probe("127.0.0.1", GATEWAY_PORTS[80], site.host.replace("*", "probe"), path, GATEWAY_PORTS[443])
     if port:
         number = int(port)
@@ -59,16 +65,21 @@ def plan_probe(text: str, workload: ContainerWorkload, listening: frozenset[int]
     return Probe(workload.host, number, f"{workload.service}:{number}", path)
 
 
+def site_paths(workload: ContainerWorkload) -> list[str]:
+    """Return the probes for the published sites of a container. A password would stop those at the gateway."""
+    port = ":" if workload.password else ""
+    return list(dict.fromkeys(f"{port}{parse_site(site).path}/" for site in workload.sites))
+
+
 @attrs.frozen
 class Prober:
     """``rate``: the requests a second for all paths together."""
 
     docker: Docker
     gateway: str
-    paths: Sequence[str]
     rate: float
 
-    async def run(self, replica: Replica) -> None:
+    async def run(self, replica: Replica, paths: Sequence[str]) -> None:
         """Send requests to the service of a ready container, until cancelled."""
         sidecar = replica.container.sidecar_name
         listening: frozenset[int] = frozenset()
@@ -78,16 +89,16 @@ class Prober:
                 listening |= parse_listening_ports(text.splitlines())
         workload = workload_of(replica.container)
         by_proxy: dict[str, list[Probe]] = {}
-        for path in self.paths:
-            probe = plan_probe(path, workload, listening)
+        visitors = STICKY_VISITORS if is_sticky(replica.container.labels) else 1
+        for path in paths:
+            probe = plan_probe(path, workload, listening)._replace(visitors=visitors)
             by_proxy.setdefault(self.gateway if probe.tls_port else sidecar, []).append(probe)
         # The tasks report their own errors, and try again.
         async with trio.open_nursery() as nursery:
             for proxy, probes in by_proxy.items():
-                nursery.start_soon(self._send_from, proxy, probes)
+                nursery.start_soon(self._send_from, proxy, probes, self.rate * len(probes) / len(paths))
 
-    async def _send_from(self, proxy: str, probes: Sequence[Probe]) -> None:
-        rate = self.rate * len(probes) / len(self.paths)
+    async def _send_from(self, proxy: str, probes: Sequence[Probe], rate: float) -> None:
         command = script_command("probe", json.dumps([each._asdict() for each in probes]), str(rate))
         printed = set()
 

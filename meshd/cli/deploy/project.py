@@ -18,7 +18,7 @@ from meshd.config.extensions.rollout import rollout_of_label
 from meshd.errors import ConfigError
 
 DEFAULT_TIMEOUT: Final = 1200.0
-"""Twice the seconds that a release with the default steps needs at one request a second."""
+"""Seconds. Only a version that does not start, or that stays close to failing, needs so long."""
 CONFIG_HASH: Final = "com.docker.compose.config-hash"
 IMAGE_DIGEST: Final = "com.docker.compose.image"
 FILE_LABELS: Final = {
@@ -175,6 +175,23 @@ class Service:
 def _mesh_name(labels: Mapping[str, str], service: str, project: str) -> tuple[str, str]:
     name = labels.get(containers.SERVICE) or containers.default_name(service)
     return name, labels.get(containers.NAMESPACE) or containers.default_name(project)
+
+
+def in_start_order(services: Sequence[Service]) -> list[Service]:
+    """Return the services as given, but each after those that it depends on."""
+    ordered: dict[str, Service] = {}
+
+    def add(service: Service) -> None:
+        needed = service.config["services"].keys() - {service.name}
+        # Compose refuses a cycle.
+        for other in services:
+            if other.name in needed and other.name not in ordered:
+                add(other)
+        ordered.setdefault(service.name, service)
+
+    for service in services:
+        add(service)
+    return list(ordered.values())
 
 
 def wanted_count(service: Service, replicas: Sequence[Replica]) -> int:

@@ -1,27 +1,33 @@
-"""Runs one deployment: checks the service, starts the new containers, follows ``steps.py``, and removes the losers."""
+"""Deploys one service: checks it, starts the new containers, follows ``steps.py``, and removes the losers."""
 
 from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 import attrs
 import trio
 
-from meshd.capture.docker.containers import COMPOSE_SERVICE, INJECT, ROLE, ROLLOUT, has_rollout_label, is_labelled
-from meshd.capture.docker.gateway import gateway_name
-from meshd.cli.clients.runner import map_concurrently, run_async
+from meshd.capture.docker.containers import (
+    COMPOSE_SERVICE,
+    HOST,
+    INJECT,
+    ROLLOUT,
+    has_rollout_label,
+    is_labelled,
+    workload_of,
+)
+from meshd.cli.clients.runner import map_concurrently
 from meshd.cli.deploy import advice, project, steps
-from meshd.cli.deploy.compose import Compose, read_service
-from meshd.cli.deploy.docker import Docker, DockerError
-from meshd.cli.deploy.lock import lock_project
-from meshd.cli.deploy.mesh import ControlPlane, find_control
+from meshd.cli.deploy.compose import Compose
+from meshd.cli.deploy.docker import DockerError
+from meshd.cli.deploy.mesh import ControlPlane
 from meshd.cli.deploy.messages import MeshState
-from meshd.cli.deploy.probes import Prober
+from meshd.cli.deploy.probes import Prober, site_paths
 from meshd.cli.deploy.project import Replica
 from meshd.cli.deploy.steps import Attempt, Failure, Observation, Success, Wait
 from meshd.cli.output import print_message
@@ -45,75 +51,30 @@ PAGE_LOAD_TIME: Final = 5 * SECONDS
 MAX_DEPLOY_REQUESTS: Final = 3
 """A control plane up to 0.5.0 refuses all of them, and releases the newest version that runs."""
 LOG_LINES: Final = 20
+PROBE_TIME: Final = 45 * SECONDS
+"""How long probes get to bring a verdict. At their default rate, a promotion needs half a minute."""
+WORKER_WATCH_TIME: Final = 15 * SECONDS
+"""How long containers that get no release must keep running."""
+WORKER_START_TIME: Final = 30 * SECONDS
+"""How long the first containers of a service get to open a port."""
 
 
 @attrs.frozen(kw_only=True)
 class Options:
     """The arguments of the command."""
 
-    service: str
+    services: tuple[str, ...]
     compose_flags: tuple[str, ...] = ()
     image_flags: tuple[str, ...] = ()
     no_deps: bool = False
     timeout: float
+    """For each service; 0 if the user has set none."""
     drain_timeout: float
     probes: tuple[str, ...] = ()
     probe_rate: float
     share_volumes: bool = False
     renew_anon_volumes: bool = False
     control: str = ""
-
-
-def run_command(options: Options, confirm: Callable[[str], bool], started: float) -> str:
-    """Run ``deploy``, and tell the user how to continue after an interruption."""
-    try:
-        return run_async(deploy, options, Docker(), confirm, started)
-    except* KeyboardInterrupt:
-        print_message("interrupted; the containers keep running, and the same command finishes the job")
-        raise
-    except* BrokenPipeError:
-        # Other commands exit with 0 when their reader has gone, which would mean a promotion here.
-        sys.exit(1)
-
-
-async def deploy(options: Options, docker: Docker, confirm: Callable[[str], bool], started: float) -> str:
-    """Release a service, and return the result. ``started``: the present time, in seconds since the epoch.
-
-    Raises:
-        ConfigError: the service was refused, and nothing has changed.
-        StartError: Docker or the control plane cannot be reached.
-        MeshdError: the release has failed.
-
-    Cancellation: all containers continue, and the control plane still decides.
-    """
-    service = await read_service(docker, options.compose_flags, options.service)
-    options = attrs.evolve(options, timeout=options.timeout or project.default_timeout(service))
-    mesh = await docker.list_containers(ROLE)
-    container = find_control(service.project, mesh)
-    async with AsyncExitStack() as stack:
-        has_waited = False
-        # With the agent of systemd, there is no such container before the first service runs.
-        if mesh:
-            image = (container or mesh[-1]).container.image
-            has_waited = await stack.enter_async_context(lock_project(docker, service.project, image, options.timeout))
-        if has_waited:
-            service = await read_service(docker, options.compose_flags, options.service)
-        _, namespace = service.mesh_name(service.labels)
-        control = ControlPlane.of(docker, container, options.control, namespace)
-        stack.push_async_callback(control.aclose)
-        compose = Compose(
-            docker=docker,
-            service=service,
-            flags=options.compose_flags,
-            image_flags=options.image_flags,
-            no_deps=options.no_deps,
-        )
-        gateway = gateway_name(container.container.project if container else None)
-        release = Release(options, compose, control, Prober(docker, gateway, options.probes, options.probe_rate))
-        # After a reboot, the control plane may still be starting.
-        is_starting = container is not None and container.container.health == "starting"
-        await release.check(confirm, RESTART_TIMEOUT if is_starting else 0)
-        return await release.run(started if has_waited else None)
 
 
 def _format_limit(seconds: float) -> str:
@@ -135,32 +96,51 @@ def _has_old_version(replicas: Sequence[Replica]) -> bool:
 
 @attrs.define(eq=False)
 class Release:
-    """One run of the command, while it has the project's lock."""
+    """One service in one run of the command, while that has the project's lock."""
 
     options: Options
     compose: Compose
     control: ControlPlane
     prober: Prober
+    _plain_reason: str = attrs.field(default="", init=False)
+    """Why the service is updated without a release; "" if it gets one."""
+    _probing_since: float | None = attrs.field(default=None, init=False)
     _new_ids: frozenset[str] = attrs.field(default=frozenset(), init=False)
     _deploy_requests_left: int = attrs.field(default=MAX_DEPLOY_REQUESTS, init=False)
     _printed: object = attrs.field(default=None, init=False)
     _printed_at: float = attrs.field(default=0.0, init=False)
 
-    async def check(self, confirm: Callable[[str], bool], max_wait: float) -> None:
-        """Raise ``ConfigError`` if the service cannot be released. ``max_wait``: for the control plane."""
+    @property
+    def name(self) -> str:
+        return self.compose.service.name
+
+    @property
+    def _timeout(self) -> float:
+        return self.options.timeout or project.default_timeout(self.compose.service)
+
+    async def find_missing_rollout(self, max_wait: float) -> str:
+        """Return why the service has no Rollout, or "". ``max_wait``: for the control plane."""
         service = self.compose.service
         if not is_labelled(service.labels):
-            raise ConfigError(f'{service.name} is not in the mesh: add the label {INJECT}: "true"')
+            self._plain_reason = "it is not in the mesh"
+            return f'{service.name} is not in the mesh: add the label {INJECT}: "true"'
+        observation = await self._observe(max_wait)
+        if observation.row is None and not has_rollout_label(service.labels):
+            self._plain_reason = "it has no Rollout"
+            return f'{service.name} has no Rollout: add the label {ROLLOUT}: "true" to it, and run this command again'
+        if HOST not in service.labels and observation.are_workers(observation.old):
+            self._plain_reason = "it has opened no port"
+        return ""
+
+    async def check(self, confirm: Callable[[str], bool]) -> None:
+        """Raise ``ConfigError`` if the service cannot be deployed. It follows ``find_missing_rollout``."""
+        service = self.compose.service
         if service.scale == 0:
             raise ConfigError(f"{service.name} has no container to release: set its replicas to 1 or more")
-        observation = await self._observe(max_wait)
-        if not observation.old:
+        old = await self.compose.list_replicas()
+        if not old:
             await self._check_project_name()
-        if observation.row is None and not has_rollout_label(service.labels):
-            hint = f'add the label {ROLLOUT}: "true" to it, and run this command again'
-            raise ConfigError(f"{service.name} has no Rollout: {hint}")
-        old = observation.old
-        if not _has_old_version(old) or await self._is_up_to_date(old):
+        if self._plain_reason or not _has_old_version(old) or await self._is_up_to_date(old):
             return
         conflicts = list(project.find_conflicts(service, old, await self.compose.list_others()))
         if not conflicts and (changed := await self.compose.find_recreated()):
@@ -191,10 +171,17 @@ class Release:
         count = project.wanted_count(self.compose.service, replicas)
         return len(replicas) == count and all(each.is_running and each.build == build for each in replicas)
 
-    async def run(self, waited_since: float | None) -> str:
-        """Return the result, or raise as ``deploy``. A version that has failed after ``waited_since`` is not retried."""
-        deadline = trio.current_time() + self.options.timeout
+    async def run(self, waited_since: float | None, later: Collection[str]) -> str:
+        """Return the result, or raise as ``deploy``.
+
+        Args:
+            waited_since: A version that has failed after this time is not retried.
+            later: The services that the command deploys next.
+        """
+        deadline = trio.current_time() + self._timeout
         before = await self.compose.list_replicas()
+        if self._plain_reason:
+            return await self._update(before, deadline)
         new = await self._create(before, deadline)
         self._new_ids = frozenset(each.id for each in new)
         observation = await self._observe()
@@ -210,13 +197,27 @@ class Release:
             return self._describe_unchanged()
         if observation.old:
             await self._replace(observation.old)
-        await self._name_outdated(observation.old, new[0])
+        await self._name_outdated(observation.old, new[0], later)
         return success.reason
 
-    async def _name_outdated(self, old: Sequence[Replica], new: Replica) -> None:
+    async def _update(self, before: Sequence[Replica], deadline: float) -> str:
+        if await self._is_up_to_date(before):
+            return self._describe_unchanged()
+        await self.compose.update(deadline)
+        for _ in range(round(WORKER_WATCH_TIME / START_POLL_INTERVAL)):
+            await trio.sleep(START_POLL_INTERVAL)
+            if failure := steps.find_failed_start(await self.compose.list_replicas()):
+                await self._print_log(failure.replica)
+                raise MeshdError(
+                    f"{self.name}: {failure.reason}. It has replaced the old version, because {self._plain_reason}"
+                )
+        return f"updated without a comparison, because {self._plain_reason}"
+
+    async def _name_outdated(self, old: Sequence[Replica], new: Replica, later: Collection[str]) -> None:
         try:
             for other in await self.compose.find_outdated(old, new):
-                self._print(f"warning: {advice.describe_outdated(self.compose.service, other)}")
+                if other.name not in later:
+                    self._print(f"warning: {advice.describe_outdated(self.compose.service, other)}")
         except DockerError as error:
             # The deployment itself has succeeded.
             self._print(f"warning: other services may still run the old image: {error}")
@@ -225,7 +226,7 @@ class Release:
         """Return when the old containers are drained and no longer needed. Otherwise roll back, and raise."""
         while True:
             verdict = await self._wait_verdict(attempt, deadline)
-            attempt = attrs.evolve(attempt, has_begun=True)
+            attempt = attrs.evolve(attempt, has_begun=True, may_be_worker=isinstance(verdict, Success))
             observation = await self._observe()
             if isinstance(verdict, Success):
                 await self._drain(observation, observation.old)
@@ -241,7 +242,7 @@ class Release:
 
     async def _create(self, before: Sequence[Replica], deadline: float) -> list[Replica]:
         count = project.wanted_count(self.compose.service, before)
-        limit = _format_limit(self.options.timeout)
+        limit = _format_limit(self._timeout)
         self._print(f"deploying {self.compose.service.image}, with a time limit of {limit}")
         if not _has_old_version(before):
             return await self.compose.replace_stopped(count, deadline)
@@ -280,7 +281,7 @@ class Release:
         return None
 
     async def _wait_verdict(self, attempt: Attempt, deadline: float) -> Success | Failure:
-        needs_probes = bool(self.options.probes)
+        self._probing_since, started = None, trio.current_time()
         # The prober reports its own errors.
         async with trio.open_nursery() as nursery:
             while True:
@@ -288,7 +289,8 @@ class Release:
                 if observation.is_released(observation.new) and not attempt.has_begun:
                     attempt = attrs.evolve(attempt, has_begun=True)
                     await self._switch_to_virtual_address(observation.old)
-                step = steps.decide(observation, attempt)
+                self._start_probes(observation, nursery)
+                step = steps.decide(observation, self._with_times(attempt, observation, started))
                 if not isinstance(step, Failure) and await self._name_wanted_version(observation):
                     continue
                 if isinstance(step, RolloutRequest):
@@ -298,12 +300,33 @@ class Release:
                 if not isinstance(step, Wait):
                     nursery.cancel_scope.cancel()
                     break
-                if needs_probes and (ready := observation.ready(observation.old + observation.new)):
-                    nursery.start_soon(self.prober.run, ready[0])
-                    needs_probes = False
                 self._print_progress(observation.row, step)
                 await trio.sleep(POLL_INTERVAL if attempt.has_begun else START_POLL_INTERVAL)
         return step
+
+    def _start_probes(self, observation: Observation, nursery: trio.Nursery) -> None:
+        ready = observation.ready(observation.old + observation.new)
+        if self._probing_since is not None or not ready:
+            return
+        paths = self.options.probes
+        if not paths and observation.row and observation.row.needs_probes and observation.is_released(observation.new):
+            paths = tuple(site_paths(workload_of(ready[0].container)))
+            if paths:
+                self._print("too few requests reach the new version, so the command sends some to its site")
+        if paths:
+            self._probing_since = trio.current_time()
+            nursery.start_soon(self.prober.run, ready[0], paths)
+
+    def _with_times(self, attempt: Attempt, observation: Observation, started: float) -> Attempt:
+        """Return the attempt that knows for what it has waited long enough."""
+        now = trio.current_time()
+        are_probes_new = self._probing_since is not None and now - self._probing_since < PROBE_TIME
+        is_first = not observation.old and HOST not in self.compose.service.labels
+        return attrs.evolve(
+            attempt,
+            may_skip_verdict=not (self.options.timeout or are_probes_new),
+            may_be_worker=is_first and now - started >= WORKER_START_TIME,
+        )
 
     async def _name_wanted_version(self, observation: Observation) -> bool:
         """Return whether a request was sent. Only one is applied, so that later decisions of operators stand."""
@@ -372,14 +395,9 @@ class Release:
             with suppress(ConfigError, StartError):
                 await self.control.send(request)
                 observation = await self._observe()
-        replica = failure.replica or next(iter(observation.new), None)
-        if replica is not None and replica.has_started:
-            log = await self.compose.docker.attempt("logs", f"--tail={LOG_LINES}", replica.id)
-            self._print(f"the last log lines of {replica.name}:" if log else f"the log of {replica.name} is empty")
-            for line in log.splitlines():
-                print(f"  {mask_unprintable(line.expandtabs())}", file=sys.stderr)
+        await self._print_log(failure.replica or next(iter(observation.new), None))
         if not observation.new:
-            return f"{self.options.service}: {failure.reason}"
+            return f"{self.name}: {failure.reason}"
         if steps.may_remove_new(observation):
             await self._remove(observation, (*observation.new, *steps.find_leftovers(observation)))
             if report := steps.failure_report(observation, failure):
@@ -395,7 +413,14 @@ class Release:
         if observation.old:
             stable = [replica for replica in observation.old if observation.is_stable([replica])]
             undo = advice.describe_undo(self.compose.service, (stable or observation.old)[0], observation.new[0])
-        return _join_sentences(f"{self.options.service}: {failure.reason}", result, undo)
+        return _join_sentences(f"{self.name}: {failure.reason}", result, undo)
+
+    async def _print_log(self, replica: Replica | None) -> None:
+        if replica is not None and replica.has_started:
+            log = await self.compose.docker.attempt("logs", f"--tail={LOG_LINES}", replica.id)
+            self._print(f"the last log lines of {replica.name}:" if log else f"the log of {replica.name} is empty")
+            for line in log.splitlines():
+                print(f"  {mask_unprintable(line.expandtabs())}", file=sys.stderr)
 
     async def _switch_to_virtual_address(self, old: Sequence[Replica]) -> None:
         """In the release that adds the label, nginx would otherwise send all requests to the old containers."""
@@ -425,7 +450,9 @@ class Release:
         hint = "raise --timeout"
         if not self.options.probes and observation.ready(observation.new):
             hint += ", or send requests with --probe /PATH"
-        limit = _format_limit(self.options.timeout)
+        if self.options.timeout and observation.row is not None and observation.row.needs_probes:
+            hint += "; without --timeout, a version that cannot be judged goes on"
+        limit = _format_limit(self._timeout)
         return Failure(f"there was no verdict within {limit} ({wait.reason}): {hint}")
 
     def _describe_unchanged(self) -> str:
@@ -448,7 +475,7 @@ class Release:
             self._printed, self._printed_at = state, now
 
     def _print(self, message: str) -> None:
-        print_message(f"{self.options.service}: {message}")
+        print_message(f"{self.name}: {message}")
 
 
 async def _require_consent(confirm: Callable[[str], bool], problem: str, hint: str) -> None:

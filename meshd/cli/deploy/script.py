@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import random
 import select
 import socket
 import ssl
@@ -18,6 +19,7 @@ import time
 from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from typing import Any
+from urllib.parse import urljoin, urlsplit, urlunsplit
 
 ADMIN_PORT = 15000
 DRAIN_INTERVAL = 0.2
@@ -27,6 +29,9 @@ MAX_PARALLEL_PROBES = 32
 MAX_SILENCE = 60.0
 """Seconds without a line of input after which the command counts as disconnected."""
 CHUNK_SIZE = 65536
+REDIRECTS = (301, 302, 303, 307, 308)
+MIN_SAME_REDIRECTS = 30
+"""Among so many responses, the new version has probably sent one."""
 
 
 def count_active(port: int) -> int:
@@ -59,18 +64,48 @@ def connect(probe: dict[str, Any]) -> socket.socket:
     return socket.create_connection((probe["address"], probe["port"]), PROBE_TIMEOUT)
 
 
-def fetch(probe: dict[str, Any]) -> str:
-    """Send one request, and return its status or error."""
+def path_within_site(probe: dict[str, Any], location: str) -> str:
+    """Return the path and the query of a redirect; "" if it leads to another host."""
+    with suppress(ValueError):
+        target = urlsplit(urljoin(f"http://{probe['host']}{probe['path']}", location))
+        if target.hostname == probe["host"].partition(":")[0].lower():
+            return urlunsplit(("", "", target.path or "/", target.query, ""))
+    return ""
+
+
+class Redirect:
+    """Where a path leads. Only a page to which both versions redirect can judge both."""
+
+    def __init__(self) -> None:
+        self._targets: set[str] = set()
+        self._responses = 0
+
+    def follow(self, target: str) -> str:
+        """Note the target of a response, "" for none. Return it if all responses so far had the same."""
+        if len(self._targets) < 2:
+            self._targets.add(target)
+        self._responses += 1
+        return target if len(self._targets) == 1 and self._responses >= MIN_SAME_REDIRECTS else ""
+
+
+def fetch(probe: dict[str, Any], redirect: Redirect | None = None) -> str:
+    """Send one request, and return its status or error. With ``redirect``, a second one may follow it."""
+    agent = "meshd-probe"
+    if probe["visitors"] > 1:
+        agent += f"/{random.randrange(probe['visitors'])}"
     try:
         with closing(HTTPConnection(probe["address"])) as connection:
             connection.sock = connect(probe)
-            connection.request("GET", probe["path"], headers={"Host": probe["host"], "User-Agent": "meshd-probe"})
+            connection.request("GET", probe["path"], headers={"Host": probe["host"], "User-Agent": agent})
             response = connection.getresponse()
             while response.read(CHUNK_SIZE):
                 pass
-            return str(response.status)
     except (OSError, HTTPException) as error:
         return str(error)
+    location = response.getheader("location", "") if response.status in REDIRECTS else ""
+    if redirect is not None and (path := redirect.follow(location and path_within_site(probe, location))):
+        return fetch({**probe, "path": path})
+    return str(response.status)
 
 
 def send_probes(probes: list[dict[str, Any]], rate: float) -> None:
@@ -79,9 +114,11 @@ def send_probes(probes: list[dict[str, Any]], rate: float) -> None:
     results: dict[str, str] = {}
     working: set[str] = set()
 
+    redirects = {probe["host"] + probe["path"]: Redirect() for probe in probes}
+
     def send(probe: dict[str, Any]) -> None:
         url = probe["host"] + probe["path"]
-        result = results[url] = fetch(probe)
+        result = results[url] = fetch(probe, redirects[url])
         if result.startswith("2"):
             working.add(url)
         slots.release()

@@ -17,10 +17,12 @@ from meshd.cli.deploy.project import Replica, Service
 from meshd.protocol.messages.graph import MAX_NAME_LENGTH
 from meshd.protocol.messages.rollouts import (
     ABORT,
+    ACCEPT,
     DEPLOY,
     ERRORS,
     FAILED,
     HELD,
+    NO_REQUESTS,
     PROGRESSING,
     PROMOTE,
     REPORT_FAILURE,
@@ -104,6 +106,11 @@ class Observation:
         running = (each for each in replicas if each.is_running and each.container.health in {"", "healthy"})
         return [each for each in running if any(sidecar.is_ready for sidecar in self._sidecars_of(each))]
 
+    def are_workers(self, replicas: Sequence[Replica]) -> bool:
+        """Whether some containers run, and no program in them has opened a port."""
+        sidecars = [self._sidecars_of(replica) for replica in replicas if replica.is_running]
+        return bool(sidecars) and all(own and not any(sidecar.has_listened for sidecar in own) for own in sidecars)
+
     def is_stable(self, replicas: Sequence[Replica]) -> bool:
         version = self.version_of(replicas)
         return self.row is not None and version is not None and version == self.row.stable
@@ -130,6 +137,10 @@ class Attempt:
     """An earlier verdict is about other containers of the same version. In seconds since the epoch."""
     has_begun: bool = False
     """Whether it has seen the release in progress."""
+    may_skip_verdict: bool = False
+    """Whether a version that cannot be judged goes on. Probes get their time first."""
+    may_be_worker: bool = False
+    """Whether containers that still have no port need none."""
 
 
 def decide(observation: Observation, attempt: Attempt) -> Step:
@@ -139,6 +150,8 @@ def decide(observation: Observation, attempt: Attempt) -> Step:
     row, version = observation.row, observation.version_of(observation.new)
     ready = observation.ready(observation.new)
     unready = first_names(each.name for each in observation.new if each not in ready)
+    if attempt.may_be_worker and observation.are_workers(observation.new):
+        return Success("it runs, and has opened no port")
     starting = Wait(f"waiting for {unready} to open a port and become healthy")
     if row is None or version is None:
         return starting if unready else Wait("waiting for the Rollout")
@@ -155,7 +168,12 @@ def decide(observation: Observation, attempt: Attempt) -> Step:
         return _judge_alone(row, version, inactive)
     if inactive is not None:
         return RolloutRequest(RETRY, row.name, row.namespace, version)
-    return _follow_release(observation, row, version)
+    return _accept_request(row, version, attempt) or _follow_release(observation, row, version)
+
+
+def _accept_request(row: RolloutRow, version: str, attempt: Attempt) -> RolloutRequest | None:
+    is_given_up = row.unjudgeable and row.canary == version and attempt.may_skip_verdict
+    return RolloutRequest(ACCEPT, row.name, row.namespace, version) if is_given_up else None
 
 
 def deploy_request(observation: Observation, replicas: Sequence[Replica]) -> RolloutRequest | None:
@@ -187,6 +205,18 @@ def _find_crash(observation: Observation, attempt: Attempt) -> Failure | None:
             return Failure(f"{replica.name} has exited with code {replica.exit_code}", replica)
         if restarts >= MAX_RESTARTS or (replica.state == "restarting" and replica.restarts >= MAX_RESTARTS):
             return Failure(f"{replica.name} has exited {replica.restarts} times", replica)
+        if replica.is_running and replica.container.health == "unhealthy":
+            return Failure(f"{replica.name} fails its health check", replica)
+    return None
+
+
+def find_failed_start(replicas: Sequence[Replica]) -> Failure | None:
+    """Return the failure of containers that were updated without a release. A job may exit with code 0."""
+    for replica in replicas:
+        if not replica.is_running and replica.exit_code:
+            return Failure(f"{replica.name} has exited with code {replica.exit_code}", replica)
+        if replica.restarts:
+            return Failure(f"{replica.name} has exited, and was restarted", replica)
         if replica.is_running and replica.container.health == "unhealthy":
             return Failure(f"{replica.name} fails its health check", replica)
     return None
@@ -237,7 +267,7 @@ def _follow_release(observation: Observation, row: RolloutRow, version: str) -> 
     if row.stable is None and old_version is not None:
         # The Rollout was created while several versions ran.
         return RolloutRequest(PROMOTE, row.name, row.namespace, old_version)
-    if row.stable != version or (row.phase == UNJUDGED and row.cause != SERVING):
+    if row.stable != version or (row.phase == UNJUDGED and row.cause not in (SERVING, NO_REQUESTS)):
         return Wait(row.message)
     if row.canary is not None:
         return Success(f"{version_name(version)} is the stable version")

@@ -58,7 +58,7 @@ class Rollout:
     service: str = ""
     stable: str = ""
     steps: tuple[UInt32, ...] = (10, 25, 50)
-    stepDuration: Duration = Duration(120.0)
+    stepDuration: Duration = Duration(60.0)
     maxErrorIncrease: float = 1.0
     maxLatencyFactor: float = 2.0
     manualStart: bool = False

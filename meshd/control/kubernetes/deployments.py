@@ -30,6 +30,8 @@ class Deployment:
     deadline: float
     problem: str = ""
     """Why these pods cannot be created."""
+    replica_sets: tuple[str, ...] = ()
+    """The names of all that it owns."""
 
 
 def trim_controller(value: Mapping[str, Any]) -> dict[str, Any]:
@@ -69,4 +71,5 @@ def current_deployments(
             replicas=spec.get("replicas", 1),
             deadline=float(spec.get("progressDeadlineSeconds", DEFAULT_DEADLINE)),
             problem=current["problem"],
+            replica_sets=tuple(replica_set["name"] for replica_set in by_owner[deployment["uid"]]),
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -46,6 +46,8 @@ class Assessment:
 
     intents: tuple[Intent, ...]
     findings: tuple[Finding, ...]
+    owners: Mapping[str, str] = attrs.field(factory=dict)
+    """The names of its Deployments, by those of their ReplicaSets."""
 
 
 @attrs.define(eq=False)
@@ -76,7 +78,7 @@ class RolloutReporter:
     summaries: Callable[[], Iterable[RolloutSummary]]
     may_write: Callable[[], bool]
     assess: Callable[[RolloutSummary, Sequence[Deployment] | None], Assessment]
-    set_intents: Callable[[ServiceKey, Sequence[Intent]], None]
+    set_intents: Callable[[ServiceKey, Sequence[Intent], Mapping[str, str]], None]
     wall_clock: Callable[[], float]
     _reports: dict[Key, _Report] = attrs.field(factory=dict, init=False)
     _watches: dict[str, DeploymentWatch] = attrs.field(factory=dict, init=False)
@@ -114,7 +116,7 @@ class RolloutReporter:
             if deployments is not None or self._watches[document.namespace].is_forbidden:
                 assessment = self.assess(summary, deployments)
                 report.findings = assessment.findings
-                self.set_intents(service_key(document), assessment.intents)
+                self.set_intents(service_key(document), assessment.intents, assessment.owners)
 
     async def _keep_writing(self) -> None:
         while True:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
 from meshd.config.kinds.fields import look_up_list, look_up_text
 from meshd.config.model.discovery.endpoints import ServiceKey
-from meshd.config.model.discovery.kubernetes import PROXY, controller_of
+from meshd.config.model.discovery.kubernetes import PROXY, controller_of, named_ports
+from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -19,6 +20,7 @@ from meshd.protocol.messages.builds import (
     BUILD_OWNER,
     BUILD_TAG,
     POD_CONTENT,
+    POD_REPLICA_SET,
     POD_RESTARTS,
     RESTARTED_AT,
     TEMPLATE_HASH,
@@ -81,30 +83,35 @@ class Instance:
     """Whether Kubernetes counts a pod as ready, which a held one is not."""
     restarts: int = 0
     """How often the application of a pod has crashed. An eviction is no crash."""
+    has_port: bool = True
+    """False for a pod that lacks the named ports of the service, so that it is no endpoint."""
 
 
 def find_instances(
-    mesh: Mesh, keys: Collection[ServiceKey], pods: Iterable[Document], proxies: Iterable[ProxyAttributes]
+    mesh: Mesh,
+    owners: Mapping[ServiceKey, Mapping[str, str]],
+    pods: Iterable[Document],
+    proxies: Iterable[ProxyAttributes],
 ) -> dict[ServiceKey, Sequence[Instance]]:
-    """Return the instances of some services, the oldest first."""
-    found: dict[ServiceKey, list[Instance]] = {key: [] for key in keys}
-    namespaces = {namespace for _, namespace in keys}
+    """Return the instances of some services, the oldest first. ``owners``: for each, its Deployments by ReplicaSet."""
+    found: dict[ServiceKey, list[Instance]] = {key: [] for key in owners}
+    namespaces = {namespace for _, namespace in owners}
 
-    def selecting(namespace: str, labels: Mapping[str, str]) -> Iterator[ServiceKey]:
+    def selecting(namespace: str, labels: Mapping[str, str]) -> Iterator[tuple[ServiceKey, Service]]:
         if namespace not in namespaces:
             return
         for service in mesh.serving.candidates(namespace, labels.items(), ""):
             if (service.host, namespace) in found and selects(service.selector, labels):
-                yield service.host, namespace
+                yield (service.host, namespace), service
 
     for pod in pods:
-        for key in selecting(pod.namespace, pod.labels):
+        for key, service in selecting(pod.namespace, pod.labels):
             if TEMPLATE_HASH in pod.labels and not _is_ending(pod):
-                found[key].append(_of_pod(pod))
+                found[key].append(_of_pod(pod, service, owners[key]))
     for namespace, pairs in {(each.namespace, each.labels) for each in proxies}:
         labels = dict(pairs)
         if TEMPLATE_HASH not in labels:
-            for key in selecting(namespace, labels):
+            for key, _ in selecting(namespace, labels):
                 found[key].append(_of_labels(labels))
     for key, instances in found.items():
         # A service needs no selector, and a silent sidecar is still an endpoint.
@@ -119,13 +126,24 @@ def _is_ending(pod: Document) -> bool:
     return pod.status.get("phase") != "Pending" and not pod.status.get("conditions")
 
 
-def _of_pod(pod: Document) -> Instance:
+def _owner_of(pod: Document, owners: Mapping[str, str]) -> str:
+    """A ReplicaSet keeps its name when another Deployment adopts it. Only those of the own cluster are watched."""
+    owner = None if pod.cluster else owners.get(look_up_text(pod.status, POD_REPLICA_SET))
+    return owner or controller_of(pod.name, pod.labels, pod.status)
+
+
+def _has_port(pod: Document, service: Service) -> bool:
+    names = named_ports(pod.resource.get("spec"))
+    return any(isinstance(port.target, int) or port.target in names for port in service.ports)
+
+
+def _of_pod(pod: Document, service: Service, owners: Mapping[str, str]) -> Instance:
     containers = look_up_list(pod.resource.get("spec", "containers"))
     images = (look_up_text(each, "image") for each in containers if look_up_text(each, "name") != PROXY)
     build = Build(
         *build_key(pod.labels),
         tag=image_tag(next(images, "")),
-        owner=controller_of(pod.name, pod.labels),
+        owner=_owner_of(pod, owners),
         place=pod.cluster,
         is_of_deployment=True,
         restarted_at=to_label_value(pod.annotations.get(RESTARTED_AT, "")),
@@ -138,7 +156,8 @@ def _of_pod(pod: Document) -> Instance:
     restarts = pod.status.get(POD_RESTARTS)
     if not isinstance(restarts, int):
         restarts = 0
-    return Instance(build, epoch_seconds(pod.creation_timestamp), is_ready_pod=is_ready, restarts=restarts)
+    created = epoch_seconds(pod.creation_timestamp)
+    return Instance(build, created, is_ready_pod=is_ready, restarts=restarts, has_port=_has_port(pod, service))
 
 
 def _of_labels(labels: Mapping[str, str]) -> Instance:

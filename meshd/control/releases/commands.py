@@ -9,9 +9,11 @@ import attrs
 from meshd.control.releases.intent import Deployed
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Held, Returning
+from meshd.control.releases.steps import accept_unjudged
 from meshd.errors import ConfigError
 from meshd.protocol.messages.rollouts import (
     ABORT,
+    ACCEPT,
     BY_OPERATOR,
     DEPLOY,
     FAILED,
@@ -26,7 +28,13 @@ from meshd.text import first_names
 
 
 def apply_request(
-    progress: Progress, request: RolloutRequest, operator: str, *, ready: Collection[str], now: float
+    progress: Progress,
+    request: RolloutRequest,
+    operator: str,
+    *,
+    ready: Collection[str],
+    now: float,
+    unjudgeable: str = "",
 ) -> Progress:
     """Return the state after an operator's command. A release that it begins has no share yet.
 
@@ -36,6 +44,7 @@ def apply_request(
         operator: The operator's name.
         ready: The versions with a ready instance.
         now: The time.
+        unjudgeable: As in the last ``Decision``.
 
     Raises:
         ConfigError: the command does not fit the state.
@@ -49,6 +58,10 @@ def apply_request(
             raise ConfigError(f"{subject} is in progress, because {progress.summary}")
         reason = f"{operator} has aborted the release"
         return progress.fail(BY_OPERATOR, f"{reason}: {request.reason}" if request.reason else reason, now)
+    if request.action == ACCEPT:
+        if is_other_version or progress.candidate is None or not unjudgeable:
+            raise ConfigError(f"{subject} has stopped waiting for requests: {progress.summary}")
+        return accept_unjudged(progress, unjudgeable, now)
     if request.action == START:
         if is_other_version or not isinstance(progress.state, Held):
             raise ConfigError(f"{subject} is held, because {progress.summary}")

@@ -29,6 +29,9 @@ from meshd.protocol.messages.outcomes import ONE_VISITOR
 
 MIN_PERIOD_REQUESTS: Final = 10
 """The calls of each version after which a period ends. Scaling loses more of a shorter one."""
+MIN_LAST_PERIODS: Final = 6
+MIN_LAST_CALLS: Final = 100
+"""These are enough to prove that a version is as fast as the stable one now."""
 OUTAGE_ERROR_RATE: Final = 0.5
 """If both versions fail more often, the period says nothing about their difference."""
 DEAD_ERROR_INCREASE: Final = 0.4
@@ -99,6 +102,28 @@ class MatchedSamples:
         return self.ended + self.present.matched()
 
 
+@attrs.frozen
+class LastCalls:
+    """The matched calls of the last periods."""
+
+    periods: tuple[Samples, ...] = ()
+    present: Samples = Samples()
+
+    def add(self, report: Samples) -> LastCalls:
+        present = self.present + report
+        if present.requests < MIN_PERIOD_REQUESTS:
+            return LastCalls(self.periods, present)
+        periods = (*self.periods, present.matched())
+        while len(periods) > MIN_LAST_PERIODS and sum(each.requests for each in periods[1:]) >= MIN_LAST_CALLS:
+            periods = periods[1:]
+        # The periods of an outage have no calls.
+        return LastCalls(tuple(each for each in periods if each.requests))
+
+    @property
+    def total(self) -> Samples:
+        return sum(self.periods, Samples())
+
+
 def _extend_streak(streak: Samples, report: Samples) -> Samples:
     """Return the calls of both versions since the last one of the new version that was not bad."""
     return Samples() if report.canary.requests > report.canary.bad else streak + report
@@ -116,6 +141,8 @@ class RouteEvidence:
     streak: Samples = Samples()
     """See ``_extend_streak``."""
     durations: MatchedSamples = MatchedSamples()
+    stable_streak: Samples = Samples()
+    """The same with the versions swapped."""
 
     @property
     def is_rare(self) -> bool:
@@ -129,7 +156,8 @@ class RouteEvidence:
         durations = self.durations
         if is_timed:
             durations = durations.add(Samples(report.stable.only_durations(), report.canary.only_durations()))
-        return RouteEvidence(calls, _extend_streak(self.streak, outcomes), durations), outcomes
+        stable_streak = _extend_streak(self.stable_streak, outcomes.swapped())
+        return RouteEvidence(calls, _extend_streak(self.streak, outcomes), durations, stable_streak), outcomes
 
     @property
     def verdict(self) -> Verdict:
@@ -192,17 +220,21 @@ class Evidence:
     recent: Sample = Sample()
     """The calls of the new version since that sum was last zero."""
     stable_streak: Samples = Samples()
-    """As in ``RouteEvidence``, but for all routes and with the versions swapped."""
+    """As in ``RouteEvidence``, but for all routes."""
     personal: Samples = Samples()
     """The outcomes that a single visitor may have caused. They are part of no other field."""
+    last_calls: LastCalls = LastCalls()
 
     def add(self, reports: Mapping[str, Samples], *, is_warm: bool) -> Evidence:
         """Add the calls in the report of one caller, by route."""
         reports = dict(reports)
         personal = self.personal + reports.pop(ONE_VISITOR, Samples())
-        routes, report = dict(self.routes), Samples()
+        routes, report, telling = dict(self.routes), Samples(), Sample()
         for name, each in reports.items():
-            report += _add_route(routes, name, each, is_warm=is_warm)
+            outcomes = _add_route(routes, name, each, is_warm=is_warm)
+            report += outcomes
+            if not (outcomes.canary.failed and self._was_broken_before(routes[name])):
+                telling += outcomes.canary
         if len(routes) > MAX_ROUTES:
             ordered = sorted(routes.items(), key=lambda each: each[1].calls.stable.good, reverse=True)
             routes = dict(ordered[: MAX_ROUTES // 2])
@@ -217,12 +249,18 @@ class Evidence:
             routes=routes,
             earlier_requests=self.earlier_requests,
             stable_error_rate=error_rate,
-            canary_error_rate=canary.error_rate if canary.requests else self.canary_error_rate,
+            canary_error_rate=telling.error_rate if telling.requests else self.canary_error_rate,
             excess_failures=excess,
             recent=self.recent + canary if excess else Sample(),
             stable_streak=_extend_streak(self.stable_streak, report.swapped()),
             personal=personal,
+            last_calls=self.last_calls.add(sum(reports.values(), Samples())) if is_warm else self.last_calls,
         )
+
+    def _was_broken_before(self, route: RouteEvidence) -> bool:
+        """Whether the stable version has failed each call of a route, although it serves others."""
+        stable = route.calls.stable
+        return 0 < stable.requests == stable.failed and any(each.calls.stable.good for each in self.routes.values())
 
     def without_scans(self, reports: dict[str, Samples]) -> dict[str, Samples]:
         """Leave out the routes that have only had 4xx statuses, while others succeed. Everybody can send such calls."""
@@ -263,15 +301,34 @@ class Evidence:
     def is_stable_dead(self) -> bool:
         return _chance_of(self.stable_streak) < WORSE_CHANCE
 
-    def is_repair(self, limits: Limits) -> bool:
-        """Whether the stable version is the worse one."""
-        calls = self.all_calls.total
-        return self.is_stable_dead or compare_outcomes(calls.canary, calls.stable, limits).verdict is Verdict.WORSE
+    def swapped(self) -> Evidence:
+        """Return the outcomes as evidence about the stable version."""
+        routes = {
+            name: RouteEvidence(route.calls.swapped(), route.stable_streak) for name, route in self.routes.items()
+        }
+        return Evidence(MatchedSamples(self.all_calls.total.swapped()), routes=routes)
 
     @property
-    def serves_more(self) -> bool:
-        """Whether the new version has good outcomes, and the stable one is worse."""
-        return self.all_calls.total.canary.good > 0 and self.is_repair(Limits())
+    def has_canary_calls(self) -> bool:
+        return any(route.calls.canary for route in self.routes.values()) or bool(self.personal.canary)
+
+    @property
+    def has_never_worked(self) -> bool:
+        """Whether the new version has had only bad calls, also on a route that always works at the stable one."""
+        calls = [route.calls for route in self.routes.values() if route.calls.canary]
+        if any(each.canary.bad < each.canary.requests for each in calls):
+            return False
+        return any(each.stable.requests and not each.stable.bad for each in calls)
+
+    @property
+    def step_requests(self) -> float:
+        """The matched calls of the present step."""
+        return self.all_calls.total.requests - self.earlier_requests
+
+    @property
+    def reported_calls(self) -> Samples:
+        """The calls of all steps, as they were reported."""
+        return sum((route.calls for name, route in self.routes.items() if not name.endswith(FOLDER)), Samples())
 
     @property
     def usual_calls(self) -> Sample:
@@ -305,6 +362,11 @@ class Evidence:
         is_incomparable = warm_requests >= MIN_PERIOD_REQUESTS and timed.requests < MIN_COMPARABLE * warm_requests
         if comparison.verdict is Verdict.TOO_FEW and is_incomparable:
             return Comparison(Verdict.GOOD)
+        if comparison.verdict >= Verdict.SUSPECT:
+            # Its warm-up may have taken longer than the first step.
+            last = self.last_calls.total
+            if compare_latency(last.stable, last.canary, limits).verdict is Verdict.GOOD:
+                return Comparison(Verdict.GOOD)
         return comparison
 
 

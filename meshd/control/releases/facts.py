@@ -16,6 +16,7 @@ from meshd.control.releases.builds import Instance
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.periods import Period
 from meshd.control.releases.progress import NO_INSTANCE, Progress
+from meshd.control.releases.reach import Reach
 from meshd.control.releases.reports import Report
 from meshd.control.releases.states import Comparing, Confirming
 from meshd.control.releases.verdict import Sample
@@ -49,6 +50,7 @@ class Facts:
     """How many of them came after the last period with a success."""
     crashes: int = 0
     """How often the new version has crashed. Outside Kubernetes, that is each loss of its last ready instance."""
+    crashed_at: float = 0.0
     restarts: Mapping[str, int] = attrs.field(factory=dict)
     """For each version with an instance, ready or not, how often its present pods have crashed."""
     now: float = 0.0
@@ -59,14 +61,24 @@ class Facts:
     """When each version last had a ready instance."""
     scaled_at: float = 0.0
     """When ``ready`` last changed."""
+    reach: Reach = Reach()
 
     @classmethod
     def starting_at(cls, now: float) -> Facts:
-        return cls(now=now, step_start=now, stable_seen=now, canary_seen=now)
+        return cls(now=now, step_start=now, stable_seen=now, canary_seen=now, reach=Reach(now))
 
     @property
     def is_settled(self) -> bool:
         return self.now - self.scaled_at >= SETTLE_TIME
+
+    @property
+    def has_just_crashed(self) -> bool:
+        return bool(self.crashes) and self.now - self.crashed_at < SETTLE_TIME
+
+    @property
+    def stable_absence(self) -> float:
+        """The seconds for which only other versions have been ready."""
+        return self.now - self.stable_seen
 
     def capacity(self, version: str | None) -> int:
         return 0 if version is None else self.ready.get(version, 0)
@@ -87,6 +99,10 @@ class Facts:
             stable_seen = now
         if has_canary or not has_stable:
             canary_seen = now
+        reach = self.reach
+        if not ready:
+            # Calls that find no instance are not reported.
+            reach = attrs.evolve(reach, watched_since=now)
         has_crashed = has_stable and not has_canary and progress.canary in self.ready
         if any(build.is_of_deployment for build in progress.builds_of(progress.canary)):
             # Its pods may have been evicted.
@@ -98,6 +114,8 @@ class Facts:
             stable_seen=stable_seen,
             canary_seen=canary_seen,
             crashes=self.crashes + has_crashed,
+            crashed_at=now if has_crashed else self.crashed_at,
+            reach=reach,
         )
 
     def with_instances(self, instances: Sequence[Instance], progress: Progress) -> Facts:
@@ -109,7 +127,8 @@ class Facts:
         crashes, candidate = self.crashes, progress.candidate
         if candidate is not None and candidate in self.restarts and progress.stable in self.ready:
             crashes += restarts[candidate] > self.restarts[candidate]
-        return attrs.evolve(self, restarts=restarts, crashes=crashes)
+        crashed_at = self.now if crashes > self.crashes else self.crashed_at
+        return attrs.evolve(self, restarts=restarts, crashes=crashes, crashed_at=crashed_at)
 
     def _with_capacities(self, now: float, ready: Mapping[str, int], progress: Progress) -> Facts:
         if ready != self.ready:
@@ -162,6 +181,9 @@ class Facts:
             routes = self.evidence.without_scans(routes)
         is_only_step = len(rollout.percentages) == 1
         is_warm = _step_of(progress) != 0 or (is_only_step and self.now - self.step_start >= rollout.stepDuration)
+        if _step_of(progress) == 1 and period.begin < progress.since:
+            # Some of these calls are from the first step.
+            is_warm = False
         facts = attrs.evolve(self, evidence=self.evidence.add(routes, is_warm=is_warm))
         if is_confirming and period.begin >= progress.since + rollout.confirmation_time / 2:
             # Earlier calls may be from the step before, and an overload takes a moment to begin.

@@ -15,6 +15,7 @@ from meshd.control.releases.states import (
     Confirming,
     Failed,
     Held,
+    Postponement,
     Promoted,
     Release,
     Replacing,
@@ -28,6 +29,7 @@ from meshd.control.releases.states import (
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.builds import BuildKey
 from meshd.protocol.messages.rollouts import BY_OPERATOR, RETURNED, InactiveVersion, version_name
+from meshd.text import first_names
 
 MAX_INACTIVE_VERSIONS: Final = 100
 """An older version that starts again counts as new."""
@@ -55,6 +57,8 @@ class Progress:
     builds: tuple[Build, ...] = ()
     """The oldest first. Without any, only labels count, as they did up to 0.4.0."""
     builds_since: float = 0.0
+    retried: str | None = None
+    """The version that has used its second try (``dependencies.py``)."""
 
     # The state.
 
@@ -80,6 +84,10 @@ class Progress:
     def candidate(self) -> str | None:
         """The version that waits for its verdict."""
         return self.state.version if isinstance(self.state, Release) else None
+
+    @property
+    def postponement(self) -> Postponement | None:
+        return self.state.postponement if isinstance(self.state, Held) else None
 
     @property
     def canary(self) -> str | None:
@@ -122,6 +130,10 @@ class Progress:
         match state:
             case Undecided():
                 return "the stable version is not known yet"
+            case Held(version, Postponement() as postponement):
+                services = first_names(host.partition(".")[0] for host in postponement.hosts)
+                failure = f"{version_name(version)} has failed while {services} had a release ({postponement.reason})"
+                return f"{failure}, and gets one more try after that promotion"
             case Held(version):
                 return f"{version_name(version)} is held at {percent}% until `meshd rollout start`"
             case Comparing(version) | Confirming(version):
@@ -207,7 +219,7 @@ class Progress:
         builds = tuple(
             attrs.evolve(build, was_stable=False) if build.version == version else build for build in self.builds
         )
-        progress = attrs.evolve(self._activate(version), builds=builds)
+        progress = attrs.evolve(self._activate(version), builds=builds, retried=None)
         return progress.enter(Stable(), now) if version == self.canary else progress
 
     # The changes.
@@ -238,12 +250,18 @@ class Progress:
     def hold(self, version: str, now: float) -> Progress:
         return self._make_room_for(version).enter(Held(version), now)
 
+    def postpone(self, postponement: Postponement) -> Progress:
+        """Return the state in which the version that has just failed waits for a second try."""
+        assert isinstance(self.state, Failed)
+        version = self.state.version
+        return attrs.evolve(self._activate(version), retried=version, state=Held(version, postponement))
+
     def begin(self, version: str, now: float) -> Progress:
         """Return the first step of a release, still without its share."""
         state = Comparing(version, now)
         if isinstance(self.state, Comparing):
             state = attrs.evolve(state, capacity=self.state.capacity)
-        elif isinstance(self.state, Failed) and self.state.version == version:
+        elif version == self.canary and (isinstance(self.state, Failed) or self.postponement):
             state = attrs.evolve(state, counts_from=self.since + DELIVERY_TIME)
         return self._make_room_for(version).enter(state, now)
 

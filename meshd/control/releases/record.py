@@ -12,6 +12,7 @@ from meshd.control.releases.states import (
     Confirming,
     Failed,
     Held,
+    Postponement,
     Promoted,
     Replacing,
     Result,
@@ -57,6 +58,8 @@ class Record:
     returning: str | None = None
     replacing: tuple[str, str] | None = None
     completed: float = 0.0
+    postponement: Postponement | None = None
+    retried: str | None = None
 
 
 def to_record(progress: Progress) -> Record:
@@ -78,6 +81,8 @@ def to_record(progress: Progress) -> Record:
         builds_since=progress.builds_since,
         intents=progress.intents,
         deployed=progress.deployed,
+        postponement=progress.postponement,
+        retried=progress.retried,
     )
     if isinstance(progress.result, Unjudged):
         record = attrs.evolve(record, previous=progress.result.absent)
@@ -111,6 +116,7 @@ def from_record(record: Record) -> Progress:
         deployed=record.deployed,
         builds=tuple(attrs.evolve(build, is_restored=False) for build in record.builds),
         builds_since=record.builds_since,
+        retried=record.retried,
     )
     for build in record.builds:
         if build.is_restored and build.version not in progress.failed_versions:
@@ -129,7 +135,7 @@ def _read_state(record: Record) -> State:
     if record.canary is None or record.phase not in (HELD, PROGRESSING):
         return _read_result(record)
     if record.phase == HELD:
-        return Held(record.canary)
+        return Held(record.canary, record.postponement)
     if record.is_confirming:
         return Confirming(record.canary, record.started, record.reason, record.expected, record.overloaded_at)
     return Comparing(

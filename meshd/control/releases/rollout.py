@@ -15,6 +15,7 @@ from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import OUTAGE_ERROR_RATE
 from meshd.control.releases.facts import Facts
 from meshd.control.releases.progress import NO_INSTANCE, Progress
+from meshd.control.releases.repairs import is_repair
 from meshd.control.releases.shares import bounded_percent, canary_percent, highest_percent, replacing_percent
 from meshd.control.releases.states import (
     Comparing,
@@ -28,7 +29,7 @@ from meshd.control.releases.states import (
     Stable,
     Unjudged,
 )
-from meshd.control.releases.steps import MAX_CANARY_ABSENCE, MIN_STEP_REQUESTS, Decision, compare_again, is_gone, judge
+from meshd.control.releases.steps import MAX_CANARY_ABSENCE, Decision, compare_again, is_gone, judge
 from meshd.control.releases.verdict import (
     Limits,
     Sample,
@@ -36,7 +37,8 @@ from meshd.control.releases.verdict import (
     compare_outcomes,
     percent,
 )
-from meshd.protocol.messages.rollouts import ERRORS, PROGRESSING, SERVING, version_name
+from meshd.control.releases.waiting import MIN_STEP_REQUESTS
+from meshd.protocol.messages.rollouts import ERRORS, NO_REQUESTS, PROGRESSING, SERVING, version_name
 
 MAX_STABLE_ABSENCE: Final = 20.0
 """Seconds without a ready instance after which the version that serves instead is stable. A restart takes less."""
@@ -68,7 +70,7 @@ def decide(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> De
         decision = judge(rollout, progress, state, facts, now)
     else:
         decision = Decision(_watch_stable(rollout, progress, facts, now))
-    return Decision(with_shares(rollout, decision.progress, facts, now), decision.waiting)
+    return attrs.evolve(decision, progress=with_shares(rollout, decision.progress, facts, now))
 
 
 def with_shares(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Progress:
@@ -124,7 +126,7 @@ def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: fl
         return _begin(rollout, progress.with_stable(state.absent, now), progress.stable, now)
     if progress.stable not in facts.ready and (serving := _successor(progress, facts, has_new=bool(new))) is not None:
         is_confirmed_soon = isinstance(state, Confirming) and serving == state.version and not new
-        if is_confirmed_soon or facts.now - facts.stable_seen < MAX_STABLE_ABSENCE:
+        if is_confirmed_soon or facts.stable_absence < MAX_STABLE_ABSENCE:
             return None
         return _take_over(progress, serving, now)
     if new:
@@ -163,7 +165,8 @@ def _version_order(version: str) -> list[tuple[int, str]]:
 
 def _successor(progress: Progress, facts: Facts, *, has_new: bool) -> str | None:
     """Return the known version that takes the place of a stable one without instances."""
-    has_candidate = progress.candidate in facts.ready
+    # A version that waits for its second try has failed its first one.
+    has_candidate = progress.candidate in facts.ready and progress.postponement is None
     if has_candidate and isinstance(progress.state, Confirming):
         return progress.candidate
     running = [inactive for inactive in progress.inactive if inactive.version in facts.ready]
@@ -184,8 +187,8 @@ def _take_over(progress: Progress, serving: str, now: float) -> Progress:
     # The absent version may have been stopped for a fault, so it counts as new when it starts again.
     changed = progress.with_stable(serving, now)
     match progress.state:
-        case Held(version):
-            return changed.hold(version, now)
+        case Held():
+            return changed.with_state(progress.state)
         case Comparing(version) | Confirming(version):
             return changed.begin(version, now)
         case Returning():
@@ -202,7 +205,8 @@ def _release_newest(rollout: Rollout, progress: Progress, new: list[str], facts:
         # If the new version replaces this one at once, there is nothing else to compare it with.
         progress = attrs.evolve(progress, usual=recent.without_durations())
     # Only one other version keeps requests, so it must be the one that can serve most of them.
-    if isinstance(state, Release) and state.version in facts.ready and facts.evidence.serves_more:
+    serves_more = facts.evidence.all_calls.total.canary.good > 0 and is_repair(facts.evidence, Limits())
+    if isinstance(state, Release) and state.version in facts.ready and serves_more:
         progress = progress.replace_stable(state.version, Stable(), now)
     elif isinstance(state, Replacing) and state.percent < 100:
         larger = max(state.new, state.old, key=facts.capacity)
@@ -221,7 +225,9 @@ def _hold(rollout: Rollout, progress: Progress, version: str, facts: Facts, now:
     if is_gone(progress, version, facts):
         # It is held again when it is back.
         return progress.enter(Stable(), now)
-    return progress if rollout.manualStart else progress.begin(version, now)
+    if rollout.manualStart or progress.postponement:
+        return progress
+    return progress.begin(version, now)
 
 
 # The stable version between two releases.
@@ -281,6 +287,11 @@ def _observe(state: Unjudged, usual: Sample, recent: Sample) -> Unjudged:
     if state.cause != SERVING:
         # Once it has served, only an outage changes the state, so that the state does not change with each period.
         is_failing |= calls.error_rate > usual.error_rate + ALONE_ERROR_INCREASE
+    if state.cause == NO_REQUESTS:
+        # The only calls of a quiet service may be those of scanners and probes.
+        if not is_failing and calls.successes(usual) < 1:
+            return state
+    elif state.cause != SERVING:
         is_failing |= calls.successes(usual) < 1
         is_failing |= compare_outcomes(usual, calls, Limits(ALONE_ERROR_INCREASE)).verdict is Verdict.WORSE
     cause = ERRORS if is_failing else SERVING

@@ -15,8 +15,9 @@ from meshd.control.releases.states import (
     Confirming,
     Replacing,
 )
-from meshd.control.releases.steps import MAX_START_TIME, MIN_STEP_REQUESTS, Decision
+from meshd.control.releases.steps import MAX_START_TIME, Decision
 from meshd.control.releases.verdict import Sample, percent
+from meshd.control.releases.waiting import MIN_STEP_REQUESTS
 from meshd.protocol.messages.health import OK, TRAFFIC, WARNING, Line
 from meshd.protocol.messages.rollouts import ERRORS, UNJUDGED, InactiveVersion, RolloutRow, version_name
 from meshd.text import first_names
@@ -37,6 +38,8 @@ class RolloutSummary:
     """Those that it selects in the control plane's cluster."""
     is_in_place: bool = False
     """Whether one Deployment has had several versions."""
+    portless: frozenset[str] = frozenset()
+    """The Deployments that the selector matches, but whose pods have no port of the service."""
 
 
 @attrs.frozen
@@ -92,6 +95,8 @@ def rollout_row(
         warning,
         hint,
         progress.inactive,
+        needs_probes=decision.needs_probes,
+        unjudgeable=decision.unjudgeable,
     )
 
 
@@ -138,6 +143,16 @@ def with_deploy_failure(row: RolloutRow, failure: DeployFailure | None) -> Rollo
     # The message of an aborted release already has the reason.
     message = row.message if failure.reason in row.message else f"{row.message}; {failure.reason}"
     return attrs.evolve(row, message=message, deploy_failed_at=failure.at)
+
+
+def with_portless(row: RolloutRow, owners: Collection[str]) -> RolloutRow:
+    """Return the row that names the Deployments whose pods are no endpoints, such as workers with the same labels."""
+    if not owners:
+        return row
+    names = first_names(sorted(owners))
+    return attrs.evolve(
+        row, message=f"{row.message}; the pods of {names} have no port of the service, and are not held"
+    )
 
 
 def with_displaced(row: RolloutRow, owners: Collection[str]) -> RolloutRow:

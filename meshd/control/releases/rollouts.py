@@ -30,6 +30,7 @@ from meshd.control.audit import AuditWriteError
 from meshd.control.graph.builder import MIN_REPORT_INTERVAL
 from meshd.control.releases.builds import Instance, find_instances
 from meshd.control.releases.commands import apply_request
+from meshd.control.releases.dependencies import CalledServices, follow_dependencies
 from meshd.control.releases.facts import RECENT_CALLS, Facts
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.naming import (
@@ -40,9 +41,9 @@ from meshd.control.releases.naming import (
 )
 from meshd.control.releases.periods import Periods
 from meshd.control.releases.progress import Progress
-from meshd.control.releases.reports import direct_calls, reports_by_service
+from meshd.control.releases.reports import direct_calls, reports_by_service, requested_services
 from meshd.control.releases.rollout import decide, with_shares
-from meshd.control.releases.rollout_files import ProgressFiles
+from meshd.control.releases.rollout_files import DIRECTORY, ProgressFiles
 from meshd.control.releases.rollout_status import (
     DeployFailure,
     RolloutSummary,
@@ -50,9 +51,10 @@ from meshd.control.releases.rollout_status import (
     with_calls,
     with_deploy_failure,
     with_displaced,
+    with_portless,
     with_unready,
 )
-from meshd.control.releases.states import Comparing
+from meshd.control.releases.states import Comparing, Replacing
 from meshd.control.releases.steps import Decision
 from meshd.control.releases.updates import follow_intents, pending_updates, split_with_holds
 from meshd.control.releases.verdict import Sample
@@ -60,11 +62,12 @@ from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import ChunkCache, concatenate
 from meshd.protocol.messages.builds import build_key
-from meshd.protocol.messages.graph import Signals
+from meshd.protocol.messages.graph import CLIENT, SERVER, Signals
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.messages.rollouts import (
     DEPLOY,
     FAILED,
+    HELD,
     PROGRESSING,
     PROMOTE,
     REPORT_FAILURE,
@@ -102,6 +105,10 @@ class _Watch:
     unready_since: Mapping[str, float] = attrs.field(factory=dict)
     """The versions that have instances, but no ready one."""
     instances: Sequence[Instance] = ()
+    portless: Sequence[Instance] = ()
+    """The pods with the service's labels that are no instances of it."""
+    owners: Mapping[str, str] = attrs.field(factory=dict)
+    """The Deployments by their ReplicaSets."""
     intents: Sequence[Intent] | None = None
     """None until the platform has been read."""
     has_instances: bool = False
@@ -125,13 +132,31 @@ class _Watch:
 
     def is_rollback(self, progress: Progress) -> bool:
         """Whether a decision takes requests away from the new version."""
-        if self.progress.phase == PROGRESSING and progress.stable == self.progress.stable and progress.result:
+        has_ended = progress.result is not None or progress.postponement is not None
+        if self.progress.phase == PROGRESSING and progress.stable == self.progress.stable and has_ended:
             return True
         state = progress.state
         return isinstance(state, Comparing) and state.overloaded_at > 0 and state.started != self.progress.started
 
     def follow(self, progress: Progress) -> None:
         self.progress, self.facts = progress, self.facts.after(self.progress, progress)
+
+    def note_calls(self, now: float, *, are_shiftable: bool) -> None:
+        self.facts = attrs.evolve(self.facts, reach=self.facts.reach.with_calls(now, are_shiftable=are_shiftable))
+
+    def note_direct_calls(self, calls: Sample) -> None:
+        if self.direct is None:
+            return
+        if isinstance(self.progress.state, Replacing):
+            # The sidecars of both versions report these calls.
+            self.direct = Sample()
+        else:
+            self.direct = self.direct.scaled(min(self.direct.requests, RECENT_CALLS)) + calls
+
+    @property
+    def portless_owners(self) -> frozenset[str]:
+        owners = frozenset(pod.build.owner for pod in self.portless)
+        return owners.difference(instance.build.owner for instance in self.instances)
 
     def close_period(self, now: float, interval: float) -> bool:
         """Count the reports once all callers have sent one. Return whether they have."""
@@ -142,7 +167,11 @@ class _Watch:
 
     @property
     def split(self) -> Split | None:
-        return split_with_holds(self.progress, self.instances if self.has_instances else None)
+        instances = self.instances if self.has_instances else None
+        split = split_with_holds(self.progress, instances, self.facts.stable_absence)
+        # A new template that has lost the port must not replace the pods that have it.
+        keys = {pod.build.key for pod in self.portless if pod.build.owner in self.portless_owners}
+        return split and attrs.evolve(split, portless=tuple(sorted(keys)))
 
     def with_status(self) -> Document:
         document, split = self.document, self.split
@@ -200,6 +229,7 @@ class Rollouts:
     _pods: ChunkCache[Document, Document] = attrs.field(factory=lambda: ChunkCache(_pods_among), init=False)
     _instances_due: float = attrs.field(default=-math.inf, init=False)
     _seen_backends: Mapping[ServiceKey, Backends | None] = attrs.field(factory=dict, init=False)
+    _calls: CalledServices = attrs.field(factory=CalledServices, init=False)
 
     def with_status(self, documents: Sequence[Document]) -> Sequence[Document]:
         """Note the Rollouts among the resources, and return the resources with the decisions about them."""
@@ -210,7 +240,7 @@ class Rollouts:
         self._documents = documents if found else ()
         if found.keys() - before.keys():
             self._instances_due = now
-            self._stored = self._deps.files.read_all()
+            self._read_stored()
         replaced = {}
         for key, candidates in found.items():
             document, stored = deciding_rollout(candidates), self._stored.get(key, Progress(*key))
@@ -225,16 +255,23 @@ class Rollouts:
         rollouts = tuple(replaced.get(id(each), each) for candidates in found.values() for each in candidates)
         return concatenate(self._others(documents), rollouts)
 
-    def set_intents(self, key: ServiceKey, intents: Sequence[Intent]) -> None:
-        """Note what all Deployments of a service should run."""
+    def set_intents(self, key: ServiceKey, intents: Sequence[Intent], owners: Mapping[str, str]) -> None:
+        """Note what all Deployments of a service should run, and which ReplicaSets they own."""
         watch = self._watches.get(key)
-        if watch is not None and watch.intents != intents:
-            watch.intents = intents
+        if watch is not None and (watch.intents, watch.owners) != (intents, owners):
+            watch.intents, watch.owners = intents, owners
+            self._instances_due = -math.inf
             self._wake.set()
 
     def add_report(self, signals: Signals, at: float, proxy: object) -> None:
         """Count the calls in the report of a proxy. ``at``: when it arrived, in seconds since the epoch."""
+        if not self._watches:
+            return
         hosts = {host for host, _ in self._watches}
+        called = requested_services(signals, CLIENT)
+        if (mesh := self._deps.mesh()) is not None and len(hosts) > 1:
+            # An application may call any number of outside hosts.
+            self._calls.add(requested_services(signals, SERVER), [host for host in called if host in mesh.by_host])
         released = {host for (host, _), each in self._watches.items() if each.progress.phase == PROGRESSING}
         reports = reports_by_service(signals, hosts, released)
         direct, now = direct_calls(signals, hosts), trio.current_time()
@@ -244,12 +281,16 @@ class Rollouts:
                 self._wake.set()
             if host in reports:
                 watch.direct = None
-            elif host in direct and watch.direct is not None:
-                watch.direct = watch.direct.scaled(min(watch.direct.requests, RECENT_CALLS)) + direct[host]
+            elif host in direct:
+                watch.note_direct_calls(direct[host])
+            # Only in a release do proxies say which of their calls could have gone to either version.
+            is_shiftable = host in reports if host in released else host in called
+            if is_shiftable or host in called or host in direct:
+                watch.note_calls(now, are_shiftable=is_shiftable)
 
     async def run(self) -> None:
         """Decide about all Rollouts, until cancelled."""
-        self._stored = self._deps.files.read_all()
+        self._read_stored()
         while True:
             with trio.move_on_after(CHECK_INTERVAL if self._watches or self._stored else math.inf):
                 await self._wake.wait()
@@ -261,9 +302,14 @@ class Rollouts:
                 await self._remove_unused()
             await trio.sleep(MIN_CHECK_INTERVAL)
 
+    def _read_stored(self) -> None:
+        # A promotion lets Kubernetes delete pods, so it must not take effect while its write can still fail.
+        if not self._deps.agreement.is_settling(DIRECTORY):
+            self._stored = self._deps.files.read_all()
+
     def refresh(self) -> None:
         """Follow the stored states and the instances."""
-        self._stored = self._deps.files.read_all()
+        self._read_stored()
         splits = {key: watch.split for key, watch in self._watches.items()}
         self._find_instances()
         now, is_changed = trio.current_time(), False
@@ -273,9 +319,10 @@ class Rollouts:
             latest = stored if is_new else watch.progress
             facts = watch.facts.at(now, self._ready(key, latest), watch.progress)
             facts = facts.with_instances(watch.instances, latest)
-            watch.facts = attrs.evolve(facts, restarting=restarting_versions(latest, self._backends(key)))
+            reach = attrs.evolve(facts.reach, report_interval=self._deps.report_interval())
             if now < self._complete_at:
-                watch.facts = attrs.evolve(watch.facts, canary_seen=now)
+                facts, reach = attrs.evolve(facts, canary_seen=now), attrs.evolve(reach, watched_since=now)
+            watch.facts = attrs.evolve(facts, restarting=restarting_versions(latest, self._backends(key)), reach=reach)
             if is_new:
                 watch.stored, watch.problem = stored, ""
                 watch.follow(stored)
@@ -294,9 +341,12 @@ class Rollouts:
         if now < self._instances_due and backends == self._seen_backends:
             return
         self._instances_due, self._seen_backends = now + CHECK_INTERVAL, backends
-        found = find_instances(mesh, self._watches, self._pods(self._documents), self._deps.instances())
+        owners = {key: watch.owners for key, watch in self._watches.items()}
+        found = find_instances(mesh, owners, self._pods(self._documents), self._deps.instances())
         for key, watch in self._watches.items():
-            watch.instances, watch.has_instances = found[key], True
+            watch.instances = [instance for instance in found[key] if instance.has_port]
+            watch.portless = [instance for instance in found[key] if not instance.has_port]
+            watch.has_instances = True
 
     def _backends(self, key: ServiceKey) -> Backends:
         mesh = self._deps.mesh()
@@ -306,7 +356,13 @@ class Rollouts:
         return ready_versions(self._backends(key), lambda each: progress.version_of(build_key(each.labels)))
 
     def _decide(self, watch: _Watch) -> Decision:
-        return decide(watch.document.resource, watch.progress, watch.facts, self._deps.wall_clock())
+        now = self._deps.wall_clock()
+        decision = decide(watch.document.resource, watch.progress, watch.facts, now)
+        if decision.progress.phase not in (FAILED, HELD):
+            return decision
+        others = {host: other.progress for (host, _), other in self._watches.items()}
+        progress = follow_dependencies(decision.progress, watch.progress.started, others, self._calls, now)
+        return Decision(with_shares(watch.document.resource, progress, watch.facts, now))
 
     async def _advance(self, key: ServiceKey, watch: _Watch) -> None:
         expected, now = watch.stored, self._deps.wall_clock()
@@ -388,14 +444,15 @@ class Rollouts:
             pods = tuple(pod for pod in local_pods.get(namespace, ()) if selector and selects(selector, pod.labels))
             versions = grouped({(build.owner, build.version) for build in watch.progress.builds})
             is_in_place = any(len(versions.get(instance.build.owner, ())) > 1 for instance in watch.instances)
-            yield RolloutSummary(watch.document, self._row(key, watch), selector, pods, is_in_place)
+            row = self._row(key, watch)
+            yield RolloutSummary(watch.document, row, selector, pods, is_in_place, watch.portless_owners)
 
     def may_decide(self) -> bool:
         """Whether this control plane is the one that decides."""
         return self._deps.mesh() is not None and self._deps.may_decide()
 
     def _row(self, key: ServiceKey, watch: _Watch) -> RolloutRow:
-        decision = Decision(watch.progress, self._decide(watch).waiting)
+        decision = attrs.evolve(self._decide(watch), progress=watch.progress)
         mesh = self._deps.mesh()
         exists = mesh is None or key in mesh.backends
         ready = self._ready(key, watch.progress)
@@ -405,6 +462,7 @@ class Rollouts:
         row = with_unready(row, {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)})
         row = attrs.evolve(row, pending=pending_updates(watch.progress, row.unready))
         row = with_displaced(row, displaced_owners(watch.progress, watch.instances))
+        row = with_portless(row, watch.portless_owners)
         if (deployed := watch.progress.deployed) is not None:
             row = attrs.evolve(row, wanted=deployed.version, wanted_instances=deployed.replicas)
         recent = Sample()
@@ -432,7 +490,8 @@ class Rollouts:
             facts = attrs.evolve(watch.facts, ready=self._ready(key, stored))
             # A held pod may look unready only because of its probe.
             held = set(watch.split.withheld if watch.split else ()) & facts.restarts.keys()
-            progress = apply_request(stored, request, operator, ready={*facts.ready, *held}, now=now)
+            ready, unjudgeable = {*facts.ready, *held}, self._decide(watch).unjudgeable
+            progress = apply_request(stored, request, operator, ready=ready, now=now, unjudgeable=unjudgeable)
             return with_shares(watch.document.resource, progress, facts, now)
 
         try:

@@ -7,6 +7,7 @@ import math
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.facts import Facts
 from meshd.control.releases.progress import Progress
+from meshd.control.releases.repairs import is_repair
 from meshd.control.releases.states import Comparing, Replacing
 from meshd.control.releases.verdict import Limits
 
@@ -21,7 +22,7 @@ def canary_percent(rollout: Rollout, progress: Progress, state: Comparing, facts
     balanced = 100 * canary / (stable + canary)
     if state.overloaded_at:
         return bounded_percent(balanced)
-    if facts.evidence.is_repair(Limits(rollout.maxErrorIncrease / 100)):
+    if is_repair(facts.evidence, Limits(rollout.maxErrorIncrease / 100)):
         percent = max(percent, balanced)
     replicas = progress.wanted_replicas(progress.stable, state.version)
     after = replicas or state.capacity

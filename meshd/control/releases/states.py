@@ -65,11 +65,23 @@ Result = Stable | Promoted | Failed | Unjudged
 
 
 @attrs.frozen
+class Postponement:
+    """A failure that counts only if the services that the version calls stay as they are."""
+
+    cause: str
+    reason: str
+    since: float
+    """The start of the release that has failed."""
+    hosts: tuple[str, ...]
+
+
+@attrs.frozen
 class Held:
-    """A new version waits for ``meshd rollout start``."""
+    """A new version waits for ``meshd rollout start``, or for its second try."""
 
     phase: ClassVar[str] = HELD
     version: str
+    postponement: Postponement | None = None
 
 
 @attrs.frozen

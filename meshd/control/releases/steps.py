@@ -6,7 +6,6 @@ fail. So a worse result there first leads back to the comparison.
 
 from __future__ import annotations
 
-import math
 from typing import Final
 
 import attrs
@@ -15,6 +14,7 @@ from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
 from meshd.control.releases.progress import DELIVERY_TIME, NO_INSTANCE, Progress
+from meshd.control.releases.repairs import compare_versions, is_repair
 from meshd.control.releases.states import (
     Comparing,
     Confirming,
@@ -31,32 +31,42 @@ from meshd.control.releases.verdict import (
     percent,
     possible_increase,
 )
-from meshd.control.releases.visitors import compare_same_routes, has_unconfirmed_failures, lacks_visitors
-from meshd.protocol.messages.rollouts import ERRORS, version_name
+from meshd.control.releases.visitors import STICKY_HINT, both_reject_more, has_unconfirmed_failures, lacks_visitors
+from meshd.control.releases.waiting import (
+    MIN_STEP_REQUESTS,
+    MIN_UNVISITED_TIME,
+    is_busy,
+    is_out_of_time,
+    lacks_callers,
+    missing_requests,
+    unreachable_reason,
+    with_fitting_steps,
+)
+from meshd.protocol.messages.rollouts import ERRORS, NO_REQUESTS, version_name
 
-MIN_STEP_REQUESTS: Final = 10
-"""The calls of each version that a step needs. The promotion needs many more (``verdict.py``)."""
+LATENCY: Final = "latency"
+CRASHES: Final = "crashes"
 MAX_CANARY_ABSENCE: Final = 10.0
 """Seconds without a ready instance after which a new version has failed. It gets no requests in the meantime."""
 MAX_START_TIME: Final = 600.0
 """Seconds in which a new version must become ready. Source: ``progressDeadlineSeconds`` of Kubernetes."""
 MAX_CRASHES: Final = 3
-DEADLINE_MARGIN: Final = 60.0
-"""Seconds before the deadline of a Deployment at which a quiet release ends. The kubelet must still probe its pods."""
-MIN_WATCH_TIME: Final = 30.0
-"""Seconds until a service counts as quiet. The control plane or the new pod may only just have come back."""
-STEP_MARGIN: Final = 5.0
-"""Seconds by which a step with enough requests can be late."""
 MAX_SLOW_TIME: Final = 60.0
 """Seconds for which the step to 100 % may be slow, as with cold caches. Taking it back ends the sessions of visitors."""
+MIN_LOST_SESSIONS: Final = 2
+"""The additional 4xx responses of each version from which a rollback for them names sticky sessions."""
 
 
 @attrs.frozen
 class Decision:
-    """The next state. ``waiting``: what a release that continues is waiting for."""
+    """The next state."""
 
     progress: Progress
     waiting: str = ""
+    """What a release that continues is waiting for."""
+    needs_probes: bool = False
+    unjudgeable: str = ""
+    """Both as in ``RolloutRow``."""
 
 
 def judge(rollout: Rollout, progress: Progress, state: Comparing | Confirming, facts: Facts, now: float) -> Decision:
@@ -67,14 +77,23 @@ def judge(rollout: Rollout, progress: Progress, state: Comparing | Confirming, f
         if facts.evidence.is_dead:
             return Decision(progress.fail(ERRORS, facts.evidence.death, now))
     if facts.crashes >= MAX_CRASHES:
-        return Decision(progress.fail("crashes", f"it has crashed {facts.crashes} times", now))
+        return Decision(progress.fail(CRASHES, f"it has crashed {facts.crashes} times", now))
     if state.version not in facts.ready:
         if is_gone(progress, state.version, facts):
             return Decision(progress.fail(NO_INSTANCE, "it has no ready instance", now))
         return Decision(progress, f"waiting for a ready instance of {version_name(state.version)}")
     if isinstance(state, Confirming):
         return _confirm(rollout, progress, state, facts, now)
-    return _compare(rollout, progress, state, facts, now)
+    decision = _compare(with_fitting_steps(rollout, progress, state.version), progress, state, facts, now)
+    if decision.unjudgeable and progress.held_updates(state.version):
+        return Decision(accept_unjudged(progress, decision.unjudgeable, now))
+    return decision
+
+
+def accept_unjudged(progress: Progress, reason: str, now: float) -> Progress:
+    """Return the end of a release that cannot be judged."""
+    assert progress.candidate is not None
+    return progress.accept(progress.candidate, Unjudged(NO_REQUESTS, reason), now)
 
 
 def is_gone(progress: Progress, version: str, facts: Facts) -> bool:
@@ -98,59 +117,79 @@ def _limits(rollout: Rollout) -> Limits:
 def _compare(rollout: Rollout, progress: Progress, state: Comparing, facts: Facts, now: float) -> Decision:
     evidence, limits = facts.evidence, _limits(rollout)
     calls = evidence.all_calls.total
-    outcomes = max(compare_same_routes(evidence, limits), evidence.compare_routes())
-    is_only_server = _serves_much_more(calls.canary, calls.stable) and evidence.is_repair(limits)
-    if outcomes.verdict is Verdict.WORSE and not is_only_server:
-        return Decision(progress.fail(ERRORS, _connection_figures(evidence) or outcomes.reason, now))
-    serves_nothing = evidence.is_stable_dead or calls.stable.successes(progress.usual or calls.stable) < 1
-    replaces_dead_version = is_only_server and serves_nothing and calls.canary.good >= MIN_STEP_REQUESTS
-    if replaces_dead_version and outcomes.verdict < Verdict.SUSPECT and not state.overloaded_at:
-        # Each further step would only send requests to a version that fails them.
-        return Decision(_pass(progress, state, _proof(calls), calls.stable, now))
-    return _continue_step(rollout, progress, facts, outcomes, now)
-
-
-def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes: Comparison, now: float) -> Decision:
-    """Wait for the end of the step, or for the deadline of a quiet release."""
-    evidence, limits, state = facts.evidence, _limits(rollout), progress.state
-    assert isinstance(state, Comparing)
-    calls = evidence.all_calls.total
-    is_step_over = facts.now - facts.step_start >= rollout.stepDuration
-    is_out_of_time = now >= _deadline(rollout, progress, state) and facts.now - facts.step_start >= MIN_WATCH_TIME
-    decision = Decision(progress, f"step {state.step + 1} of {len(rollout.percentages)}, {_figures(calls)}")
-    if not is_step_over and (not is_out_of_time or _is_busy(facts)):
-        return decision
-    latency = evidence.compare_latency(limits)
-    if latency.verdict is Verdict.WORSE:
-        return Decision(progress.fail("latency", latency.reason, now))
-    if evidence.is_failing:
-        return Decision(progress, "waiting, because its last requests failed")
-    comparison = max(outcomes, latency)
-    if is_step_over:
-        decision = _end_step(rollout, progress, facts, comparison, now)
-    is_suspect = comparison.verdict >= Verdict.SUSPECT or has_unconfirmed_failures(evidence, limits)
-    if decision.waiting and is_out_of_time and not is_suspect:
-        reason = "there were too few requests before the Deployment's deadline; only callers with a proxy count"
-        return Decision(progress.accept(state.version, Unjudged(reason=reason), now))
+    outcomes = compare_versions(evidence, limits)
+    # A rollback to a dead version would lose the last good outcomes.
+    if outcomes.verdict is Verdict.WORSE and not evidence.is_stable_dead:
+        return Decision(progress.fail(ERRORS, _failure_reason(progress, evidence, outcomes), now))
+    if outcomes.verdict < Verdict.SUSPECT and _is_proven_repair(progress, state, facts, limits):
+        # Each further step would only send requests to a version that fails more of them.
+        return Decision(_pass(progress, state, _repair_proof(evidence, limits), calls.stable, now))
+    decision = _continue_step(rollout, progress, facts, outcomes, now)
+    if decision.waiting and progress.usual and both_reject_more(evidence, progress.usual, MIN_STEP_REQUESTS):
+        return attrs.evolve(decision, waiting=f"{decision.waiting}; {STICKY_HINT}")
     return decision
 
 
-def _is_busy(facts: Facts) -> bool:
-    """Whether a step lacks only time. It starts again after a restart of the control plane, or an eviction."""
-    requests = facts.evidence.all_calls.total.requests - facts.evidence.earlier_requests
-    return requests >= MIN_STEP_REQUESTS * (facts.now - facts.step_start) / MIN_WATCH_TIME
+def _failure_reason(progress: Progress, evidence: Evidence, outcomes: Comparison) -> str:
+    canary = evidence.reported_calls.canary
+    if figures := _connection_figures(evidence):
+        return figures
+    if canary.rejected > canary.failed and both_reject_more(evidence, progress.usual, MIN_LOST_SESSIONS):
+        return f"{outcomes.reason}; {STICKY_HINT}"
+    return outcomes.reason
 
 
-def _deadline(rollout: Rollout, progress: Progress, state: Comparing) -> float:
-    """Return when a release stops waiting for requests, because its Deployment would fail. The steps always get their time."""
-    deadlines = [intent.since + intent.deadline for intent in progress.held_updates(state.version)]
-    planned_end = state.started + len(rollout.percentages) * (rollout.stepDuration + STEP_MARGIN)
-    return max(min(deadlines, default=math.inf) - DEADLINE_MARGIN, planned_end)
+def _is_proven_repair(progress: Progress, state: Comparing, facts: Facts, limits: Limits) -> bool:
+    """Whether the stable version fails more, and nothing speaks against giving all requests to the new one."""
+    evidence = facts.evidence
+    if state.overloaded_at or evidence.all_calls.total.canary.good < MIN_STEP_REQUESTS:
+        return False
+    if not is_repair(evidence, limits) or has_unconfirmed_failures(evidence, limits):
+        return False
+    # Even too few instances serve more than a dead version.
+    has_capacity = evidence.is_stable_dead or not _missing_capacity(progress, state, facts)
+    return has_capacity and evidence.compare_latency(limits).verdict < Verdict.SUSPECT
 
 
-def _serves_much_more(new: Sample, old: Sample) -> bool:
-    """Whether a rollback would lose most good outcomes, whatever else is wrong with the new version."""
-    return new.scaled(1.0).good > 2 * old.scaled(1.0).good
+def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes: Comparison, now: float) -> Decision:
+    """Wait for the end of the step, and say whether that wait can still bring a verdict."""
+    evidence, limits, state = facts.evidence, _limits(rollout), progress.state
+    assert isinstance(state, Comparing)
+    is_step_over = facts.now - facts.step_start >= rollout.stepDuration
+    is_late = is_out_of_time(rollout, progress, state, facts, now) and (is_step_over or not is_busy(facts))
+    needs_callers = lacks_callers(rollout, state, facts, now)
+    figures = _figures(evidence.all_calls.total)
+    decision = Decision(progress, f"step {state.step + 1} of {len(rollout.percentages)}, {figures}")
+    comparison = outcomes
+    if is_step_over or is_late:
+        latency = evidence.compare_latency(limits)
+        if latency.verdict is Verdict.WORSE:
+            return Decision(progress.fail(LATENCY, latency.reason, now))
+        if evidence.is_failing:
+            return Decision(progress, "waiting, because its last requests failed", needs_callers)
+        comparison = max(outcomes, latency)
+    if is_step_over:
+        decision = _end_step(rollout, progress, facts, comparison, now)
+    is_suspect = comparison.verdict >= Verdict.SUSPECT or has_unconfirmed_failures(evidence, limits)
+    if not decision.waiting or _waits_for_instances(rollout, progress, state, facts):
+        return decision
+    if is_suspect or evidence.has_never_worked or facts.has_just_crashed:
+        return attrs.evolve(decision, needs_probes=needs_callers)
+    unjudgeable = unreachable_reason(state, facts)
+    if is_late and not unjudgeable:
+        unjudgeable = (
+            f"it had too few requests in time{_missing_text(evidence, limits)}; only callers with a proxy count"
+        )
+    return attrs.evolve(decision, needs_probes=bool(unjudgeable) or needs_callers, unjudgeable=unjudgeable)
+
+
+def _waits_for_instances(rollout: Rollout, progress: Progress, state: Comparing, facts: Facts) -> bool:
+    return state.step + 1 == len(rollout.percentages) and bool(_missing_capacity(progress, state, facts))
+
+
+def _missing_text(evidence: Evidence, limits: Limits) -> str:
+    missing = missing_requests(evidence, limits)
+    return f" (a promotion needs about {missing} more to each version)" if missing else ""
 
 
 def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Comparison, now: float) -> Decision:
@@ -162,12 +201,14 @@ def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Co
     # Visitors move only when the share rises, so a step without any would never end.
     unvisited = _unvisited_version(progress, evidence.step_calls)
     if unvisited and is_last:
-        return Decision(
-            progress, f"waiting for a new visitor at {unvisited}, because the others stay with their version"
-        )
-    has_too_few = calls.requests - evidence.earlier_requests < MIN_STEP_REQUESTS and not unvisited
-    if has_too_few or comparison.verdict > needed:
-        return Decision(progress, f"waiting for more requests: {comparison.reason or _figures(calls)}")
+        reason = f"the others stay with their version{_missing_text(evidence, _limits(rollout))}"
+        return Decision(progress, f"waiting for a new visitor at {unvisited}, because {reason}")
+    has_too_few = evidence.step_requests < MIN_STEP_REQUESTS and not unvisited
+    # An update of a Deployment ends in time even without a verdict, and only a higher share can still bring one.
+    is_timed = not is_last and progress.held_updates(state.version) and not evidence.has_never_worked
+    if (has_too_few and not is_timed) or comparison.verdict > needed:
+        reason = comparison.reason or _figures(calls) + _missing_text(evidence, _limits(rollout))
+        return Decision(progress, f"waiting for more requests: {reason}")
     if not is_last:
         return Decision(progress.enter(attrs.evolve(state, step=state.step + 1), now))
     if calls.canary.successes(progress.usual or calls.stable) < MIN_STEP_REQUESTS:
@@ -217,21 +258,27 @@ def _confirm(rollout: Rollout, progress: Progress, state: Confirming, facts: Fac
     evidence, limits = facts.evidence, _limits(rollout)
     calls = evidence.step_calls.canary
     cause, comparison = _compare_alone(facts, state.expected, limits)
-    is_repair = evidence.is_repair(limits)
-    is_only_server = is_repair and _serves_much_more(calls, state.expected)
-    if comparison.verdict is Verdict.WORSE and not is_only_server:
+    if comparison.verdict is Verdict.WORSE and not evidence.is_stable_dead:
         if cause != ERRORS and facts.now - facts.step_start < MAX_SLOW_TIME:
             return Decision(progress, f"waiting, because {comparison.reason}")
-        has_failed_before = facts.capacity(state.version) <= state.overloaded_at and not is_repair
+        has_failed_before = facts.capacity(state.version) <= state.overloaded_at and not is_repair(evidence, limits)
         if has_failed_before or progress.stable not in facts.ready:
             return Decision(progress.fail(cause, f"with all requests, {comparison.reason}", now))
         again = compare_again(state.version, comparison.reason, facts, now)
-        return Decision(progress.enter(attrs.evolve(again, step=len(rollout.percentages) - 1), now))
+        # A repair has skipped its warm-up, and only the first step allows for one.
+        is_cold = now - state.started < rollout.stepDuration
+        step = 0 if is_cold else len(rollout.percentages) - 1
+        return Decision(progress.enter(attrs.evolve(again, step=step), now))
     duration = rollout.confirmation_time
     if facts.now - facts.step_start < duration:
         return Decision(progress, f"the last step, which is watched for {duration:g} s")
     if evidence.is_failing or facts.recent.successes(progress.usual or state.expected) < MIN_STEP_REQUESTS:
-        return Decision(progress, "waiting for more successful requests")
+        is_quiet = not evidence.is_failing and comparison.verdict < Verdict.SUSPECT
+        unjudgeable = ""
+        if is_quiet and is_out_of_time(rollout, progress, state, facts, now):
+            unjudgeable = "it has passed the comparison, but had too few requests in the last step"
+        needs_probes = is_quiet and facts.now - facts.step_start >= duration + MIN_UNVISITED_TIME
+        return Decision(progress, "waiting for more successful requests", needs_probes, unjudgeable)
     if comparison.verdict is Verdict.SUSPECT and calls.requests < state.expected.requests:
         return Decision(progress, f"waiting for more requests: {comparison.reason}")
     progress = attrs.evolve(progress, usual=calls.without_durations())
@@ -247,7 +294,7 @@ def _compare_alone(facts: Facts, usual: Sample, limits: Limits) -> tuple[str, Co
     outcomes = compare_outcomes(usual.beside(usual), calls.beside(usual), limits)
     outcomes = max(outcomes, evidence.compare_routes())
     latency = compare_latency(usual, facts.recent, limits)
-    return ("latency", latency) if latency > outcomes else (ERRORS, outcomes)
+    return (LATENCY, latency) if latency > outcomes else (ERRORS, outcomes)
 
 
 def _figures(calls: Samples) -> str:
@@ -264,6 +311,13 @@ def _connection_figures(evidence: Evidence) -> str:
         return ""
     canary, stable = percent(calls.canary.bad / calls.requests), percent(calls.stable.bad / calls.requests)
     return f"{canary} of the connections got no data, against {stable}"
+
+
+def _repair_proof(evidence: Evidence, limits: Limits) -> str:
+    calls = evidence.all_calls.total
+    if possible_increase(calls.stable, calls.canary) <= 0:
+        return _proof(calls)
+    return f"the old version was worse: {compare_versions(evidence.swapped(), limits).reason or _figures(calls)}"
 
 
 def _proof(calls: Samples) -> str:

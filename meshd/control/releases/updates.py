@@ -11,6 +11,7 @@ from meshd.control.releases.builds import Instance
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Returning
+from meshd.control.releases.steps import MAX_START_TIME
 
 
 def follow_intents(progress: Progress, intents: Sequence[Intent] | None, now: float) -> Progress:
@@ -46,19 +47,26 @@ def pending_updates(progress: Progress, unready: Sequence[str]) -> tuple[str, ..
     return tuple(intent.owner for intent in progress.intents if intent.replicas and intent.version not in shown)
 
 
-def split_with_holds(progress: Progress, instances: Sequence[Instance] | None) -> Split | None:
+def split_with_holds(progress: Progress, instances: Sequence[Instance] | None, absence: float = 0.0) -> Split | None:
     """Return the split with the versions for whose ready pods a Deployment would remove stable ones too early.
 
-    One successful probe is enough for that. So versions without a pod are held too, and the stable pods count as ready
-    while the instances are unknown.
+    One successful probe is enough for that, and it cannot be undone. So versions without a pod are held too, and it does
+    not matter whether the stable pods are ready. A new version becomes stable if it serves alone (``rollout.py``).
+
+    Args:
+        progress: The state in force.
+        instances: None while they are unknown.
+        absence: The seconds for which only other versions have been ready.
     """
     split = progress.split
     if split is None:
         return None
     serving = [build for build in progress.builds if build.version in (progress.stable, split.stable)]
-    if instances is not None:
-        ready = {instance.build for instance in instances if instance.is_ready_pod}
-        serving = [build for build in serving if any(map(build.is_same, ready))]
+    if absence >= MAX_START_TIME:
+        serving = []
+    elif instances is not None:
+        existing = {instance.build for instance in instances}
+        serving = [build for build in serving if any(map(build.is_same, existing))]
     holding = [intent for intent in progress.intents if intent.can_hold and any(map(intent.owns, serving))]
     withheld = set()
     for build in progress.builds:

@@ -10,11 +10,16 @@ from typing import Final
 
 import attrs
 
-from meshd.control.releases.evidence import FOLDER, MIN_PERIOD_REQUESTS, MIN_ROUTE_CALLS, Evidence, Samples
+from meshd.config.model.discovery.services import STICKY_LABEL
+from meshd.control.releases.evidence import FOLDER, MIN_PERIOD_REQUESTS, MIN_ROUTE_CALLS, Evidence
 from meshd.control.releases.verdict import Comparison, Limits, Sample, Verdict, compare_outcomes
 
 MAX_SHORTFALL: Final = 3
 """A version that gets less than its share by this factor lacks visitors, and not only luck."""
+STICKY_HINT: Final = (
+    "4xx responses have risen at both versions, so the application may need sticky sessions: "
+    f'add the label {STICKY_LABEL}: "true"'
+)
 
 
 def compare_same_routes(evidence: Evidence, limits: Limits) -> Comparison:
@@ -30,7 +35,7 @@ def compare_same_routes(evidence: Evidence, limits: Limits) -> Comparison:
 def _expected_calls(evidence: Evidence) -> Sample:
     """Return the outcomes that the stable version would have had with the routes that the new one has got."""
     routes = [route.calls for name, route in evidence.routes.items() if not name.endswith(FOLDER)]
-    actual, reweighted = sum(routes, Samples()).stable, Sample()
+    actual, reweighted = evidence.reported_calls.stable, Sample()
     for route in routes:
         known = route.stable if route.stable.requests >= MIN_ROUTE_CALLS else actual
         reweighted += known.scaled(route.canary.requests)
@@ -50,6 +55,13 @@ def lacks_visitors(own: Sample, other: Sample, percent: int) -> bool:
     calls = own.requests + own.hanging
     share = (calls + other.requests) * percent / 100
     return calls < MIN_PERIOD_REQUESTS and share >= MIN_PERIOD_REQUESTS + MAX_SHORTFALL * calls
+
+
+def both_reject_more(evidence: Evidence, usual: Sample, min_calls: int) -> bool:
+    """Whether each version has this many 4xx responses above twice the usual share, as for sessions of the other."""
+    calls, usual_share = evidence.reported_calls, usual.scaled(1.0).rejected
+    samples = (calls.stable, calls.canary)
+    return all(sample.rejected - 2 * usual_share * sample.requests >= min_calls for sample in samples)
 
 
 def has_unconfirmed_failures(evidence: Evidence, limits: Limits) -> bool:

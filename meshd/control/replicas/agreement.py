@@ -41,6 +41,10 @@ class Agreement(Protocol):
         """
         ...
 
+    def is_settling(self, directory: str) -> bool:
+        """Whether a directory of the state has a change that may still be undone."""
+        ...
+
     async def wait_log(self) -> None:
         """Wait until the audit log has all earlier records of the other control planes.
 
@@ -61,6 +65,9 @@ class SingleControlPlane:
 
     async def settle(self, action: Callable[[], T], *, only_files: bool = False) -> T:
         return await run_write(action, self._limiter) if only_files else action()
+
+    def is_settling(self, directory: str) -> bool:  # noqa: ARG002
+        return False
 
     async def wait_log(self) -> None:
         """Return immediately, because there is only one audit log."""

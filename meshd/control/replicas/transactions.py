@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar, cast
@@ -87,6 +87,8 @@ class Replica:
     _missing: dict[str, float] = attrs.field(factory=dict, init=False)
     _revision: int = attrs.field(default=0, init=False)
     _saved_at: float = attrs.field(default=-FULL_CHECK_INTERVAL, init=False)
+    _writing: Collection[str] = attrs.field(default=(), init=False)
+    """The files that functions have changed, until etcd has responded."""
     _advanced: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     async def settle(self, action: Callable[[], T], *, only_files: bool = False) -> T:  # noqa: ARG002
@@ -100,6 +102,9 @@ class Replica:
                 self._pending.remove(transaction)
         assert transaction.result is not None
         return cast("T", transaction.result.unwrap())
+
+    def is_settling(self, directory: str) -> bool:
+        return any(name.startswith(f"{directory}/") for name in self._writing)
 
     async def wait_log(self) -> None:
         with trio.move_on_after(LOG_TIMEOUT):
@@ -201,11 +206,14 @@ class Replica:
             }
             if not changes and not lines:
                 return
+            self._writing = changes
             try:
                 done = await copy.store.write(changes, b"".join(lines), self._retention_end(lines))
             except BaseException:
                 self._undo(changes)
                 raise
+            finally:
+                self._writing = ()
             if done:
                 copy.folder.mark_synced(changes)
                 copy.remember()

@@ -188,7 +188,7 @@ class OutcomeRow:
     count: int = attrs.field(validator=check_count)
     times: tuple[float, ...] = ()
     counts: tuple[int, ...] = ()
-    """As in ``TrafficRow``, but only for requests with a good outcome."""
+    """As in ``TrafficRow``, but only for requests with a good outcome, and in such a row for those that were given up."""
 
     def __attrs_post_init__(self) -> None:
         check_durations(self.times, self.counts)

@@ -13,7 +13,7 @@ UNDECIDED: Final = "undecided"
 """The stable version is unknown, so all versions get requests."""
 STABLE: Final = "stable"
 HELD: Final = "held"
-"""A new version waits for an operator to start its release."""
+"""A new version waits for an operator to start its release, or for the update of a service that it calls."""
 PROGRESSING: Final = "progressing"
 PROMOTED: Final = "promoted"
 FAILED: Final = "failed"
@@ -23,6 +23,8 @@ UNJUDGED: Final = "unjudged"
 ERRORS: Final = "errors"
 SERVING: Final = "serving"
 """The causes in the phase ``UNJUDGED``: its calls fail, or succeed. Until that is known, it has none."""
+NO_REQUESTS: Final = "no_requests"
+"""A third one: it has had its release, and too few requests."""
 
 BY_OPERATOR: Final = "operator"
 """The cause after ``PROMOTE`` or ``ABORT``."""
@@ -35,6 +37,8 @@ START: Final = "start"
 PROMOTE: Final = "promote"
 ABORT: Final = "abort"
 RETRY: Final = "retry"
+ACCEPT: Final = "accept"
+"""End a release without a verdict. It is refused unless the row is ``unjudgeable``."""
 REPORT_FAILURE: Final = "report_failure"
 """A deployment has failed without a verdict, as with a container that exits at its start. It shifts no traffic."""
 
@@ -105,6 +109,10 @@ class RolloutRow:
     """From the last ``DEPLOY``."""
     pending: tuple[str, ...] = ()
     """The Deployments with an update that the other fields do not show yet, as with a full quota."""
+    needs_probes: bool = False
+    """Whether the callers alone will not bring the release to a verdict."""
+    unjudgeable: str = ""
+    """Why it is of no use to wait for a verdict."""
 
     def version_of_build(self, build_id: str, label: str) -> str | None:
         """Return the version of a build; None if it does not run, or has no name yet."""
@@ -129,7 +137,7 @@ class RolloutsResponse:
 class RolloutRequest:
     """``POST /v1/rollouts``. ``name``: the Rollout or its service."""
 
-    action: str = attrs.field(validator=one_of(DEPLOY, START, PROMOTE, ABORT, RETRY, REPORT_FAILURE))
+    action: str = attrs.field(validator=one_of(DEPLOY, START, PROMOTE, ABORT, RETRY, ACCEPT, REPORT_FAILURE))
     name: str = attrs.field(validator=printable(MAX_NAME_LENGTH))
     namespace: str = attrs.field(default="default", validator=printable(MAX_NAME_LENGTH))
     version: str | None = None

@@ -213,6 +213,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     ),
     Feature("", 11, "Registration.process", protects=False),
     Feature("", 12, "Registration.problem_kind", protects=False),
+    Feature("sticky sessions without cookies", 12, "Session.by_visitor", protects=False),
     Feature(
         "findings about the compiler's differences for Envoy", 11, "ProcessSettings.envoy_differences", protects=False
     ),

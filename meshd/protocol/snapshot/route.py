@@ -132,6 +132,8 @@ class Session:
     """The client keeps the cookie for its ``lifetime``, not only until the browser closes."""
     guarded: bool = False
     """Browsers send the cookie only with requests of the same site, and only over TLS if they got it over TLS."""
+    by_visitor: bool = False
+    """A client without the cookie also stays with one endpoint, by its address and user agent."""
 
 
 @attrs.frozen

@@ -2,7 +2,7 @@
 
 If a request names a host of its destination, it goes to this host. Other requests are balanced, and the response
 names the selected host. A request is also balanced when its host no longer exists, is not healthy, or fails at the
-first attempt.
+first attempt. With ``by_visitor``, the proxy remembers the host of clients that name none.
 
 Source: Envoy's ``stateful_session`` filter, not strict, as Istio configures it; the Gateway API's GEP-1619, by which
 a session also selects among weighted destinations.
@@ -10,7 +10,7 @@ a session also selects among weighted destinations.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
 from meshd.net.http.headers import RequestHead, ResponseHead
@@ -26,12 +26,17 @@ from meshd.proxy.passthrough import wait_for_dns_resolution
 from meshd.proxy.upstream.affinity import cookie_value, read_session_token, write_session_token
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host
+from meshd.proxy.upstream.visitors import VisitorHosts, first_host
 from meshd.request.exchange import Exchange, Next, Response
+from meshd.request.filter_state import FilterStateClaim
+from meshd.request.tries import MovedSession
+from meshd.request.visitor import visitor_of
 
 
-def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> Next:
+def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float], kept: FilterStateClaim) -> Next:
     """The last step of a route with sessions: the same as ``forward``, except for the selection of the host."""
-    sessions = _Sessions(session, wall_clock)
+    visitors = kept.find(("sticky visitors", session.cookie), VisitorHosts) if session.by_visitor else None
+    sessions = _Sessions(session, wall_clock, visitors)
 
     def send(exchange: Exchange) -> Awaitable[Response]:
         assert isinstance(exchange, ProxyExchange)
@@ -40,7 +45,7 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
         if not sessions.applies_to(exchange.request):
             return forward(exchange)
         session_host = sessions.host_of(exchange.request)
-        target = entry.only or _target_with_host(entry, config, session_host)
+        target = entry.only or _target_with_host(entry, config, session_host or sessions.remembered_host(exchange))
         return forward(exchange, target, partial(_SessionAttempts, sessions=sessions, session_host=session_host))
 
     return send
@@ -49,9 +54,10 @@ def make_sticky_forwarder(session: Session, wall_clock: Callable[[], float]) -> 
 class _Sessions:
     """The compiled sessions of one route."""
 
-    __slots__ = ("_attributes", "_cookie", "_guarded", "_header", "_lifetime", "_path", "_wall_clock")
+    __slots__ = ("_attributes", "_cookie", "_guarded", "_header", "_lifetime", "_path", "_wall_clock", "visitors")
 
-    def __init__(self, session: Session, wall_clock: Callable[[], float]) -> None:
+    def __init__(self, session: Session, wall_clock: Callable[[], float], visitors: VisitorHosts | None) -> None:
+        self.visitors = visitors
         self._cookie = session.cookie.encode()
         self._header = session.header.encode()
         self._path = session.path.encode()
@@ -79,6 +85,16 @@ class _Sessions:
         token = cookie_value(headers, self._cookie) if self._cookie else headers.get(self._header)
         return read_session_token(token, self._wall_clock()) if token else ""
 
+    def remembered_host(self, exchange: Exchange) -> str:
+        """The last host of a request's visitor, or ""."""
+        if self.visitors is None:
+            return ""
+        return self.visitors.host_of(visitor_of(exchange), self._wall_clock())
+
+    def remember(self, exchange: Exchange, host: str) -> None:
+        if self.visitors is not None:
+            self.visitors.remember(visitor_of(exchange), host, self._wall_clock())
+
     def set_token(self, response: ResponseHead, host: str, *, tls: bool) -> None:
         """Add the host for the next requests of the client to a response."""
         expires = int(self._wall_clock() + self._lifetime) if self._lifetime else 0
@@ -102,14 +118,31 @@ class _SessionAttempts(UpstreamAttempts):
         self._session_host = session_host
 
     async def _choose(self) -> Host:
+        sessions, exchange = self._sessions, self.exchange
+        remembered = sessions.remembered_host(exchange)
+        host = None
         # An attempt that failed because its connection was closing says nothing about the host.
-        if self._session_host and self.exchange.attempts - self.repeated == 1 and not self.avoid:
-            if not self.upstream.known:
-                await wait_for_dns_resolution(self.exchange, self.upstream)
-            host = _host_at(self.upstream, self._session_host)
-            if host is not None:
-                return host
-        return await super()._choose()
+        if exchange.attempts - self.repeated == 1 and not self.avoid:
+            host = await self._host_of_session(remembered)
+        if host is None:
+            host = await super()._choose()
+        if (self._session_host or remembered) not in ("", host.name):
+            exchange.set_state(MovedSession())
+        sessions.remember(exchange, host.name)
+        return host
+
+    async def _host_of_session(self, remembered: str) -> Host | None:
+        is_by_visitor = self._sessions.visitors is not None
+        if not (self._session_host or is_by_visitor):
+            return None
+        if not self.upstream.known:
+            await wait_for_dns_resolution(self.exchange, self.upstream)
+        host = _host_at(self.upstream, self._session_host) or _host_at(self.upstream, remembered)
+        if host is not None or not is_by_visitor:
+            return host
+        hosts = list(_usable_hosts(self.upstream))
+        priority = min((host.endpoint.priority for host in hosts), default=0)
+        return first_host(visitor_of(self.exchange), [host for host in hosts if host.endpoint.priority == priority])
 
     def _set_cookies(self, response: ResponseHead) -> None:
         super()._set_cookies(response)
@@ -130,15 +163,16 @@ def _target_with_host(entry: RouteEntry, config: CompiledSnapshot, session_host:
 
 def _host_at(upstream: Upstream, name: str) -> Host | None:
     """The host with this address, if it belongs to the cluster and is healthy."""
+    if not name:
+        return None
+    return next((host for host in _usable_hosts(upstream) if host.name == name), None)
+
+
+def _usable_hosts(upstream: Upstream) -> Iterator[Host]:
     if isinstance(upstream, PassthroughUpstream):
         # The hosts of this cluster are the original destinations of clients.
-        return None
-    # A view has the name of its host, but no health of its own.
-    return next(
-        (
-            host
-            for host in upstream.hosts.values()
-            if host.base is None and host.name == name and host.healthy and not host.endpoint.unready
-        ),
-        None,
-    )
+        return
+    for host in upstream.hosts.values():
+        # A view has the name of its host, but no health of its own.
+        if host.base is None and host.healthy and not host.endpoint.unready:
+            yield host

@@ -12,7 +12,10 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
+import attrs
+
 from meshd.caches import put_or_reset
+from meshd.errors import ResponseFlag
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
 from meshd.protocol.messages.graph import MAX_NAME_LENGTH, upper_bound
 from meshd.protocol.messages.outcomes import (
@@ -24,6 +27,7 @@ from meshd.protocol.messages.outcomes import (
     ONE_VISITOR,
     REDIRECTED,
     REFUSED,
+    REJECTED,
     STILL_HANGING,
     connection_outcome,
     request_outcome,
@@ -32,7 +36,7 @@ from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.names import EITHER_VERSION, without_rollout
 from meshd.protocol.snapshot.route import Forward
 from meshd.request.exchange import REASON_HEADER, Exchange
-from meshd.request.tries import DroppedWebSocket, FirstFailure
+from meshd.request.tries import DroppedWebSocket, FirstFailure, MovedSession
 from meshd.telemetry.calls.paths import fold_path
 from meshd.telemetry.calls.service import called_service
 from meshd.telemetry.calls.visitors import Visit, Visitors
@@ -46,6 +50,7 @@ MAX_IDLE_REPORTS: Final = 60
 """The reports without a call of a release after which its visitors are forgotten: five minutes."""
 _BROWSER_HEADERS: Final = frozenset(("cookie", "referer"))
 _SWITCHING_PROTOCOLS: Final = 101
+_CLIENT_CLOSED: Final = 499
 _NO_DURATION: Final = 0.0
 
 
@@ -93,12 +98,25 @@ class _Row(NamedTuple):
     outcome: str
 
 
+@attrs.define
+class _Silence:
+    """The calls to a route that were given up since its last response."""
+
+    since: float
+    calls: int = 0
+    """Those that have not yet counted as hanging."""
+
+
 class OutcomeCounter:
     """The outcomes since the last report."""
 
     def __init__(self) -> None:
         self._rows: dict[_Row, Counter[float]] = {}
         """The calls by the bound of their duration."""
+        self._given_up: Counter[_Row] = Counter()
+        """Those of them that have only a duration."""
+        self._unanswered: dict[_Row, _Silence] = {}
+        """The routes of versions whose last calls were given up."""
         self._routes: dict[tuple[bytes, bytes], str] = {}
         self._open: dict[Exchange, str] = {}
         """The outcomes with which open calls are already counted."""
@@ -124,10 +142,34 @@ class OutcomeCounter:
             version, outcome = _version_of(exchange.upstream_peer, destination), _final_outcome(exchange)
         if version is None or not (exchange.upstream_host or outcome == FAILED):
             return
+        if failure is None and _is_given_up(exchange):
+            self._count_given_up(destination, exchange, version)
+            return
+        if self._unanswered:
+            self._unanswered.pop(_Row(destination.service, version, self._route_of(destination, exchange), GOOD), None)
+        if outcome in (REJECTED, REFUSED) and exchange.get_state(MovedSession) is not None:
+            return
         bound = _NO_DURATION
         if outcome == GOOD and not _is_stream(exchange):
             bound = upper_bound((exchange.ended - exchange.started) * 1000.0)
         self._add_compared(destination, exchange, version, outcome, bound)
+
+    def _count_given_up(self, destination: Destination, exchange: Exchange, version: str) -> None:
+        """A client may leave for any reason. But short timeouts of clients must not hide a version that hangs."""
+        if self._open.get(exchange) == HANGING:
+            return
+        row = _Row(destination.service, version, self._route_of(destination, exchange), GOOD)
+        silence = self._unanswered.get(row) or put_or_reset(
+            self._unanswered, row, _Silence(exchange.started), MAX_CACHED
+        )
+        silence.calls += 1
+        if exchange.ended - min(silence.since, exchange.started) >= HANG_TIME:
+            for _ in range(silence.calls):
+                self._add_compared(destination, exchange, version, HANGING)
+            silence.calls = 0
+        elif not _is_stream(exchange):
+            # The response would have taken at least this long.
+            self._given_up[self._add(row, upper_bound((exchange.ended - exchange.started) * 1000.0))] += 1
 
     def _add_compared(
         self, destination: Destination, exchange: Exchange, version: str, outcome: str, bound: float = _NO_DURATION
@@ -175,18 +217,21 @@ class OutcomeCounter:
     def take(self) -> tuple[RecordedCalls, ...]:
         """Return the outcomes since the last report, which are then forgotten."""
         rows, self._rows = self._rows, {}
+        given_up, self._given_up = self._given_up, Counter()
         for service in list(self._idle_reports):
             self._idle_reports[service] += 1
             if self._idle_reports[service] > MAX_IDLE_REPORTS:
                 del self._idle_reports[service], self._visitors[service]
-        return tuple(_to_calls(row, durations) for row, durations in rows.items())
+        return tuple(_to_calls(row, durations, given_up[row]) for row, durations in rows.items())
 
-    def _add(self, row: _Row, bound: float = _NO_DURATION) -> None:
+    def _add(self, row: _Row, bound: float = _NO_DURATION) -> _Row:
+        """Return the row that has counted a call."""
         if row not in self._rows:
             if row.route not in ("", ONE_VISITOR) and len(self._rows) >= MAX_ROWS:
                 row = row._replace(route=ANY_PATH)
             self._rows.setdefault(row, Counter())
         self._rows[row][bound] += 1
+        return row
 
     def _route_of(self, destination: Destination, exchange: Exchange) -> str:
         method = exchange.request.method
@@ -202,12 +247,13 @@ class OutcomeCounter:
         return route
 
 
-def _to_calls(row: _Row, durations: Counter[float]) -> RecordedCalls:
+def _to_calls(row: _Row, durations: Counter[float], given_up: int) -> RecordedCalls:
     times = tuple(sorted(durations.keys() - {_NO_DURATION}))
     counts = tuple(durations[each] for each in times)
     kind = CallKind(row.service[:MAX_NAME_LENGTH], 0, path=row.route)
     version = row.version[:MAX_NAME_LENGTH]
-    return RecordedCalls(kind, durations.total(), times=times, counts=counts, version=version, outcome=row.outcome)
+    count = durations.total() - given_up
+    return RecordedCalls(kind, count, times=times, counts=counts, version=version, outcome=row.outcome)
 
 
 def _stays_with_version(destination: Destination, exchange: Exchange) -> bool:
@@ -225,6 +271,12 @@ def _version_of(peer: Peer | None, destination: Destination) -> str | None:
     if peer is not None and (peer.version or peer.workload):
         return peer.version
     return destination.version or None
+
+
+def _is_given_up(exchange: Exchange) -> bool:
+    """Whether the client of a request has left before any response."""
+    has_left = ResponseFlag.DOWNSTREAM_TERMINATION in exchange.flags
+    return has_left and bool(exchange.request.method) and exchange.status in (0, _CLIENT_CLOSED)
 
 
 def _final_outcome(exchange: Exchange) -> str:

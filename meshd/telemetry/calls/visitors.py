@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from meshd.caches import put_newest
 from meshd.protocol.messages.outcomes import GOOD, REDIRECTED, REFUSED, REJECTED
 from meshd.request.exchange import Exchange
+from meshd.request.visitor import visitor_of
 
 MAX_REMEMBERED: Final = 2_000
 """The visitors of one version and outcome, and as many paths. Any client can invent both."""
@@ -42,9 +43,7 @@ class Visit(NamedTuple):
     @classmethod
     def of(cls, exchange: Exchange, route: str) -> Visit:
         headers, path = exchange.request.headers, exchange.request.path
-        # Behind a CDN or a load balancer, only this header tells visitors apart.
-        forwarded = (headers.get(b"x-forwarded-for") or b"").partition(b",")[0]
-        visitor = hash((forwarded or exchange.connection.peer.host, headers.get(b"user-agent")))
+        visitor = hash(visitor_of(exchange))
         is_linked = b"referer" in headers and path.endswith((b".js", b".mjs", b".css"))
         is_asset = is_linked or headers.get(b"sec-fetch-dest") in (b"script", b"style")
         return cls(visitor, route, path, is_asset, is_page=b"text/html" in (headers.get(b"accept") or b""))

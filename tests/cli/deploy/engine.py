@@ -16,14 +16,17 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.rollouts import (
     ABORT,
+    ACCEPT,
     DEPLOY,
     FAILED,
+    NO_REQUESTS,
     PROGRESSING,
     PROMOTED,
     REPORT_FAILURE,
     RETRY,
     RETURNED,
     STABLE,
+    UNJUDGED,
     InactiveVersion,
     RolloutRequest,
     RolloutRow,
@@ -168,6 +171,8 @@ class Engine:
         except ConfigError as error:
             return write(MeshState(problem=str(error), is_rejected=True))
         row = attrs.evolve(self.row, builds=tuple(RunningBuild(each, each) for each in ready))
+        if (row.phase, row.canary) == (PROGRESSING, "quiet") and self.now >= row.since + VERDICT_TIME:
+            row = attrs.evolve(row, needs_probes=True, unjudgeable="it had too few requests")
         return write(MeshState(rollouts=(row,) * self.has_rollout, sidecars=sidecars))
 
     def apply(self, request):
@@ -177,6 +182,8 @@ class Engine:
             self.wanted.append((request.version, request.replicas))
             if request.version in self.formerly_stable - {self.row.stable}:
                 self.promote(request.version, STABLE, RETURNED)
+        elif request.action == ACCEPT:
+            self.promote(request.version, UNJUDGED, NO_REQUESTS)
         elif request.action == RETRY:
             self.begin(request.version)
         elif request.action == ABORT and self.row.phase == PROGRESSING:

@@ -63,3 +63,18 @@ async def test_the_script_reports_the_paths_that_never_succeed(nursery):
         with trio.fail_after(60):
             while json.loads(await helper.exchange(b"")) != {"shop/b": "401"}:  # noqa: ASYNC110 - another process
                 await trio.sleep(0.05)
+
+
+@pytest.mark.parametrize(
+    ("location", "path"),
+    [("login?next=1", "/a/login?next=1"), ("https://shop.test", "/"), ("https://login.test/a", ""), ("//[", "")],
+)
+def test_a_probe_follows_a_redirect_within_its_site(location, path):
+    assert script.path_within_site({"host": "shop.test:8080", "path": "/a/b"}, location) == path
+
+
+@pytest.mark.parametrize(("other", "followed"), [("/login", "/login"), ("/account", ""), ("", "")])
+def test_a_redirect_is_followed_only_if_both_versions_send_it(other, followed):
+    redirect = script.Redirect()
+    assert not any(redirect.follow(target) for target in ("/login", other) * 10)
+    assert [redirect.follow("/login") for _ in range(20)][-1] == followed

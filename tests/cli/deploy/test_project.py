@@ -2,7 +2,15 @@
 
 import pytest
 
-from meshd.cli.deploy.project import anonymous_volumes, default_timeout, find_conflicts, shared_volumes, wanted_count
+from meshd.cli.deploy.project import (
+    Service,
+    anonymous_volumes,
+    default_timeout,
+    find_conflicts,
+    in_start_order,
+    shared_volumes,
+    wanted_count,
+)
 from tests.cli.deploy.engine import LABELS, replica, service
 
 
@@ -61,3 +69,14 @@ def test_the_number_of_new_containers(settings, count):
 @pytest.mark.parametrize(("label", "seconds"), [("true", 1200), ("invalid", 1200), ("10m", 3600)])
 def test_the_default_timeout_covers_the_steps(label, seconds):
     assert default_timeout(service(labels={"meshd.dev/rollout": label})) == seconds
+
+
+def test_services_start_after_their_dependencies_and_otherwise_as_given():
+    needs = {"web": ("api", "db"), "docs": (), "api": ("db",), "worker": ("db",), "db": ()}
+
+    def ordered(*names):
+        services = [Service(name, {"services": dict.fromkeys((name, *needs[name]))}) for name in names]
+        return [each.name for each in in_start_order(services)]
+
+    assert ordered("web", "docs", "worker", "api") == ["api", "web", "docs", "worker"]
+    assert ordered("docs", "web", "db") == ["docs", "db", "web"]

@@ -9,7 +9,8 @@ from meshd.app.process.runtime import expected_error
 from meshd.capture.docker.containers import COMPOSE_DEPENDENCIES, COMPOSE_PROJECT, INJECT
 from meshd.capture.docker.project import COMPOSE_DIRECTORY
 from meshd.cli.deploy.project import FILE_LABELS
-from meshd.cli.deploy.release import Options, deploy
+from meshd.cli.deploy.release import Options
+from meshd.cli.deploy.stack import deploy
 from meshd.errors import MeshdError
 from tests.cli.deploy.engine import LABELS, Engine, FakeDocker, inspected, service
 
@@ -18,9 +19,11 @@ async def release(engine, tag=None, *, consents=False, **options):
     """Return the exit code and the last message."""
     if tag:
         engine.service = service(image=tag)
-    options = Options(**{"service": "web", "timeout": 20, "drain_timeout": 30, "probe_rate": 10} | options)
+    options = Options(**{"services": ("web",), "timeout": 20, "drain_timeout": 30, "probe_rate": 10} | options)
+    results = {}
     try:
-        return 0, await deploy(options, FakeDocker(engine=engine), lambda _: consents, engine.now)
+        await deploy(options, FakeDocker(engine=engine), lambda _: consents, engine.now, results.__setitem__)
+        return 0, results["web"]
     except* MeshdError as group:
         error = expected_error(group)
     return getattr(error, "exit_code", 1), str(error)
@@ -57,6 +60,12 @@ async def test_a_failed_tag_gets_a_new_release_and_a_return_gets_none(autojump_c
     engine.knows_deploy = knows_deploy
     assert [(await release(engine, each))[0] for each in tags] == [1, 1, 0, 0]
     assert (engine.releases, engine.tags) == (tags[:-1] if knows_deploy else tags, ["v1"])
+
+
+async def test_a_quiet_version_goes_on_without_an_explicit_timeout(autojump_clock):
+    engine = Engine()
+    assert ((await release(engine, "quiet", timeout=0))[0], engine.tags) == (0, ["quiet"])
+    assert engine.row.cause == "no_requests"
 
 
 async def test_a_return_whose_container_exits_is_taken_back(autojump_clock):

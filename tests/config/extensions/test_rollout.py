@@ -33,7 +33,7 @@ def test_invalid_rollouts(spec):
 
 
 def test_the_label():
-    assert [rollout_of_label(each, "shop").stepDuration for each in ("true", "Yes", "30s")] == [120, 120, 30]
+    assert [rollout_of_label(each, "shop").stepDuration for each in ("true", "Yes", "30s")] == [60, 60, 30]
     assert rollout_of_label("false", "shop") is None
     with pytest.raises(ConfigError, match="invalid value"):
         rollout_of_label("30", "shop")

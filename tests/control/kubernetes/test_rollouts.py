@@ -62,7 +62,7 @@ class ControlPlane:
             lambda: [RolloutSummary(document, self.row, (("app", "shop"),), self.pods)],
             lambda: may_write,
             assess,
-            lambda _key, intents: setattr(self, "intents", intents),
+            lambda _key, intents, _owners: setattr(self, "intents", intents),
             trio.current_time,
         )
         nursery.start_soon(self.reporter.run)

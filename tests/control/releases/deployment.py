@@ -8,7 +8,7 @@ from collections import Counter
 import attrs
 
 from meshd.control.releases.builds import Build, Instance
-from meshd.control.releases.intent import Intent
+from meshd.control.releases.intent import DEFAULT_DEADLINE, Intent
 from meshd.control.releases.naming import follow_builds
 from meshd.control.releases.rollout import with_shares
 from meshd.control.releases.updates import follow_intents, split_with_holds
@@ -36,7 +36,8 @@ class Pod:
 class Deployment(Service):
     """Its ReplicaSets are ``sizes``, the oldest first. A version is named after its tag."""
 
-    def __init__(self, replicas=1, rollout=QUICK, *, can_hold=True):
+    def __init__(self, replicas=1, rollout=QUICK, *, can_hold=True, deadline=DEFAULT_DEADLINE):
+        self.deadline = deadline
         self.replicas, self.tag, self.sizes, self.can_hold = replicas, "v1", {"v1": replicas}, can_hold
         self.pods, self.withheld = [Pod("v1", 0, 0) for _ in range(replicas)], ()
         super().__init__(rollout, 0)
@@ -73,12 +74,14 @@ class Deployment(Service):
             self._roll()
             self.instances = dict(Counter(pod.tag for pod in running if pod in self.pods))
             instances = [pod.instance() for pod in self.pods]
-            intent = Intent("shop", ("", f"hash-{self.tag}"), self.replicas, can_hold=self.can_hold)
+            intent = Intent(
+                "shop", ("", f"hash-{self.tag}"), self.replicas, can_hold=self.can_hold, deadline=self.deadline
+            )
             self.facts = self.facts.at(self.now, self.instances, self.progress).with_instances(instances, self.progress)
             progress = follow_intents(follow_builds(self.progress, instances, self.now), [intent], self.now)
             self._follow(with_shares(self.rollout, progress, self.facts, self.now))
             super().decide()
-            self.withheld = split_with_holds(self.progress, instances).withheld
+            self.withheld = split_with_holds(self.progress, instances, self.facts.stable_absence).withheld
 
     def _roll(self):
         sizes, ready = self.sizes, Counter(pod.tag for pod in self.pods if pod.is_ready)

@@ -9,6 +9,8 @@ from itertools import accumulate, pairwise
 from statistics import NormalDist
 from typing import NamedTuple
 
+import attrs
+
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.commands import apply_request
 from meshd.control.releases.facts import Facts
@@ -127,7 +129,9 @@ class Service:
 
     def command(self, action, version=None, **fields):
         request = RolloutRequest(action, HOST, version=version, **fields)
-        progress = apply_request(self.progress, request, "anna", ready=self.instances, now=self.now)
+        progress = apply_request(
+            self.progress, request, "anna", ready=self.instances, now=self.now, unjudgeable=self.decision.unjudgeable
+        )
         self._follow(with_shares(self.rollout, progress, self.facts, self.now))
 
     def decide(self):
@@ -135,7 +139,7 @@ class Service:
             self.facts = self.facts.with_period(period, self.rollout, self.progress)
         self.facts = self.facts.at(self.now, self.instances, self.progress)
         decision = decide(self.rollout, self.progress, self.facts, self.now)
-        self.waiting = decision.waiting
+        self.waiting, self.decision = decision.waiting, decision
         self._follow(decision.progress)
 
     def _follow(self, progress):
@@ -151,6 +155,9 @@ class Service:
                 shares[version] += share * percent / 100
         return +shares
 
+    def note_calls(self, *, are_shiftable):
+        self.facts = attrs.evolve(self.facts, reach=self.facts.reach.with_calls(self.now, are_shiftable=are_shiftable))
+
     def report(self, calls, seconds, caller=0):
         """Receive the calls of one caller, by version."""
         is_released = self.progress.phase == PROGRESSING
@@ -162,6 +169,8 @@ class Service:
             signals = Signals(seconds, tuple(traffic_row(*each) for each in calls.items()), tuple(hanging))
         report = reports_by_service(signals, {HOST}, {HOST} if is_released else ()).get(HOST)
         self.periods.add(caller, report or {}, self.now - seconds, self.now)
+        if report and any(report.values()):
+            self.note_calls(are_shiftable=True)
         self.decide()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.control.releases.evidence import MAX_ROUTES, Evidence, RouteEvidence, Samples
+from meshd.control.releases.repairs import is_repair
 from meshd.control.releases.verdict import Limits, Sample, Verdict
 from tests.control.releases.examples import evidence_of, timed
 
@@ -79,9 +80,9 @@ def test_a_version_can_die_after_it_has_served():
 
 def test_a_repair():
     late_death = evidence_of((Sample(50_000), Sample(50_000)), (Sample(20, 20), Sample(20)))
-    assert late_death.serves_more
+    assert is_repair(late_death, Limits())
     other_error = evidence_of((Sample(50, 50), Sample(50, rejected=50)))
-    assert not other_error.serves_more
+    assert not is_repair(other_error, Limits())
 
 
 def test_the_last_step_expects_the_outcomes_of_the_worse_version():

@@ -141,6 +141,10 @@ class Life:
             self.log.append(event.__name__)
             event()
             self.run(self.rng.choice((5, 30, 150)))
+        self.outcomes["v99"] = GOOD
+        self.service.scale(v99=self.size)
+        self.run(300)
+        assert self.service.progress.stable == "v99", "\n".join((*self.log, self.service.waiting))
 
 
 class DeploymentLife(Life):
@@ -174,18 +178,41 @@ class DeploymentLife(Life):
     def scale(self):
         self.service.resize(self.size + self.rng.choice((0, 1, 3)))
 
+    def outage(self):
+        """All pods fail their probes, and recover at slightly different times."""
+        deployment = self.service
+        stable, failed = deployment.progress.stable, deployment.progress.failed_versions
+        was_held = deployment.tag in failed and deployment.tag in deployment.withheld and stable in deployment.instances
+        for pod in deployment.pods:
+            pod.started = max(pod.started, deployment.now + self.rng.choice((30, 35, 40)))
+        deployment.decide()
+        self.run(45)
+        assert not was_held or stable in deployment.instances, "\n".join(self.log)
+
+    def settle(self):
+        """A good version ends up stable without an operator, with any number of requests."""
+        deployment, rate = self.service, self.rate
+        if self.outcomes.get(deployment.tag) == GOOD:
+            self.rate = self.rng.choice((rate, 1, 0.001))
+            self.log.append(f"{self.rate}/s")
+            self.run(360)
+            end = deployment.progress.stable, deployment.instances
+            assert end == (deployment.tag, {deployment.tag: deployment.replicas}), "\n".join(
+                (*self.log, deployment.waiting)
+            )
+            self.rate = rate
+            self.run(10)
+
     def live(self):
         self.run(20)
-        events = (self.update, self.update, self.mistype, self.undo, self.evict, self.scale)
+        events = (self.update, self.update, self.mistype, self.undo, self.evict, self.scale, self.outage, self.settle)
         for event in self.rng.choices(events, k=EVENTS):
             event()
             self.log.append(f"{event.__name__}: {self.service.replicas} of {self.service.tag}")
             self.run(self.rng.choice((5, 30, 150)))
         self.outcomes["last"] = GOOD
         self.service.apply("last")
-        self.run(300)
-        end = self.service.progress.stable, self.service.instances
-        assert end == ("last", {"last": self.service.replicas}), "\n".join((*self.log, self.service.waiting))
+        self.settle()
 
 
 @pytest.mark.slow

@@ -13,6 +13,7 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.releases.builds import Build, Instance
+from meshd.control.releases.intent import Intent
 from meshd.control.releases.naming import MAX_BUILDS, MAX_GONE_BUILDS, follow_builds
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout_files import ProgressFiles
@@ -20,7 +21,9 @@ from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
 from meshd.control.releases.states import (
     Returning,
 )
+from meshd.control.releases.steps import MAX_START_TIME
 from meshd.control.releases.updates import split_with_holds
+from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.protocol.messages.builds import RESTARTED_AT, build_key, creation_time, image_tag
 from meshd.protocol.messages.proxy import MAX_LABELS, Registration
@@ -204,18 +207,21 @@ def test_a_container_has_a_new_build_only_with_a_new_image_or_configuration():
     assert len({build(), build(image="sha256:2"), build(configuration="2")}) == 3
 
 
+KEY = ("shop.default.svc.cluster.local", "default")
+
+
 class Cluster:
     """A control plane with Deployments that have one pod of each template."""
 
-    def __init__(self, directory):
-        self.pods, self.mesh = {}, None
+    def __init__(self, directory, port="{name: http, port: 80}"):
+        self.pods, self.mesh, self.files = {}, None, ProgressFiles(directory)
         self.written = (
-            *documents(app_service("shop", "{name: http, port: 80}")),
+            *documents(app_service("shop", port)),
             *documents(resource("Rollout", "shop", "{}")),
         )
         deps = RolloutDependencies(
-            files=ProgressFiles(directory),
-            agreement=self,
+            files=self.files,
+            agreement=SingleControlPlane(),
             audit=lambda *_, **__: None,
             wall_clock=lambda: 1000 + trio.current_time(),
             mesh=lambda: self.mesh,
@@ -225,15 +231,15 @@ class Cluster:
         )
         self.rollouts = Rollouts(deps)
 
-    async def settle(self, action):
-        return action()
-
-    def add(self, template, tag, *, ready=True, digest="1", restarted="", env=(), owner="shop"):
-        metadata = {"name": f"{owner}-{template}-x2x5q", "creationTimestamp": utc_text(1000 + trio.current_time())}
+    def add(self, template, tag, *, ready=True, digest="1", restarted="", env=(), owner="shop", port="other"):
+        name = f"{owner}-{template}-"[:58] + "x2x5q"
+        metadata = {"name": name, "creationTimestamp": utc_text(1000 + trio.current_time())}
+        metadata["ownerReferences"] = [{"kind": "ReplicaSet", "name": f"{owner}-{template}", "controller": True}]
         metadata["labels"] = {"app": "shop", "pod-template-hash": template}
         metadata["annotations"] = {RESTARTED_AT: restarted}
         sidecar = {"name": "istio-proxy", "image": "meshd:1", "args": [template]}
-        spec = {"containers": [sidecar, {"name": "web", "image": f"shop:{tag}", "env": env}]}
+        web = {"name": "web", "image": f"shop:{tag}", "env": env, "ports": [{"name": port, "containerPort": 80}]}
+        spec = {"containers": [sidecar, web]}
         status = {"phase": "Running", "podIP": f"10.0.1.{ord(template)}"}
         status["conditions"] = [{"type": "Ready", "status": str(ready)}]
         status["containerStatuses"] = [{"name": "web", "imageID": digest}]
@@ -330,15 +336,41 @@ async def test_a_rollout_that_arrives_with_a_new_build_releases_it(tmp_path, aut
     assert (row.stable, row.canary) == ("1.0", "1.1")
 
 
-async def test_failed_pods_are_unready_only_while_stable_ones_serve(cluster, autojump_clock):
+async def test_failed_pods_are_unready_until_the_stable_ones_have_failed_alone_for_long(cluster, autojump_clock):
     cluster.add("b", "1.1")
     await cluster.run()
     assert not cluster.is_withheld("b")
     await cluster.rollouts.command(RolloutRequest("abort", "shop"), "anna")
     assert (cluster.is_withheld("a"), cluster.is_withheld("b")) == (False, True)
     cluster.add("a", "1.0", ready=False)
+    await cluster.run(30)
+    assert cluster.is_withheld("b")
+    autojump_clock.jump(MAX_START_TIME)
     await cluster.run()
     assert not cluster.is_withheld("b")
+
+
+async def test_the_owners_of_a_pod_name_its_deployment(tmp_path, autojump_clock):
+    cluster, name = Cluster(tmp_path), "shop-" + "x" * 60
+    cluster.add("a", "1.0", owner=name)
+    await cluster.run()
+    assert [build.owner for build in cluster.files.read(KEY).builds] == [name]
+    cluster.rollouts.set_intents(KEY, [Intent("renamed", ("", "b"), 1)], {f"{name}-a": "renamed"})
+    cluster.add("b", "1.1", owner="renamed")
+    await cluster.run()
+    assert cluster.is_withheld("b")
+
+
+async def test_a_worker_with_the_labels_of_the_service_is_not_held(tmp_path, autojump_clock):
+    cluster = Cluster(tmp_path, "{name: http, port: 80, targetPort: web}")
+    cluster.add("a", "1.0", port="web")
+    await cluster.run()
+    cluster.rollouts.set_intents(KEY, [Intent("shop", ("", "b"), 1)], {})
+    cluster.add("b", "1.1", ready=False)
+    cluster.add("c", "1.1", ready=False, owner="worker")
+    row = await cluster.run()
+    assert (cluster.is_withheld("b"), cluster.is_withheld("c")) == (True, False)
+    assert row.message.endswith("the pods of worker have no port of the service, and are not held")
 
 
 async def test_the_rollback_of_a_deployment_gets_requests_at_once(cluster, autojump_clock):

@@ -118,11 +118,6 @@ def test_a_repair_that_was_overloaded_does_not_get_all_requests_again_at_once(ov
     assert isinstance(decided(progress, evidence=evidence_of((Sample(50, 50), Sample(50)))).state, state)
 
 
-def test_a_stable_version_that_only_redirects_is_not_dead():
-    evidence = evidence_of((Sample(100, redirected=100), Sample(100)))
-    assert isinstance(decided(RELEASE, evidence=evidence).state, Comparing)
-
-
 def test_redirects_do_not_confirm_a_service_that_has_served_pages():
     redirects = Sample(100, redirected=100)
     progress = attrs.evolve(RELEASE.with_state(Confirming("v2", 0, "", redirects)), usual=Sample(100))

@@ -134,12 +134,30 @@ def test_a_late_death_counts_in_spite_of_earlier_successes():
 def test_the_repair_of_a_dead_version_gets_everything(outcome):
     service = release()
     assert serve(service, 5, v1=always(outcome), v2=SLOW) == CONFIRMING
-    assert serve(service, 10, v2=failing(0.2)) == PROMOTED
+    assert serve(service, 10, v2=failing(0.2 * (outcome != REDIRECTED))) == PROMOTED
 
 
-def test_a_partial_repair_gets_its_normal_share():
-    assert serve(release(), 5, v1=failing(0.3)) == HALF
-    assert serve(release(), 5, v1=failing(0.7)) == HALF
+@pytest.mark.parametrize("stable", [failing(0.3), failing(0.7), (*WORKS, CART._replace(share=0.05, outcome=FAILED))])
+def test_a_partial_repair_skips_the_remaining_steps(stable):
+    assert serve(release(rollout=Rollout()), 5, v1=stable, v2=(*WORKS, CART._replace(share=0.05))) == CONFIRMING
+
+
+def test_a_repair_that_is_close_to_failing_a_check_gets_its_normal_share():
+    broken = CART._replace(share=0.03, outcome=FAILED)
+    assert serve(release(), 5, v1=(*failing(0.3), CART), v2=(*WORKS, broken)) == HALF
+
+
+def test_a_repaired_route_does_not_make_up_for_other_errors():
+    cart = CART._replace(share=0.05)
+    stable, new = (*WORKS, cart._replace(outcome=FAILED)), (*failing(0.07), cart)
+    assert serve(release(rollout=Rollout()), 5, v1=stable, v2=new) == FIRST_STEP
+
+
+@pytest.mark.parametrize(("stable", "is_named"), [(0.08, True), (0, False)])
+def test_a_rise_of_4xx_at_both_versions_names_sticky_sessions(stable, is_named):
+    service = release()
+    assert serve(service, 5, v1=(*WORKS, Calls(stable, REJECTED)), v2=(*WORKS, Calls(2, REJECTED))) == ROLLED_BACK
+    assert ("meshd.dev/sticky" in service.progress.reason) == is_named
 
 
 def test_a_third_version_starts_from_the_better_one():
@@ -405,25 +423,21 @@ def test_a_doubtful_route_delays_a_step():
     assert (serve(service, 20), "POST /cart" in service.waiting) == (HALF, True)
 
 
-def test_a_repair_is_rolled_back_only_if_the_stable_version_serves_about_as_much():
+def test_a_repair_is_rolled_back_unless_the_stable_version_is_dead():
     assert serve(release(), 20, v1=always(REJECTED), v2=failing(0.3)) == HALF
     broken = CART._replace(outcome=FAILED)
-    assert serve(release(), 15, v1=(*failing(0.3), CART), v2=(*WORKS, broken)) == ROLLED_BACK
+    assert serve(release(), 30, v1=(*failing(0.3), CART), v2=(*WORKS, broken)) == ROLLED_BACK
 
 
 def test_a_repair_that_is_overloaded_keeps_its_normal_share():
     service = release()
-    serve(service, 20, v1=failing(0.1))
+    assert serve(service, 5, v1=failing(0.1)) == CONFIRMING
     for _ in range(2):
-        assert serve(service, 5, v2=failing(0.3)) == HALF
+        assert serve(service, 5, v2=failing(0.4)) == HALF
         assert serve(service, 10, v1=failing(0.1)) == CONFIRMING
 
 
-def test_the_steps_are_skipped_only_if_the_stable_version_has_mostly_failed():
-    service = release(rollout=Rollout())
-    serve(service, 5)
-    assert serve(service, 5, 200, v1=DEAD) == HALF
-    assert serve(service, 5, v1=DEAD) == CONFIRMING
+def test_a_repair_needs_ten_good_outcomes():
     assert serve(release(), 5, 80, v1=DEAD) == HALF
 
 
@@ -564,6 +578,6 @@ def test_a_service_that_only_redirects_needs_no_earlier_calls():
 def test_the_messages_of_a_quiet_service_and_of_a_repair():
     service = release()
     serve(service, 20, requests=0)
-    assert service.waiting.endswith("callers have not reported requests to both versions yet")
+    assert service.waiting.endswith("to both versions yet (a promotion needs about 130 more to each version)")
     assert serve(service, 5, v1=DEAD) == CONFIRMING
     assert service.progress.state.proof.endswith("so its error rate is lower")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from collections import Counter
 from contextlib import closing, suppress
@@ -60,7 +61,7 @@ class Shop:
 
     @property
     def row(self):
-        (row,) = self.control.rows()
+        (row,) = (row for row in self.control.rows() if row.service.startswith("shop."))
         return row
 
     async def start(self, version):
@@ -155,6 +156,16 @@ async def test_a_bad_version_is_rolled_back(mesh, kind):
     assert reason in shop.row.message
     assert kind == "slow" or results.total() - results["v1"] <= 20
     assert await shop.served() == {"v1": 20}
+
+
+async def test_a_request_that_its_client_gives_up_is_no_failure(mesh):
+    shop = await Shop.open(mesh, LONG, v2=["v2", respond(200, "v2", delay=3)] * 200)
+    await shop.start("v2")
+    results = await shop.load(40, timeout=1)
+    assert (shop.row.phase, results["lost"] > 20) == ("progressing", True)
+    await mesh.apply(resource("Rollout", "shop", "{steps: [50], stepDuration: 5s}"))
+    await shop.load(timeout=1)
+    assert (shop.row.phase, shop.row.cause) == ("failed", "latency")
 
 
 @pytest.mark.sample(1)
@@ -282,6 +293,55 @@ async def test_an_outage_of_both_versions_decides_nothing(mesh):
     shop.service.behave(200)
     await shop.load()
     assert shop.row.phase == "promoted"
+
+
+async def test_the_sticky_label_keeps_visitors_without_cookies_through_the_steps(mesh):
+    shop = await Shop.open(mesh, "{steps: [10], stepDuration: 1h}", labels={"meshd.dev/sticky": "true"})
+
+    async def visit(users):
+        return [(await shop.send(headers={"user-agent": f"browser {user}"})).text for user in users]
+
+    await visit(range(20))
+    await shop.start("v2")
+    first = await visit(range(20, 80))
+    await mesh.apply(resource("Rollout", "shop", "{steps: [50], stepDuration: 1h}"))
+    await mesh.sleep(2)
+    assert (await visit(range(20)), await visit(range(20, 80))) == (["v1"] * 20, first)
+    assert set(await visit(range(80, 120))) == {"v1", "v2"}
+    await shop.command("promote")
+    assert await visit(range(20)) == ["v2"] * 20
+
+
+async def test_a_session_that_has_lost_its_instance_does_not_count_against_the_next(mesh):
+    shop = await Shop.open(mesh, LONG, STICKY["session"], v2=400)
+    await shop.start("v2")
+    gone = base64.b64encode(b"192.0.2.1:80").decode()
+    await shop.load(30, headers={"x-session": gone})
+    assert shop.row.phase == "progressing"
+
+
+async def test_a_frontend_that_needs_the_new_api_gets_a_second_try(mesh):
+    def calling(path):
+        async def serve(request):
+            answer = await request.call(f"GET http://api{path}")
+            return 200 if answer.status == 200 else 500
+
+        return serve
+
+    api = await mesh.service("api", versions={"v1": lambda request: 200 if request.path == "/" else 404, "v2": "v2"})
+    await api["v2"].proxy.stop()
+    shop = await Shop.open(mesh, QUICK, v1=calling("/"), v2=calling("/new"))
+    await mesh.apply(resource("Rollout", "api", "{manualStart: true}"))
+    await mesh.sleep(2)
+    api["v2"].proxy.start()
+    await api["v2"].proxy.ready()
+    await shop.start("v2")
+    await shop.load()
+    assert (shop.row.phase, "while api had a release" in shop.row.message) == ("held", True)
+    await shop.control.command(RolloutRequest("promote", "api"), "anna")
+    await mesh.sleep(3)
+    await shop.load()
+    assert (shop.row.phase, shop.row.stable) == ("promoted", "v2")
 
 
 STICKY = {

@@ -34,7 +34,7 @@ class ControlPlane:
         self.files, self.published, self.writes = ProgressFiles(directory), [], 0
         self.files.write(progress)
         self.before_write = lambda: None
-        self.instances = []
+        self.instances, self.is_writing = [], False
         deps = RolloutDependencies(
             files=self.files,
             agreement=self,
@@ -54,12 +54,24 @@ class ControlPlane:
         self.before_write()
         return action()
 
+    def is_settling(self, _directory):
+        return self.is_writing
+
     async def decide(self, outcome):
         rows = (OutcomeRow(KEY[0], "v1", "GET /", "good", 50), OutcomeRow(KEY[0], "v2", "GET /", outcome, 50))
         self.rollouts.add_report(Signals(0, (), rows), 1, "front")
         with trio.move_on_after(4):
             await self.rollouts.run()
         return self.rollouts.rows()[0]
+
+
+async def test_a_decision_takes_effect_only_when_it_is_stored(tmp_path, autojump_clock):
+    control = ControlPlane(tmp_path)
+    control.files.write(RUNNING.promote("v2", "anna", 1))
+    for is_writing, stable in ((True, "v1"), (False, "v2")):
+        control.is_writing = is_writing
+        control.rollouts.refresh()
+        assert control.rollouts.rows()[0].stable == stable
 
 
 def full_disk():

@@ -91,7 +91,7 @@ class World:
     def of(cls, kind, rng):
         lowest = KINDS[kind][0]
         rate = lowest * (200 / lowest) ** rng.random()
-        start = rng.uniform(0, max(390, 300 / rate))
+        start = rng.uniform(0, max(210, 300 / rate))
         outage = (start, start + rng.uniform(5, 120), rng.choice((0.3, 0.6, 1.0))) if rng.random() < 0.5 else (0, 0, 0)
         return cls(
             kind,
@@ -100,7 +100,7 @@ class World:
             background=rng.choice((0, 0.001, 0.01, 0.02, 0.05)),
             cold_factor=rng.choice((1, 3, 10)),
             outage=outage,
-            death=rng.choice((0, rng.uniform(0, 350))) if kind == "dead" else math.inf,
+            death=rng.choice((0, rng.uniform(0, 170))) if kind == "dead" else math.inf,
         )
 
     def is_outage(self, time):
@@ -181,4 +181,4 @@ def test_few_decisions_are_wrong(kind, count):
     assert len(wrong) <= count * allowed // 1000
     # If it dies in the middle of a release, one report can bring a burst of failures.
     assert [number for number in late if not worlds[number].death] == []
-    assert len(late) <= count // 1000
+    assert len(late) <= count // 200

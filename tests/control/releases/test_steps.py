@@ -8,8 +8,9 @@ import pytest
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
+from meshd.control.releases.reach import MIN_WATCH_TIME
 from meshd.control.releases.states import Comparing, Confirming, Promoted, Unjudged
-from meshd.control.releases.steps import MAX_CANARY_ABSENCE, MIN_WATCH_TIME, is_gone, judge
+from meshd.control.releases.steps import MAX_CANARY_ABSENCE, is_gone, judge
 from meshd.control.releases.verdict import Sample
 from tests.control.releases.examples import BOTH, RELEASE, comparing, deployed, evidence_of
 
@@ -56,7 +57,7 @@ def test_the_result_at_the_first_deadline_of_two_deployments(progress, evidence,
 
 
 def test_a_quiet_step_is_not_judged_before_its_end():
-    assert judged(FIRST, evidence_of((Sample(1), Sample(1, 1))), MIN_WATCH_TIME).waiting.startswith("step 1 of 2")
+    assert judged(FIRST, evidence_of((Sample(1), Sample(1, 1))), MIN_WATCH_TIME, 30).waiting.startswith("step 1 of 2")
 
 
 @pytest.mark.parametrize(("stable", "canary", "unvisited"), [(500, 0, "v2"), (0, 500, "v1")])

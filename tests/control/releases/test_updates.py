@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from itertools import groupby
 
 import attrs
@@ -16,7 +17,7 @@ from meshd.control.releases.updates import follow_intents, pending_updates, spli
 from meshd.errors import ConfigError
 from meshd.protocol.messages.outcomes import FAILED, ONE_VISITOR, REJECTED
 from tests.control.releases.deployment import MISTYPED, START_TIME, Deployment
-from tests.control.releases.simulation import QUICK, Calls, Service, percents, serve
+from tests.control.releases.simulation import QUICK, WORKS, Calls, Service, percents, serve
 
 DEAD = (Calls(outcome=FAILED),)
 MANUAL = attrs.evolve(QUICK, manualStart=True)
@@ -78,12 +79,25 @@ def test_an_eviction_says_nothing_but_crashes_do():
     assert deployment.progress.cause == "crashes"
 
 
-def test_nothing_is_held_without_a_ready_stable_pod():
+def test_a_version_that_serves_alone_is_stable_before_its_hold_ends():
     deployment = update()
-    deployment.evict("v1")
-    assert (deployment.withheld, serve(deployment, 25)) == ((), ("unjudged", "v2", {"v2": 100}))
+    deployment.pods_of("v1")[0].started = math.inf
+    assert (serve(deployment, 15)[2], deployment.withheld) == ({"v2": 100}, ("v2",))
+    assert (serve(deployment, 10), deployment.withheld) == (("unjudged", "v2", {"v2": 100}), ())
     deployment.apply("v1")
     assert serve(deployment, START_TIME) == ("stable", "v1", {"v1": 100})
+
+
+@pytest.mark.parametrize(("calls", "head_start"), [(WORKS, 10), (DEAD, 10), (DEAD, 300)])
+def test_an_outage_of_both_versions_ends_no_hold(calls, head_start):
+    deployment = update(1, attrs.evolve(QUICK, stepDuration=3600))
+    serve(deployment, 5, v2=calls)
+    stable, new = deployment.pods
+    stable.started = deployment.now + 700 + head_start
+    serve(deployment, 5, v2=calls)
+    new.started = deployment.now + 695
+    serve(deployment, 1100, 10, v2=calls)
+    assert (deployment.pods, deployment.withheld) == ([stable, new], ("v2",))
 
 
 def test_pods_are_held_before_they_are_known():
@@ -145,12 +159,52 @@ def test_an_update_during_the_last_one_is_compared_with_the_larger_version():
     assert serve(deployment, START_TIME + 5)[:2] == ("progressing", "v1")
 
 
+@pytest.mark.parametrize(("requests", "phase"), [(0, "unjudged"), (5, "unjudged"), (50, "promoted")])
+@pytest.mark.parametrize("replicas", [1, 3, 4])
+def test_a_good_release_ends_within_the_timeout_of_helm(replicas, requests, phase):
+    deployment = Deployment(replicas, Rollout())
+    serve(deployment, 5)
+    deployment.apply("v2")
+    assert serve(deployment, 180, requests)[0] == "progressing"
+    assert serve(deployment, 95, requests)[0] == phase
+    assert deployment.instances == {"v2": replicas}
+
+
+def test_a_longer_deadline_of_the_deployment_gives_more_time_for_requests():
+    deployment = update(1, Rollout(), deadline=900)
+    serve(deployment, 5, 20)
+    assert serve(deployment, 810, 0)[0] == "progressing"
+    assert serve(deployment, 15, 0)[0] == "unjudged"
+    assert "about 130 more to each version" in deployment.progress.reason
+
+
 @pytest.mark.parametrize(("rollout", "phase"), [(Rollout(), "unjudged"), (MANUAL, "held")])
-def test_a_quiet_service_goes_on_before_the_deadline(rollout, phase):
-    deployment = update(1, rollout)
-    deployment.now = 530
-    assert serve(deployment, 5, 0)[1] == "v1"
-    assert serve(deployment, 5, 0)[0] == phase
+@pytest.mark.parametrize("has_outside_callers", [True, False])
+def test_a_pod_that_no_proxy_calls_goes_on_at_once(rollout, phase, has_outside_callers):
+    deployment = Deployment(1, rollout)
+    serve(deployment, 5)
+    serve(deployment, 30 if has_outside_callers else 600, 0)
+    if has_outside_callers:
+        deployment.note_calls(are_shiftable=False)
+    deployment.apply("v2")
+    assert serve(deployment, START_TIME, 0)[0] == phase
+    assert ("no proxy sends requests" in deployment.progress.summary) == (phase == "unjudged")
+
+
+def test_a_deployment_in_compose_can_end_only_a_release_that_cannot_be_judged():
+    service = Service()
+    serve(service, 5)
+    service.scale(v2=1)
+    for seconds, needs_probes in ((55, False), (150, True)):
+        serve(service, seconds, 0)
+        assert service.decision.needs_probes == needs_probes
+        with pytest.raises(ConfigError, match="has stopped waiting"):
+            service.command("accept")
+    assert serve(service, 10, 0)[0] == "progressing"
+    service.command("accept")
+    serve(service, 10, v2=(Calls(outcome=REJECTED),))
+    assert (service.progress.stable, service.progress.cause) == ("v2", "no_requests")
+    assert serve(service, 5, v2=DEAD)[:2] == ("progressing", "v1")
 
 
 @pytest.mark.parametrize("calls", [*DEAD, Calls(outcome=REJECTED), Calls(10, FAILED, ONE_VISITOR)])
@@ -161,10 +215,44 @@ def test_the_deadline_lets_no_suspect_version_pass(calls):
     assert serve(deployment, 40, 0)[0] == "progressing"
 
 
+def test_a_quiet_update_gets_a_higher_share_before_it_goes_on():
+    deployment = update(1, Rollout(), deadline=2**31 - 1)
+    assert serve(deployment, 150, 0)[0] == "progressing"
+    assert deployment.progress.percent == 50
+    assert serve(deployment, 65, 0)[0] == "unjudged"
+
+
+@pytest.mark.parametrize(("requests", "phase"), [(100, "promoted"), (1, "unjudged")])
+def test_the_default_steps_fit_into_a_short_deadline(requests, phase):
+    assert serve(update(1, Rollout(), deadline=150), 110, requests)[0] == phase
+
+
+def test_a_version_that_has_just_crashed_does_not_go_on_without_a_verdict():
+    deployment = update(1, Rollout())
+    serve(deployment, 150, 2)
+    deployment.crash("v2")
+    assert serve(deployment, 100, 2)[0] == "progressing"
+    assert serve(deployment, 60, 2)[0] == "unjudged"
+
+
+def test_a_long_warm_up_is_no_failure():
+    deployment = update(1, Rollout())
+    serve(deployment, 75, v2=(Calls(latency=200),))
+    assert serve(deployment, 120)[0] == "promoted"
+
+
+def test_a_route_that_fails_at_both_versions_holds_no_update():
+    deployment = update(1, Rollout())
+    broken = (Calls(outcome=FAILED, route="GET /old"),)
+    serve(deployment, 5, 20)
+    serve(deployment, 5, 20, v1=broken, v2=broken)
+    assert serve(deployment, 215, 0)[0] == "unjudged"
+
+
 def test_a_control_plane_that_was_away_waits_for_reports_in_spite_of_the_deadline():
     deployment = update()
     deployment.now, deployment.facts = 900, Facts.starting_at(900)
-    assert serve(deployment, 15, 0) == FIRST_STEP
+    assert serve(deployment, 15, 0)[0] == "progressing"
     assert serve(deployment, 5, v2=DEAD)[0] == "failed"
 
 

@@ -96,6 +96,22 @@ async def test_bans_reach_a_control_plane_that_cannot_write(two: Pair, autojump_
     assert await other.replica.settle(other.bans.identities) == {WEB: ""}
 
 
+async def test_a_change_is_settling_until_etcd_has_responded(two: Pair, autojump_clock: MockClock, monkeypatch) -> None:
+    replica, seen = two[0].replica, []
+    write = type(replica.copy.store).write
+
+    async def slow_write(store, changes, *arguments):
+        if "rollouts/a.json" in changes:
+            seen.append((replica.is_settling("rollouts"), replica.is_settling("bans")))
+        return await write(store, changes, *arguments)
+
+    monkeypatch.setattr(type(replica.copy.store), "write", slow_write)
+    directory = replica.copy.folder.state / "rollouts"
+    files.make_directory(directory)
+    await replica.settle(lambda: files.write(directory / "a.json", b'{"host": "shop", "namespace": "default"}'))
+    assert (seen, replica.is_settling("rollouts")) == ([(True, False)], False)
+
+
 async def test_a_ban_holds_everywhere_before_the_next_certificate(two: Pair, autojump_clock: MockClock) -> None:
     one, other = two
     taken: list[frozenset[str]] = []

@@ -34,10 +34,14 @@ def assess(summary: RolloutSummary, deployments: Sequence[Deployment] | None) ->
     """``deployments``: all of the Rollout's namespace; None if the control plane may not read them."""
     document = summary.document
     controllers, intents, problems = list(_other_controllers(summary.pods)), [], []
+    owners: dict[str, str] = {}
     if deployments is None:
         problems.append(CANNOT_HOLD.problem(("spec",), _FORBIDDEN))
     for deployment in deployments or ():
         if not (summary.selector and selects(summary.selector, deployment.labels)):
+            continue
+        owners |= dict.fromkeys(deployment.replica_sets, deployment.name)
+        if deployment.name in summary.portless:
             continue
         build = build_key(deployment.labels)
         has_sidecar = all(_has_sidecar(pod) for pod in summary.pods if build_key(pod.labels) == build)
@@ -53,7 +57,7 @@ def assess(summary: RolloutSummary, deployments: Sequence[Deployment] | None) ->
             problems.append(CANNOT_CREATE_PODS.problem(("spec",), reason))
     problems.extend(controller_problems(document.resource, controllers, is_in_place=summary.is_in_place))
     findings = (problem_finding(problem, document) for problem in problems)
-    return Assessment(tuple(intents), without_suppressed_findings(findings, (document,)))
+    return Assessment(tuple(intents), without_suppressed_findings(findings, (document,)), owners)
 
 
 def _has_sidecar(pod: Document) -> bool:

@@ -34,7 +34,7 @@ from meshd.config.model.replacement import (
     selects_labels,
 )
 from meshd.config.yaml.document import Document, Path
-from meshd.protocol.messages.builds import POD_HELD, SINCE_START
+from meshd.protocol.messages.builds import POD_HELD, POD_REPLICA_SET, SINCE_START, TEMPLATE_HASH
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 GATEWAY_LABELS: Final = Map({"app": "istio-ingressgateway", "istio": "ingressgateway"})
@@ -243,10 +243,10 @@ def from_pod(pod: Document, locality: str = "") -> Workload:
     """
     labels, spec = pod.labels, pod.resource.get("spec")
     return Workload(
-        name=labels.get(WORKLOAD_NAME) or controller_of(pod.name, labels),
+        name=labels.get(WORKLOAD_NAME) or controller_of(pod.name, labels, pod.status),
         namespace=pod.namespace,
         address=str(pod.status.get("podIP") or ""),
-        ports=_named_ports(spec),
+        ports=named_ports(spec),
         labels=labels,
         service_account=service_account_of(spec),
         mtls=labels.get(TLS_MODE) == "istio",
@@ -259,11 +259,13 @@ def from_pod(pod: Document, locality: str = "") -> Workload:
     )
 
 
-def controller_of(name: str, labels: Mapping[str, str]) -> str:
-    """The name of the controller of a pod, from the labels of the pod.
+def controller_of(name: str, labels: Mapping[str, str], status: Mapping[str, Any] = Map()) -> str:
+    """The name of the controller of a pod. For example, ``reviews-v1`` created ``reviews-v1-7d4b9c-x2x5q``.
 
-    For example, ``reviews-v1`` created ``reviews-v1-7d4b9c-x2x5q``.
+    Kubernetes shortens the names of pods, so these count only if the owner is unknown, as in a file.
     """
+    if replica_set := status.get(POD_REPLICA_SET):
+        return str(replica_set).removesuffix(f"-{labels.get(TEMPLATE_HASH)}")
     if job := labels.get("batch.kubernetes.io/job-name") or labels.get("job-name"):
         return _JOB_SUFFIX.sub("", job)
     for label in _TEMPLATE_HASH_LABELS:
@@ -282,7 +284,7 @@ def _unhealthy_reason(pod: Document) -> str:
     return f"the pod {pod.name} is not ready"
 
 
-def _named_ports(spec: Any) -> Map[str, int]:
+def named_ports(spec: Any) -> Map[str, int]:
     """The TCP ports that the containers name. If two have the same name, the first one counts (Kubernetes)."""
     init_containers = look_up(spec, "initContainers") or ()
     sidecars = (each for each in init_containers if look_up(each, "restartPolicy") == "Always")

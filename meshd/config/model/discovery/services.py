@@ -42,13 +42,25 @@ from meshd.protocol.snapshot.route import Session
 SESSION_COOKIE_LABEL: Final = "istio.io/persistent-session"
 """Label of a service: the name of the cookie. (Istio reads a path after a colon, but labels cannot contain colons.)"""
 SESSION_HEADER_LABEL: Final = "istio.io/persistent-session-header"
+STICKY_LABEL: Final = "meshd.dev/sticky"
+"""Label of a service, or of the containers of a generated one: sessions that also work without cookies."""
 
 TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+\-.^_`|~]{1,256}")
 """The valid names of cookies and headers."""
 
 
-def session_from_labels(labels: Mapping[str, str]) -> Session | None:
+def is_sticky(labels: Mapping[str, str]) -> bool:
+    """Whether ``STICKY_LABEL`` asks for sticky sessions."""
+    return labels.get(STICKY_LABEL, "false").lower() not in {"false", "no", "off", "0"}
+
+
+def session_from_labels(document: Document) -> Session | None:
     """The session settings from the labels of a service."""
+    labels = document.labels
+    if is_sticky(labels):
+        # Several services can share a host.
+        digest = hashlib.sha256(f"{document.namespace}/{document.name}".encode()).hexdigest()[:8]
+        return Session(cookie=f"meshd-sticky-{digest}", guarded=True, by_visitor=True)
     cookie, header = labels.get(SESSION_COOKIE_LABEL, ""), labels.get(SESSION_HEADER_LABEL, "")
     if not TOKEN.fullmatch(cookie or header):
         return None
@@ -331,7 +343,7 @@ def from_kubernetes(
         distribution=traffic_distribution(spec.trafficDistribution, document.annotations, namespace_annotations),
         # Kubernetes applies the policy only to the address of a Service.
         same_node=spec.internalTrafficPolicy == "Local" and not alias and spec.clusterIP != HEADLESS,
-        session=session_from_labels(document.labels),
+        session=session_from_labels(document),
         cluster_addresses=tuple((each.cluster, _cluster_ips(each.resource)) for each in (document, *document.elsewhere))
         if document.cluster or document.elsewhere
         else (),
@@ -408,7 +420,7 @@ def from_service_entry(
             distribution=traffic_distribution("", document.annotations, namespace_annotations),
             logical=spec.resolution is Resolution.DNS_ROUND_ROBIN or (spec.resolution is Resolution.DNS and races),
             dynamic=spec.resolution is Resolution.DYNAMIC_DNS,
-            session=session_from_labels(document.labels),
+            session=session_from_labels(document),
         )
         for host in spec.hosts
     )

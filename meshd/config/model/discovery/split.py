@@ -38,6 +38,8 @@ class Split:
     """The new and failed versions whose pods must not be ready, so that their Deployment keeps the stable ones."""
     withholds_unnamed: bool = False
     """Whether that also applies to a build without a name. Its pod may start before the name is stored."""
+    portless: tuple[BuildKey, ...] = ()
+    """The builds whose pods have the service's labels, but none of its ports. No proxy sends them a request."""
     release: str = ""
     """Differs between two releases of the same versions, so that browsers are assigned again."""
     cookie_steps: tuple[int, ...] = ()
@@ -65,6 +67,8 @@ class Split:
         """Why an instance must not be ready; "" if it may."""
         if TEMPLATE_HASH not in labels:
             # A StatefulSet would never replace an unready pod, not even for a rollback.
+            return ""
+        if build_key(labels) in self.portless:
             return ""
         if self.withholds_unnamed and build_key(labels) not in dict(self.builds):
             return "its Rollout has not seen this build yet"

@@ -28,6 +28,7 @@ from meshd.protocol.messages.builds import (
     POD_CONTENT,
     POD_CRASHES,
     POD_HELD,
+    POD_REPLICA_SET,
     POD_RESTARTS,
     RESTARTED_AT,
     SINCE_START,
@@ -105,6 +106,9 @@ def _release_fields(metadata: Mapping[str, Any], spec: Mapping[str, Any], status
     if TEMPLATE_HASH not in (metadata.get("labels") or {}):
         return {}
     fields: dict[str, Any] = _content_field(metadata, spec, status)
+    for owner in metadata.get("ownerReferences") or ():
+        if owner.get("controller") and owner.get("kind") == "ReplicaSet":
+            fields[POD_REPLICA_SET] = str(owner.get("name"))
     if metadata.get("deletionTimestamp"):
         return fields
     listed = (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ()))
@@ -181,7 +185,7 @@ def add_cluster_suffix(kind: str, value: dict[str, Any], mark: str) -> dict[str,
     match kind:
         case "Pod":
             labels = metadata.get("labels") or {}
-            workload = {WORKLOAD_NAME: controller_of(str(metadata.get("name")), labels)}
+            workload = {WORKLOAD_NAME: controller_of(str(metadata.get("name")), labels, value.get("status") or {})}
             spec = value["spec"]
             node = {"nodeName": f"{spec['nodeName']}.{mark}"} if spec.get("nodeName") else {}
             return value | {"metadata": renamed | {"labels": workload | labels}, "spec": spec | node}

@@ -29,7 +29,7 @@ from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import MESHD
 from meshd.config.model.discovery.localities import NETWORK
-from meshd.config.model.discovery.services import ANY_HTTP
+from meshd.config.model.discovery.services import ANY_HTTP, STICKY_LABEL, is_sticky
 from meshd.config.model.discovery.workloads import (
     APP_PORT,
     CONTAINER_PORTS,
@@ -239,6 +239,9 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
     ):
         annotations[UNREADY] = "true"
     generated = _generated_service(namespace, service, ports, address, Map(annotations))
+    # The release that adds the label needs it too, and so does the one that removes it.
+    if any(is_sticky(dict(member.registration.labels)) for member in serving):
+        generated = attrs.evolve(generated, labels=Map({STICKY_LABEL: "true"}))
     return (*entries, generated, *_labelled_rollout(namespace, service, serving))
 
 
