@@ -77,7 +77,7 @@ PARTS = {
     "analysis.explain": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers proxy policy certs",
     "analysis.protections": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers analysis.explain proxy policy",
     "analysis.describe": f"{MODEL} config.compiler analysis.explain analysis.protections",
-    "analysis.traffic": f"{MODEL} {EXCHANGE} analysis.explain telemetry.calls policy certs",
+    "analysis.traffic": f"{MODEL} {EXCHANGE} analysis.explain analysis.protections telemetry.calls policy certs",
 }
 # These packages connect the parts, so only ORDER limits them.
 UNLIMITED = frozenset({"app", "testing", "cli"})

@@ -50,6 +50,30 @@ Gateways and hosts:
 - A DestinationRule for a wildcard applies to every host that it matches. One such host is enough (IST0174), and all of them have its subsets (IST0101).
 - A DestinationRule defines the subsets of a host outside the mesh in every namespace that sees the rule (IST0101), as for proxies.
 
+## Incomplete input
+
+| the input | counts as |
+|---|---|
+| a running mesh, or the store of the control plane on this machine | complete |
+| has a chart, a kustomization, a HelmRelease or an Application of Argo CD | incomplete |
+| a directory in a Git repository that declares Services or machines, and has no other resources of Kubernetes | complete, except for Secrets, the workloads of gateways, and namespaces without a service |
+| any other directory in a Git repository | incomplete |
+| other files, directories and standard input | complete |
+
+With complete input, what is absent has its default. For example, mutual TLS is PERMISSIVE without a PeerAuthentication.
+
+With incomplete input, a finding about something absent is an Info, unless the files contradict the reference:
+
+- A known name differs by one typo: a wrong, missing or additional letter in a word of at least four, two swapped letters, or a separator. Another digit is no typo.
+- The Service, Gateway or workload exists in another namespace, and this one has no chart, Application or operator's resource with its name. A reference to a namespace without any Service or Gateway may mean another repository.
+- The Service lacks the port, or its DestinationRule has other subsets.
+
+An invalid file or resource that does not configure a mesh gets a warning there, and a resource that several directories define gets an Info.
+A resource without a namespace gets the one that a Flux Kustomization or an Application gives to its directory.
+
+A resource that was skipped or cannot be read lowers only the findings that it could change, and these name it.
+The references of a route with a variable such as `${DOMAIN}` are still checked.
+
 ## Hide findings
 
 - For one run: `-S 'IST0118=Service default/*'`. Both sides may contain `*`.

@@ -34,5 +34,5 @@ def unsupported_findings(document: Document, cluster: Sequence[Document]) -> lis
         or (each.kind in local_kinds and each.namespace == document.namespace)
         or (each.kind, each.name) == ("Namespace", document.namespace)
     )
-    context = AnalyzerContext.of([*(each for each in related if each.key != document.key), document], complete=False)
+    context = AnalyzerContext.of([*(each for each in related if each.key != document.key), document], in_files=False)
     return [each for each in unenforced(context) if each.resource == str(document.key) and each.level is not Level.INFO]

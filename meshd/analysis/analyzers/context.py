@@ -17,7 +17,7 @@ import attrs
 from meshd.analysis.analyzers.groups import GroupIndex, Grouping, LastMembers, Resources, one_group
 from meshd.analysis.analyzers.index import HostIndex, IstioHostIndex, PodLookup, WorkloadLookup
 from meshd.config.kinds.kubernetes import Secret
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import MissingKind, MissingTarget, Problem
 from meshd.config.kinds.registry import CORE, GATEWAY_API, NETWORKING
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding, problem_finding
@@ -53,9 +53,10 @@ class AnalyzerContext:
     """The current time, to find expired certificates. With None, analyzers do not check expiry."""
     unreadable: tuple[Document, ...] = ()
     """Resources that could not be read. Only their metadata and status are known."""
-    complete: bool = True
-    """Whether the resources are complete, so that a workload without a resource does not exist. This is not so in a
-    running mesh, where workloads come and go."""
+    in_files: bool = True
+    """Whether the resources come from files. In a running mesh, workloads come and go."""
+    complete: bool = False
+    """Whether these are all resources of the mesh, so that an absent one has its default."""
     read_file: Callable[[str], str] = read_no_file
     """Returns the text of a file with certificates that a resource names; "" if this machine does not have it."""
     expected: frozenset[Key] = frozenset()
@@ -66,6 +67,10 @@ class AnalyzerContext:
     """Whether findings count only after a grace period, and the documents describe all running proxies."""
     registered_proxies: tuple[ProxyAttributes, ...] = ()
     """For the files of a running control plane: its proxies, which no resource may describe."""
+    blocking_keys: set[Key] = attrs.field(factory=set, init=False)
+    """The unreadable resources for which an analyzer has left out a check."""
+    disregards_unreadable: bool = attrs.field(default=False, init=False)
+    """Lets the analyzers run these checks."""
 
     @classmethod
     def of(
@@ -76,7 +81,8 @@ class AnalyzerContext:
         unreadable_keys: Collection[Key] = (),
         known_hosts: Collection[str] = (),
         now: datetime | None = None,
-        complete: bool = True,
+        in_files: bool = True,
+        complete: bool = False,
         read_file: Callable[[str], str] = read_no_file,
     ) -> AnalyzerContext:
         """Creates the context from valid and invalid resources."""
@@ -89,6 +95,7 @@ class AnalyzerContext:
             frozenset(known_hosts),
             now,
             unreadable,
+            in_files,
             complete,
             read_file,
         )
@@ -126,6 +133,10 @@ class AnalyzerContext:
         key = Key(group, kind, namespace, name)
         return key in self.by_key or key in self.unreadable_keys or key in self.expected
 
+    def missing_host(self, host: str) -> MissingTarget | None:
+        """The target of a finding about a host, if no service has it."""
+        return None if self.mesh.by_host.get(host) else MissingTarget(MissingKind.HOST, host)
+
     def gateway(self, namespace: str, name: str) -> Document | None:
         """A Gateway of Istio."""
         return self.by_key.get(Key(NETWORKING, "Gateway", namespace, name))
@@ -144,12 +155,14 @@ class AnalyzerContext:
         with_proxies = (each for each in gateways if each.resource.gatewayClassName != WAYPOINT_CLASS)
         return any(selector.items() <= proxy_labels(each).items() for each in with_proxies)
 
-    def has_unreadable(self, *kinds: str) -> bool:
-        """Whether some resource of these kinds could not be read.
+    def has_unreadable(self, *kinds: str, namespace: str | None = None) -> bool:
+        """Whether some resource of these kinds could not be read, in one namespace or in any.
 
         An analyzer then cannot conclude that a setting is missing.
         """
-        return any(key.kind in kinds for key in self.unreadable_keys)
+        keys = [key for key in self.unreadable_keys if key.kind in kinds and namespace in {None, key.namespace}]
+        self.blocking_keys.update(keys)
+        return bool(keys) and not self.disregards_unreadable
 
     @cached_property
     def by_key(self) -> Mapping[Key, Document]:

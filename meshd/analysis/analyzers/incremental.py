@@ -78,7 +78,12 @@ class Checks:
         self.config = mesh.config
         self._read_file = read_file
         self._context = AnalyzerContext(
-            (), complete=False, read_file=self._read_recorded_file, first_mesh=mesh, is_delayed=is_delayed
+            (),
+            in_files=False,
+            complete=True,
+            read_file=self._read_recorded_file,
+            first_mesh=mesh,
+            is_delayed=is_delayed,
         )
         self._dataflow = dataflow = self._context.resources.dataflow
         self._whole_step = Step(dataflow, self._check_whole)

@@ -240,6 +240,12 @@ class HostIndex:
         rules = (each for key in self._rule_keys(host) for each in index.get((key, subset)))
         return any(hosts.covers(rule_host(each), host) for each in rules)
 
+    def has_subsets(self, host: str) -> bool:
+        """Whether some DestinationRule defines any subset of the host."""
+        index = self._resources.documents.by(_rules_by_host, DestinationRule)
+        rules = (each for key in self._rule_keys(host) for each in index.get(key))
+        return any(each.resource.subsets and hosts.covers(rule_host(each), host) for each in rules)
+
     def subset_labels(self, host: str, subset: str) -> Mapping[str, str] | None:
         """The labels of a subset of exactly this host; None if no rule defines it."""
         rules = self._resources.documents.by(_rules_by_subset, DestinationRule).get((host_key(host), subset))

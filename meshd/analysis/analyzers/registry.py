@@ -44,6 +44,7 @@ from meshd.analysis.analyzers.meshd import (
     ext_authz,
     gateway_api,
     gateways,
+    idle_limits,
     ingress,
     mixer,
     neighbours,
@@ -81,6 +82,7 @@ MODULES: Final = (
     unsupported,
     mixer,
     neighbours,
+    idle_limits,
     policies,
     preflight,
     replacement,
@@ -141,7 +143,7 @@ PER_LINE_CODES: Final = frozenset(
 
 def run(context: AnalyzerContext, analyzers: Iterable[Analyzer] = ANALYZERS) -> tuple[Finding, ...]:
     """All findings of these analyzers, errors first, then by place."""
-    running = (analyzer for analyzer in analyzers if context.complete or analyzer.is_immediate)
+    running = (analyzer for analyzer in analyzers if context.in_files or analyzer.is_immediate)
     return combine_findings(finding for analyzer in running for finding in analyzer.run(context))
 
 
@@ -196,5 +198,7 @@ def analyze(
         now: The current time, to check certificates. With None, they are not checked.
         read_file: See ``AnalyzerContext``.
     """
-    context = AnalyzerContext.of(documents, known_hosts=known_hosts, now=now, complete=False, read_file=read_file)
+    context = AnalyzerContext.of(
+        documents, known_hosts=known_hosts, now=now, in_files=False, complete=True, read_file=read_file
+    )
     return run(context)

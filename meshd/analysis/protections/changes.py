@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -14,6 +14,7 @@ from meshd.analysis.protections.coverage import CompiledProxies, Coverage, selec
 from meshd.analysis.protections.findings import running_findings
 from meshd.config.compiler.policies.selection import protections_of
 from meshd.config.compiler.view import PolicyCandidates
+from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
@@ -80,7 +81,7 @@ def change_findings(coverage: Coverage, before: tuple[Document, ...], old_mesh: 
     changed = {str(document.key) for document in added}
     namespaces = _affected_namespaces(coverage, [*removed, *added], old_mesh)
     affected = (policy for policy in coverage.policies if namespaces is None or policy.namespace in namespaces)
-    findings = running_findings(coverage, affected)
+    findings = _warnings(running_findings(coverage, affected))
     others = {finding.resource for finding in findings} - changed
     if not others:
         return findings
@@ -102,8 +103,13 @@ def admission_findings(
         for field in attrs.fields_dict(PolicyCandidates)
     }
     config = MeshConfiguration((document, *cluster), attrs.evolve(mesh, **policies), complete=True, proxies=proxies)
-    findings = running_findings(Coverage(config), protections_of(alone))
-    return [finding for finding in findings if finding.resource == resource]
+    findings = running_findings(Coverage(config), protections_of(alone), with_patches=False)
+    return [finding for finding in _warnings(findings) if finding.resource == resource]
+
+
+def _warnings(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """The next change often settles an Info, such as that about a RequestAuthentication without a policy."""
+    return tuple(finding for finding in findings if finding.level is not Level.INFO)
 
 
 def without_restarting(

@@ -14,7 +14,8 @@ from typing import Any, TypeAlias
 
 import attrs
 
-from meshd.analysis.explain.config import MeshConfiguration, address_of, no_sidecar_reason
+from meshd.analysis.analyzers.typos import Names
+from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of, no_sidecar_reason
 from meshd.analysis.explain.first_hop import gateway_names, named_gateway
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.protections.effects import ANY_LABEL, Effect
@@ -35,6 +36,7 @@ from meshd.config.model.proxy import GATEWAY, ProxyAttributes, with_workload_gro
 from meshd.config.model.replacement import replaced_labels, replaced_namespace, selects_labels
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.errors import ConfigError
+from meshd.protocol.snapshot.names import parse_cluster_name
 
 Policy: TypeAlias = NamedResource[Any]
 Label: TypeAlias = tuple[str, str]
@@ -266,13 +268,37 @@ class Coverage:
         with_action = (policy for policy in self.policies if hasattr(policy.resource, "action"))
         return {str(policy): policy.resource.action.name for policy in with_action}
 
+    def policy_named(self, resource: str) -> Policy | None:
+        """The policy of ``Kind namespace/name``."""
+        return self._by_name.get(resource)
+
+    @cached_property
+    def _by_name(self) -> Mapping[str, Policy]:
+        return {str(policy): policy for policy in self.policies}
+
+    @cached_property
+    def accounts(self) -> Names:
+        """The known identities, without their trust domain."""
+        pairs = {(scope.namespace, scope.service_account) for scope in self.config.proxies}
+        pairs.update((each.namespace, account_of(each)) for each in self.config.pods.everything if each.document)
+        return Names(f"ns/{namespace}/sa/{account}" for namespace, account in pairs if account)
+
+    @cached_property
+    def published_hosts(self) -> set[str]:
+        """The services to which a gateway sends traffic."""
+        clusters = (name for proxy in self.gateways for each in self.compile(proxy).entrances for name in each.clusters)
+        return {parts.host for name in clusters if (parts := parse_cluster_name(name))}
+
+    def view(self, proxy: KnownProxy) -> ProxyView:
+        """The compiler's indexes for a proxy."""
+        return ProxyView(self.mesh, proxy.scope, self._flow, candidates=_candidates(self.selecting(proxy)))
+
     def compile(self, proxy: KnownProxy) -> CompiledProxy:
         """The entrances of a proxy; none if it gets no configuration, which has its own finding."""
         if proxy not in self._by_proxy:
             policies = self.selecting(proxy)
-            view = ProxyView(self.mesh, proxy.scope, self._flow, candidates=_candidates(policies))
             try:
-                compiled = self.compiled.get(view, policies)
+                compiled = self.compiled.get(self.view(proxy), policies)
             except ConfigError:
                 compiled = CompiledProxy((), {})
             if not (self._has_identities or proxy.is_gateway):

@@ -13,21 +13,25 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.analysis.analyzers.meshd.authz_values import DOT_FILES, looks_like_pattern
 from meshd.analysis.explain.config import POLICY_PATTERN
 from meshd.analysis.protections.examples import match_examples
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.policy.authz.rules import Test, compile_rule, compile_scope
 from meshd.protocol.snapshot.filters import (
+    AccessList,
+    AccessLists,
     Authorization,
     AuthorizationPolicy,
     ExternalAuthorization,
+    Password,
     RateLimitService,
     Scoped,
     TokenRules,
 )
-from meshd.protocol.snapshot.matches import Direction, MatchKind
-from meshd.protocol.snapshot.rules import AuthorizationRule, Operation
+from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+from meshd.protocol.snapshot.rules import AuthorizationRule, Operation, Source
 from meshd.request.exchange import ConnectionInfo, Exchange
 
 ALL_TRAFFIC: Final = AuthorizationRule()
@@ -56,6 +60,10 @@ class Effect:
     resource: str
     rule: AuthorizationRule = ALL_TRAFFIC
     matching: Matching = Matching.SCOPE
+    index: int = -1
+    """The number of the rule in an AuthorizationPolicy; -1 for other kinds, and for a policy without rules."""
+    asks_for_login: bool = False
+    """Whether its filter admits only known clients, whatever the rule says about callers."""
 
     @property
     def is_unconditional(self) -> bool:
@@ -88,8 +96,7 @@ class Effect:
         methods, paths = self.operation.methods, self.operation.paths
         if methods and not any(match.value == match.value.upper() for match in methods):
             return False
-        literal = [match.value for match in paths if match.kind in {MatchKind.EXACT, MatchKind.PREFIX}]
-        return not paths or len(literal) < len(paths) or any(path[:1] == "/" and "?" not in path for path in literal)
+        return not paths or any(map(_is_possible_path, paths))
 
     @property
     def can_match(self) -> bool:
@@ -111,6 +118,66 @@ class Effect:
             source.principals or source.namespaces or source.service_accounts or source.trust_domains
             for source in self.rule.sources
         )
+
+    @property
+    def reads_token(self) -> bool:
+        """Whether it has a condition for a verified token."""
+        sources = self.rule.sources
+        return bool(self.rule.claims or any(each.request_principals or each.not_request_principals for each in sources))
+
+    @property
+    def peer_addresses(self) -> list[tuple[str, ...]]:
+        """Its lists of addresses that are compared with the other end of the connection."""
+        lists = [blocks for source in self.rule.sources for blocks in (source.ip_blocks, source.not_ip_blocks)]
+        for condition in (condition for condition in self.rule.conditions if condition.key == "source.ip"):
+            lists += (tuple(match.value for match in each) for each in (condition.values, condition.not_values))
+        return [blocks for blocks in lists if blocks]
+
+    @cached_property
+    def admits_everyone(self) -> bool:
+        """Whether it is an ALLOW rule that depends only on what a request asks for."""
+        rule = self.rule
+        if (
+            self.matching is not Matching.ALLOW
+            or self.index < 0
+            or rule.conditions
+            or rule.claims
+            or rule.pseudo_headers
+        ):
+            return False
+        return not rule.sources or any(map(_is_everyone, rule.sources))
+
+    @cached_property
+    def has_all_requests(self) -> bool:
+        """Whether its operation matches a request that nobody would name."""
+        operation = self.operation
+        if operation.not_hosts or operation.not_ports or operation.not_methods or operation.not_paths:
+            return False
+        return bool(self.matches_operation(sample_request(ANY_LABEL, 1, f"/{ANY_LABEL}", method=ANY_LABEL)))
+
+    @property
+    def requires_login(self) -> bool:
+        """Whether it admits only known clients: by a password, an address, an authorizer, a token or a certificate."""
+        sources = self.rule.sources
+        if self.matching is Matching.ALLOW:
+            return bool(self.rule.claims or (sources and all(map(_names_clients, sources))))
+        return self.asks_for_login or (self.matching is Matching.DENY and any(map(_excepts_clients, sources)))
+
+    @property
+    def judges_strangers(self) -> bool:
+        """Whether an unknown client cannot avoid it with other headers."""
+        rule = self.rule
+        return not (rule.conditions or rule.pseudo_headers or (rule.sources and all(map(_names_clients, rule.sources))))
+
+    @cached_property
+    def matches_operation(self) -> Test:
+        """The proxy's test of the host, the port, the method and the path."""
+        return self._compile(AuthorizationRule(operations=self.rule.operations))
+
+    @cached_property
+    def matches_url_of_rule(self) -> Test:
+        """The same for any method."""
+        return self._compile(AuthorizationRule(operations=(attrs.evolve(self.operation, methods=(), not_methods=()),)))
 
     @cached_property
     def matches_destination(self) -> Test:
@@ -158,7 +225,38 @@ class Effect:
         return compile_rule(rule, self.resource, 0, http=True, denies=True).test
 
 
-def sample_request(host: str, port: int, path: str = "/", *, is_tls: bool = False) -> Exchange:
+def _is_possible_path(match: StringMatch) -> bool:
+    if match.kind not in {MatchKind.EXACT, MatchKind.PREFIX}:
+        return True
+    written = match.value + ("*" if match.kind is MatchKind.PREFIX else "")
+    return written[:1] == "/" and "?" not in written and (written == DOT_FILES or not looks_like_pattern(written))
+
+
+def _is_everyone(source: Source) -> bool:
+    blocks = (*source.ip_blocks, *source.remote_ip_blocks)
+    has_other_fields = attrs.evolve(source, ip_blocks=(), remote_ip_blocks=()) != Source()
+    is_one_list = not (source.ip_blocks and source.remote_ip_blocks)
+    return not has_other_fields and is_one_list and (not blocks or "0.0.0.0/0" in blocks)
+
+
+def _names_clients(source: Source) -> bool:
+    workloads = source.principals or source.namespaces or source.service_accounts or source.trust_domains
+    names_any = workloads or source.request_principals or source.ip_blocks or source.remote_ip_blocks
+    return bool(names_any) and not _is_everyone(source)
+
+
+def _excepts_clients(source: Source) -> bool:
+    workloads = source.not_principals or source.not_namespaces or source.not_service_accounts
+    return bool(workloads or source.not_request_principals or source.not_ip_blocks or source.not_remote_ip_blocks)
+
+
+def _asks_for_login(part: Any) -> bool:
+    if isinstance(part, AccessLists):
+        return any(map(_asks_for_login, part.lists))
+    return isinstance(part, Password) or (isinstance(part, AccessList) and part.allows)
+
+
+def sample_request(host: str, port: int, path: str = "/", *, method: str = "GET", is_tls: bool = False) -> Exchange:
     """A request as the filters of a proxy get it."""
     connection = ConnectionInfo(
         direction=Direction.GATEWAY,
@@ -168,7 +266,7 @@ def sample_request(host: str, port: int, path: str = "/", *, is_tls: bool = Fals
         server_name=host.partition(":")[0] if is_tls else "",
         tls=is_tls,
     )
-    head = RequestHead(b"GET", path.encode(), host.encode(), scheme=b"https" if is_tls else b"http")
+    head = RequestHead(method.encode(), path.encode(), host.encode(), scheme=b"https" if is_tls else b"http")
     return Exchange(connection, head, 0.0)
 
 
@@ -180,12 +278,18 @@ def effects_of(part: Any, resources: Collection[str]) -> Iterator[Effect]:
                 yield from effects_of(member, resources)
         case Scoped():
             for resource in part.resources:
-                yield from _alternatives(resource, part.rule, Matching.SCOPE)
+                yield from _alternatives(
+                    resource, part.rule, Matching.SCOPE, asks_for_login=_asks_for_login(part.filter)
+                )
         case Authorization():
             yield from _policy_effects(part.deny, Matching.DENY)
             yield from _policy_effects(part.allow or (), Matching.ALLOW)
         case ExternalAuthorization():
-            yield from _policy_effects(part.policies, Matching.DENY)
+            yield from (
+                attrs.evolve(each, asks_for_login=True) for each in _policy_effects(part.policies, Matching.DENY)
+            )
+        case Password() | AccessList():
+            yield Effect(part.resource, matching=Matching.LIMIT, asks_for_login=_asks_for_login(part))
         case TokenRules():
             # The compiler merges all these resources into one filter.
             yield from (Effect(resource) for resource in resources if resource.startswith("RequestAuthentication "))
@@ -212,11 +316,14 @@ def _policy_effects(policies: Iterable[AuthorizationPolicy], matching: Matching)
         resource = f"AuthorizationPolicy {name[1]}/{name[2]}"
         if matching is Matching.ALLOW and not policy.rules:
             yield Effect(resource, matching=matching)
-        for rule in policy.rules:
-            yield from _alternatives(resource, rule, matching)
+        for index, rule in enumerate(policy.rules):
+            yield from _alternatives(resource, rule, matching, index=index)
 
 
-def _alternatives(resource: str, rule: AuthorizationRule, matching: Matching) -> list[Effect]:
+def _alternatives(resource: str, rule: AuthorizationRule, matching: Matching, **fields: Any) -> list[Effect]:
     if len(rule.operations) <= 1:
-        return [Effect(resource, rule, matching)]
-    return [Effect(resource, attrs.evolve(rule, operations=(operation,)), matching) for operation in rule.operations]
+        return [Effect(resource, rule, matching, **fields)]
+    return [
+        Effect(resource, attrs.evolve(rule, operations=(operation,)), matching, **fields)
+        for operation in rule.operations
+    ]

@@ -29,6 +29,8 @@ from meshd.protocol.snapshot.route import Forward, VirtualHost
 
 HTTP: Final = "HTTP"
 PASSTHROUGH: Final = "TLS passthrough"
+UNDECLARED_PORT: Final = 65535
+"""Stands for the port 0 of an entrance in a sample request."""
 
 
 @attrs.frozen(eq=False)
@@ -70,6 +72,16 @@ class Entrance:
         routes = self.virtual_host.routes if self.virtual_host else ()
         return self.port, tuple((route.origin.resource, route.match, route.action) for route in routes)
 
+    @cached_property
+    def open_effects(self) -> list[Effect]:
+        """Its ALLOW rules for all callers."""
+        return [effect for listed in self.effects.values() for effect in listed if effect.admits_everyone]
+
+    @cached_property
+    def login_effects(self) -> list[Effect]:
+        """Its effects that admit only known clients."""
+        return [effect for listed in self.effects.values() for effect in listed if effect.requires_login]
+
     def is_covered(self, effect: Effect, host: str, port: int = 0) -> bool:
         """Whether an effect of this entrance applies to some requests for a host."""
         if effect.is_unconditional:
@@ -78,13 +90,10 @@ class Entrance:
             return False
         if effect.needs_identity and not self.identifies_callers:
             return False
-        port = port or self.port or _UNDECLARED_PORT
+        port = port or self.port or UNDECLARED_PORT
         # Clients omit only the default ports.
         authorities = (host,) if ":" in host or port in {80, 443} else (host, f"{host}:{port}")
         return any(effect.matches_destination(sample_request(name, port, is_tls=self.is_tls)) for name in authorities)
-
-
-_UNDECLARED_PORT: Final = 65535
 
 
 @attrs.frozen(eq=False)
@@ -104,6 +113,11 @@ class CompiledProxy:
     def opaque(self) -> list[Entrance]:
         """The entrances at which the proxy sees no requests."""
         return [entrance for entrance in self.entrances if entrance.protocol != HTTP]
+
+    @cached_property
+    def distinct_entrances(self) -> list[Entrance]:
+        """One entrance for all hosts that share a port and their filters."""
+        return [*{(id(entrance.effects), entrance.port): entrance for entrance in self.entrances}.values()]
 
     @cached_property
     def effects(self) -> Mapping[str, Sequence[Effect]]:
@@ -166,6 +180,11 @@ class _EntranceBuilder:
         )
 
 
+def entrance_of(chain: FilterChain, port: int) -> Entrance:
+    """The entrance of a filter chain of a snapshot, with the effects of its authorization."""
+    return _EntranceBuilder(()).build(chain, port, "TCP")
+
+
 def compile_proxy(view: ProxyView, resources: Collection[str]) -> CompiledProxy:
     """The entrances of a proxy that these resources select."""
     builder = _EntranceBuilder(resources)
@@ -212,11 +231,12 @@ def _compile_gateway(view: ProxyView, builder: _EntranceBuilder) -> CompiledProx
                 entrances += [attrs.evolve(common, host=host, tcp_clusters=clusters) for host in hosts]
             elif chain.http is not None and (name := chain.http.route_table) not in tables:
                 tables.add(name)
-                entrances += _http_entrances(common, route_table(rules, name, compiled.tables[name]).virtual_hosts)
+                entrances += http_entrances(common, route_table(rules, name, compiled.tables[name]).virtual_hosts)
     return CompiledProxy(entrances, _target_ports(view), gateways=compiled.gateways)
 
 
-def _http_entrances(common: Entrance, virtual_hosts: Sequence[VirtualHost]) -> Iterator[Entrance]:
+def http_entrances(common: Entrance, virtual_hosts: Sequence[VirtualHost]) -> Iterator[Entrance]:
+    """An entrance for each host of a gateway's filter chain."""
     for virtual_host in virtual_hosts:
         only_redirects = virtual_host.require_tls and not common.is_tls
         if virtual_host.routes and not only_redirects:

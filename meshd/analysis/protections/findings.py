@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
 import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
-from meshd.analysis.analyzers.index import WORKLOAD_KINDS
 from meshd.analysis.analyzers.meshd.authz import SERVICE_PORT
+from meshd.analysis.analyzers.meshd.idle_limits import NEVER_ENABLED
 from meshd.analysis.analyzers.meshd.protections import PROTECTION_CODES, PROTECTS_NO_WORKLOAD, SELECTOR_CODES
 from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.analysis.explain.config import MeshConfiguration
-from meshd.analysis.protections.coverage import Coverage, Evidence, Policy
+from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy
 from meshd.analysis.protections.gaps import GapCheck, restricts_traffic
 from meshd.analysis.protections.rewrites import rewrite_problems
+from meshd.analysis.protections.rules import RuleCheck
 from meshd.analysis.protections.selectors import SelectorCheck
 from meshd.config.compiler.policies.selection import protections_of
 from meshd.config.kinds.problems import Problem
@@ -29,21 +30,31 @@ from meshd.errors import ConfigError
 
 
 @analyzer(
-    "meshd.Protection", "each protection is in force, and no way leads around it", *PROTECTION_CODES, SERVICE_PORT
+    "meshd.Protection",
+    "each protection is in force, and no way leads around it",
+    *PROTECTION_CODES,
+    SERVICE_PORT,
+    NEVER_ENABLED,
 )
 def check_protections(context: AnalyzerContext) -> Iterable[Finding]:
-    """The findings of files. A resource with errors may be the missing workload or route."""
-    unusable = {key.kind for key in (*context.unreadable_keys, *context.invalid)}
-    if not protections_of(context.mesh) or not unusable.isdisjoint({*WORKLOAD_KINDS, "Gateway", "VirtualService"}):
+    """The findings of files."""
+    if not has_protections(context.mesh):
         return ()
     config = MeshConfiguration(context.documents, context.mesh, proxies=context.registered_proxies)
     return _findings(Coverage(config), protections_of(context.mesh))
 
 
-def running_findings(coverage: Coverage, policies: Iterable[Policy] | None = None) -> tuple[Finding, ...]:
+def has_protections(mesh: Mesh) -> bool:
+    """Whether there is anything to analyze."""
+    return bool(protections_of(mesh) or mesh.envoy_filters)
+
+
+def running_findings(
+    coverage: Coverage, policies: Iterable[Policy] | None = None, *, with_patches: bool = True
+) -> tuple[Finding, ...]:
     """The findings of a running mesh that no annotation suppresses, for all policies or for some."""
     findings = []
-    for finding in _findings(coverage, coverage.policies if policies is None else policies):
+    for finding in _findings(coverage, coverage.policies if policies is None else policies, with_patches=with_patches):
         document = coverage.config.places.document(finding.resource)
         assert document is not None
         synonyms = SELECTOR_CODES if finding.code == PROTECTS_NO_WORKLOAD.code else ()
@@ -71,29 +82,37 @@ def standalone_findings(
     return running_findings(coverage, own + unused), tuple(map(str, own))
 
 
-def _findings(coverage: Coverage, policies: Iterable[Policy]) -> Iterator[Finding]:
-    for resource, problem in _problems(coverage, policies):
+def _findings(coverage: Coverage, policies: Iterable[Policy], *, with_patches: bool = True) -> Iterator[Finding]:
+    for resource, problem in _problems(coverage, policies, with_patches=with_patches):
         document = coverage.config.places.document(resource)
         if document is not None and not document.stands_in:
             yield finding_of(document, problem)
 
 
-def _problems(coverage: Coverage, policies: Iterable[Policy]) -> Iterator[tuple[str, Problem]]:
+def _problems(coverage: Coverage, policies: Iterable[Policy], *, with_patches: bool) -> Iterator[tuple[str, Problem]]:
     selectors = SelectorCheck(coverage)
     for policy in policies:
         if policy.namespace == coverage.mesh.root_namespace and _is_default(policy):
             continue
-        proxies, problem = coverage.selected(policy), None
-        if not proxies:
-            problem = selectors.problem(policy)
-        elif restricts_traffic(policy):
-            # The proxies report a rule that they cannot compile.
-            with suppress(ConfigError):
-                problem = GapCheck(coverage, policy, proxies).problem()
-        if problem is not None:
-            yield str(policy), problem
+        proxies = coverage.selected(policy)
+        problems = _problems_at(coverage, policy, proxies) if proxies else filter(None, [selectors.problem(policy)])
+        yield from ((str(policy), problem) for problem in problems)
     with suppress(ConfigError):
         yield from rewrite_problems(coverage)
+    if with_patches and coverage.mesh.envoy_filters:
+        # Most meshes have no EnvoyFilter and need not load its compiler.
+        from meshd.analysis.protections.patches import patch_problems
+
+        yield from patch_problems(coverage)
+
+
+def _problems_at(coverage: Coverage, policy: Policy, proxies: Sequence[KnownProxy]) -> list[Problem]:
+    # The proxies report a rule that they cannot compile.
+    with suppress(ConfigError):
+        if restricts_traffic(policy):
+            gap = GapCheck(coverage, policy, proxies).problem()
+            return [gap] if gap else [*RuleCheck(coverage, policy, proxies).problems()]
+    return []
 
 
 def _is_default(policy: Policy) -> bool:

@@ -10,6 +10,7 @@ import attrs
 
 from meshd.analysis.analyzers.meshd.authz import SERVICE_PORT
 from meshd.analysis.analyzers.meshd.protections import COVERS_NO_TRAFFIC, NEEDS_HTTP, UNPROTECTED_WAY
+from meshd.analysis.analyzers.typos import Names
 from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy, has_targets
 from meshd.analysis.protections.effects import ANY_LABEL, Effect
 from meshd.analysis.protections.entrances import PASSTHROUGH, Entrance
@@ -17,7 +18,7 @@ from meshd.analysis.protections.selectors import MAX_COMPARED_NAMES
 from meshd.config.compiler.policies.authz import NEVER_MATCHING_RULE
 from meshd.config.compiler.view import targets_of
 from meshd.config.extensions.registry import ACCESS_KINDS
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import ANY_RESOURCE, ANY_ROUTE, MissingTarget, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication
 from meshd.config.model.resource import selector_labels
 from meshd.proxy.upstream.inbound import CALLED_HOST
@@ -25,7 +26,8 @@ from meshd.text import first_names, similar_names
 
 _SPEC: Final = ("spec",)
 _INVALID_REQUEST: Final = (
-    "no request has its path or method; write a path as /login, without a query, and a method as POST"
+    "no request has its path or method; write a path as /login or /admin/*, without a query or a regular expression, "
+    "and a method as POST"
 )
 _MIN_HOST_SIMILARITY: Final = 0.9
 """It is higher than for labels, because the hosts of a gateway often share their domain."""
@@ -93,7 +95,7 @@ class GapCheck:
         for proxy in serving:
             yield from self._value_problems(proxy)
         for proxy in serving:
-            yield from (_nowhere(self._scope_cause(proxy, effect)) for effect in self._effects(proxy))
+            yield from (self._scope_cause(proxy, effect) for effect in self._effects(proxy))
         for proxy in serving:
             compiled = self._coverage.compile(proxy)
             if len(compiled.opaque) == len(compiled.entrances):
@@ -107,21 +109,25 @@ class GapCheck:
         ports = first_names(map(str, self._coverage.compile(proxy).entrances))
         return _nowhere(f"it does not set the mode of {ports} of {proxy}; `meshd describe` shows what does")
 
-    def _scope_cause(self, proxy: KnownProxy, effect: Effect) -> str:
+    def _scope_cause(self, proxy: KnownProxy, effect: Effect) -> Problem:
         compiled = self._coverage.compile(proxy)
         entrances = compiled.entrances
         if effect.rule == NEVER_MATCHING_RULE:
-            return f"no request can match it, because {proxy} verifies no tokens; add a RequestAuthentication"
+            return _nowhere(
+                f"no request can match it, because {proxy} verifies no tokens; add a RequestAuthentication",
+                ANY_RESOURCE,
+            )
         if effect.needs_identity and not any(entrance.identifies_callers for entrance in entrances):
-            return f"the clients of {proxy} have no identity without mutual TLS; select them by their address"
+            return _nowhere(f"the clients of {proxy} have no identity without mutual TLS; select them by their address")
         if not effect.has_valid_request:
-            return _INVALID_REQUEST
+            return _nowhere(_INVALID_REQUEST)
         named = [*effect.hosts, *(f"port {port}" for port in effect.ports)]
         scope = f"its scope ({first_names(named).replace(ANY_LABEL, '*')})" if named else "its scope"
         served = first_names(dict.fromkeys(map(str, entrances[:MAX_COMPARED_NAMES])))
         if effect.hosts and compiled.services:
             served = f"{compiled.services[0]} at {served}"
-        return f"{scope} matches no request of {proxy}, which serves {served}; correct the scope"
+        missing = ANY_ROUTE if proxy.is_gateway or effect.hosts else None
+        return _nowhere(f"{scope} matches no request of {proxy}, which serves {served}; correct the scope", missing)
 
     def _partial_problems(self, in_force_at: KnownProxy) -> Iterator[Problem]:
         if isinstance(self._policy.resource, PeerAuthentication):
@@ -178,7 +184,8 @@ class GapCheck:
             open_hosts = {entrance.host for entrance in entrances} - named
             for similar in similar_names(host, sorted(open_hosts), cutoff=_MIN_HOST_SIMILARITY):
                 message = f"its scope names {host}, which {proxy} does not serve; did you mean {similar}?"
-                yield COVERS_NO_TRAFFIC.problem(_SPEC, message)
+                missing = None if Names(open_hosts).misspelt_as(host.partition(":")[0]) else ANY_ROUTE
+                yield COVERS_NO_TRAFFIC.problem(_SPEC, message, missing=missing)
 
     def _gateway_gaps(self, proxy: KnownProxy) -> Iterator[Problem]:
         compiled = self._coverage.compile(proxy)
@@ -258,8 +265,8 @@ class GapCheck:
                     yield _open_way(f"{other} also serves {host}, and has no such {kind}; select it too")
 
 
-def _nowhere(cause: str) -> Problem:
-    return COVERS_NO_TRAFFIC.problem(_SPEC, f"this policy is in force nowhere: {cause}")
+def _nowhere(cause: str, missing: MissingTarget | None = None) -> Problem:
+    return COVERS_NO_TRAFFIC.problem(_SPEC, f"this policy is in force nowhere: {cause}", missing=missing)
 
 
 def _open_way(way: str) -> Problem:

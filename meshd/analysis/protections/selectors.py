@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cached_property
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
+from meshd.analysis.analyzers.istio.annotations import INJECT
+from meshd.analysis.analyzers.istio.injection import INJECTION_LABEL, has_ambient_label
 from meshd.analysis.analyzers.meshd.protections import PROTECTS_NO_WORKLOAD
 from meshd.analysis.explain.config import no_sidecar_reason
 from meshd.analysis.protections.coverage import (
@@ -20,10 +22,11 @@ from meshd.analysis.protections.coverage import (
     is_default_gateway,
 )
 from meshd.config.kinds.fields import PolicyTargetReference, grouped
-from meshd.config.kinds.problems import Problem
+from meshd.config.kinds.problems import ANY_RESOURCE, ANY_WORKLOAD, MissingKind, MissingTarget, Problem
 from meshd.config.kinds.registry import GATEWAY_API
-from meshd.config.model.discovery.kubernetes import labels_text
+from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
+from meshd.config.model.hosts import service_host
 from meshd.config.model.replacement import replaced_labels, selects_labels
 from meshd.config.model.resource import selector_labels, target_refs
 from meshd.config.model.unsupported.search import POLICIES
@@ -33,6 +36,12 @@ MIN_SIMILARITY: Final = 0.8
 """The ratio of ``difflib`` from which a name counts as misspelt."""
 MAX_COMPARED_NAMES: Final = 200
 """Among more names, none is suggested, because the comparison is slow."""
+
+
+class _Cause(NamedTuple):
+    text: str
+    """It is "" if the policy may select an unknown workload."""
+    missing: MissingTarget | None = None
 
 
 @attrs.frozen(eq=False)
@@ -46,16 +55,29 @@ class SelectorCheck:
         if has_targets(policy):
             causes = [self._target_cause(policy, target) for target in target_refs(policy.resource)]
             message = f"this policy protects no workload: {causes[0]}"
-            return PROTECTS_NO_WORKLOAD.problem(("spec",), message) if all(causes) else None
+            return (
+                PROTECTS_NO_WORKLOAD.problem(("spec",), message, missing=self._missing_target(policy))
+                if all(causes)
+                else None
+            )
         labels = selector_labels(policy.resource)
         is_mesh_wide = policy.namespace == self._coverage.mesh.root_namespace
         if is_mesh_wide and not labels:
             return None
-        cause = self._cause(policy, labels, None if is_mesh_wide else policy.namespace)
+        cause, missing = self._cause(policy, labels, None if is_mesh_wide else policy.namespace)
         if not cause:
             return None
         path = ("spec", "selector") if labels else ("metadata", "namespace")
-        return PROTECTS_NO_WORKLOAD.problem(path, f"this policy protects no workload: {cause}")
+        return PROTECTS_NO_WORKLOAD.problem(path, f"this policy protects no workload: {cause}", missing=missing)
+
+    def _missing_target(self, policy: Policy) -> MissingTarget | None:
+        target = target_refs(policy.resource)[0]
+        namespaces = self._target_namespaces.get(f"{target.kind} {target.name}", [])
+        if policy.namespace in namespaces:
+            return None
+        if target.kind == "Gateway":
+            return MissingTarget(MissingKind.GATEWAY, f"{policy.namespace}/{target.name}")
+        return MissingTarget(MissingKind.HOST, service_host(target.name, policy.namespace))
 
     def _target_cause(self, policy: Policy, target: PolicyTargetReference) -> str:
         if target.kind == "GatewayClass":
@@ -67,7 +89,7 @@ class SelectorCheck:
                 return f"its target {name} is in another namespace; set metadata.namespace to {min(namespaces)}"
             api = " of the Gateway API" if target.kind == "Gateway" else ""
             cause = f"namespace {policy.namespace} has no {name}{api}; correct the target, or use a selector"
-            return cause if self._coverage.config.proxies else ""
+            return cause if self._coverage.config.proxies or self._target_namespaces else ""
         # For a kind that decides about access, the proxies of an existing target refuse its traffic instead.
         if any(kind == policy.kind for _, kind in POLICIES) or mesh.waypoints is not None:
             return ""
@@ -84,11 +106,9 @@ class SelectorCheck:
             if document.key.group == GATEWAY_API or document.kind in {"Service", "ServiceEntry"}
         )
 
-    def _cause(self, policy: Policy, labels: Mapping[str, str], namespace: str | None) -> str:
-        config = self._coverage.config
-        for workload in config.pods.select(labels, namespace):
-            if reason := no_sidecar_reason(config, workload):
-                return f"{workload.name} has no sidecar, because {reason}; add it to the mesh"
+    def _cause(self, policy: Policy, labels: Mapping[str, str], namespace: str | None) -> _Cause:
+        if cause := self._without_sidecar(labels, namespace):
+            return cause
         visible = self._proxies if namespace is None else self._by_namespace.get(namespace, [])
         is_awaited = any(_may_have(proxy, labels) for proxy in visible)
         candidates = self._by_label.get(next(iter(labels.items())), []) if labels else []
@@ -96,16 +116,34 @@ class SelectorCheck:
             if not selects_labels(labels.items(), dict(proxy.scope.labels)) or (is_awaited and not proxy.is_gateway):
                 continue
             if proxy.evidence is not Evidence.ASSUMED or is_default_gateway(proxy):
-                return (
+                kind = MissingKind.GATEWAY_WORKLOAD if proxy.is_gateway else MissingKind.WORKLOAD
+                return _Cause(
                     f"it applies only in namespace {policy.namespace}, but {proxy} with {labels_text(labels)} is in "
-                    f"{proxy.scope.namespace}; set metadata.namespace to {proxy.scope.namespace}"
+                    f"{proxy.scope.namespace}; set metadata.namespace to {proxy.scope.namespace}",
+                    MissingTarget(kind, elsewhere=proxy.scope.namespace),
                 )
             if proxy.is_gateway:
-                return ""  # A Gateway does not say in which namespace its proxies run.
+                return _Cause("")  # A Gateway does not say in which namespace its proxies run.
         running = [proxy for proxy in visible if proxy.evidence is Evidence.RUNNING]
         if not self._knows_workloads or (is_awaited and not _has_misspelt_name(labels, running)):
-            return ""
-        return self._missing_workload(policy, labels, namespace, visible)
+            return _Cause("")
+        return _Cause(self._missing_workload(policy, labels, namespace, visible), ANY_WORKLOAD)
+
+    def _without_sidecar(self, labels: Mapping[str, str], namespace: str | None) -> _Cause | None:
+        config = self._coverage.config
+        for workload in config.pods.select(labels, namespace):
+            if reason := no_sidecar_reason(config, workload):
+                missing = ANY_RESOURCE if not labels or self._may_get_sidecar(workload) else None
+                return _Cause(f"{workload.name} has no sidecar, because {reason}; add it to the mesh", missing)
+        return None
+
+    def _may_get_sidecar(self, workload: KnownWorkload) -> bool:
+        """Whether only a label of its namespace, or a setting for ambient mode, is absent."""
+        namespace = self._coverage.config.places.document(f"Namespace /{workload.namespace}")
+        if has_ambient_label(workload.labels, namespace):
+            return True
+        opts_out = "false" in (workload.labels.get(INJECT), workload.annotations.get(INJECT))
+        return namespace is not None and INJECTION_LABEL not in namespace.labels and not opts_out
 
     def _missing_workload(
         self, policy: Policy, labels: Mapping[str, str], namespace: str | None, visible: list[KnownProxy]

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import os
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from pathlib import Path
-from typing import Final
 
 import attrs
 
 from meshd.analysis.repository.coverage import unchecked_resources
 from meshd.analysis.repository.documents import drop_foreign_documents, without_templates
 from meshd.analysis.repository.files import FileContext, FileResult, Outcome, classify
+from meshd.analysis.repository.installers import Installers, find_installers, operator_resources
 from meshd.analysis.repository.listing import list_files
-from meshd.analysis.repository.packages import Package, Repository, find_packages, read_bytes
+from meshd.analysis.repository.packages import Package, Repository, find_packages
 from meshd.analysis.repository.render import RenderResult, render
-from meshd.analysis.repository.skipped import ENCRYPTED, SkippedInput
 from meshd.analysis.repository.variants import (
     MAX_VARIANTS,
     Entries,
@@ -27,7 +25,6 @@ from meshd.analysis.repository.variants import (
     group_packages,
     variant_of,
 )
-from meshd.config.documents.files import has_suffix
 from meshd.config.documents.input import STDIN, standard_input
 from meshd.config.documents.offline import empty_paths, read_paths
 from meshd.config.documents.source import Entry, downgrade_foreign_file_findings, read_entries
@@ -35,13 +32,6 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.codes import NOT_ANALYZED
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
-
-MAX_SCANNED_SIZE: Final = 64 * 1024
-"""The bytes of a skipped file in which each word may be a name. Larger files are usually schemas with many common
-words, so only the values of ``name`` count in their rest."""
-_NAME: Final = re.compile(rb"""name["']?: +["']?([a-z0-9-]+)""")
-
-_WORD: Final = re.compile(rb"[a-z0-9][a-z0-9-]*")
 
 
 @attrs.frozen(slots=False)
@@ -52,6 +42,7 @@ class Content:
     groups: Sequence[Sequence[Entries]]
     findings: tuple[Finding, ...]
     results: Sequence[FileResult] = ()
+    installers: Installers = attrs.Factory(Installers)
 
     @cached_property
     def entries(self) -> list[Entry]:
@@ -79,23 +70,6 @@ class Content:
         packages = [entries for group in self.groups for entries in group]
         return (variant_of(group, packages) for group in self.groups)
 
-    @cached_property
-    def skipped_words(self) -> set[bytes]:
-        """The words of the files that were not analyzed. They include the names of their resources."""
-        entry_findings = (each for entry in self.entries for each in entry.findings)
-        paths = {
-            each.origin.file
-            for each in (*self.findings, *entry_findings)
-            if isinstance(each, SkippedInput) and each.reason != ENCRYPTED
-        }
-        paths |= {file for each in self.repository.packages if each.directory in paths for file in each.files}
-        # The values of a skipped chart have names, too.
-        paths.update(
-            [each.path for each in self.results if has_suffix(each.path) and str(Path(each.path).parent) in paths]
-        )
-        texts = map(read_bytes, paths)
-        return {word for text in texts for word in (*_WORD.findall(text[:MAX_SCANNED_SIZE]), *_NAME.findall(text))}
-
 
 def read_store(paths: Sequence[Path], loader: Loader) -> Content:
     """Read files, directories and standard input as a control plane does, which knows no packages."""
@@ -117,15 +91,23 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
     repository = find_packages(local, recursive=recursive)
     listing = list_files(local, repository.projects, recursive=recursive)
     packages = {each.directory: each for each in repository.packages}
+    installers = find_installers((each.path for each in listing.files), repository.projects)
+
+    def loader_for(path: str) -> Loader:
+        return loader.in_namespace(installers.namespace_of(path) or loader.namespace)
+
     outputs = {
-        name: render(each, loader.namespace) if rendered else _skip_package(each) for name, each in packages.items()
+        name: render(each, loader_for(name).namespace) if rendered else _skip_package(each)
+        for name, each in packages.items()
     }
-    entries = {name: tuple(_rendered_entries(each, loader)) for name, each in outputs.items()}
+    entries = {name: tuple(_rendered_entries(each, loader_for(name))) for name, each in outputs.items()}
     defined = {
         name: frozenset(each.key for each in package_entries if each.key and configures_mesh(each.key))
         for name, package_entries in entries.items()
     }
-    results = [classify(each, FileContext(loader, repository, outputs, defined)) for each in listing.files]
+    results = [
+        classify(each, FileContext(loader_for(each.path), repository, outputs, defined)) for each in listing.files
+    ]
     unrendered = [entry for each in results for entry in each.entries]
     unrendered += _input_entries(loader) if Path(STDIN) in paths else ()
     groups = group_packages((unrendered, *entries.values()))
@@ -133,17 +115,30 @@ def read_content(paths: Sequence[Path], loader: Loader, *, recursive: bool, rend
         reason = f"the directories have more than {MAX_VARIANTS} variants of their resources: analyze it separately"
         for name in (name for name, package_entries in entries.items() if id(package_entries) in left_out):
             outputs[name] = RenderResult(findings=(packages[name].skipped(reason, Level.ERROR),))
-        results = [classify(each, FileContext(loader, repository, outputs, defined)) for each in listing.files]
+        results = [
+            classify(each, FileContext(loader_for(each.path), repository, outputs, defined)) for each in listing.files
+        ]
     findings = [*listing.findings, *(finding for each in results for finding in each.findings)]
     for name, output in outputs.items():
-        findings += (
-            attrs.evolve(each, level=Level.ERROR) if _is_requested(name, local, results) else each
-            for each in output.findings
-        )
+        for finding in output.findings:
+            level = _level_of_skipped(packages[name], finding.level, is_requested=_is_requested(name, local, results))
+            findings.append(attrs.evolve(finding, level=level))
     with_content = {Outcome.SKIPPED, Outcome.RENDERED} if any(entries.values()) else {Outcome.SKIPPED}
     used = (Entry(file=each.path) for each in results if each.outcome in with_content)
     findings += tuple(empty_paths(paths, (*unrendered, *used), findings))
-    return Content(repository, groups[:MAX_VARIANTS], tuple(findings), results)
+    operators = operator_resources(entry for package in (unrendered, *entries.values()) for entry in package)
+    installers = Installers((*installers.everything, *operators))
+    return Content(repository, groups[:MAX_VARIANTS], tuple(findings), results, installers)
+
+
+def _level_of_skipped(package: Package, usual: Level, *, is_requested: bool) -> Level:
+    """An Ingress is usually for another controller."""
+    found = package.mesh_resources()
+    if is_requested:
+        return Level.ERROR if found else Level.WARNING
+    if not found:
+        return Level.INFO
+    return Level.WARNING if all(each.endswith(b"Ingress") for each in found) else usual
 
 
 def _is_requested(package: str, paths: Sequence[Path], results: Iterable[FileResult]) -> bool:

@@ -9,14 +9,13 @@ from collections.abc import Iterable
 from typing import Final
 
 from meshd.analysis.repository.files import FileResult
+from meshd.analysis.repository.installers import INSTALLER_KINDS
 from meshd.analysis.repository.packages import searchable_text
 from meshd.analysis.repository.skipped import UNLISTED, SkippedInput, SkipReason
 from meshd.config.documents.source import Entry
 from meshd.config.kinds.problems import IRRELEVANT_KIND
 
 _KIND: Final = re.compile(rb"^kind: *(?!Kustomization\b|Component\b)", re.MULTILINE)
-_INSTALLER_KINDS: Final = frozenset({"HelmRelease", "HelmChart", "Application", "ApplicationSet"})
-"""The kinds with which Flux, k3s and Argo CD install resources from other places."""
 
 
 def unchecked_resources(entries: Iterable[Entry], results: Iterable[FileResult]) -> Counter[str]:
@@ -33,7 +32,7 @@ def unchecked_resources(entries: Iterable[Entry], results: Iterable[FileResult])
         elif skipped is not None:
             counts[_skip_reason(skipped.reason)] += 1
         elif irrelevant is not None and entry.key is None:
-            installs = irrelevant.resource.partition(" ")[0] in _INSTALLER_KINDS
+            installs = irrelevant.resource.partition(" ")[0] in INSTALLER_KINDS
             counts["that install charts or other sources" if installs else "of kinds that do not concern a mesh"] += 1
     unread = (each for each in results if not each.entries)
     reasons |= {os.path.realpath(each.path): _skip_reason(each.reason) for each in unread if each.reason}

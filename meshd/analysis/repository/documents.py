@@ -114,7 +114,8 @@ def without_templates(entries: Iterable[Entry], text: bytes, *, may_be_patch: bo
         return finding.code == SYNTAX_ERROR and is_template(text.decode(errors="replace"), finding.origin.line)
 
     def skipped(entry: Entry, reason: SkipReason) -> Entry:
-        return Entry(entry.key, findings=(reason.finding(entry.file, level),), file=entry.file)
+        readable = (entry.readable or entry.invalid) if reason == TEMPLATE else None
+        return Entry(entry.key, findings=(reason.finding(entry.file, level),), file=entry.file, readable=readable)
 
     for entry in entries:
         errors = [each for each in entry.findings if each.level is Level.ERROR]
@@ -123,7 +124,7 @@ def without_templates(entries: Iterable[Entry], text: bytes, *, may_be_patch: bo
             message = "this file is not mesh configuration"
             finding = Finding(NO_OBJECT, Level.INFO, message, origin=entry.findings[0].origin)
             yield Entry(findings=(finding,), file=entry.file)
-        elif errors and (for_ytt or all(map(has_placeholder, errors))):
+        elif errors and (for_ytt or _has_placeholder_name(entry) or all(map(has_placeholder, errors))):
             yield skipped(entry, TEMPLATE)
         elif errors and may_be_patch:
             yield skipped(entry, UNLISTED)
@@ -132,6 +133,11 @@ def without_templates(entries: Iterable[Entry], text: bytes, *, may_be_patch: bo
             yield Entry(entry.key, findings=lowered, file=entry.file)
         else:
             yield entry
+
+
+def _has_placeholder_name(entry: Entry) -> bool:
+    """Kubernetes refuses a name such as ``APP_NAME``."""
+    return entry.key is not None and bool(re.search(r"[A-Z]+_[A-Z]+", entry.key.name))
 
 
 def _is_about_kustomization(finding: Finding) -> bool:

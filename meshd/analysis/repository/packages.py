@@ -68,6 +68,10 @@ class Package:
     skip_reason: SkipReason | None = None
     files: tuple[str, ...] = attrs.field(default=(), repr=False)
 
+    def mesh_resources(self) -> set[bytes]:
+        """The texts in its files that show configuration of a mesh."""
+        return {text for file in self.files for text in MESH_RESOURCE.findall(searchable_text(file))}
+
     def skipped(self, reason: str, level: Level = Level.WARNING, summary: str = "") -> SkippedInput:
         """The finding that says why it is not analyzed."""
         noun = "Helm chart" if self.tool is Tool.HELM else "kustomization"
@@ -90,6 +94,8 @@ class Repository:
     """The files of components that no overlay includes, and that have no configuration of a mesh."""
     recognized: bool = False
     """Whether a named directory is the root of a repository, or contains a chart or a kustomization."""
+    has_packages: bool = False
+    """Whether the named directories contain a chart or a kustomization, or are a part of one."""
     projects: frozenset[Path] = frozenset()
     """The named directories that are a project's source or a part of it, and so have files of other programs."""
 
@@ -190,6 +196,7 @@ def find_packages(paths: Iterable[Path], *, recursive: bool = True) -> Repositor
         listed=inner.listed | outer.listed,
         unused=inner.unused | outer.unused,
         recognized=recognized,
+        has_packages=bool(inner.charts or inner.kustomizations or enclosing),
         projects=frozenset(roots if recognized else projects),
     )
 

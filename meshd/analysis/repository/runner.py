@@ -13,13 +13,16 @@ from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, finding_
 from meshd.analysis.analyzers.meshd.envoy import documents_for_envoy
 from meshd.analysis.analyzers.meshd.ingress import NO_CLASS
 from meshd.analysis.analyzers.meshd.protections import with_likely_causes, without_explained
-from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, run
+from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, combine_findings, run
 from meshd.analysis.analyzers.suppression import suppressions_from_annotations
 from meshd.analysis.protections.findings import check_protections
+from meshd.analysis.repository.absence import AbsenceCheck
 from meshd.analysis.repository.content import read_content, read_store
+from meshd.analysis.repository.extent import extent_of
+from meshd.analysis.repository.failures import without_alternatives, without_foreign_failures
 from meshd.analysis.repository.lists import findings_of_lists
-from meshd.analysis.repository.references import downgrade_external_references
 from meshd.analysis.repository.selection import (
+    Extent,
     Report,
     Request,
     filter_namespace,
@@ -28,13 +31,14 @@ from meshd.analysis.repository.selection import (
     select_findings,
 )
 from meshd.analysis.repository.skipped import SkippedInput
+from meshd.analysis.repository.templates import template_findings
 from meshd.analysis.repository.variants import configures_mesh
 from meshd.config.documents.offline import LoadedConfig, merge_entries, offline_loader
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import SCHEMA_ERROR, SCHEMA_WARNING, SYNTAX_ERROR, Level
 from meshd.config.kinds.registry import INGRESS
-from meshd.config.model.findings import DEFINED_TWICE, Finding
+from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.ingress import CLASS, controllers, serves_ingress
 from meshd.config.yaml.document import Document, Key
@@ -43,7 +47,7 @@ from meshd.control.sources.sidecars.workloads import (
     is_user_actionable,
     join_groups,
 )
-from meshd.text import format_count
+from meshd.text import first_names, format_count
 
 FILE_ANALYZERS: Final = (*ALL_ANALYZERS, check_protections)
 VALIDATION_PREFIX: Final = "schema.ValidationAnalyzer."
@@ -85,7 +89,8 @@ def analyse(
         content = read_content(request.paths, loader, recursive=request.recursive, rendered=request.render)
     else:
         content = read_store(request.paths, loader)
-    of_repository = content.repository.recognized
+    # Only a control plane that reads these files has registrations for them.
+    extent = extent_of(content, complete=True if request.complete is None and proxies else request.complete)
     findings: list[Finding] = []
     unserved: list[Finding] = []
     by_annotation: dict[str, frozenset[str]] = {}
@@ -95,9 +100,10 @@ def analyse(
     for variant in content.variants():
         loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
         context = _build_context(loaded, now, registered, proxies, envoy=request.envoy)
-        of_analyzers: Iterable[Finding] = filter(is_user_actionable, _run(context, analyzers))
-        if of_repository:
-            of_analyzers = downgrade_external_references(of_analyzers, context, content.skipped_words)
+        context.complete = extent is Extent.COMPLETE
+        of_analyzers = [each for each in _run(context, analyzers) if is_user_actionable(each)]
+        of_analyzers = [*AbsenceCheck(context, extent, content.installers).judge(of_analyzers)]
+        of_analyzers += template_findings(variant.entries, context, analyzers, content.installers)
         all_findings = (*_validation_findings(loaded, request), *findings_of_lists(loaded.documents), *of_analyzers)
         unserved += (each for each in _unserved_ingresses(context) if each.origin.file not in variant.borrowed)
         seen = set(findings)
@@ -111,14 +117,8 @@ def analyse(
         *{each for each in findings if isinstance(each, SkippedInput)},
     ]
     resources = {str(key) for key in analyzed if configures_mesh(key) and is_shown(key.namespace, request)}
-    if of_repository:
-        # Examples and alternatives repeat their workloads.
-        findings = [
-            attrs.evolve(each, level=Level.INFO)
-            if each.code == DEFINED_TWICE and each.resource not in resources
-            else each
-            for each in findings
-        ]
+    if extent is Extent.INCOMPLETE:
+        findings = [*without_alternatives(without_foreign_failures(findings, content), content)]
     selected, suppressed = select_findings(findings, request, by_annotation)
     for_verdict = (*(each for each in findings if each.code != NO_CLASS.code), *unserved)
     return Report(
@@ -129,16 +129,34 @@ def analyse(
         any(map(is_unreadable, findings)),
         tuple(filter_namespace(sorted(for_verdict, key=lambda finding: finding.sort_key), request)),
         frozenset(resources),
-        of_repository,
+        content.repository.recognized,
         content.checked,
         content.unchecked,
+        extent,
     )
 
 
 def _run(context: AnalyzerContext, analyzers: tuple[Analyzer, ...]) -> tuple[Finding, ...]:
-    others = run(context, (analyzer for analyzer in analyzers if analyzer is not check_protections))
+    others = combine_findings(
+        finding for each in analyzers if each is not check_protections for finding in _with_doubtful(context, each)
+    )
     of_protections = run(context, [check_protections]) if check_protections in analyzers else ()
     return (*with_likely_causes(others, of_protections), *without_explained(of_protections, others))
+
+
+def _with_doubtful(context: AnalyzerContext, analyzer: Analyzer) -> Iterator[Finding]:
+    """The findings of an analyzer. Those that an unreadable resource could change are infos."""
+    context.blocking_keys = set()
+    certain = list(analyzer.run(context))
+    yield from certain
+    if not context.blocking_keys:
+        return
+    context.disregards_unreadable = True
+    doubtful = set(analyzer.run(context)).difference(certain)
+    context.disregards_unreadable = False
+    doubt = f"but {first_names(sorted(map(str, context.blocking_keys)))} was not analyzed, and may change this"
+    for finding in (each for each in doubtful if each.level is not Level.INFO):
+        yield attrs.evolve(finding, level=Level.INFO, message=f"{finding.message}; {doubt}")
 
 
 def _unserved_ingresses(context: AnalyzerContext) -> Iterator[Finding]:

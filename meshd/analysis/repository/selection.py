@@ -6,14 +6,25 @@ This module loads no analyzer, because it also selects among the findings of a c
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from enum import Enum, auto
 from pathlib import Path
 from types import MappingProxyType
 
 import attrs
 
 from meshd.analysis.analyzers.suppression import Suppression, is_suppressed_by_annotation
-from meshd.config.kinds.problems import SYNTAX_ERROR
+from meshd.config.kinds.problems import SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
+
+
+class Extent(Enum):
+    """How much of its mesh an input has."""
+
+    COMPLETE = auto()
+    STORE_IN_GIT = auto()
+    """Everything except Secrets, the gateways' workloads, and the namespaces in which it has no service."""
+    INCOMPLETE = auto()
+    """Charts, operators and other repositories may add any resource."""
 
 
 @attrs.frozen
@@ -39,6 +50,8 @@ class Request:
     render: bool = False
     envoy: bool = False
     """Whether to assume that all proxies run Envoy."""
+    complete: bool | None = None
+    """Whether the files have all resources of the mesh. None lets ``extent.py`` decide."""
 
 
 @attrs.frozen
@@ -60,6 +73,7 @@ class Report:
     checked: int = 0
     unchecked: Mapping[str, int] = attrs.field(factory=dict)
     """The number of resources that were not checked, by reason."""
+    extent: Extent = Extent.COMPLETE
 
 
 def select_findings(
@@ -78,7 +92,7 @@ def select_findings(
 
 def is_unreadable(finding: Finding) -> bool:
     """Whether a finding says that a part of the input could not be read."""
-    return finding.code in {SYNTAX_ERROR, CANNOT_BE_READ}
+    return finding.code in {SYNTAX_ERROR, CANNOT_BE_READ} and finding.level is Level.ERROR
 
 
 def filter_namespace(findings: list[Finding], request: Request) -> list[Finding]:

@@ -29,6 +29,7 @@ from meshd.analysis.analyzers.registry import CODES
 from meshd.app.control import registries
 from meshd.app.control.ca import Upstream
 from meshd.app.control.components import Callbacks, Components, open_components
+from meshd.app.control.exposure import check_exposure
 from meshd.app.control.gc import GarbageCollection
 from meshd.app.control.health import CheckMetrics, Task, open_etcd_members, open_peers
 from meshd.app.control.kubernetes.gateways import serve_gateway_api
@@ -365,6 +366,7 @@ class ControlPlane:
             vault=self._upstream_ca.probe if self._upstream_ca is not None else None,
             shared_state=self._shared_state_problem,
             etcd_members=lambda: members.problems if members is not None else {},
+            exposure=partial(check_exposure, context),
         )
 
     def _log_addresses(self, listeners: Listeners) -> None:

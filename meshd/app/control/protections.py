@@ -17,10 +17,10 @@ from meshd.analysis.protections.changes import (
     next_report,
     without_restarting,
 )
+from meshd.analysis.protections.findings import has_protections
 from meshd.app.control.changes import BackgroundAnalysis, PlannedMeshes
 from meshd.app.control.components import Components
 from meshd.app.control.envoy import MAX_ADMISSION_DOCUMENTS
-from meshd.config.compiler.policies.selection import protections_of
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
@@ -44,7 +44,7 @@ class ProtectionFindings:
         """Analyze again if the resources or the proxies have changed."""
         async with self._lock:
             documents, mesh = self._background.merged.documents, self._components.publisher.mesh
-            if mesh is None or not protections_of(mesh):
+            if mesh is None or not has_protections(mesh):
                 self.findings, self._report, self._documents = (), None, None
                 return
             report, proxies = self._report, _running_proxies(self._components)
@@ -59,7 +59,7 @@ class ProtectionFindings:
         self, before: tuple[Document, ...], meshes: PlannedMeshes, known: tuple[Finding, ...]
     ) -> tuple[Finding, ...]:
         """The further warnings for a change that ``BackgroundAnalysis.check_plan`` has just checked."""
-        if not protections_of(meshes.after):
+        if not has_protections(meshes.after):
             return ()
         proxies = _running_proxies(self._components)
 

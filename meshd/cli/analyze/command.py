@@ -118,6 +118,14 @@ class AnalysisFlags(NamedTuple):
             "`kubectl`, without network. Without this flag they are skipped.",
         ),
     ] = False
+    complete: Annotated[
+        bool | None,
+        typer.Option(
+            "--complete/--incomplete",
+            help="Whether the files have all resources of the mesh. If not, a reference to an absent one is an Info.",
+            show_default="incomplete for a repository for Kubernetes, else complete",
+        ),
+    ] = None
     analyzer: Annotated[
         list[str] | None,
         typer.Option("--analyzer", parser=analyzer_of, metavar="NAME", help="Run only this analyzer (repeatable)."),
@@ -180,7 +188,14 @@ def analyze(
     request = analysis_flags.request(paths)
     report, subject = _analyze_files(request) if paths else _fetch_report(control, request)
     findings = [each for each in report.findings if _reaches_threshold(each, output_flags.output_threshold)]
-    _print_report(report, subject, findings, output_flags.output, complete=bool(paths) and not request.analyzers)
+    _print_report(
+        report,
+        subject,
+        findings,
+        output_flags.output,
+        with_verdict=bool(paths) and not request.analyzers,
+        states_extent=request.complete is not None,
+    )
     if report.unreadable:
         raise typer.Exit(UNUSABLE)
     if any(_reaches_threshold(each, output_flags.failure_threshold) for each in report.findings):
@@ -230,6 +245,7 @@ def _fetch_report(control: str, request: Request) -> _Analysis:
         "--analyzer": request.analyzers,
         "--ignore-unknown": request.ignore_unknown,
         "--render": request.render,
+        "--incomplete": request.complete is False,
         "--no-recursive": not request.recursive,
     }
     for flag, value in file_flags.items():
@@ -261,22 +277,34 @@ def _list_analyzers(output: str) -> None:
         emit_data(output, rows)
 
 
-def _print_report(report: Report, subject: str, findings: list[Finding], output: str, *, complete: bool) -> None:
-    """Print the findings. Only a ``complete`` analysis, with all resources and all analyzers, has a verdict."""
+def _print_report(
+    report: Report, subject: str, findings: list[Finding], output: str, *, with_verdict: bool, states_extent: bool
+) -> None:
+    """Print the findings. Only an analysis of files with all analyzers can have a verdict."""
     from meshd.cli.analyze.report import CODES, Style, grouped_lines, log_lines, summary
-    from meshd.cli.analyze.verdict import coverage_lines, has_verdict, skipped_text, verdict_lines, without_repetition
+    from meshd.cli.analyze.verdict import (
+        coverage_lines,
+        extent_lines,
+        has_verdict,
+        is_about_absence,
+        skipped_text,
+        verdict_lines,
+        without_repetition,
+    )
 
     match output:
         case "table":
             width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
             style = Style(use_colour(sys.stdout), width)
-            with_verdict = complete and (report.of_repository or has_verdict(report.unsuppressed))
+            with_verdict = with_verdict and (report.of_repository or has_verdict(report.unsuppressed))
             for line in grouped_lines(without_repetition(findings) if with_verdict else findings, CODES, style):
                 print(line)
             if with_verdict:
                 for line in verdict_lines(report.unsuppressed, report.resources, CODES, style):
                     print(line)
                 print(*coverage_lines(report.checked, report.unchecked, style), "", sep="\n")
+            if with_verdict or states_extent or any(map(is_about_absence, findings)):
+                print(*extent_lines(report.extent, style), sep="\n")
             print(summary(findings, subject, report.suppressed, skipped_text(report.unsuppressed)))
         case "log":
             for line in log_lines(findings):

@@ -6,9 +6,10 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeGuard
 
+from meshd.analysis.repository.selection import Extent
 from meshd.analysis.repository.skipped import SkippedInput
 from meshd.cli.analyze.report import BOLD, Style, printable_names, wrap_text
-from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, Level
+from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, Level, MissingKind
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import DEFINED_TWICE, SUBSTITUTE_IN_FORCE, Finding
 from meshd.text import format_count, printable
@@ -24,6 +25,14 @@ DIFFERENCE_CODES: Final = frozenset(
     {FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, _NO_CLASS, "MD0161", "MD0162", "MD0163", "MD0166", "MD0169"}
 )
 """The codes of resources that have less effect than they had with Istio or with their ingress controller."""
+
+_EXTENTS: Final = {
+    Extent.COMPLETE: "The input counts as complete. If other sources add resources, use --incomplete.",
+    Extent.STORE_IN_GIT: "The input counts as complete, except for Secrets, gateways and other namespaces. To change "
+    "this, use --complete or --incomplete.",
+    Extent.INCOMPLETE: "The input counts as incomplete, so a reference to an absent resource is an Info. If no other "
+    "source adds resources, use --complete.",
+}
 
 _WORKLOADS: Final = ("Deployment ", "StatefulSet ", "DaemonSet ", "Pod ")
 
@@ -78,6 +87,16 @@ def coverage_lines(checked: int, unchecked: Mapping[str, int], style: Style) -> 
     if unchecked:
         reasons = (f"{number} {reason}" for reason, number in Counter(unchecked).most_common())
         yield from wrap_text("  ", f"Not checked: {', '.join(reasons)}", style)
+
+
+def is_about_absence(finding: Finding) -> bool:
+    """Whether its level depends on the extent of the input."""
+    return finding.missing is not None and finding.missing.kind is not MissingKind.FIELD
+
+
+def extent_lines(extent: Extent, style: Style) -> Iterator[str]:
+    """What the analysis has assumed about resources that are not in its input."""
+    yield from wrap_text("", _EXTENTS[extent], style)
 
 
 def without_repetition(findings: Sequence[Finding]) -> Sequence[Finding]:

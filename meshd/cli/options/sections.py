@@ -55,7 +55,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
     "analyze": {
         COMMON: "file control namespace all-namespaces output",
         "Findings": "*-threshold suppress envoy analyzer list-analyzers",
-        "Input": "recursive ignore-unknown render mesh-*",
+        "Input": "recursive ignore-unknown render complete mesh-*",
     },
     "explain": {
         COMMON: "file control from through header verbose output",

@@ -107,6 +107,39 @@ def apply_patches(
     return snapshot if direction is Direction.OUTBOUND else _with_access_logs(snapshot, patches, view, direction)
 
 
+@attrs.define
+class PatchUsage:
+    """What the patches have done to one side of a proxy."""
+
+    applied: set[TranslatedPatch] = attrs.Factory(set)
+    matched: set[TranslatedPatch] = attrs.Factory(set)
+    """It also has the patches that configure a filter which their routes do not run."""
+    virtual_hosts: set[str] = attrs.Factory(set)
+    """The names by which a patch can select a virtual host."""
+    routes: set[str] = attrs.Factory(set)
+    has_listeners: bool = False
+    filters: dict[Patch, list[FilterSpec]] = attrs.Factory(dict)
+    """For each patch that has inserted a filter, its variants for all routes."""
+
+
+def usage_of(snapshot: Snapshot, view: ProxyView, direction: Direction) -> PatchUsage:
+    """Apply the patches to one side of a proxy, and return which of them have found their part."""
+    patches = patches_for(view, direction)
+    patcher = _Patcher(snapshot, patches, view, direction)
+    patched, usage = patcher.patched(), patcher.usage
+    for each in patches:
+        is_for_clusters = any(_changes_part(effect, Cluster) for effect in each.effects)
+        if is_for_clusters and any(_matches_cluster(each.patch, cluster) for cluster in patched.clusters):
+            usage.applied.add(each)
+    ports = refusals.table_ports(patched)
+    for table in patched.route_tables:
+        for host in table.virtual_hosts:
+            usage.virtual_hosts |= refusals.names_of_host(host, ports[table.name], exactly=False)
+            usage.routes.update(route.name for route in host.routes if route.name)
+    usage.has_listeners = bool(snapshot.listeners)
+    return usage
+
+
 def patch_clusters(snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], kind: str) -> Snapshot:
     """Change the clusters for one direction: ``inbound`` or ``outbound``."""
     changes = [(each.patch, effect) for each in patches for effect in each.effects if _changes_part(effect, Cluster)]
@@ -310,6 +343,7 @@ class _Patcher:
         self._variants: dict[str, dict[tuple[str, str], Settings]] = {}
         self._disabling: dict[str, dict[str, Patch]] = {}
         self._built: dict[tuple[_InsertedFilter, str], tuple[FilterSpec, ...]] = {}
+        self.usage = PatchUsage()
 
     def patched(self) -> Snapshot:
         snapshot = self._snapshot
@@ -336,7 +370,9 @@ class _Patcher:
     def _for_any_chain(self, ports: set[int]) -> list[TranslatedPatch]:
         """The patches with no other condition than a port. Explicit proxy ports also use tables without a listener."""
         wanted = [Chains(port, tcp=False) for port in (0, *ports)]
-        return [each for each, _ in self._chain_patches if each.patch.traffic in wanted]
+        patches = [each for each, _ in self._chain_patches if each.patch.traffic in wanted]
+        self.usage.applied.update(patches)
+        return patches
 
     def _for_chain(self, listener: Listener, chain: FilterChain) -> list[TranslatedPatch]:
         return [
@@ -348,7 +384,9 @@ class _Patcher:
 
     def _listener(self, listener: Listener) -> Listener:
         relevant = (each for each in self._patches if each.patch.apply_to in ("LISTENER", "LISTENER_FILTER"))
-        new = _apply_changes(listener, _effects(each for each in relevant if self._is_listener(each.patch, listener)))
+        patches = [each for each in relevant if self._is_listener(each.patch, listener)]
+        self.usage.applied.update(patches)
+        new = _apply_changes(listener, _effects(patches))
         new = new.map_chains(lambda chain: self._chain(listener, chain))
         return listener if new == listener else new
 
@@ -362,6 +400,7 @@ class _Patcher:
 
     def _chain(self, listener: Listener, chain: FilterChain) -> FilterChain:
         patches = self._for_chain(listener, chain)
+        self.usage.applied.update(patches)
         chain = _apply_changes(chain, _effects(patches))
         if chain.http is None:
             return attrs.evolve(chain, tcp=_apply_changes(chain.tcp, _effects(patches))) if patches else chain
@@ -409,10 +448,17 @@ class _Patcher:
             host_patches = [
                 each for each in candidates if refusals.matches_host(_routes(each), host, ports, exactly=True)
             ]
-            new = _apply_changes(host, _effects(host_patches))
+            new = self._host(host, host_patches)
             routes = tuple(self._route(each, host_patches, inserted, table.name, host.name) for each in new.routes)
             hosts.append(new if routes == new.routes else attrs.evolve(new, routes=routes))
         return table if tuple(hosts) == table.virtual_hosts else RouteTable(table.name, tuple(hosts))
+
+    def _host(self, host: VirtualHost, patches: Iterable[TranslatedPatch]) -> VirtualHost:
+        for each in patches:
+            before, host = host, _apply_changes(host, each.effects)
+            if host is not before:
+                self.usage.applied.add(each)
+        return host
 
     def _route(
         self,
@@ -432,6 +478,8 @@ class _Patcher:
             if refusals.matches_route(_routes(each), route):
                 patches.append(each)
                 route = _apply_changes(route, each.effects)
+        self.usage.matched.update(patches)
+        self.usage.applied.update(each for each in patches if _has_its_filter(each, inserted))
         for name, patch in _disabled_builtin_filters(patches) if self._direction is not Direction.OUTBOUND else ():
             self._disabling.setdefault(table, {})[name] = patch
             route = attrs.evolve(route, variants=(*route.variants, (_BUILT_IN_PREFIX + name, DISABLED)))
@@ -454,6 +502,7 @@ class _Patcher:
                 self._built[entry, key] = self._filters(entry, settings)
             except ConfigError as error:
                 self._built[entry, key] = (_deny_filter(entry.patch, error.message),)
+            self.usage.filters.setdefault(entry.patch, []).extend(self._built[entry, key])
         return self._built[entry, key]
 
     def _filters(self, entry: _InsertedFilter, settings: Settings) -> tuple[FilterSpec, ...]:
@@ -497,6 +546,21 @@ class _Patcher:
             cluster = _service_cluster(self._view, wanted)
         self._clusters[cluster.cluster] = ExtraClusters(cluster.clusters, cluster.endpoints)
         return cluster
+
+
+def _has_its_filter(patch: TranslatedPatch, inserted: Iterable[tuple[_InsertedFilter, str]]) -> bool:
+    """Whether a patch of a route does more than configure filters that the route does not run."""
+    insertions = [entry.insertion for entry, _ in inserted]
+    for effect in patch.effects:
+        if isinstance(effect, RouteSetting):
+            is_used = effect.name in ISTIO_NAMES or any(each.name == effect.name for each in insertions)
+        elif isinstance(effect, RouteValue):
+            is_used = any(each.translator is None or each.translator.name == effect.filter for each in insertions)
+        else:
+            is_used = True
+        if is_used:
+            return True
+    return False
 
 
 def _with_upgrades(table: RouteTable, effects: Iterable[Any]) -> RouteTable:

@@ -74,6 +74,7 @@ from meshd.protocol.snapshot.root import ProcessSettings, Snapshot, Telemetry
 from meshd.protocol.snapshot.tracing import Tracing
 
 if TYPE_CHECKING:
+    from meshd.config.compiler.patches import PatchUsage
     from meshd.config.model.patches.translation import TranslatedPatch
 
 
@@ -217,6 +218,17 @@ def _patch_own_part(snapshot: Snapshot, view: ProxyView) -> tuple[Snapshot, tupl
     snapshot = apply_patches(snapshot, received, view, direction)
     snapshot = patch_clusters(patch_clusters(snapshot, received, "inbound"), sent, "outbound")
     return snapshot, () if view.is_gateway else sent
+
+
+def patch_usage(view: ProxyView, direction: Direction) -> PatchUsage:
+    """Which patches of EnvoyFilters change one side of a proxy."""
+    from meshd.config.compiler.patches import usage_of
+
+    if direction is Direction.OUTBOUND:
+        snapshot = compile_outbound(view.outbound_mesh, view.shared_view, None, view.flow).snapshot
+    else:
+        snapshot = _compile_gateway(view)[0] if view.is_gateway else _compile_sidecar(view)
+    return usage_of(snapshot, view, direction)
 
 
 def _with_raw_patches(snapshot: Snapshot, view: ProxyView) -> Snapshot:

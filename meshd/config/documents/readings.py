@@ -6,7 +6,8 @@ it. ``decide`` applies five rules to the published state and a scan:
 1. A change is published when the files have come to rest: for ``REST``, or for ``REMOVAL_REST`` if it removes
    something. A running Git operation counts as unrest. Nothing waits for longer than ``MAX_WAIT``.
 2. New and moved instances never wait for other changes, and a removed one does not wait for other instances.
-3. A vanished resource stays only while a file with an error could hold it (``removals.py``).
+3. A vanished resource stays only while a file with an error could hold it (``removals.py``). Foreign content in place
+   of its resources is such an error.
 4. A directory is lost if it is missing or deleted, or if an empty one has taken its place (``removals.py``).
 5. Nothing is kept silently: ``Reading.kept`` and ``State.overdue`` become errors, and a command can drop them.
 

@@ -28,6 +28,8 @@ REPLACED: Final = "a directory without resources has taken the place of this one
 MOUNT_DELETED: Final = "the directory that is mounted here was deleted"
 
 _WORD: Final = re.compile(rb"[\w./-]+")
+_NULL: Final = re.compile(rb"^null\r?$", re.MULTILINE)
+"""jq and yq print this for a missing key. It is an empty document in YAML."""
 
 
 @attrs.frozen(eq=False)
@@ -128,10 +130,19 @@ class _Search:
         for path in (file, *parents):
             if path in self._paths_with_errors:
                 return path
+        if self._is_overwritten(file):
+            return "" if key in self._valid_keys else file
         holder = next(self._other_holders(key, file), "")
         if holder and key in self._valid_keys:
             return ""
         return holder
+
+    def _is_overwritten(self, file: str) -> bool:
+        """Whether a file has only foreign content, such as the response to a failed download, or ciphertext."""
+        entries = self._tree.entries_of(file)
+        if entries or file not in self._tree.texts:
+            return bool(entries) and not places_of(entries)
+        return bool(_NULL.search(self._tree.texts[file][1]))
 
     def _other_holders(self, key: Key, file: str) -> Iterator[str]:
         tree = self._tree

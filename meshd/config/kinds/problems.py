@@ -35,7 +35,10 @@ class MissingKind(Enum):
     HOST = auto()
     GATEWAY_WORKLOAD = auto()
     WORKLOAD = auto()
-    AUTHORIZER = auto()
+    PROVIDER = auto()
+    ROUTE = auto()
+    RESOURCE = auto()
+    """Any other resource or setting, such as a DestinationRule for a subset."""
     CLUSTER = auto()
     FIELD = auto()
 
@@ -48,6 +51,13 @@ class MissingTarget:
     name: str = ""
     similar: str = ""
     """A name that exists, and that the author may have meant."""
+    elsewhere: str = ""
+    """Another namespace that has the target."""
+
+
+ANY_RESOURCE = MissingTarget(MissingKind.RESOURCE)
+ANY_ROUTE = MissingTarget(MissingKind.ROUTE)
+ANY_WORKLOAD = MissingTarget(MissingKind.WORKLOAD)
 
 
 @attrs.frozen

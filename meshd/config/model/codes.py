@@ -84,8 +84,8 @@ NOT_ANALYZED: Final = Code(
     Level.WARNING,
     "`meshd analyze` skipped a Helm chart, a kustomization, a template, a hidden file or a file that SOPS has encrypted, "
     "so its resources are not checked. The level "
-    "is Error if the command names this directory itself, or if `--render` cannot render it. It is Info for a file "
-    "without mesh configuration.",
+    "is Error if the command names this directory itself, or if `--render` cannot render it. Without mesh configuration, "
+    "the level is Info, or Warning for a directory that the command names.",
     "Add --render for a chart or a kustomization. Otherwise render or decrypt the file, and pipe it to `meshd analyze -`.",
 )
 
@@ -163,8 +163,8 @@ CONFIG_CODES: Final = (
         "MD0275",
         "KeptWithoutFile",
         Level.ERROR,
-        "A resource is missing from its file, but stays in effect: a file with an error could hold it, its directory "
-        "is lost, or the files do not come to rest.",
+        "A resource is missing from its file, but stays in effect: a file with an error could hold it, the file has "
+        "only foreign content now, its directory is lost, or the files do not come to rest.",
         "Repair the file or directory that the message names, or remove the resource with `meshd delete`.",
     ),
     Code(

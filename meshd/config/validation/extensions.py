@@ -260,10 +260,6 @@ def validate(document: Document) -> Iterator[Problem]:
     path: Path = ("spec",)
     spec = document.resource.get("spec")
     yield from _check_top_level(document)
-    yield warning(
-        (),
-        "an EnvoyFilter changes configuration that Istio generates and may change at any time: prefer Istio's own kinds",
-    )
     if spec is None:
         return
     yield from check_shape(spec, ENVOY_FILTER, path)

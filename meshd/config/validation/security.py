@@ -214,11 +214,6 @@ def validate(document: Document) -> Iterator[Problem]:
         yield from check_rule_conditions(document, rule, rule_path)
         if policy.action is Action.CUSTOM:
             yield from _check_custom_action(rule, rule_path)
-        elif policy.action is Action.DENY and _denies_opaque_ports(rule):
-            yield warning(
-                rule_path,
-                "a DENY rule with only HTTP attributes denies everything on TCP ports: restrict it to ports (to: operation: ports)",
-            )
 
 
 def _check_action(document: Document, policy: AuthorizationPolicy, path: Path) -> Iterator[Problem]:
@@ -271,17 +266,6 @@ def _check_challenge(document: Document, policy: AuthorizationPolicy) -> Iterato
     if len(value) > MAX_CHALLENGE_LENGTH or not _CHALLENGE.fullmatch(value):
         example = 'Bearer realm="shop"'
         yield error(path, f"write one line of at most {MAX_CHALLENGE_LENGTH} ASCII characters, such as {example}")
-
-
-def _denies_opaque_ports(rule: Rule) -> bool:
-    """Whether all fields of a rule need HTTP, so that the rule denies TCP connections."""
-    sources = [each.source for each in rule.from_ if each.source is not None]
-    operations = [each.operation for each in rule.to if each.operation is not None]
-    if operations:
-        return not any(each.ports or each.notPorts for each in operations)
-    used = {name for source in sources for name, values in attrs.asdict(source, recurse=False).items() if values}
-    # Istio treats trust domains as an HTTP attribute.
-    return bool(sources) and not used.difference(_RELIES_ON_JWT, _TRUST_DOMAINS)
 
 
 def _check_custom_action(rule: Rule, path: Path) -> Iterator[Problem]:

@@ -9,6 +9,7 @@ object, and findings name the path of the field.
 
 from __future__ import annotations
 
+import copy
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -256,6 +257,12 @@ class Loader:
             problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(syntax_problem))
             results.append(LoadResult(Origin(file, syntax_problem.line, syntax_problem.column), problems=(problem,)))
         return tuple(sorted(results, key=lambda loaded: (loaded.origin.line, loaded.origin.column)))
+
+    def in_namespace(self, namespace: str) -> Loader:
+        """The same with another namespace for documents that name none."""
+        other = copy.copy(self)
+        other.namespace = namespace
+        return other
 
     def load_settings(self, source: str, file: str, name: str) -> LoadResult:
         """A file that contains only a MeshConfig or MeshNetworks, as the ConfigMap that would contain it.

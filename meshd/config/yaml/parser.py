@@ -608,15 +608,21 @@ class _Builder:
         anchor = self._anchors[name]
         if anchor is None:
             raise _InvalidWholeDocument(place, f"the alias *{name} is inside its own anchor")
+        if self._expects_key() and not isinstance(anchor.value, dict | list):
+            self._key(self._stack[-1], anchor.value, place, plain=False)
+            return None
         self._reject_as_key(place)
         self._count(anchor.nodes, place)
         if len(self._stack) + anchor.height > self._limits.max_depth:
             raise _InvalidDocument(place, _TOO_DEEP.format(self._limits.max_depth))
         return self._add(anchor.value, anchor.node, place, anchor.height)
 
-    def _reject_as_key(self, place: Place) -> None:
+    def _expects_key(self) -> bool:
         top = self._stack[-1] if self._stack else None
-        if top is not None and isinstance(top.value, dict) and top.key is None and not top.merging:
+        return top is not None and isinstance(top.value, dict) and top.key is None and not top.merging
+
+    def _reject_as_key(self, place: Place) -> None:
+        if self._expects_key():
             raise _InvalidDocument(
                 place, "a key must be a plain word", "write text that begins with { [ or * in quotes"
             )

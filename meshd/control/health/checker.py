@@ -7,7 +7,7 @@ own requests. So ``meshd check`` works on a machine that has only joined the mes
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -39,7 +39,6 @@ from meshd.control.health.control_plane import (
     check_peers,
     check_vault,
 )
-from meshd.control.health.exposure import check_exposure
 from meshd.control.health.failures import recent_requests
 from meshd.control.health.lines import label, report
 from meshd.control.health.reports import check_reports
@@ -102,6 +101,8 @@ class Health:
     """Returns why the shared state cannot be used."""
     etcd_members: Callable[[], Mapping[str, str]] = dict
     """Returns the members of the store's etcd with their problems."""
+    exposure: Callable[[Sequence[Node]], Iterable[Line]] = lambda _nodes: ()
+    """Returns the ways to these sidecars that lead around a gateway's protection."""
     mismatches: RootMismatches = attrs.field(factory=RootMismatches, init=False)
     capture: CaptureCheck = attrs.field(init=False)
     _state_check: StateCheck = attrs.field(init=False)
@@ -164,7 +165,7 @@ class Health:
                 *label(Check.PROXIES, self._check_proxies()),
                 *label(Check.NODE_CAPTURE, self.capture.check()),
                 *label(Check.CONTAINERS, (*context.health.containers(), *context.nodes.sites.check())),
-                *label(Check.PROXIES, check_exposure(context, list(self._connected()))),
+                *label(Check.PROXIES, self.exposure(list(self._connected()))),
                 *check_outages(self._connected()),
                 *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
                 *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import textwrap
-from datetime import datetime
 
 from meshd.analysis.analyzers.context import AnalyzerContext, AnalyzerFunction
 from meshd.analysis.analyzers.registry import ANALYZERS
@@ -20,11 +19,11 @@ ISTIO_ANALYZERS = tuple(
 MESHD_ANALYZERS = tuple(each for each in ANALYZERS if each.name.startswith("meshd."))
 
 
-def loaded_context(source: str, *, complete: bool = True, now: datetime | None = None) -> AnalyzerContext:
+def loaded_context(source: str, **options) -> AnalyzerContext:
     """The facts of a text; what breaks a rule is judged too."""
     loaded = load(["-"], stdin=source)
     return AnalyzerContext.of(
-        loaded.documents, invalid=loaded.invalid, unreadable_keys=loaded.unreadable_keys, complete=complete, now=now
+        loaded.documents, invalid=loaded.invalid, unreadable_keys=loaded.unreadable_keys, **options
     )
 
 

@@ -32,7 +32,7 @@ def test_golden(case: Path) -> None:
     source, rule, expected = case.read_text(encoding="utf-8").partition(f"{RULE}\n")
     assert rule, f"{case.name} has no line of {RULE}"
     documents, findings = load(source, case.name)
-    together = run(AnalyzerContext.of(documents, complete=False), ISTIO_ANALYZERS)
+    together = run(AnalyzerContext.of(documents, in_files=False), ISTIO_ANALYZERS)
     everything = sorted([*findings, *together], key=lambda finding: finding.sort_key)
     assert [str(finding) for finding in everything] == expected.splitlines()
 

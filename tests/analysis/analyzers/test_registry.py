@@ -109,5 +109,5 @@ def test_what_depends_on_who_is_there_is_left_out_of_a_running_mesh() -> None:
         return (Finding("IST0127", CODES["IST0127"].level, "m"),)
 
     analysis = Analyzer("x", "y", (CODES["IST0127"],), always, delayed=True)
-    assert run(AnalyzerContext.of([], complete=False), [analysis]) == ()
+    assert run(AnalyzerContext.of([], in_files=False), [analysis]) == ()
     assert len(run(AnalyzerContext.of([]), [analysis])) == 1

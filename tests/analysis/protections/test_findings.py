@@ -28,7 +28,7 @@ KINDS = {
     "HeaderPolicy": "rules: [{redirect: {authority: login.test}}]",
     "RequestAuthentication": "jwtRules: [{issuer: 'spiffe://cluster.local', audiences: [a], presence: REQUIRED}]",
     "PeerAuthentication": "mtls: {mode: STRICT}",
-    "AuthorizationPolicy ALLOW": "rules: [{from: [{source: {ipBlocks: [192.0.2.1]}}], SCOPE}]",
+    "AuthorizationPolicy ALLOW": "rules: [{from: [{source: {ipBlocks: [10.99.0.1]}}], SCOPE}]",
     "AuthorizationPolicy DENY": "action: DENY, rules: [{SCOPE}]",
     "AuthorizationPolicy CUSTOM": "action: CUSTOM, provider: {name: login}, rules: [{SCOPE}]",
 }
@@ -89,7 +89,10 @@ async def outcomes(nursery, kind, place, protocol, cases):
         config.proxies, secrets.mesh = (attributes,), config.mesh
         proxy.running.apply(compile_snapshot(config.mesh, attributes))
         statuses = [await proxy.status("/admin/", {"connection": "close"}, host="shop.test") for _ in range(2)]
-        results[case] = statuses != [200, 200], [finding.message for finding in running_findings(Coverage(config))]
+        results[case] = (
+            statuses != [200, 200],
+            [finding.message for finding in running_findings(Coverage(config)) if finding.level != "Info"],
+        )
     return results
 
 

@@ -38,8 +38,8 @@ def test_a_policy_needs_a_workload(kind: str, selector: str, namespace: str, alo
     source = policy(kind, selector, namespace)
     line = 4 if selector else 3
     expected = [f"MD0068 {kind} {namespace}/x {line}"] if alone else []
-    assert summaries(check_protections, source, SHOP) == expected
-    assert summaries(check_protections, source) == []
+    assert [each for each in summaries(check_protections, source, SHOP) if "MD0264" not in each] == expected
+    assert [each for each in summaries(check_protections, source) if "MD0264" not in each] == []
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,10 @@ def test_packages_are_skipped_with_one_line_for_each_tool(tmp_path: Path) -> Non
         "  Checked: 0 of 5 resources",
         "  Not checked: 3 in kustomizations, 2 in Helm charts",
         "",
+        (
+            "The input counts as incomplete, so a reference to an absent resource is an Info. If no other source adds "
+            "resources, use --complete."
+        ),
         "3 warnings in 0 documents of 0 files; not analyzed: 1 Helm chart, 2 kustomizations.",
     ]
     assert found(tmp_path) == ["Warning MD0190 chart", "Warning MD0190 dev", "Warning MD0190 prod"]

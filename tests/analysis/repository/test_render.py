@@ -31,13 +31,16 @@ def test_a_template_that_needs_an_api_of_istio_is_rendered(tmp_path: Path) -> No
     condition = '{{- if .Capabilities.APIVersions.Has "networking.istio.io/v1/VirtualService" }}\n'
     guarded = condition + ROUTE.replace("host: shop", "host: nowhere") + "{{- end }}\n"
     write(tmp_path, {**CHART, "chart/templates/route.yaml": guarded})
-    assert found(tmp_path, "--render") == ["Error IST0101 chart/templates/route.yaml (rendered)"]
+    assert found(tmp_path, "--render") == ["Info IST0101 chart/templates/route.yaml (rendered)"]
 
 
 @needs_kubectl
 def test_each_overlay_is_analyzed(tmp_path: Path) -> None:
     write(tmp_path, {**OVERLAYS, "prod/unused.yaml": ROUTE.replace("host: shop", "host: other")})
-    assert found(tmp_path, "--render") == ["Error IST0101 dev (rendered)", "Warning MD0190 prod/unused.yaml"]
+    assert found(tmp_path, "--render", "--complete") == [
+        "Error IST0101 dev (rendered)",
+        "Warning MD0190 prod/unused.yaml",
+    ]
 
 
 @needs_kubectl
@@ -50,7 +53,7 @@ def test_plugins_do_not_run(tmp_path: Path) -> None:
     }
     (write(tmp_path, files) / "plugin").chmod(0o755)
     code, output = run_analyze(tmp_path, "--render")
-    assert (code, (tmp_path / "ran").exists()) == (1, False)
+    assert (code, (tmp_path / "ran").exists()) == (0, False)
     assert "not analyzed: 1 kustomization" in output
 
 
@@ -62,7 +65,7 @@ def test_a_chart_with_its_default_values(tmp_path: Path) -> None:
         "chart/templates/other.yaml": SERVICE.replace("{name: shop}", labels),
         "chart/templates/optional.yaml": f"{{{{ if .Values.more }}}}\n{ROUTE}{{{{ end }}}}",
     }
-    assert found(write(tmp_path, {**CHART, **files}), "--render") == [
+    assert found(write(tmp_path, {**CHART, **files}), "--render", "--complete") == [
         "Error IST0101 chart/templates/route.yaml (rendered)",
         "Warning MD0190 chart/templates/optional.yaml",
     ]
@@ -101,7 +104,8 @@ def test_a_program_that_gives_no_result(
 
 
 def test_a_remote_base_starts_no_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    files = {"kustomize": f"#!/bin/sh\n: >{tmp_path}/ran\n", "a/kustomization.yaml": "resources: [github.com/a/b]"}
+    files = {"kustomize": f"#!/bin/sh\n: >{tmp_path}/ran\n", "a/route.yaml": ROUTE}
+    files["a/kustomization.yaml"] = "resources: [github.com/a/b, route.yaml]"
     (write(tmp_path, files) / "kustomize").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     code, output = run_analyze(tmp_path, "--render")

@@ -47,6 +47,7 @@ def test_for_people(folder: Path) -> None:
         "  IST0101  Correct the name, create the missing resource, or also pass the files that contain it.",
         "  IST0118  Name the port PROTOCOL or PROTOCOL-SUFFIX (http, http2, grpc, tls, tcp ...), or set appProtocol.",
         "",
+        "The input counts as complete. If other sources add resources, use --incomplete.",
         "1 error, 1 info in 2 documents of 2 files.",
     ]
 

@@ -41,7 +41,7 @@ def test_for_people(folder: Path, console: Console, found: str) -> None:
     code, output = run_analyze("--control", console.url)
     expected = run_analyze(folder)[1].splitlines()
     where = f"the configuration of the control plane's console at {console.address}"
-    assert (code, output.splitlines()) == (1, [*expected[:-1], f"1 error, 1 info in {where}."])
+    assert (code, output.splitlines()) == (1, [*expected[:-2], f"1 error, 1 info in {where}."])
 
 
 @pytest.mark.fast_sample(2)

@@ -23,8 +23,8 @@ def filters(apply_to: str, one: str) -> list[str]:
     return patch(f"applyTo: {apply_to}, {REMOVE}, match: {{listener: {{filterChain: {{filter: {{{one}}}}}}}}}")
 
 
-def test_it_is_always_a_risk() -> None:
-    assert [line.partition(":")[0] for line in of("{}")] == ["warning "]
+def test_a_correct_one_gets_no_advice() -> None:
+    assert not of("{}")
 
 
 @pytest.mark.parametrize(

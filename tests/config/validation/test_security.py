@@ -134,32 +134,6 @@ def test_conditions_a_provider_cannot_be_asked(key: str) -> None:
     assert any(f"{key} is not supported with action CUSTOM" in line for line in found), found
 
 
-@pytest.mark.parametrize(
-    ("rule", "warns"),
-    [
-        ("to: [{operation: {methods: [GET]}}]", True),
-        ("from: [{source: {requestPrincipals: [a]}}]", True),
-        ("from: [{source: {principals: [a]}}], to: [{operation: {paths: [/a]}}]", True),
-        ("from: [{source: {principals: [a]}}]", False),
-        ("from: [{source: {serviceAccounts: [a]}}]", False),
-        ("to: [{operation: {methods: [GET], ports: ['80']}}]", False),
-        ("to: [{operation: {notPorts: ['80']}}]", False),
-        ("", False),
-    ],
-)
-def test_what_a_denial_means_to_opaque_ports(rule: str, *, warns: bool) -> None:
-    found = policy(f"{{action: DENY, rules: [{{{rule}}}]}}")
-    assert (
-        any(
-            line.startswith(
-                "warning spec.rules[0]: a DENY rule with only HTTP attributes denies everything on TCP ports"
-            )
-            for line in found
-        )
-        is warns
-    )
-
-
 SELECTOR = "selector: {matchLabels: {a: b}}"
 KEY = '{"kty": "RSA", "n": "a", "e": "AQAB"}'
 

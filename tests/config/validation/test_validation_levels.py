@@ -70,7 +70,7 @@ RSA = '{"kty": "RSA", "n": "x", "e": "AQAB"}'
         ),
         ("WorkloadEntry", "{network: far}", "warned"),
         ("WorkloadEntry", "{address: 'unix:///x', ports: {web: 80}}", "refused"),
-        ("AuthorizationPolicy", "{action: DENY, rules: [{to: [{operation: {methods: [PUT]}}]}]}", "warned"),
+        ("AuthorizationPolicy", "{action: DENY, rules: [{to: [{operation: {methods: [PUT]}}]}]}", "good"),
         (
             "AuthorizationPolicy",
             "{action: DENY, rules: [{to: [{operation: {methods: [PUT], ports: ['80']}}]}]}",
@@ -78,7 +78,7 @@ RSA = '{"kty": "RSA", "n": "x", "e": "AQAB"}'
         ),
         ("AuthorizationPolicy", "{action: DENY, rules: [{from: [{source: {principals: [a]}}]}]}", "good"),
         ("AuthorizationPolicy", "{action: DENY}", "refused"),
-        ("AuthorizationPolicy", "{action: DENY, rules: [{from: [{source: {trustDomains: [a]}}]}]}", "warned"),
+        ("AuthorizationPolicy", "{action: DENY, rules: [{from: [{source: {trustDomains: [a]}}]}]}", "good"),
         ("AuthorizationPolicy", "{rules: [{from: [{source: {trustDomains: ['a*', '*b']}}]}]}", "good"),
         ("AuthorizationPolicy", "{rules: [{from: [{source: {trustDomains: ['a*b']}}]}]}", "refused"),
         ("AuthorizationPolicy", "{rules: [{from: [{source: {trustDomains: ['a/b']}}]}]}", "refused"),

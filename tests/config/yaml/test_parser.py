@@ -153,7 +153,7 @@ def test_a_mistake_leaves_the_neighbours_standing() -> None:
         ("~: b\n", "a key is empty"),
         ("a: *x\n", "the alias *x has no anchor &x before it"),
         ("a: &x [*x]\n", "the alias *x is inside its own anchor"),
-        ("a: &x 1\n*x : 2\n", "a key must be a plain word"),
+        ("a: &x [1]\n*x : 2\n", "a key must be a plain word"),
         ("a: .nan\n", "write it in quotes if it is text"),
         ("a: \x01\n", "control characters are not allowed"),
         ('a: "\\ud800"\n', "invalid Unicode"),

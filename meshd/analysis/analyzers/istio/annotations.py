@@ -370,7 +370,7 @@ def unused_gateway_annotations(context: AnalyzerContext, document: Document) -> 
         yield INVALID.problem(path, f'"{CONFIG}": {error.message}')
         return
     # Only a cluster writes a status, and only there the control plane starts proxies.
-    if not context.complete and (not document.status or decided_own_proxies(document) is False):
+    if not context.in_files and (not document.status or decided_own_proxies(document) is False):
         problems = [
             "it has no effect, because the control plane starts no proxies for this Gateway; set it at the gateway that serves it"
         ]

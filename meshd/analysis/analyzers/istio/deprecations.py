@@ -45,7 +45,7 @@ def deprecated_fields(context: AnalyzerContext, document: Document) -> Iterator[
                 ("spec", "outboundTrafficPolicy", "egressProxy"), "egressProxy is deprecated and ignored"
             )
     # Istio checks these definitions only in a cluster.
-    elif not context.complete and document.key.group == "apiextensions.k8s.io":
+    elif not context.in_files and document.key.group == "apiextensions.k8s.io":
         spec = document.resource
         kind = spec.get("spec", "names", "kind")
         if spec.get("spec", "group") == "rbac.istio.io" and kind in REMOVED_KINDS:

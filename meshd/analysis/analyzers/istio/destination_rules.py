@@ -8,9 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+import attrs
+
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
+from meshd.analysis.analyzers.typos import Names
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings, DestinationRule, Subset
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, MissingKind, MissingTarget, Problem
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.discovery.localities import NODE, ZONE
@@ -77,13 +80,12 @@ def unselected_subsets(context: AnalyzerContext, document: Document) -> Iterator
     host = resolve(rule.host, document.namespace)
     listed = context.istio_hosts.find(rule.host, document)
     if listed is None and not (is_wildcard(host) and context.hosts.exists(host)):
-        reason = context.hosts.hidden_reason(host, document.namespace) or f"no service has the host {host}"
-        yield UNKNOWN_HOST.problem(("spec", "host"), f"{reason}; this rule has no effect", at_value=True)
+        yield _unknown_host_problem(context, host, document.namespace)
         return
     if not rule.subsets:
         return
     workloads, certain = host_workloads(context, host)
-    if not workloads and not context.complete:
+    if not workloads and not context.in_files:
         return  # No workload of the host is running yet.
     selector = listed.selector if listed is not None else {}
     for index, subset in enumerate(rule.subsets):
@@ -100,8 +102,23 @@ def unselected_subsets(context: AnalyzerContext, document: Document) -> Iterator
             yield SUBSET_OF_OTHERS.problem(path, f"{message}: requests for it get 503")
         elif certain or not workloads or context.pods.has_pods() or context.hosts.is_routed(host, subset.name):
             # For files, the level is the same as in Istio.
-            needed = context.complete or context.hosts.is_routed(host, subset.name)
-            yield _empty_subset_problem(subset, path, needed=needed)
+            needed = context.in_files or context.hosts.is_routed(host, subset.name)
+            problem = _empty_subset_problem(subset, path, needed=needed)
+            yield attrs.evolve(problem, missing=_missing_workload(subset, workloads))
+
+
+def _unknown_host_problem(context: AnalyzerContext, host: str, namespace: str) -> Problem:
+    hidden = context.hosts.hidden_reason(host, namespace)
+    reason = hidden or f"no service has the host {host}"
+    missing = None if hidden else MissingTarget(MissingKind.HOST, host)
+    return UNKNOWN_HOST.problem(("spec", "host"), f"{reason}; this rule has no effect", at_value=True, missing=missing)
+
+
+def _missing_workload(subset: Subset, workloads: list[Mapping[str, str]]) -> MissingTarget | None:
+    """No other source adds a workload with a misspelt label."""
+    known = Names("=".join(label) for labels in workloads for label in labels.items())
+    is_misspelt = any(known.misspelt_as("=".join(label)) for label in subset.labels.items())
+    return None if is_misspelt else ANY_RESOURCE
 
 
 def _empty_subset_problem(subset: Subset, path: Path, *, needed: bool) -> Problem:

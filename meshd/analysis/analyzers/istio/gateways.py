@@ -16,7 +16,7 @@ from meshd.config.compiler.servers import PLAIN_HTTP
 from meshd.config.kinds.fields import Map, look_up, look_up_list
 from meshd.config.kinds.kubernetes import Secret
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSSettings
-from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem, with_paths
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, MissingKind, MissingTarget, Problem, with_paths
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import (
     GATEWAY_LABELS,
@@ -112,7 +112,7 @@ def check_workload_ports(context: AnalyzerContext, document: Document) -> Iterat
     gateway: Gateway = document.resource
     workloads = context.pods.select(gateway.selector)
     is_registered = any(selects(gateway.selector.items(), dict(proxy.labels)) for proxy in context.registered_gateways)
-    is_running = is_registered or not context.complete
+    is_running = is_registered or not context.in_files
     if is_running:
         # Clients reach other gateways directly, and `meshd check` reports a Gateway without a proxy.
         workloads = tuple(each for each in workloads if _needs_service(context, each))
@@ -131,6 +131,7 @@ def check_workload_ports(context: AnalyzerContext, document: Document) -> Iterat
                     offered |= {port.port, _port_number(port.targetPort) or port.port}
     if not offered and all(workload.document is not None and not workload.is_pod for workload in workloads):
         return
+    has_service = any(any(selecting_services(context, workload)) for workload in workloads)
     reported: set[int] = set()
     for index, server in enumerate(gateway.servers):
         number = server.port.number
@@ -141,6 +142,7 @@ def check_workload_ports(context: AnalyzerContext, document: Document) -> Iterat
                 f"no Service of the workload ({labels_text(gateway.selector)}) has port {number}, so clients "
                 "cannot reach this port through a Service",
                 at_value=True,
+                missing=None if has_service else ANY_RESOURCE,
             )
 
 
@@ -155,7 +157,7 @@ def _has_default_service(context: AnalyzerContext, gateway: Gateway, workloads: 
 
     Its default workload counts even if other workloads have the same label.
     """
-    if not context.complete or context.has("Service", "", GATEWAY_NAMESPACE, "istio-ingressgateway"):
+    if not context.in_files or context.has("Service", "", GATEWAY_NAMESPACE, "istio-ingressgateway"):
         return False
     return selects(gateway.selector.items(), GATEWAY_LABELS) or any(
         workload.namespace == GATEWAY_NAMESPACE and workload.labels.get("istio") == "ingressgateway"

@@ -128,7 +128,7 @@ INJECTOR: Final = "istio-sidecar-injector"
 )
 def check_injection(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds contradictory or missing labels of namespaces, and pods without their sidecar."""
-    if not context.complete and not context.pods.has_pods():
+    if not context.in_files and not context.pods.has_pods():
         return  # Only Kubernetes has injection.
     by_default = {
         name: look_up_json(values, "sidecarInjectorWebhook", "enableNamespacesByDefault") is True
@@ -143,7 +143,7 @@ def check_injection(context: AnalyzerContext) -> Iterable[Finding]:
     for workload in context.pods.pods:
         if workload.namespace in injected and _lacks_proxy(workload):
             assert workload.document is not None
-            if workload.document.cluster and not context.complete:
+            if workload.document.cluster and not context.in_files:
                 continue  # The namespace of another cluster may have other labels.
             message = "the pod has no sidecar, although its namespace uses injection: restart the pod"
             yield finding_of(workload.document, MISSING_PROXY.problem(("metadata", "name"), message))

@@ -14,7 +14,7 @@ from meshd.analysis.analyzers.istio.injection import in_mesh, is_ambient, is_amb
 from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Sidecar
-from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem
+from meshd.config.kinds.problems import ANY_WORKLOAD, Level, MissingKind, MissingTarget, Problem
 from meshd.config.kinds.security import AuthorizationPolicy
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.codes import Code
@@ -100,16 +100,18 @@ def _check_workloads(context: AnalyzerContext, document: Document) -> Iterator[P
     condition = f" with the labels {labels_text(selector)}" if selector else ""
     path = ("spec", "selector") if policy.selector is not None else ("metadata", "namespace")
     yield NO_WORKLOADS.problem(
-        path, f"no workload{condition} in {scope} is part of the mesh, so the policy has no effect"
+        path,
+        f"no workload{condition} in {scope} is part of the mesh, so the policy has no effect",
+        missing=ANY_WORKLOAD,
     )
 
 
 def _check_namespaces(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    if not context.namespaces or not (context.complete or context.pods.has_pods()):
+    if not context.namespaces or not (context.in_files or context.pods.has_pods()):
         return  # The namespaces are unknown.
     for source_path, source in policy_sources(document.resource):
         for path, name in field_values(source, source_path, "namespaces", "notNamespaces"):
-            if not context.complete and context.workloads.has_any(name):
+            if not context.in_files and context.workloads.has_any(name):
                 continue  # Machines need no Namespace.
             if name not in context.namespaces and not any(
                 _matches_namespace(name, each) for each in context.namespaces
@@ -157,7 +159,7 @@ def check_sidecars(context: AnalyzerContext) -> Iterable[Finding]:
         else:
             defaults.append(document)
     yield from _duplicate_defaults(defaults, SIDECARS_WITHOUT_SELECTOR)
-    if context.complete or context.is_delayed:
+    if context.in_files or context.is_delayed:
         yield from _check_sidecar_selectors(context, selections)
 
 
@@ -208,8 +210,7 @@ def _unmatched_selectors(context: AnalyzerContext, selections: Iterable[Selectio
     for document, selector in selections:
         if not context.pods.select(selector, document.namespace):
             message = f"no workload of namespace {document.namespace} has the labels {labels_text(selector)}"
-            missing = MissingTarget(MissingKind.WORKLOAD)
-            yield finding_of(document, NOT_FOUND.problem(path, message, at_value=True, missing=missing))
+            yield finding_of(document, NOT_FOUND.problem(path, message, at_value=True, missing=ANY_WORKLOAD))
 
 
 def _documents_by_workload(

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
-from meshd.config.kinds.problems import Level, Problem, with_paths
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem, with_paths
 from meshd.config.kinds.telemetry import Telemetry
 from meshd.config.model.codes import Code
 from meshd.config.yaml.document import Document
@@ -32,4 +32,4 @@ def check_telemetry_providers(context: AnalyzerContext, document: Document) -> I
     for path, logging in with_paths(document.resource.accessLogging, "spec", "accessLogging"):
         if not logging.disabled and not logging.providers:
             message = "access logging has no provider here and no default provider in MeshConfig, so it is ignored"
-            yield NO_PROVIDER.problem(path, f"{message}: set providers")
+            yield NO_PROVIDER.problem(path, f"{message}: set providers", missing=ANY_RESOURCE)

@@ -29,7 +29,7 @@ from meshd.config.kinds.networking.virtual_service import (
     TLSRoute,
     VirtualService,
 )
-from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem, with_paths
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, MissingKind, MissingTarget, Problem, with_paths
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
 from meshd.config.kinds.security import RequestAuthentication
 from meshd.config.model.codes import Code
@@ -296,7 +296,7 @@ def check_gateways(context: AnalyzerContext, document: Document) -> Iterator[Pro
                 path,
                 f'there is no gateway "{name}", so these routes have no effect there',
                 at_value=True,
-                missing=MissingTarget(MissingKind.GATEWAY, name),
+                missing=MissingTarget(MissingKind.GATEWAY, "/".join(key)),
             )
         if not any(_serves_host(context, key, host, document.namespace) for host in service.hosts):
             message = (
@@ -385,6 +385,7 @@ def check_claim_routes(context: AnalyzerContext, document: Document) -> Iterator
                     path,
                     f"the route matches {name} at {'/'.join(key)}, but no RequestAuthentication verifies tokens for "
                     f"its workload {workload.namespace}/{workload.name}, so the claim is never present",
+                    missing=ANY_RESOURCE,
                 )
 
 
@@ -491,9 +492,9 @@ def _check_host(context: AnalyzerContext, document: Document, target: Destinatio
         hidden = context.hosts.hidden_reason(resolve(target.host, document.namespace), document.namespace)
         message, missing = f"{hidden}; until then, {_effect_text(path)}", None
         if not hidden:
-            hint, similar = _suggest_host(context.hosts, target.host, document.namespace)
+            hint = _suggest_host(context.hosts, target.host, document.namespace)
             message = f'no service has the host "{target.host}"{hint}: {_effect_text(path)}'
-            missing = MissingTarget(MissingKind.HOST, target.host, similar)
+            missing = MissingTarget(MissingKind.HOST, resolve(target.host, document.namespace))
         yield NOT_FOUND.problem((*path, "host"), message, at_value=True, missing=missing)
         return
     if listed_host.ports is None:
@@ -540,16 +541,16 @@ def _bypassed_subsets(context: AnalyzerContext, document: Document) -> Iterator[
                 )
 
 
-def _suggest_host(index: HostIndex, written: str, namespace: str) -> tuple[str, str]:
-    """A remark about an unknown host, and the similar host that it suggests, if the namespace can use one."""
+def _suggest_host(index: HostIndex, written: str, namespace: str) -> str:
+    """A remark about an unknown host."""
     host = resolve(written, namespace)
     name = written.partition(".")[0]
     similar = [name] if index.named(name) else similar_names(name, index.names(MAX_SUGGESTION_CANDIDATES), cutoff=0.8)
     if similar:
         similar_host = index.named(similar[0])
         hidden = index.hidden_reason(similar_host, namespace)
-        return (f" ({hidden})", "") if hidden else (f" (did you mean {similar_host}?)", similar_host)
-    return f" (that is {host})" if host != written else "", ""
+        return f" ({hidden})" if hidden else f" (did you mean {similar_host}?)"
+    return f" (that is {host})" if host != written else ""
 
 
 def _check_subset(context: AnalyzerContext, document: Document, target: Destination, path: Path) -> Iterator[Problem]:
@@ -559,6 +560,7 @@ def _check_subset(context: AnalyzerContext, document: Document, target: Destinat
             (*path, "subset"),
             f'no DestinationRule defines the subset "{target.subset}" of {target.host}: {_effect_text(path)}',
             at_value=True,
+            missing=None if context.hosts.has_subsets(host) else ANY_RESOURCE,
         )
 
 

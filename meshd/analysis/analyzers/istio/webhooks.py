@@ -19,7 +19,7 @@ from meshd.analysis.analyzers.istio.annotations import INJECT
 from meshd.analysis.analyzers.istio.injection import INJECTION_LABEL, REVISION
 from meshd.config.kinds.fields import Map, look_up, look_up_list
 from meshd.config.kinds.gateway_api.references import LabelSelectorRequirement
-from meshd.config.kinds.problems import Level, Problem, with_paths
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem, with_paths
 from meshd.config.kinds.registry import ADMISSION
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import PROXY
@@ -193,7 +193,9 @@ def _check_injector(
         namespace, name = str(look_up(service, "namespace") or ""), str(look_up(service, "name") or "")
         if not context.has("Service", "", namespace, name):
             message = f"there is no Service {namespace}/{name}, so this webhook does not work"
-            yield INVALID_WEBHOOK.problem((*path, "clientConfig", "service"), message, at_value=True)
+            yield INVALID_WEBHOOK.problem(
+                (*path, "clientConfig", "service"), message, at_value=True, missing=ANY_RESOURCE
+            )
 
 
 def _with_revisions(labels: tuple[dict[str, str], ...], revisions: list[str]) -> Iterator[dict[str, str]]:
@@ -285,7 +287,9 @@ def check_auto_images(context: AnalyzerContext) -> Iterable[Finding]:
             labels = namespace.labels if namespace is not None else {}
             if not any(_selects_pod(hook, labels, workload.labels) for hook in injectors):
                 message = 'injection would replace the image "auto", but no Istio webhook selects these pods'
-                yield finding_of(document, AUTO_WITHOUT_INJECTION.problem(path, message, at_value=True))
+                yield finding_of(
+                    document, AUTO_WITHOUT_INJECTION.problem(path, message, at_value=True, missing=ANY_RESOURCE)
+                )
 
 
 def _has_auto_image(container: Mapping[str, Any]) -> bool:

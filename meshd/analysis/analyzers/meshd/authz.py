@@ -108,7 +108,7 @@ def ports_of_policy(context: AnalyzerContext, document: Document) -> PolicyPorts
 @for_each(AuthorizationPolicy)
 def identities_without_mtls(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     """Finds rules with identities on ports that accept callers without one."""
-    if not context.by(one_group, PeerAuthentication).has():
+    if not context.complete and not context.by(one_group, PeerAuthentication).has():
         return  # No resource configures mTLS here, so it is configured elsewhere.
     scope = ports_of_policy(context, document) if _uses_identity(document.resource) else None
     if scope is not None:

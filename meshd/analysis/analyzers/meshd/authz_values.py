@@ -15,11 +15,13 @@ import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.fields import field_values, policy_operations, policy_sources
+from meshd.analysis.analyzers.typos import Names
 from meshd.config.kinds.fields import TRUE
 from meshd.config.kinds.mesh.config import NormalizationType
 from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.security import ALL_SPELLINGS, Action, AuthorizationPolicy, Operation, Rule, Source
 from meshd.config.model.codes import Code
+from meshd.config.model.hosts import DOMAIN
 from meshd.config.model.routing.request_values import encode_for_path
 from meshd.config.yaml.document import Document, Path
 
@@ -29,7 +31,7 @@ NEVER_MATCHES: Final = Code(
     Level.WARNING,
     "A value of an AuthorizationPolicy matches no request, so its rule has no effect.",
     "Write the value as it appears in requests: methods in uppercase, and normalized paths with a leading slash "
-    "and no query string.",
+    "and no query string. A path is no regular expression.",
 )
 PATH_BYPASSED: Final = Code(
     "MD0055",
@@ -115,6 +117,19 @@ UNNORMALIZED_PATTERNS: Final = (
 """Text that no normalized path contains, the weakest mode for which this is true, and the correct spelling."""
 
 
+_USUAL_DOMAIN: Final = Names([DOMAIN])
+_WITHOUT_DOMAIN: Final = re.compile(r"/?ns/|[^./]+/[^/]+$")
+"""``ns/shop/sa/web``, and ``shop/web`` as in ``serviceAccounts``."""
+DOT_FILES: Final = "/.*"
+"""As a denied path, it may mean files such as ``/.env``."""
+_PATTERN_SYNTAX: Final = re.compile(r"\.[*+]|\^|\$$|\\[dw.]|\[[^]]*-[^]]*\]|\([^)]*\||.\*.|^\*.+\*$")
+
+
+def looks_like_pattern(value: str) -> bool:
+    """Whether a path is written as a regular expression, or has a wildcard where a policy allows none."""
+    return bool(_PATTERN_SYNTAX.search(value.replace("{**}", "x").replace("{*}", "x")))
+
+
 @analyzer(
     "meshd.PolicyValues",
     "values in policies match requests, and requests cannot bypass them",
@@ -131,6 +146,7 @@ def check_policy_values(context: AnalyzerContext, document: Document) -> Iterato
         yield from _check_source(source, path)
     for path, operation in policy_operations(policy):
         yield from _check_operation(operation, mode, path)
+        yield from _check_patterns(operation, policy, path)
         if document.annotations.get(ALL_SPELLINGS) not in TRUE:
             yield from _check_bypasses(operation, policy.action, mode, path)
     for path, rule in with_paths(policy.rules, "spec", "rules"):
@@ -139,7 +155,8 @@ def check_policy_values(context: AnalyzerContext, document: Document) -> Iterato
 
 def _check_source(source: Source, path: Path) -> Iterator[Problem]:
     for value_path, value in field_values(source, path, "principals", "notPrincipals"):
-        if "*" not in value and ("/" not in value or re.match(r"/?ns/", value)):
+        is_misspelt = _USUAL_DOMAIN.misspelt_as(value.partition("/")[0])
+        if is_misspelt or ("*" not in value and ("/" not in value or _WITHOUT_DOMAIN.match(value))):
             yield NEVER_MATCHES.problem(
                 value_path,
                 f'"{value}" is not a possible principal of a caller: write "cluster.local/ns/NAMESPACE/sa/ACCOUNT", '
@@ -175,6 +192,22 @@ def _check_operation(operation: Operation, mode: NormalizationType, path: Path) 
             yield NEVER_MATCHES.problem(value_path, message, at_value=True)
 
 
+def _check_patterns(operation: Operation, policy: AuthorizationPolicy, path: Path) -> Iterator[Problem]:
+    """Nobody denies all paths to all callers with a pattern."""
+    rule = policy.rules[int(path[2])]
+    denies_everyone = policy.action is Action.DENY and not (rule.from_ or rule.when)
+    for value_path, value in field_values(operation, path, "paths", "notPaths"):
+        means_files = value == DOT_FILES and (denies_everyone or "notPaths" in value_path)
+        # The validation reports a wildcard in another place.
+        has_other_wildcard = "*" in value[1:-1] or value.count("*") > 1
+        if looks_like_pattern(value) and not (means_files or has_other_wildcard):
+            message = (
+                f'"{value}" is compared as plain text: a path is no regular expression, and has one * at its beginning '
+                'or its end; write "/admin/*", or "/users/{*}/admin" for any segment'
+            )
+            yield NEVER_MATCHES.problem(value_path, message, at_value=True)
+
+
 def _check_bypasses(operation: Operation, action: Action, mode: NormalizationType, path: Path) -> Iterator[Problem]:
     denied = "paths" if action is Action.DENY else "notPaths"
     if action in {Action.ALLOW, Action.DENY}:
@@ -184,6 +217,8 @@ def _check_bypasses(operation: Operation, action: Action, mode: NormalizationTyp
 
 
 def _check_path(value: str, mode: NormalizationType, path: Path) -> Iterator[Problem]:
+    if looks_like_pattern(value):
+        return
     detail = ""
     if value[:1] not in {"/", "*", "{"}:
         detail = f'paths begin with a slash; write "/{value}"'
@@ -204,7 +239,7 @@ def _bypassed_paths(values: tuple[str, ...], mode: NormalizationType, path: Path
     """Finds denied paths that requests can reach with another spelling."""
     listed = set(values)
     for index, value in enumerate(values):
-        if not value.startswith("/") or "{" in value or value in {"/", "/*"}:
+        if not _names_pages(value):
             continue
         prefix = value.removesuffix("*")
         samples = [
@@ -223,6 +258,12 @@ def _bypassed_paths(values: tuple[str, ...], mode: NormalizationType, path: Path
                 f'"{value}": {_hint(value, mode, exact=bool(exact) and samples[-1] == exact[0])}',
                 at_value=True,
             )
+
+
+def _names_pages(value: str) -> bool:
+    """Whether a path names some pages of a server, but not all."""
+    is_pattern = looks_like_pattern(value) and value != DOT_FILES
+    return value.startswith("/") and "{" not in value and value not in {"/", "/*"} and not is_pattern
 
 
 def _quoted_list(samples: list[str]) -> str:

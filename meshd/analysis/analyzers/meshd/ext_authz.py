@@ -81,16 +81,17 @@ def missing_authorizers(context: AnalyzerContext, document: Document) -> Iterato
         summary = f"its provider is not usable: {reason}"
         message = f"every request that this policy matches is denied, because {summary}"
         yield NO_AUTHORIZER.problem(
-            ("spec", "provider"), message, missing=_missing_host(context, name), summary=summary
+            ("spec", "provider"), message, missing=_missing_part(context, name), summary=summary
         )
 
 
-def _missing_host(context: AnalyzerContext, provider: str) -> MissingTarget | None:
-    """The host of a provider, if the provider is correct but no service has this host."""
+def _missing_part(context: AnalyzerContext, provider: str) -> MissingTarget | None:
+    """The provider if it is not defined, or its host if no service has it."""
     match [authorizer_of(each) for each in context.mesh.config.extensionProviders if each.name == provider]:
+        case []:
+            return MissingTarget(MissingKind.PROVIDER, provider)
         case [authorizer] if authorizer is not None and not any(authorizer_errors(authorizer)):
-            if "/" not in authorizer.service and not context.mesh.by_host.get(authorizer.service):
-                return MissingTarget(MissingKind.AUTHORIZER, authorizer.service)
+            return context.missing_host(authorizer.service.rpartition("/")[2])
     return None
 
 
@@ -107,7 +108,10 @@ def missing_clusters(context: AnalyzerContext) -> Iterable[Finding]:
             for name in names:
                 if name not in added and (reason := _missing_service(context, name, document.namespace)):
                     message = f"this filter cannot call the cluster {name}, because {reason}"
-                    yield finding_of(document, NO_CLUSTER.problem((*each.patch.path, "patch", "value"), message))
+                    parts = parse_cluster_name(name)
+                    missing = context.missing_host(parts.host) if parts else None
+                    path = (*each.patch.path, "patch", "value")
+                    yield finding_of(document, NO_CLUSTER.problem(path, message, missing=missing))
 
 
 def _clusters_of(insertion: Insertion) -> Iterator[str]:

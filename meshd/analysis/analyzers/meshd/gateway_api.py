@@ -33,7 +33,7 @@ from meshd.config.kinds.gateway_api.routes import (
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Level, Problem, with_paths
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, MissingKind, MissingTarget, Problem, with_paths
 from meshd.config.kinds.registry import CORE, GATEWAY_API
 from meshd.config.model.ambient import SETTING
 from meshd.config.model.codes import Code
@@ -142,21 +142,25 @@ def check_routes(context: AnalyzerContext, document: Document) -> Iterator[Probl
 def _check_parents(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
     for index, parent in enumerate(document.resource.parentRefs):
         namespace = parent.namespace or document.namespace
-        reason = ""
+        reason, missing = "", None
         if is_gateway_parent(parent):
             reason = _unattached_reason(context, document, parent)
+            if not context.has(parent.kind, GATEWAY_API, namespace, parent.name):
+                missing = MissingTarget(MissingKind.GATEWAY, f"{namespace}/{parent.name}")
         elif is_service_parent(parent) and parent.kind == "Service" and knows_services(context, namespace):
             host = service_host(parent.name, namespace)
-            if host not in context.mesh.by_host:
+            if missing := context.missing_host(host):
                 reason = f"there is no Service {namespace}/{parent.name}"
         if reason:
-            yield NOT_ATTACHED.problem(("spec", "parentRefs", index), f"this has no effect: {reason}")
+            yield NOT_ATTACHED.problem(("spec", "parentRefs", index), f"this has no effect: {reason}", missing=missing)
     if document.resource.useDefaultGateways is DefaultScope.ALL:
         gateways = context.kind("Gateway", GATEWAY_API)
         # Without any Gateway here, the Gateways are kept elsewhere.
         if gateways and not any(is_default_gateway(each) for each in gateways):
             yield NOT_ATTACHED.problem(
-                ("spec", "useDefaultGateways"), "this has no effect: no Gateway has defaultScope: All"
+                ("spec", "useDefaultGateways"),
+                "this has no effect: no Gateway has defaultScope: All",
+                missing=ANY_RESOURCE,
             )
 
 
@@ -164,9 +168,11 @@ def _unattached_reason(context: AnalyzerContext, document: Document, parent: Par
     """Why a route matches no listener of a Gateway or ListenerSet; "" if it matches one, or if this is unknown."""
     key = Key(GATEWAY_API, parent.kind, parent.namespace or document.namespace, parent.name)
     if key not in context.by_key:
-        # Without any Gateway of that namespace here, they are kept elsewhere.
-        has_others = any(each.namespace == key.namespace for each in context.kind(parent.kind, GATEWAY_API))
-        return f"there is no {key}" if has_others and key not in context.unreadable_keys else ""
+        # Without any Gateway of that namespace or name here, they are kept elsewhere.
+        gateways = context.kind(parent.kind, GATEWAY_API)
+        has_others = any(each.namespace == key.namespace or each.name == key.name for each in gateways)
+        is_certain = (context.complete or has_others) and key not in context.unreadable_keys
+        return f"there is no {key}" if is_certain else ""
     if parent.kind == "Gateway" and context.by_key[key].resource.gatewayClassName == WAYPOINT_CLASS:
         return (
             f"{key} is a waypoint, which accepts only routes whose parent is a Service or a ServiceEntry, as in Istio"
@@ -290,14 +296,26 @@ def _check_backends(context: AnalyzerContext, document: Document, backends: Back
         for path, reference in chain(with_paths(rule.backendRefs, *base, "backendRefs"), _mirror_backends(rule, base)):
             reason = _unreachable_reason(context, reference, document.key, backends)
             if reason:
-                yield NOT_REACHABLE.problem(path, reason)
+                yield NOT_REACHABLE.problem(
+                    path, reason, missing=_missing_backend(context, reference, document, backends)
+                )
         for path, each in with_paths(getattr(rule, "filters", ()), *base, "filters"):
             authorizer = getattr(each, "externalAuth", None)
             if authorizer is not None and (
                 reason := _authorizer_problem(context, authorizer.backendRef, document.key, backends)
             ):
                 message = f"all requests of this rule get 500, because its authorizer cannot be called: {reason}"
-                yield NOT_REACHABLE.problem((*path, "externalAuth", "backendRef"), message)
+                missing = _missing_backend(context, authorizer.backendRef, document, backends)
+                yield NOT_REACHABLE.problem((*path, "externalAuth", "backendRef"), message, missing=missing)
+
+
+def _missing_backend(
+    context: AnalyzerContext, reference: Any, route: Document, backends: Backends
+) -> MissingTarget | None:
+    host = backends.destination(reference, route.key).host
+    if host == NOT_PERMITTED:
+        return ANY_RESOURCE
+    return None if host == NOT_A_BACKEND else context.missing_host(host)
 
 
 def _authorizer_problem(
@@ -365,11 +383,11 @@ def _services_by_namespace(service: Service) -> Iterable[Hashable]:
 def knows_services(context: AnalyzerContext, namespace: str) -> bool:
     """Whether the Services of a namespace are part of the analysed resources.
 
-    If there are none, they are kept elsewhere.
+    If an incomplete input has none, they are kept elsewhere.
     """
-    return not context.has_unreadable("Service") and context.resources.services.by(_services_by_namespace).has(
-        namespace
-    )
+    if context.has_unreadable("Service", namespace=namespace):
+        return False
+    return context.complete or context.resources.services.by(_services_by_namespace).has(namespace)
 
 
 @analyzer("meshd.GatewayListeners", "gateways serve the listeners of the Gateway API", NOT_SERVED, FOREIGN_GATEWAY)
@@ -409,7 +427,7 @@ def _check_listener_set(
     path: Path = ("spec", "parentRef")
     if gateway is None:
         if key not in context.unreadable_keys and any(each.namespace == key.namespace for each in context.all(Gateway)):
-            yield NOT_SERVED.problem(path, f"no gateway listens here: there is no {key}")
+            yield NOT_SERVED.problem(path, f"no gateway listens here: there is no {key}", missing=ANY_RESOURCE)
         return
     if not serves_gateway_class(gateway.resource, classes):
         return  # The finding of the Gateway reports this.
@@ -442,7 +460,7 @@ def _check_foreign_class(context: AnalyzerContext, name: str, *, exists: bool) -
         reason = "belongs to Istio, which does not run here" if exists else "does not exist"
         hint = "delete that class" if name == ISTIO_CLASS else "use the class meshd"
         message = f"meshd starts no proxy, because the GatewayClass {name} {reason}: {hint}"
-        yield NOT_SERVED.problem(path, message, at_value=True)
+        yield NOT_SERVED.problem(path, message, at_value=True, missing=None if exists else ANY_RESOURCE)
 
 
 def _check_gateway(
@@ -476,7 +494,7 @@ def _check_gateway(
             ):
                 tls_path: Path = ("spec", "listeners", index, "tls")
                 reason = "it may not use any of its certificates or CA certificates"
-                yield NOT_SERVED.problem(tls_path, f"no gateway listens here: {reason}")
+                yield NOT_SERVED.problem(tls_path, f"no gateway listens here: {reason}", missing=ANY_RESOURCE)
 
 
 @analyzer("meshd.GatewayLabels", "Services of applications do not select the proxies of a Gateway", SELECTS_GATEWAY)

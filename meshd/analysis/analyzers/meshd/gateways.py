@@ -41,7 +41,7 @@ from meshd.config.compiler.servers import (
 from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem
 from meshd.config.model import hosts
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.services import Protocol
@@ -261,6 +261,7 @@ def check_bindings(context: AnalyzerContext, document: Document) -> Iterator[Pro
             ("spec", "gateways"),
             "none of these routes is used: for these hosts, the servers of its gateways only redirect to "
             "https, and none serves https; add a server with protocol HTTPS and a certificate",
+            missing=ANY_RESOURCE,
         )
         return
     sidecar_types = _sidecar_rule_types(context, document) if in_mesh else set()

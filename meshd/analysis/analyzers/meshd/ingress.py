@@ -11,13 +11,14 @@ from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_
 from meshd.analysis.analyzers.meshd.gateway_api import NOT_REACHABLE, knows_services
 from meshd.analysis.analyzers.meshd.gateways import SHADOWED_AT_GATEWAY
 from meshd.config.kinds.fields import UntypedResource, look_up, look_up_list
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem
 from meshd.config.kinds.registry import INGRESS
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import service_host
 from meshd.config.model.routing.ingress import CLASS, CONTROLLER, controllers, nginx_controller, serves_ingress
 from meshd.config.model.settings import ROOT_NAMESPACE
+from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes
 from meshd.config.yaml.document import Document, Path
 from meshd.protocol.snapshot.nginx import NginxLocation
 
@@ -41,6 +42,35 @@ ADDRESS_FROM_CLIENT: Final = Code(
 )
 
 
+OTHER_PREFIX: Final = Code(
+    "MD0267",
+    "AnnotationPrefixIgnored",
+    Level.WARNING,
+    "An Ingress of ingress-nginx has a protecting annotation with a prefix that its controller does not read, such as "
+    "the old `ingress.kubernetes.io`. As with nginx, requests pass without this check.",
+    "Use the prefix of the controller, which is `nginx.ingress.kubernetes.io` by default.",
+)
+_NGINX_PREFIXES: Final = ("ingress.kubernetes.io", "nginx.ingress.kubernetes.io")
+
+
+@analyzer("meshd.IngressPrefixes", "the controller of an Ingress reads its protecting annotations", OTHER_PREFIX)
+@for_each("Ingress")
+def ignored_annotations(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    """Finds protecting annotations that have no counterpart with the controller's prefix."""
+    scopes = annotation_scopes(document.annotations) if document.key.group == INGRESS else ()
+    names = [name for name, scope in scopes if scope is not RefusalScope.NOTHING and name.startswith(_NGINX_PREFIXES)]
+    if not names:
+        return
+    controller = nginx_controller(document, controllers(context.kind("IngressClass", INGRESS)), context.mesh.config)
+    if controller is None:
+        return
+    for name in names:
+        meant = f"{controller.annotationsPrefix}/{name.partition('/')[2]}"
+        if meant not in document.annotations:
+            message = f"the controller ignores {name}, so requests pass without this check; write {meant}"
+            yield OTHER_PREFIX.problem(("metadata", "annotations", name), message)
+
+
 @analyzer("meshd.IngressClasses", "the classes of Ingresses exist", NO_CLASS)
 @for_each("Ingress")
 def missing_classes(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
@@ -61,7 +91,7 @@ def missing_classes(context: AnalyzerContext, document: Document) -> Iterator[Pr
     )
     # Without any class in the files, the classes of other controllers are probably in the cluster.
     level = None if classes.controllers else Level.INFO
-    yield NO_CLASS.problem(("spec", "ingressClassName"), message, at_value=True, level=level)
+    yield NO_CLASS.problem(("spec", "ingressClassName"), message, at_value=True, level=level, missing=ANY_RESOURCE)
 
 
 def _follows_istio(context: AnalyzerContext, document: Document) -> bool:
@@ -89,11 +119,16 @@ def missing_backends(context: AnalyzerContext, document: Document) -> Iterator[P
         name, port = (look_up(entry, "backend", "service", each) for each in ("name", "port"))
         if name is None:
             continue
-        services = context.mesh.by_host.get(service_host(str(name), document.namespace), ())
+        host = service_host(str(name), document.namespace)
+        services = context.mesh.by_host.get(host, ())
         ports = [each for service in services for each in service.ports]
         wanted = look_up(port, "number") or look_up(port, "name")
         if not services:
-            yield NOT_REACHABLE.problem((*path, "backend"), f"there is no Service {document.namespace}/{name}")
+            yield NOT_REACHABLE.problem(
+                (*path, "backend"),
+                f"there is no Service {document.namespace}/{name}",
+                missing=context.missing_host(host),
+            )
         elif ports and not any(wanted in (each.number, each.name) for each in ports):
             listed = ", ".join(str(each.number) for each in ports)
             yield NOT_REACHABLE.problem((*path, "backend"), f"the Service {name} has no port {wanted}, only {listed}")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
 from meshd.config.kinds.fields import grouped
-from meshd.config.kinds.problems import Level
+from meshd.config.kinds.problems import ANY_RESOURCE, Level
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
@@ -64,7 +64,9 @@ def missing_neighbours(context: AnalyzerContext) -> Iterable[Finding]:
             elif resource.translated:
                 yield finding_of(
                     documents[resource.resource],
-                    NO_NEIGHBOUR.problem((*patch.path, "match"), _missing_neighbour_message(patch)),
+                    NO_NEIGHBOUR.problem(
+                        (*patch.path, "match"), _missing_neighbour_message(patch), missing=ANY_RESOURCE
+                    ),
                 )
 
 

@@ -19,7 +19,7 @@ from meshd.config.kinds.fields import UntypedResource, grouped
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.networking.proxies import ProxyConfig
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import ANY_WORKLOAD, Level, Problem
 from meshd.config.kinds.security import PeerAuthentication, RequestAuthentication
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
@@ -83,7 +83,9 @@ def check_selectors(context: AnalyzerContext, document: Document) -> Iterator[Pr
             f"with a selector, this applies at most to workloads of {root}, not to the whole mesh: remove "
             "the selector for a mesh-wide rule, or move the resource to the workloads' namespace",
         )
-    elif not context.has_unreadable(*WORKLOAD_KINDS):
+    elif not context.has_unreadable(
+        *WORKLOAD_KINDS, namespace=None if document.namespace == root else document.namespace
+    ):
         yield from _check_selector(context, document, labels, path)
 
 
@@ -119,6 +121,7 @@ def _check_selector(
             path,
             f"this has no effect: no known workload in {where} has the labels {pairs}; correct the labels, "
             "or remove the resource",
+            missing=ANY_WORKLOAD,
         )
 
 

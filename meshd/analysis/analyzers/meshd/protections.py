@@ -39,7 +39,7 @@ COVERS_NO_TRAFFIC: Final = Code(
     "MD0260",
     "ProtectionCoversNoTraffic",
     Level.WARNING,
-    "A protection selects proxies, but none of their traffic matches it, or one of its hosts.",
+    "A protection selects proxies, but none of their traffic matches it, or one of its hosts or rules.",
     "Correct the hosts, ports or callers of its scope. `meshd describe` shows the hosts and ports of a workload.",
 )
 NEEDS_HTTP: Final = Code(
@@ -57,6 +57,29 @@ UNPROTECTED_WAY: Final = Code(
     "kind.",
     "Widen the scope or the selector. If the difference is intended, suppress the finding with an annotation.",
 )
+OPEN_TO_EVERYONE: Final = Code(
+    "MD0263",
+    "RestrictionOverridden",
+    Level.WARNING,
+    "An ALLOW rule refuses nothing, because another rule admits the same requests for every caller. A public path, host "
+    "or workload beside a wider rule gets no warning, but an Info if it directly follows a rule with only `from`.",
+    "If `from` and `to` are meant as one rule, remove the dash before the second one. Otherwise restrict the open rule.",
+)
+TOKEN_NOT_REQUIRED: Final = Code(
+    "MD0264",
+    "TokenNotRequired",
+    Level.INFO,
+    "A RequestAuthentication refuses invalid tokens, but no rule at its proxies requires a token.",
+    "If requests need a token, add an AuthorizationPolicy with `requestPrincipals`.",
+)
+PATCH_WITHOUT_EFFECT: Final = Code(
+    "MD0265",
+    "PatchChangesNothing",
+    Level.WARNING,
+    "A patch of an EnvoyFilter changes nothing at the proxies that it selects: they do not have its context, the "
+    "listener, virtual host, route or cluster of its match, or the filter that it configures.",
+    "Correct the match. A gateway's virtual host is named `HOST:PORT`, and a route has the name of its rule.",
+)
 PROTECTION_CODES: Final = (
     PROTECTS_NO_WORKLOAD,
     REWRITE_BYPASSES,
@@ -64,6 +87,9 @@ PROTECTION_CODES: Final = (
     COVERS_NO_TRAFFIC,
     NEEDS_HTTP,
     UNPROTECTED_WAY,
+    OPEN_TO_EVERYONE,
+    TOKEN_NOT_REQUIRED,
+    PATCH_WITHOUT_EFFECT,
 )
 SELECTOR_CODES: Final = (NO_WORKLOADS.code, SELECTS_NOTHING.code)
 """The analyzers' codes for the same problem as ``PROTECTS_NO_WORKLOAD``."""
@@ -71,6 +97,7 @@ SELECTOR_CODES: Final = (NO_WORKLOADS.code, SELECTS_NOTHING.code)
 _CAUSES: Final = {
     PROTECTS_NO_WORKLOAD.code: (*SELECTOR_CODES, ROOT_SELECTOR.code),
     COVERS_NO_TRAFFIC.code: (SERVICE_PORT.code, OVERRIDDEN.code, ROOT_SELECTOR.code),
+    PATCH_WITHOUT_EFFECT.code: (SELECTS_NOTHING.code,),
     NEEDS_HTTP.code: (AUTHORIZER_NOT_CALLED.code,),
     SERVICE_PORT.code: (SERVICE_PORT.code,),
 }
@@ -88,7 +115,7 @@ def without_explained(findings: Iterable[Finding], others: Iterable[Finding]) ->
 
 def with_likely_causes(others: Iterable[Finding], findings: Iterable[Finding]) -> Iterator[Finding]:
     """A finding about a selector keeps its code, which users may suppress, and gets the more exact message."""
-    messages = {finding.resource: finding.message for finding in findings if finding.code == PROTECTS_NO_WORKLOAD.code}
+    causes = {finding.resource: finding for finding in findings if finding.code == PROTECTS_NO_WORKLOAD.code}
     for other in others:
-        is_same = other.code in SELECTOR_CODES and other.resource in messages
-        yield attrs.evolve(other, message=messages[other.resource]) if is_same else other
+        cause = causes.get(other.resource) if other.code in SELECTOR_CODES else None
+        yield other if cause is None else attrs.evolve(other, message=cause.message, missing=cause.missing)

@@ -8,8 +8,9 @@ from typing import Final
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.config.compiler.policies.authn import rules_for
 from meshd.config.extensions.rate_limit import Descriptor, Limit, RateLimit
-from meshd.config.kinds.problems import Level, Problem, with_paths
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem, with_paths
 from meshd.config.model.codes import Code
+from meshd.config.model.hosts import resolve
 from meshd.config.model.providers import find_service
 from meshd.config.model.resource import selector_labels
 from meshd.config.yaml.document import Document, Path
@@ -56,7 +57,10 @@ def _check_service(context: AnalyzerContext, document: Document) -> Iterator[Pro
         find_service(context.mesh, service.host, service.port, document.namespace)
     except ConfigError as error:
         effect = "refused" if service.failureModeDeny else "allowed without a limit"
-        yield NEVER_COUNTS.problem(("spec", "service", "host"), f"requests are {effect}: {error.message}")
+        missing = context.missing_host(resolve(service.host, document.namespace))
+        yield NEVER_COUNTS.problem(
+            ("spec", "service", "host"), f"requests are {effect}: {error.message}", missing=missing
+        )
 
 
 def _check_tokens(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
@@ -69,6 +73,7 @@ def _check_tokens(context: AnalyzerContext, document: Document) -> Iterator[Prob
             f"no request has {attribute}, because these workloads verify no tokens: {effect}; create a "
             "RequestAuthentication for the same workloads",
             at_value=True,
+            missing=ANY_RESOURCE,
         )
 
 

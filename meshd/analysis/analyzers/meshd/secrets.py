@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of
+from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
 from meshd.config.extensions.access_list import AccessList, list_problem
 from meshd.config.extensions.password import Password
-from meshd.config.kinds.problems import Level
+from meshd.config.kinds.problems import Level, MissingKind, MissingTarget
 from meshd.config.kinds.registry import CORE
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
@@ -44,7 +44,10 @@ def missing_entries(context: AnalyzerContext) -> Iterable[Finding]:
         )
         if not problem and document.namespace == context.mesh.root_namespace and not is_for_gateway:
             problem = "workloads of other namespaces do not get these entries: move the resource to their namespace"
-        yield from findings_of(document, [ENTRIES_MISSING.problem(("spec", field), problem)] if problem else [])
+        is_absent = policy.secret and not context.has("Secret", CORE, document.namespace, policy.secret)
+        missing = MissingTarget(MissingKind.SECRET, policy.secret) if is_absent else None
+        if problem:
+            yield finding_of(document, ENTRIES_MISSING.problem(("spec", field), problem, missing=missing))
 
 
 def _secret_problem(context: AnalyzerContext, document: Document) -> str:

@@ -21,7 +21,7 @@ from meshd.analysis.analyzers.index import WORKLOAD_KINDS, by_written_host, dest
 from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadEntry
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import ANY_WORKLOAD, Level, Problem
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.codes import Code
 from meshd.config.model.discovery.kubernetes import known_workload
@@ -237,7 +237,7 @@ def shared_tcp_ports(context: AnalyzerContext, document: Document) -> Iterator[P
     """
     if context.namespaces or context.by(_by_cluster_workload).has():
         return
-    certain = not context.complete or context.by(one_group, WorkloadEntry).has()
+    certain = not context.in_files or context.by(one_group, WorkloadEntry).has()
     # A registered Service is often called by `--bind`, which does not need an address.
     level = Level.WARNING if certain and document.marks is not None else Level.INFO
     for index, port in enumerate(document.resource.ports):
@@ -413,8 +413,6 @@ def _mesh_routes(context: AnalyzerContext) -> dict[str, NamedResource[VirtualSer
 @analyzer("meshd.Endpoints", "services with routes have workloads", SERVICE_WITHOUT_ENDPOINTS, delayed=True)
 def services_without_endpoints(context: AnalyzerContext) -> Iterable[Finding]:
     """Finds services with routes that select no known workload."""
-    if context.has_unreadable(*WORKLOAD_KINDS):
-        return
     routed_hosts = {
         resolve(target.host, document.namespace)
         for document in context.all(VirtualService)
@@ -433,10 +431,14 @@ def services_without_endpoints(context: AnalyzerContext) -> Iterable[Finding]:
                 f"requests to this Service get 503: no known workload in namespace {document.namespace} has the "
                 f"labels {labels}; correct the selector or the labels"
             )
-            yield finding_of(document, SERVICE_WITHOUT_ENDPOINTS.problem(("spec", "selector"), message))
+            yield finding_of(
+                document, SERVICE_WITHOUT_ENDPOINTS.problem(("spec", "selector"), message, missing=ANY_WORKLOAD)
+            )
 
 
 def _selects_nothing(context: AnalyzerContext, service: Service) -> bool:
     if not service.selector or not context.workloads.knows(service.namespace):
         return False
-    return not context.workloads.of_service(service) and not context.mesh.backends_at(service)
+    if context.workloads.of_service(service) or context.mesh.backends_at(service):
+        return False
+    return not context.has_unreadable(*WORKLOAD_KINDS, namespace=service.namespace)

@@ -11,7 +11,7 @@ from meshd.config.compiler.telemetry.logs import log_service_of
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.mesh.providers import ExtensionProvider, all_providers
-from meshd.config.kinds.problems import Level, Problem, with_paths
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, MissingKind, MissingTarget, Problem, with_paths
 from meshd.config.kinds.telemetry import ProviderRef, Telemetry
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
@@ -60,13 +60,26 @@ def _check_tracing(context: AnalyzerContext, telemetry: Telemetry, *, has_provid
             reason = "no provider is set here or in MeshConfig's defaultProviders"
             if context.mesh.config.defaultConfig.tracing is not None:
                 reason += "; if a Telemetry configures tracing, defaultConfig.tracing does not apply (as in Istio)"
-            yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {reason}")
+            yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {reason}", missing=ANY_RESOURCE)
 
 
 def _missing_collector_problems(context: AnalyzerContext, providers: Iterable[tuple[Path, str]]) -> Iterator[Problem]:
     for path, name in providers:
         if name and (reason := _no_collector_reason(context, name)):
-            yield NO_TRACE_COLLECTOR.problem(path, f"these traces are not sent: {reason}", at_value=True)
+            yield NO_TRACE_COLLECTOR.problem(
+                path, f"these traces are not sent: {reason}", at_value=True, missing=_missing_part(context, name)
+            )
+
+
+def _missing_part(context: AnalyzerContext, name: str) -> MissingTarget | None:
+    """The provider if it is not defined, or its host if no service has it."""
+    provider = provider_named(name, context.mesh.config)
+    if provider is None:
+        return MissingTarget(MissingKind.PROVIDER, name)
+    remote = provider.opentelemetry or provider.zipkin or log_service_of(provider)
+    if remote is None or not provider_host_problem(context, remote.service):
+        return None
+    return context.missing_host(remote.service.rpartition("/")[2])
 
 
 def _no_collector_reason(context: AnalyzerContext, name: str) -> str:
@@ -119,7 +132,12 @@ def _check_provider_refs(
         if not reason and provider is not None and (remote := log_service_of(provider)) is not None:
             reason = provider_host_problem(context, remote.service)
         if reference.name and reason:
-            yield NO_PROVIDER.problem((*path, "providers", index, "name"), reason, at_value=True)
+            yield NO_PROVIDER.problem(
+                (*path, "providers", index, "name"),
+                reason,
+                at_value=True,
+                missing=_missing_part(context, reference.name),
+            )
 
 
 def _unusable_reason(name: str, provider: ExtensionProvider | None, config: MeshConfig, kinds: Sequence[str]) -> str:

@@ -19,7 +19,7 @@ from meshd.config.kinds.gateway_api.gateway import BackendTLSPolicy
 from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode, ClientTLSSettings, DestinationRule
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.kinds.security import AuthorizationPolicy, MutualTLSMode
 from meshd.config.model.codes import Code
@@ -239,7 +239,11 @@ def check_backend_tls_policies(context: AnalyzerContext) -> Iterable[Finding]:
         missing = target.is_missing and not knows_kind_in(context, "Service", target.policy.namespace)
         fault = target.fault or _overriding_rule(context, rules, target)
         if fault and not missing:
-            problem = WITHOUT_EFFECT.problem(("spec", "targetRefs", target.index), f"this has no effect: {fault}")
+            problem = WITHOUT_EFFECT.problem(
+                ("spec", "targetRefs", target.index),
+                f"this has no effect: {fault}",
+                missing=ANY_RESOURCE if target.is_missing else None,
+            )
             yield finding_of(target.policy, problem)
         elif context.mesh.peer_authentications:
             yield from findings_of(target.policy, _strict_backends(context, target))

@@ -66,6 +66,10 @@ class HttpTranslator:
     """The paths of metadata that Istio's own filters may store, but not their counterparts in meshd. A filter of the
     same resource must store them."""
     stores: Callable[[Any], Iterable[tuple[str, ...]]] = lambda _settings: ()
+    idle_reason: Callable[[Any], str] = lambda _settings: ""
+    """Why the settings of a filter or a route never limit a request; "" if they can."""
+    requirement: str = ""
+    """For a limit: what the filter or a route needs, so that ``build`` creates a filter."""
 
 
 DISABLED = "disabled"

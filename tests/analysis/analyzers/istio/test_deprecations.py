@@ -25,8 +25,8 @@ def test_definitions_of_kinds_that_are_gone() -> None:
     spec = "{group: rbac.istio.io, names: {kind: ServiceRole}}"
     crd = document("CustomResourceDefinition", spec, name="serviceroles.rbac.istio.io", api="apiextensions.k8s.io/v1")
     found = ["IST0002 CustomResourceDefinition serviceroles.rbac.istio.io 4"]
-    assert summaries(deprecated_fields, crd, complete=False) == found
-    assert summaries(deprecated_fields, crd.replace("group: rbac.istio.io", "group: example.com"), complete=False) == []
+    assert summaries(deprecated_fields, crd, in_files=False) == found
+    assert summaries(deprecated_fields, crd.replace("group: rbac.istio.io", "group: example.com"), in_files=False) == []
     assert summaries(deprecated_fields, crd) == []
 
 

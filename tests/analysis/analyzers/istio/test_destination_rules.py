@@ -59,7 +59,7 @@ def test_only_a_subset_that_gets_requests_is_an_error(route: str, level: Level) 
     """Before a canary release, the subset of the new version exists, and the new version does not run yet."""
     rules = istio("VirtualService", "v", f"{{hosts: [shop], http: [{{route: {route}}}]}}") if route else ""
     source = join(RULE, SHOP, pod("p", "app: shop"), *filter(None, [rules]))
-    (found,) = sorted_findings(unselected_subsets, source, complete=False)
+    (found,) = sorted_findings(unselected_subsets, source, in_files=False)
     assert (found.code, found.level) == ("IST0173", level)
     assert [each.level for each in sorted_findings(unselected_subsets, source)] == [Level.ERROR], (
         "for files, as in Istio"
@@ -67,7 +67,7 @@ def test_only_a_subset_that_gets_requests_is_an_error(route: str, level: Level) 
 
 
 def test_a_running_mesh_waits_for_its_workloads() -> None:
-    assert summaries(unselected_subsets, RULE, SHOP, complete=False) == []
+    assert summaries(unselected_subsets, RULE, SHOP, in_files=False) == []
 
 
 def test_labels_of_the_node() -> None:

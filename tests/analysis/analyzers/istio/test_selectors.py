@@ -114,7 +114,7 @@ def test_workloads(make, analysis, code: str, kind: str) -> None:
 def test_several_for_a_whole_namespace() -> None:
     two = [sidecar("one", None), sidecar("two", None), sidecar("three", None, where="other")]
     both = ["IST0111 Sidecar default/one 3", "IST0111 Sidecar default/two 8"]
-    assert summaries(check_sidecars, *two) == summaries(check_sidecars, *two, complete=False) == both
+    assert summaries(check_sidecars, *two) == summaries(check_sidecars, *two, in_files=False) == both
     two = [telemetry("one", None), telemetry("two", None), telemetry("three", None, where="other")]
     assert summaries(check_default_telemetries, *two) == [
         "IST0160 Telemetry default/one 3",
@@ -125,7 +125,7 @@ def test_several_for_a_whole_namespace() -> None:
 
 
 def test_a_running_mesh_waits_for_its_workloads() -> None:
-    assert summaries(check_sidecars, sidecar("one"), complete=False) == []
+    assert summaries(check_sidecars, sidecar("one"), in_files=False) == []
 
 
 def test_workloads_without_sidecars() -> None:

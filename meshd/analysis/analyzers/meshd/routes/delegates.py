@@ -11,7 +11,7 @@ from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, findings_of
 from meshd.config.kinds.networking.virtual_service import HTTPRoute, VirtualService
-from meshd.config.kinds.problems import Level, Problem
+from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
@@ -110,6 +110,7 @@ def _check_reference(
                 path,
                 f"the delegate VirtualService {text} does not exist, so this rule is skipped and later rules "
                 "apply; create the delegate, or write a route",
+                missing=ANY_RESOURCE,
             )
         return
     target: VirtualService = found.resource
@@ -164,6 +165,7 @@ def _check_delegate(document: Document, roots: list[tuple[Document, HTTPRoute]])
             ("metadata", "name"),
             "this VirtualService has no hosts and is not used as a delegate, so it has no effect: give it "
             "hosts, or use it as a delegate",
+            missing=ANY_RESOURCE,
             at_value=True,
         )
         return

@@ -146,6 +146,11 @@ class _LocalSettings:
     limit: LocalRateLimit
     stage: int
     host_option: str
+    omitted: tuple[str, ...]
+    """Those of ``_SHARES`` that it does not set."""
+
+
+_SHARES: Final = ("filter_enabled", "filter_enforced")
 
 
 def _read_local(config: Message) -> _LocalSettings:
@@ -172,7 +177,17 @@ def _read_local(config: Message) -> _LocalSettings:
         unenforced_headers=header_mutations(config, "request_headers_to_add_when_not_enforced"),
         resource_exhausted=config.flag("rate_limited_as_resource_exhausted"),
     )
-    return _LocalSettings(limit, config.integer("stage"), _host_option(config))
+    omitted = tuple(name for name in _SHARES if not config.has(name))
+    return _LocalSettings(limit, config.integer("stage"), _host_option(config), omitted)
+
+
+def _local_idle_reason(settings: _LocalSettings) -> str:
+    limit = settings.limit
+    # A header for the requests above the limit shows that it is only meant to observe them.
+    omitted = [name for name in settings.omitted if name != "filter_enforced" or not limit.unenforced_headers]
+    if limit.buckets and omitted:
+        return f"without {' and '.join(omitted)}, it applies to 0% of the requests; set default_value.numerator to 100"
+    return ""
 
 
 def _bucket(message: Message, entries: tuple[tuple[str, str], ...]) -> TokenBucket:
@@ -201,6 +216,8 @@ LOCAL_RATE_LIMIT: Final = HttpTranslator(
     _LOCAL_TYPES,
     _read_local,
     has_state=True,
+    idle_reason=_local_idle_reason,
+    requirement="a token_bucket with filter_enabled above 0%",
 )
 
 # Limits of a service.
@@ -276,4 +293,5 @@ GLOBAL_RATE_LIMIT: Final = HttpTranslator(
     "the service, stages, status and headers; actions for headers, parameters, addresses, constants and metadata",
     (f"{FILTERS}.ratelimit.v3.RateLimitPerRoute",),
     _read_global_route,
+    requirement="rate_limits",
 )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.analysis.protections.exposure import admits_anybody, protected_endpoints
+from meshd.app.control.exposure import check_exposure
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
-from meshd.control.api.operator.protection import admits_anybody, protected_endpoints
-from meshd.control.health.exposure import check_exposure
 from meshd.control.registry.status import scope_of
 from meshd.control.sources.sidecars import workloads
 from meshd.protocol.messages.proxy import Registration
@@ -129,3 +129,14 @@ async def test_the_warning_ends_with_strict(mesh):
     assert await details() == ["port 15006 bypasses Password istio-system/a"]
     await mesh.apply(STRICT)
     assert await details() == []
+
+
+def test_the_sidecar_is_asked_about_the_rewritten_path():
+    rewriting = SITE.replace("prefix: /api}}],", "prefix: /api/}}], rewrite: {uri: /v1/},")
+    mesh = Mesh.of((*documents(rewriting + password("paths: [/api/*]")), *workloads.documents([SHOP, API])))
+    assert list(protected_endpoints([compile_snapshot(mesh, GATEWAY)])[API.place]) == ["/v1/any-name"]
+
+
+def test_an_open_path_below_a_protected_prefix():
+    text = resource("AuthorizationPolicy", "a", f"{{rules: [{NAMED}, {{to: [{{operation: {{paths: [/admin/a]}}}}]}}]}}")
+    assert admits_anybody(halves(text, scope_of(SHOP, "cluster.local")), 81, "/admin/any-name")

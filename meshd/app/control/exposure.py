@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from meshd.analysis.protections.exposure import admits_anybody, protected_endpoints
 from meshd.config.model.proxy import GATEWAY
 from meshd.control.api.context import ApiContext
-from meshd.control.api.operator.protection import admits_anybody, protected_endpoints
 from meshd.control.health.lines import report
 from meshd.control.registry.status import Node
 from meshd.net.address import is_loopback
@@ -22,19 +22,19 @@ def check_exposure(context: ApiContext, nodes: Sequence[Node]) -> Iterator[Line]
     gateways = {node.scope: node for node in context.nodes.local_and_remote if node.scope.kind == GATEWAY}
     by_host: dict[str, set[tuple[int, str, str]]] = {}
     for gateway in gateways.values():
-        for (host, port), prefixes in protected_endpoints(_halves(context, gateway)).items():
-            by_host.setdefault(host, set()).update((port, prefix, name) for prefix, name in prefixes.items())
+        for (host, port), paths in protected_endpoints(_halves(context, gateway)).items():
+            by_host.setdefault(host, set()).update((port, path, name) for path, name in paths.items())
     sidecars, applications = set(), set()
     for node in nodes:
         registration = node.workload.registration
         if registration.ports or not registration.inbound_port:
             continue
         is_reachable = registration.anywhere or not is_loopback(registration.address)
-        for port, prefix, name in by_host.get(node.workload.address, ()):
+        for port, path, name in by_host.get(node.workload.address, ()):
             # A captured workload has the ports of its application, and no other sidecar has its address.
             if registration.app_port and port != registration.inbound_port:
                 continue
-            if is_reachable and admits_anybody(_halves(context, node), registration.app_port or port, prefix):
+            if is_reachable and admits_anybody(_halves(context, node), registration.app_port or port, path):
                 sidecars.add(f"{node.full_name}: port {port} bypasses {name}")
             if node.has_open_application:
                 applications.add(f"{node.full_name}: port {registration.app_port} bypasses {name}")
