@@ -307,6 +307,10 @@ class Coverage:
             self._by_proxy[proxy] = compiled
         return self._by_proxy[proxy]
 
+    def effects(self, policy: Policy, proxy: KnownProxy) -> Sequence[Effect]:
+        """The effects of a policy at all entrances of a proxy."""
+        return self.compile(proxy).effects.get(str(policy), ())
+
     def covered(self, resource: str, proxy: KnownProxy) -> Iterator[Entrance]:
         """The entrances of a proxy at which a resource is in force. They may repeat."""
         compiled = self.compile(proxy)

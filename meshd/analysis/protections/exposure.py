@@ -34,8 +34,9 @@ def protected_endpoints(halves: Sequence[Snapshot]) -> dict[tuple[str, int], dic
     for entrance, effects in _gateway_entrances(halves):
         for effect in effects:
             for route, path in _protected_routes(effect, entrance):
+                forwarded = _forwarded(path, route, entrance)
                 for target in route.action.clusters if isinstance(route.action, Forward) else ():
-                    clusters.setdefault(target.cluster, {})[_forwarded(path, route, entrance)] = effect.resource
+                    clusters.setdefault(target.cluster, {})[forwarded] = effect.resource
     endpoints: dict[tuple[str, int], dict[str, str]] = {}
     for group in (group for half in halves for group in half.endpoints if group.cluster in clusters):
         for endpoint in group.endpoints:

@@ -67,7 +67,7 @@ class GapCheck:
         return proxy.evidence is Evidence.RUNNING and has_no_port and not self._coverage.compile(proxy).services
 
     def _effects(self, proxy: KnownProxy) -> Sequence[Effect]:
-        return self._coverage.compile(proxy).effects.get(str(self._policy), ())
+        return self._coverage.effects(self._policy, proxy)
 
     @property
     def _is_for_namespace(self) -> bool:

@@ -59,7 +59,7 @@ class RuleCheck:
             yield from islice(problems, 1)
 
     def _effects(self, proxy: KnownProxy) -> Sequence[Effect]:
-        return self._coverage.compile(proxy).effects.get(str(self._policy), ())
+        return self._coverage.effects(self._policy, proxy)
 
     def _optional_token(self) -> Iterator[Problem]:
         compiled = map(self._coverage.compile, self._proxies)

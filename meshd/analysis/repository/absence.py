@@ -60,7 +60,7 @@ class AbsenceCheck:
         doubt = "" if finding.level is Level.INFO else self._doubt(finding)
         if not doubt:
             return finding
-        if meant := self.meant_name(finding):
+        if meant := self._meant_name(finding):
             is_named = "did you mean" in finding.message or meant in finding.message
             return finding if is_named else attrs.evolve(finding, message=f"{finding.message}; did you mean {meant}?")
         return attrs.evolve(finding, level=Level.INFO, message=f"{finding.message}; but {doubt}")
@@ -99,7 +99,7 @@ class AbsenceCheck:
         keys = (key for each in kinds for key in self._skipped.get(each, ()))
         return next((key for key in keys if namespace in {key.namespace, root}), None)
 
-    def meant_name(self, finding: Finding) -> str:
+    def _meant_name(self, finding: Finding) -> str:
         """The name in the files that a reference probably means; "" if there is none."""
         missing, document = finding.missing, self._documents.get(finding.resource)
         if missing is None or document is None:

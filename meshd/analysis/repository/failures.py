@@ -32,8 +32,7 @@ _MESH_KIND: Final = re.compile(
 
 def without_foreign_failures(findings: Iterable[Finding], content: Content) -> Iterator[Finding]:
     """Errors in files and resources that do not configure a mesh become warnings, or infos if they are another tool's."""
-    keys = {each.key for each in content.entries if each.key is not None}
-    of_mesh = {str(key) for key in keys if configures_mesh(key)}
+    of_mesh = _mesh_resources(content)
     has_mesh_resources = cache(_has_mesh_resources)
     for finding in findings:
         kind = finding.resource.partition(" ")[0]
@@ -50,6 +49,10 @@ def without_foreign_failures(findings: Iterable[Finding], content: Content) -> I
             yield Finding(NO_OBJECT, Level.INFO, "this document is not a Kubernetes resource", origin=finding.origin)
 
 
+def _mesh_resources(content: Content) -> set[str]:
+    return {str(each.key) for each in content.entries if each.key is not None and configures_mesh(each.key)}
+
+
 def _has_mesh_resources(file: str) -> bool:
     """Standard input and rendered output cannot be read again, so they count as having some."""
     text = searchable_text(file)
@@ -58,8 +61,7 @@ def _has_mesh_resources(file: str) -> bool:
 
 def without_alternatives(findings: Iterable[Finding], content: Content) -> Iterator[Finding]:
     """A repository repeats resources in its examples, and in directories of which a cluster gets only one."""
-    keys = {each.key for each in content.entries if each.key is not None}
-    of_mesh = {str(key) for key in keys if configures_mesh(key)}
+    of_mesh = _mesh_resources(content)
     directories = grouped((str(each.key), PurePath(each.file).parent) for each in content.entries if each.key)
     installations = {directory for name, found in directories.items() if _is_installation(name) for directory in found}
     for finding in findings:

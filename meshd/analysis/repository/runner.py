@@ -20,6 +20,7 @@ from meshd.analysis.repository.absence import AbsenceCheck
 from meshd.analysis.repository.content import read_content, read_store
 from meshd.analysis.repository.extent import extent_of
 from meshd.analysis.repository.failures import without_alternatives, without_foreign_failures
+from meshd.analysis.repository.installers import Installers
 from meshd.analysis.repository.lists import findings_of_lists
 from meshd.analysis.repository.selection import (
     Extent,
@@ -32,7 +33,7 @@ from meshd.analysis.repository.selection import (
 )
 from meshd.analysis.repository.skipped import SkippedInput
 from meshd.analysis.repository.templates import template_findings
-from meshd.analysis.repository.variants import configures_mesh
+from meshd.analysis.repository.variants import Variant, configures_mesh
 from meshd.config.documents.offline import LoadedConfig, merge_entries, offline_loader
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
@@ -99,11 +100,10 @@ def analyse(
     analyzers = (*_select_analyzers(request.analyzers), *additional)
     for variant in content.variants():
         loaded = merge_entries(loader, variant.entries, content.findings, request.mesh_config, request.mesh_networks)
-        context = _build_context(loaded, now, registered, proxies, envoy=request.envoy)
-        context.complete = extent is Extent.COMPLETE
-        of_analyzers = [each for each in _run(context, analyzers) if is_user_actionable(each)]
-        of_analyzers = [*AbsenceCheck(context, extent, content.installers).judge(of_analyzers)]
-        of_analyzers += template_findings(variant.entries, context, analyzers, content.installers)
+        context = _build_context(
+            loaded, now, registered, proxies, envoy=request.envoy, complete=extent is Extent.COMPLETE
+        )
+        of_analyzers = _judged_findings(context, variant, analyzers, extent, content.installers)
         all_findings = (*_validation_findings(loaded, request), *findings_of_lists(loaded.documents), *of_analyzers)
         unserved += (each for each in _unserved_ingresses(context) if each.origin.file not in variant.borrowed)
         seen = set(findings)
@@ -134,6 +134,15 @@ def analyse(
         content.unchecked,
         extent,
     )
+
+
+def _judged_findings(
+    context: AnalyzerContext, variant: Variant, analyzers: tuple[Analyzer, ...], extent: Extent, installers: Installers
+) -> list[Finding]:
+    """The findings of the analyzers for one variant, with the levels that the input justifies."""
+    found = [each for each in _run(context, analyzers) if is_user_actionable(each)]
+    judged = AbsenceCheck(context, extent, installers).judge(found)
+    return [*judged, *template_findings(variant.entries, context, analyzers, installers)]
 
 
 def _run(context: AnalyzerContext, analyzers: tuple[Analyzer, ...]) -> tuple[Finding, ...]:
@@ -182,6 +191,7 @@ def _build_context(
     proxies: tuple[ProxyAttributes, ...],
     *,
     envoy: bool,
+    complete: bool,
 ) -> AnalyzerContext:
     documents = (
         join_groups(drop_redeclared_services((*loaded.documents, *registered))) if registered else loaded.documents
@@ -193,6 +203,7 @@ def _build_context(
         invalid=loaded.invalid,
         unreadable_keys=loaded.unreadable_keys,
         now=now,
+        complete=complete,
         read_file=read_certificates_and_keys,
     )
     return attrs.evolve(context, expected=loaded.expected, registered_proxies=proxies)
