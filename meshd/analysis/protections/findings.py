@@ -15,6 +15,7 @@ from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy
 from meshd.analysis.protections.gaps import GapCheck, restricts_traffic
+from meshd.analysis.protections.patches import patch_problems
 from meshd.analysis.protections.rewrites import rewrite_problems
 from meshd.analysis.protections.rules import RuleCheck
 from meshd.analysis.protections.selectors import SelectorCheck
@@ -100,9 +101,6 @@ def _problems(coverage: Coverage, policies: Iterable[Policy], *, with_patches: b
     with suppress(ConfigError):
         yield from rewrite_problems(coverage)
     if with_patches and coverage.mesh.envoy_filters:
-        # Most meshes have no EnvoyFilter and need not load its compiler.
-        from meshd.analysis.protections.patches import patch_problems
-
         yield from patch_problems(coverage)
 
 
