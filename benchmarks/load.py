@@ -55,7 +55,8 @@ class Door:
 
     def command(self, generator: list[str]) -> list[str]:
         """The complete command of a load generator."""
-        headers = [part for header in (*TYPICAL_HEADERS, *self.headers) for part in ("-H", header)]
+        by_name = {header.partition(":")[0].lower(): header for header in (*TYPICAL_HEADERS, *self.headers)}
+        headers = [part for header in by_name.values() for part in ("-H", header)]
         return ["taskset", "-c", LOAD_CPU, *generator, *self.options, *headers, self.url, *self.arguments]
 
 

@@ -69,7 +69,7 @@ PARTS = {
     "proxy.health": "protocol.snapshot net net.http net.grpc net.protobuf net.clients",
     "envoy": "protocol.snapshot policy telemetry telemetry.cel certs net.protobuf net.clients",
     "envoy.patches": "protocol.snapshot envoy net.http",
-    "envoy.runtime": f"{PROTOCOL} envoy envoy.patches proxy certs net net.http net.grpc net.protobuf net.clients",
+    "envoy.runtime": f"{PROTOCOL} envoy envoy.patches proxy policy request telemetry certs net net.http net.grpc net.protobuf net.clients",
     "control.kubernetes.injection": "protocol.messages config.kinds config.yaml",
     "control": f"{MODEL} control.kubernetes.injection telemetry.calls certs net net.http net.clients",
     "analysis.analyzers": f"{MODEL} {EXCHANGE} config.compiler control.kubernetes.injection policy certs",

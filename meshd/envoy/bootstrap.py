@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from meshd.envoy.clusters import HTTP_OPTIONS
-from meshd.envoy.context import CONFIGURATION_CLUSTER, ENDPOINTS_CLUSTER, EnvoyLimits, EnvoySockets
+from meshd.envoy.context import CONFIGURATION_CLUSTER, ENDPOINTS_CLUSTER, POLICIES_CLUSTER, EnvoyLimits, EnvoySockets
 from meshd.envoy.filters.admission import RUNTIME_FLAGS
 from meshd.envoy.networks import INTERNAL_LISTENERS
 from meshd.envoy.values import Json, extension, typed
@@ -19,6 +19,8 @@ MAX_REGEX_SIZE: Final = 32768
 
 Envoy's default of 100 rejects many useful expressions.
 """
+SUPERVISOR_TIMEOUT: Final = 10
+"""Seconds for the supervisor to answer a ping. Then the requests that wait for its decision get 503."""
 OWNER_ONLY: Final = 0o600
 _RUNTIME: Final = {
     "re2.max_program_size.error_level": MAX_REGEX_SIZE,
@@ -64,6 +66,7 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
             "clusters": [
                 _control_cluster(CONFIGURATION_CLUSTER, sockets),
                 _control_cluster(ENDPOINTS_CLUSTER, sockets) | {_OPTIONS: {HTTP_OPTIONS: _HTTP2}},
+                _control_cluster(POLICIES_CLUSTER, sockets) | {_OPTIONS: {HTTP_OPTIONS: _HTTP2_WITH_PINGS}},
             ]
         },
         "layered_runtime": {"layers": [{"name": "meshd", "static_layer": _RUNTIME}]},
@@ -81,6 +84,7 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
 _NAME_TAGS: Final = {
     "envoy.cluster_name": r"^cluster\.((.+?);\.)",
     "envoy.http_conn_manager_prefix": r"^http\.((.+?);\.)",
+    "envoy.filters_name": r"^extension_config_discovery\.http_filter\.((.+?);\.)",
     "envoy.tcp_prefix": r"^tcp\.((.+?);\.)",
 }
 """Extracts tags from the names of statistics.
@@ -123,6 +127,13 @@ def _overload_manager(limits: EnvoyLimits) -> Json:
 _MONITORS: Final = "envoy.extensions.resource_monitors"
 _OPTIONS: Final = "typed_extension_protocol_options"
 _HTTP2: Final = typed(HTTP_OPTIONS, explicit_http_config={"http2_protocol_options": {}})
+_PINGS: Final = {"interval": "2s", "timeout": f"{SUPERVISOR_TIMEOUT}s"}
+_HTTP2_WITH_PINGS: Final = typed(
+    HTTP_OPTIONS,
+    explicit_http_config={"http2_protocol_options": {"connection_keepalive": _PINGS}},
+    # An idle proxy sends no pings.
+    common_http_protocol_options={"idle_timeout": "60s"},
+)
 
 
 def _control_cluster(name: str, sockets: EnvoySockets) -> Json:

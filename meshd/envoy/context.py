@@ -26,6 +26,8 @@ CONFIGURATION_CLUSTER: Final = "meshd-configuration"
 """The cluster with which Envoy reaches the process that configures it."""
 ENDPOINTS_CLUSTER: Final = "meshd-endpoints"
 """The same address over HTTP/2: all endpoints use one gRPC stream."""
+POLICIES_CLUSTER: Final = "meshd-policies"
+"""The same address again, for the requests that the supervisor decides about (``filters/delegation.py``)."""
 POLL_DELAY: Final = "0.01s"
 """Envoy polls again after this time, or up to twice as long. It gets a response when a resource has changed."""
 POLL_TIMEOUT: Final = 3600
@@ -55,7 +57,7 @@ class EnvoySockets:
         return f"{self.folder}/configuration.sock"
 
     def source(self, kind: str, name: str) -> Json:
-        """The ``ConfigSource`` of a resource. Kinds are Envoy's abbreviations: ``rds``, ``eds``, ``sds``."""
+        """The ``ConfigSource`` of a resource. Kinds are Envoy's abbreviations: ``rds``, ``eds``, ``sds``, ``ecds``."""
         del name  # One address serves all names. A subclass that writes files needs the name.
         if kind == "eds":
             return {"resource_api_version": "V3", "ads": {}}

@@ -6,12 +6,13 @@ pass one of these functions: Envoy rejects the whole resource if it does not kno
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
 from meshd.envoy.cel import STRING_FUNCTIONS, missing_attribute
-from meshd.envoy.values import METADATA_NAMESPACE, Json, extension, header_option, non_empty
+from meshd.envoy.values import METADATA_NAMESPACE, REPLY_NAMESPACE, Json, extension, header_option, non_empty
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import underscored_pattern
 from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
@@ -27,6 +28,8 @@ _RENAMED_OPERATORS: Final = {
 """Operators with the same value, but with another name in Envoy."""
 _SIMILAR_OPERATORS: Final = {"MESHD_REASON": "RESPONSE_CODE_DETAILS", "MESHD_FILTER": "RESPONSE_CODE_DETAILS"}
 """Operators that Envoy does not have, and the most similar ones."""
+_REPLY_KEYS: Final = {"RESPONSE_FLAGS": "flags", "MESHD_REASON": "reason", "MESHD_FILTER": "filter"}
+"""Operators whose values the supervisor gives for the responses of its filters."""
 _WITH_LENGTH: Final = frozenset(
     {"REQ", "REQUEST_HEADER", "RESP", "RESPONSE_HEADER", "TRAILER", "RESPONSE_TRAILER", "REQ_WITHOUT_QUERY", "PATH"}
     | {"QUERY_PARAM", "CEL", "DYNAMIC_METADATA", "ENVIRONMENT", "VIRTUAL_HOST_NAME"}
@@ -49,6 +52,12 @@ _FORMATTERS: Final = {
 """Operators that need an extension in Envoy."""
 
 
+def reply_operator(key: str, otherwise: str) -> str:
+    """An operator for a value of a response of the supervisor's filters, and another operator for all other responses."""
+    value = {"command": "DYNAMIC_METADATA", "param": f"{REPLY_NAMESPACE}:{key}"}
+    return f"%COALESCE({json.dumps({'operators': [value, otherwise]}, separators=(',', ':'))})%"
+
+
 def escape_format(text: str) -> str:
     """A format whose value is this text."""
     return text.replace("%", "%%")
@@ -69,13 +78,16 @@ def log_format(text: str, report: ReportDifference) -> str:
     def translate(match: re.Match[str]) -> str:
         similar = _SIMILAR_OPERATORS.get(match[1] or "")
         if similar is not None:
-            report(Difference(f"Envoy logs %{similar}% instead of %{match[1]}%", f"write %{similar}% in the format"))
+            problem = f"for its own responses, Envoy logs %{similar}% instead of %{match[1]}%"
+            report(Difference(problem, f"write %{similar}% in the format"))
         if match[1] == "CEL" and (attribute := missing_attribute(match[2] or "")):
             report(Difference(f"Envoy logs no value for {attribute}", f"remove it from the format, or {WITHOUT_ENVOY}"))
         if _has_unsupported_length(match):
             # The whole value could be personal data.
             report(Difference(f"Envoy cannot shorten {match[0]}, and logs - instead", "remove the length"))
             return "-"
+        if key := _REPLY_KEYS.get(match[1] or ""):
+            return reply_operator(key, similar or match[1])
         return _rename_operator(match)
 
     return OPERATOR.sub(translate, text)

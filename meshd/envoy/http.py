@@ -18,6 +18,7 @@ import attrs
 from meshd.envoy import endpoints
 from meshd.envoy.context import EnvoyLimits, TranslationContext
 from meshd.envoy.filters.chain import http_filters, session_filters
+from meshd.envoy.filters.delegation import reads_source_workload
 from meshd.envoy.filters.error_pages import local_reply_config, remote_error_filters
 from meshd.envoy.filters.ext_authz import route_authorizer_filters
 from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX, called_clusters, request_filters
@@ -101,6 +102,9 @@ WITH_UNDERSCORES: Final = "x(_(forwarded|envoy|meshd)[-_]|-(forwarded|envoy|mesh
 """Many servers treat ``x_forwarded_for`` as ``x-forwarded-for``: see ``keeps_underscored``."""
 MESH_HEADERS: Final = f"x-meshd-.*|{CALLER_SPELLINGS}|{WITH_UNDERSCORES}"
 """Headers between meshd's own proxies."""
+MESH_HEADERS_EXCEPT_PEER: Final = MESH_HEADERS.replace(
+    "x-meshd-.*", f"x-meshd-{exclusion_regex({peers.HEADER.decode().removeprefix('x-meshd-')})}", 1
+)
 RESERVED_HEADERS: Final = f"x-(envoy|meshd)-.*|{WITH_UNDERSCORES}"
 """Headers that even a trusted proxy cannot set."""
 CHECKED_BY_ENVOY: Final = frozenset(("for", "proto", "client-cert"))
@@ -113,7 +117,9 @@ UNTRUSTED_HEADERS: Final = (
 def remove_untrusted_headers(manager: HttpManager) -> Json:
     """The extension of a chain's HTTP connection manager."""
     at_edge = RESERVED_HEADERS if manager.trusted_hops else UNTRUSTED_HEADERS
-    names = at_edge if manager.use_remote_address else MESH_HEADERS
+    # The supervisor reads and removes the header with the caller's workload.
+    in_mesh = MESH_HEADERS_EXCEPT_PEER if reads_source_workload(manager.filters) else MESH_HEADERS
+    names = at_edge if manager.use_remote_address else in_mesh
     removal = {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": names}}}}
     return _early_mutation([removal])
 
@@ -156,20 +162,20 @@ def report_failures() -> Json:
     """The HTTP filter with which a sidecar tells the caller that its application has not responded.
 
     The caller then retries as it would without the sidecar, or shows its error page.
-    Only responses of the application have a service time.
+    Only responses of the application have a service time. Those of the supervisor's filters already have their reason.
     A reason that the application has forwarded is replaced at any status, or the caller would repeat an executed request.
     """
     reason = {"append": header_option("x-meshd-reason", "%RESPONSE_FLAGS%", "OVERWRITE_IF_EXISTS_OR_ADD")}
     edit = extension("meshd.reason", HEADER_MUTATION, mutations={"response_mutations": [reason]})
-    others = [
-        {"not_matcher": has_response_header(":status", "429|50[234]")},
-        has_response_header("x-envoy-upstream-service-time", ".+"),
-    ]
+    has_service_time = has_response_header("x-envoy-upstream-service-time", ".+")
+    others = [{"not_matcher": has_response_header(":status", "429|50[234]")}, has_service_time]
     ordinary = [
         {"or_matcher": {"predicate": others}},
         {"not_matcher": has_response_header("x-meshd-reason", ".*U[CFR].*")},
     ]
-    return skipped_if({"and_matcher": {"predicate": ordinary}}, edit)
+    from_supervisor = [{"not_matcher": has_service_time}, has_response_header("x-meshd-reason", r"\C*;\C*")]
+    exceptions = [{"and_matcher": {"predicate": ordinary}}, {"and_matcher": {"predicate": from_supervisor}}]
+    return skipped_if({"or_matcher": {"predicate": exceptions}}, edit)
 
 
 def hide_reasons() -> Json:
@@ -339,7 +345,9 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         tracing=tracing(
             manager.filters, context.report, node=context.node, node_id=context.node_id, environment=context.environment
         ),
-        local_reply_config=local_reply_config(manager.filters, context.report),
+        local_reply_config=local_reply_config(
+            manager.filters, context.report, is_outbound=chain.direction is Direction.OUTBOUND
+        ),
     )
     settings["access_log"] = [*context.request_logs.get(chain.direction, ())]
     return extension("envoy.filters.network.http_connection_manager", KIND, **settings)

@@ -20,6 +20,7 @@ from meshd.envoy.detection import checks_requests, detected_chain, report_only_h
 from meshd.envoy.endpoints import workload_metadata_match
 from meshd.envoy.filters.admission import Admission, plan_admission
 from meshd.envoy.filters.chain import network_filters
+from meshd.envoy.filters.delegation import is_delegated
 from meshd.envoy.filters.forward_proxy import connection_filters
 from meshd.envoy.filters.rbac import ConnectionOrigin, cidr
 from meshd.envoy.filters.substitutes import resources_of
@@ -331,7 +332,11 @@ def _chain(
         matched.port if matched is not None else 0 if is_capturing(spec) else spec.default_destination_port or spec.port
     )
     origin = ConnectionOrigin(
-        port, verified=chain.tls is None or not chain.tls.trust_anyone, rewrites=spec.direction is Direction.GATEWAY
+        port,
+        verified=chain.tls is None or not chain.tls.trust_anyone,
+        rewrites=spec.direction is Direction.GATEWAY,
+        listener=spec.name,
+        chain=chain.kind,
     )
     chain_context = FilterChainContext(
         f"{spec.direction}_{spec.name};",
@@ -373,10 +378,11 @@ def _admission(
         return admission
     reason, hint = "has too many or too long rules to decide earlier", "merge or shorten the rules"
     if admission.calls_authorizer:
-        reason, hint = "calls the authorizer only then", "exclude the port with notPorts"
+        reason, hint = "calls an authorizer or meshd only then", "exclude the port with notPorts"
     problem = f"Envoy waits for the client's first byte at port {port}, because it {reason}. A server that sends first, such as MySQL, stalls"
     for guard in _stalling_filters(chain, origin, port):
-        if isinstance(guard, ExternalAuthorization) is admission.calls_authorizer:
+        is_call = isinstance(guard, ExternalAuthorization) or is_delegated(guard, http=False)
+        if is_call is admission.calls_authorizer:
             for resource in resources_of(guard):
                 report(Difference(problem, f"{hint}, or {WITHOUT_ENVOY}", resource))
     return admission

@@ -91,9 +91,9 @@ def _format(encoding: str, layout: str, defaults: LogOutput, report: ReportDiffe
     """A ``SubstitutionFormatString``."""
     result: Json
     if encoding == "JSON":
-        result = {"json_format": _json_format(json_shape(layout), report) if layout else dict(defaults.json_format)}
+        result = {"json_format": _json_format(json_shape(layout) if layout else dict(defaults.json_format), report)}
     else:
-        text = log_format(layout, report) or defaults.text_format
+        text = log_format(layout or defaults.text_format, report)
         result = {"text_format_source": {"inline_string": text if text.endswith("\n") else f"{text}\n"}}
     return result | non_empty(formatters=formatters(layout))
 

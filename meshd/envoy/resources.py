@@ -13,12 +13,14 @@ from meshd.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
 from meshd.envoy.context import TranslationContext
 from meshd.envoy.endpoints import encode_load_assignment, load_assignment
 from meshd.envoy.filters.counters import counter_cluster, counter_listener, counter_routes, counters_of
+from meshd.envoy.filters.delegation import Delegated, delegated_filters
 from meshd.envoy.filters.ext_authz import authorizer_clusters
 from meshd.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
 from meshd.envoy.grpc import extra_clusters
 from meshd.envoy.http import identity_header_options
 from meshd.envoy.listeners import address, addressed_listeners, listener
 from meshd.envoy.networks import gateway_cluster, network_listener
+from meshd.envoy.protections import Protections, protections_of
 from meshd.envoy.references import secret_references
 from meshd.envoy.routes.tables import Routing, routing
 from meshd.envoy.routes.tunnels import own_port_cluster
@@ -40,12 +42,15 @@ Key = tuple[str, str]
 
 CLUSTERS: Final[Key] = ("clusters", "")
 LISTENERS: Final[Key] = ("listeners", "")
+FILTERS: Final = "extension_configs"
+"""The kind of the resources with HTTP filters (``ecds.py``)."""
 MAX_UNUSED_NETWORKS: Final = 16
 NAMES_PER_SWEEP: Final = 1024
 """After this number of new workload versions, the names of removed ones are forgotten. They need about 1 MB."""
 KINDS: Final = {
     "clusters": "envoy.config.cluster.v3.Cluster",
     "listeners": "envoy.config.listener.v3.Listener",
+    FILTERS: "envoy.config.core.v3.TypedExtensionConfig",
     "routes": "envoy.config.route.v3.RouteConfiguration",
     "secrets": "envoy.extensions.transport_sockets.tls.v3.Secret",
 }
@@ -71,6 +76,9 @@ class Resources:
     others: Mapping[Key, Resource]
     secrets: frozenset[str] = frozenset()
     """The secrets that these resources refer to, without the generations in their names."""
+    delegated: Mapping[str, Delegated] = attrs.field(factory=dict)
+    """The policies that they let the supervisor decide, by their digests."""
+    protections: Protections = attrs.field(factory=dict)
 
 
 def discovery_response(kind: str, resources: Iterable[bytes]) -> Resource:
@@ -175,7 +183,14 @@ class Translator:
         self._previous = self._current
         if self._next_name >= self._next_sweep:
             self._sweep_names(snapshot)
-        return Resources(snapshot.version, clusters, others, context.peers.without_generations(secrets))
+        return Resources(
+            snapshot.version,
+            clusters,
+            others,
+            context.peers.without_generations(secrets),
+            delegated_filters(snapshot.listeners),
+            protections_of(snapshot.listeners),
+        )
 
     def _update_networks(self, snapshot: Snapshot) -> None:
         """The latest unused networks stay, because the removal of their listeners would end open connections."""
@@ -229,7 +244,8 @@ class Translator:
     @property
     def known(self) -> dict[str, EndpointIdentity]:
         """The identities of endpoints, by their names in statistics."""
-        return {name: each for each, name in self._names.items()}
+        # Another thread may be translating.
+        return {name: each for each, name in self._names.copy().items()}
 
     def _cached(self, key: Key, inputs: tuple[object, ...], make: Callable[[], T]) -> T:
         """The result for the same inputs from the cache, or a new one."""

@@ -16,6 +16,7 @@ from zlib import crc32
 
 from meshd.envoy.cel import attributes_of, missing_attribute, needs_string_functions
 from meshd.envoy.endpoints import address_text
+from meshd.envoy.formats import reply_operator
 from meshd.envoy.values import Json, extension
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
@@ -40,7 +41,7 @@ TAGS: Final = {
     "cluster": "%UPSTREAM_CLUSTER_RAW%",
     "endpoint": f"%UPSTREAM_METADATA({METADATA}:who)%",
     "code": "%RESPONSE_CODE%",
-    "flags": "%RESPONSE_FLAGS%",
+    "flags": reply_operator("counted", "RESPONSE_FLAGS"),
     "grpc": "%GRPC_STATUS_NUMBER%",
     "principal": "%DOWNSTREAM_PEER_URI_SAN%",
     "downstream_tls": "%DOWNSTREAM_TLS_VERSION%",

@@ -17,6 +17,11 @@ METADATA_NAMESPACE: Final = "meshd"
 """The namespace of meshd's metadata in Envoy's resources."""
 
 
+LUA: Final = "envoy.extensions.filters.http.lua.v3.Lua"
+REPLY_NAMESPACE: Final = "meshd.reply"
+"""The metadata that describes a response of the supervisor's filters."""
+
+
 def typed(kind: str, **fields: Any) -> Json:
     """A message with its type: ``typed("envoy.extensions.filters.http.router.v3.Router")``."""
     return {"@type": f"type.googleapis.com/{kind}", **fields}
@@ -45,6 +50,11 @@ def header_option(name: str, value: str, action: str = "OVERWRITE_IF_EXISTS_OR_A
 def any_match(rules: list[Json]) -> Json:
     """A match predicate that is true if one of the rules is."""
     return rules[0] if len(rules) == 1 else {"or_match": {"rules": rules}}
+
+
+def lua_string(text: str) -> str:
+    """A literal for any text. Each byte is escaped."""
+    return '"' + "".join(f"\\{byte:03}" for byte in text.encode()) + '"'
 
 
 def duration(seconds: float) -> str:

@@ -6,7 +6,7 @@ Source: "Encoding" of the protocol buffers documentation.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from struct import pack
+from struct import pack, unpack
 from typing import Any, Final
 
 from meshd.errors import MeshdError
@@ -78,6 +78,28 @@ def _encode_value(value: Any) -> bytes:
     if isinstance(value, list | tuple):
         return field(6, b"".join([field(1, _encode_value(each)) for each in value]))
     return field(3, str(value).encode("utf-8", "replace"))
+
+
+def read_struct(data: bytes) -> dict[str, Any]:
+    """The members of a ``google.protobuf.Struct``. A whole number becomes an ``int``, as in JSON. Raises as ``read``."""
+    entries = map(fields_of, repeated_field(data, 1))
+    return {bytes_field(entry, 1).decode("utf-8", "replace"): _read_value(bytes_field(entry, 2)) for entry in entries}
+
+
+def _read_value(data: bytes) -> Any:
+    fields = fields_of(data)
+    if 3 in fields:
+        return bytes_field(fields, 3).decode("utf-8", "replace")
+    if 2 in fields:
+        (number,) = unpack("<d", bytes_field(fields, 2))
+        return int(number) if number.is_integer() else number
+    if 4 in fields:
+        return bool(fields[4])
+    if 5 in fields:
+        return read_struct(bytes_field(fields, 5))
+    if 6 in fields:
+        return [_read_value(each) for each in repeated_field(bytes_field(fields, 6), 1)]
+    return None
 
 
 def read(data: bytes) -> Iterator[Field]:

@@ -256,6 +256,14 @@ class _Order:
         return self._by_name[before] - 0.5
 
 
+_ORDER: Final = _Order(FILTERS)
+
+
+def position_of(specification: FilterSpec) -> float:
+    """A number that is smaller for a filter that runs earlier. Raises as ``registrations_in_order``."""
+    return _ORDER.position(specification)
+
+
 def registrations_in_order(
     specifications: Collection[FilterSpec],
 ) -> tuple[tuple[FilterRegistration[Any], FilterSpec], ...]:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING
@@ -108,7 +108,7 @@ class Engine:
         self._upstreams = Upstreams(deps)
         self._overload = Overload(context, self._upstreams.limit_idle)
         self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock, deps.registry)
-        """Runs in ``run``. With another data plane, that one must run it."""
+        """Runs in ``run`` and ``run_filters``. The supervisor of workers must run it itself."""
         self.checks_certificates = True
         """False in workers, because their supervisor checks the same certificates."""
         self._filter_state = FilterStateStore()
@@ -340,17 +340,29 @@ class Engine:
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve until drained or cancelled. Calls ``task_status.started()`` when it can apply snapshots."""
+        await self._run(partial(self._acceptors.run, task_status), connects=True)
+
+    async def run_filters(self, ended: trio.Event) -> None:
+        """Run only the background work of filters, until the event is set. Another program carries the traffic."""
+        await self._run(ended.wait, connects=False)
+
+    def claim_filter_state(self) -> FilterStateClaim:
+        """A claim for further filters, which then share their state with those of the configuration."""
+        return self._filter_state.claim()
+
+    async def _run(self, serve: Callable[[], Awaitable[None]], *, connects: bool) -> None:
         # Upstream connections last longer than exchanges and acceptors, so they use the outer nursery. A failure there
         # concerns one connection and is reported to the exchange that waits for it.
         async with trio.open_nursery() as upstream_nursery:
-            self._upstreams.start(upstream_nursery)
+            if connects:
+                self._upstreams.start(upstream_nursery)
             if self.checks_certificates:
                 upstream_nursery.start_soon(run_job, self.certificate_check.run)
             upstream_nursery.start_soon(self.deps.tasks.run)
             upstream_nursery.start_soon(run_job, self.deps.backlog.run)
             self._admission.on_first = self._overload.start
             try:
-                await self._acceptors.run(task_status)
+                await serve()
                 self.deps.backlog.catch_up()
                 # The last exchanges have ended, but collectors have not received their data yet.
                 with trio.move_on_after(FLUSH_TIMEOUT):

@@ -153,6 +153,11 @@ class RouteRewrite:
     target: bytes
 
 
+@attrs.frozen
+class ReadsResponse:
+    """The state of a request whose response a policy reads or changes. Envoy shows its supervisor only these responses."""
+
+
 @attrs.frozen(eq=False)
 class Subrequest:
     """A complete request that a filter sends to a service of the mesh."""

@@ -72,21 +72,24 @@ from tests.support.system.programs import run_command
 pytestmark = pytest.mark.slow
 
 REFUSED = (
-    *("Adapter", "BodyLimit", "ConnectionRbac", "CustomMatch", "GlobalRateLimit", "HeaderMutations", "InsertedFilter"),
-    *("LocalRateLimit", "LocalReplies", "LuaScript", "MixerRules", "NginxLocation", "Quotas", "RbacRules"),
-    *("ResponseCompression", "ResponseDecompression", "Password", "RouteCors", "TokenRequirements"),
+    *("BodyLimit", "ConnectionRbac", "CustomMatch", "GlobalRateLimit", "HeaderMutations", "InsertedFilter"),
+    *("LocalRateLimit", "LocalReplies", "LuaScript", "NginxLocation", "RbacRules"),
+    *("ResponseCompression", "ResponseDecompression", "RouteCors", "TokenRequirements"),
 )
 """The filters with which the translation refuses a snapshot, so their fields do not matter."""
+DELEGATED = ("Adapter", "MixerRules", "Password", "Quotas")
+"""The supervisor runs these filters, with all their fields."""
 WITHOUT_CONTENT = ("MetadataMatch", "MixerReports")
 """The only field with such a value is refused or reported, whatever its content is."""
 IGNORED = {
     "The process beside Envoy uses it.": """
         Snapshot.probe Snapshot.concurrency Snapshot.process Snapshot.secrets Snapshot.packs
         Cluster.service_name Cluster.service_namespace Cluster.tcp_refusal Cluster.addresses Endpoint.peer Measures.changes
-        Snapshot.trust_domain
+        Snapshot.trust_domain RateLimit.redis AccessList.refresh AccessList.fail_open Scoped.resources
     """,
     "It moves the listeners of services, which robustness/right_service checks.": "Listener.kept_addresses",
     "No proxy gets it: it reports a gap of older ones.": "Listener.needs_aliases Listener.needs_first_line",
+    "Envoy keeps sessions only by their cookie, as docs/traffic/load-balancing.md says.": "Session.by_visitor",
     "Envoy's retries cannot depend on who has sent a response.": "Cluster.opaque",
     "It only explains a decision or an error of meshd's own proxy.": """
         FilterChain.strict TcpProxy.missing Forward.missing Cluster.tls_reason Cluster.health_problem Cluster.rules
@@ -94,7 +97,7 @@ IGNORED = {
         AuthorizationPolicy.reason TcpProxy.origin LogCollector.provider Tracing.provider
     """,
     "Only a refused field or filter uses it.": """
-        Route.variants RateLimit.redis AccessList.refresh AccessList.fail_open
+        Route.variants
         HeaderPolicies.path_normalization
     """,
     "Envoy has the same information from another field, or finds it itself.": """
@@ -368,7 +371,7 @@ def unhandled(fields):
 
 
 IGNORED_FIELDS = sorted(name for names in IGNORED.values() for name in names.split())
-SKIPPED = frozenset((*REFUSED, *WITHOUT_CONTENT, *IGNORED_FIELDS))
+SKIPPED = frozenset((*REFUSED, *DELEGATED, *WITHOUT_CONTENT, *IGNORED_FIELDS))
 
 
 def test_each_field_is_handled(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -386,7 +389,7 @@ def test_the_ignored_fields_exist() -> None:
 def test_the_refused_filters_are_refused_everywhere() -> None:
     kinds = {each.__name__: each for each in typing.get_args(filters.FilterSpec)}
     paths = ("listeners chains", "listeners chains http", "route_tables virtual_hosts routes")
-    for name, path in product(REFUSED, paths):
+    for name, path in (*product(REFUSED, paths), *product(DELEGATED, (paths[0], paths[2]))):
         place = functools.reduce(lambda outer, field: outer.inner(field)[0], path.split(), Place(sample()))
         snapshot = place.put(attrs.evolve(place.value, filters=(example(kinds[name]),)))
         result = outcome(snapshot)

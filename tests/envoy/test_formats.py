@@ -10,6 +10,7 @@ from meshd.envoy.formats import (
     header_edits,
     header_mutations,
     log_format,
+    reply_operator,
     value_format,
 )
 from meshd.errors import ConfigError
@@ -38,7 +39,8 @@ def test_the_query_of_another_header_is_refused() -> None:
 def test_logs() -> None:
     left = []
     made = log_format('{"a": "%MESHD_REASON%", "b": "%REQ_WITHOUT_QUERY(referer)% %VIRTUAL_HOST_NAME%"}', left.append)
-    assert made == f'{{"a": "%RESPONSE_CODE_DETAILS%", "b": "%REQ_WITHOUT_QUERY(referer)% {HOST}"}}'
+    reason = reply_operator("reason", "RESPONSE_CODE_DETAILS")
+    assert made == f'{{"a": "{reason}", "b": "%REQ_WITHOUT_QUERY(referer)% {HOST}"}}'
     assert ["%MESHD_REASON%" in difference.problem for difference in left] == [True]
     assert [each["name"] for each in formatters(made, "%CEL(request.path)%")] == [
         "envoy.formatter.req_without_query",

@@ -1,4 +1,4 @@
-"""Scopes at real gateways: with several workers, and with Envoy, which denies what it cannot enforce."""
+"""Scopes at real gateways: with several workers, and with Envoy."""
 
 from __future__ import annotations
 
@@ -31,21 +31,18 @@ def test_scopes(tmp_path, envoy):
         config += resource(kind, f"{spec}, " + to(f"paths: [/{name}/*], notPaths: ['*.css']"), name, "istio-system")
     config += resource("RateLimit", f"limits: [{{requests: 1, per: hour, {to('paths: [/in]')}}}]", "a", "istio-system")
     flags = ("--envoy", envoy_path(), "--workers", "1") if envoy else ("--workers", "2")
-    with running_gateway(tmp_path, *flags, config=config) as (gateway, address, _):
+    with running_gateway(tmp_path, *flags, config=config) as (_, address, _):
 
         def status(path, **options):
             return fetch(f"http://{address}{path}", **options).status
 
-        expected = [403, 403, 200, 200, 403, 403] if envoy else [401, 403, 200, 200, 403, 200]
+        expected = [401, 403, 200, 200, 403, 200]
         for form in ("/{}", "//{}/", "/%2F{}", "/{};.css"):
             assert [status(form.format(each)) for each in PROTECTIONS] == expected, form
         assert {status(form.format(each)) for each in PROTECTIONS for form in ("/{}/a.css", "/{}x")} == {200}
         assert [status(each) for each in ("/in", "//IN/", "/")] == [200, 429, 200]
-        assert status("/password", **basic("ann:secret")) == (403 if envoy else 200)
-        if envoy:
-            gateway.wait_for("all requests that it covers get 403.*Password istio-system/password")
-        else:
-            assert 429 in [status("/password", **basic(f"ann:{each}")) for each in range(18)]
+        assert status("/password", **basic("ann:secret")) == 200
+        assert 429 in [status("/password", **basic(f"ann:{each}")) for each in range(18)]
 
 
 def route(prefix, rewrite):

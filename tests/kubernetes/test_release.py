@@ -500,6 +500,9 @@ def test_configuration_for_ambient_mode_ingress_nginx_and_envoy_works(node):
     if (node.directory / "envoy").exists():
         assert answer(node, "http://edge.foreign/")["version"] == "envoy"
         node.until(f"{call('http://edge.foreign/admin')} || true", "^403")
+        spec = {"selector": {"matchLabels": {"app": "edge"}}, "amount": 2, "per": "month"}
+        node.apply(resource("Quota", "edge", spec), "foreign")
+        node.until(f"{call('http://edge.foreign/')} || true", "^429 quota_exceeded")
     node.run("kubectl delete namespace foreign --wait=false")
 
 

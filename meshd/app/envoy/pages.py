@@ -48,6 +48,7 @@ BOUNDS: Final = {
 """The bounds of the buckets of Envoy's histograms."""
 FILTER: Final = f"^{stats.PREFIX}[.]"
 _TAGS: Final = ",".join(f'{tag}="([^"]*)"' for tag in ("side", *stats.TAGS))
+_FLAGS_INDEX: Final = ["side", *stats.TAGS].index("flags")
 _VALUE: Final = r'(?:[^"\\]|\\.)*'
 _EXPRESSION_TAG: Final = re.compile(rf',(\w+)="({_VALUE})"')
 _LINE: Final = re.compile(
@@ -167,9 +168,11 @@ class EnvoyMetrics:
             upstream_tls, upstream_protocol = map(_has_value, tags[-3:-1])
             for each in transports_by(exchange, is_sent=upstream_protocol, has_upstream_tls=upstream_tls):
                 transport_family(self._registry).labels(*labels, each).value += numbers.get(stats.REQUESTS, 0.0)
-            if not (upstream_protocol or exchange.flags):
+            # For a response of the supervisor's filters without a flag, this tag has the reason after a slash.
+            reason = tags[_FLAGS_INDEX].partition("/")[2]
+            if reason or not (upstream_protocol or exchange.flags):
                 replies = ReplyMetrics(self._registry).replies
-                replies.labels(*labels, OTHER_REPLY).value += numbers.get(stats.REQUESTS, 0.0)
+                replies.labels(*labels, reason or OTHER_REPLY).value += numbers.get(stats.REQUESTS, 0.0)
         for histogram, name in zip(histograms, BOUNDS, strict=True):
             if histogram is not None and name in counted.buckets:
                 histogram.add(counted.buckets[name], numbers.get(name, 0.0))

@@ -9,24 +9,24 @@ from __future__ import annotations
 
 import errno
 import socket
-from typing import NoReturn
 
 from meshd.app.proxy.inbound import PortPlaceholder
-from meshd.net.abc import Listener
+from meshd.net.abc import Connection, Listener, Network
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.network import open_listener
 
 
 class HeldNetwork:
-    """A ``Network`` that only reserves addresses. ``resources``: the sockets for a successor."""
+    """A ``Network`` that reserves addresses instead of listening. ``resources``: the sockets for a successor."""
 
-    def __init__(self, resources: TransferableResources) -> None:
+    def __init__(self, network: Network, resources: TransferableResources) -> None:
+        self._network = network
         self._resources = resources
 
-    async def connect(self, address: Address, *, source: str = "") -> NoReturn:
-        """This process forwards nothing."""
-        raise AssertionError(f"Envoy connects, its supervisor does not: {address}, {source}")
+    async def connect(self, address: Address, *, source: str = "") -> Connection:
+        """Only filters connect from this process."""
+        return await self._network.connect(address, source=source)
 
     def listen(self, address: Address, *, backlog: int = 1024) -> Listener:  # noqa: ARG002
         taken = self._resources.take(address)

@@ -20,8 +20,9 @@ from meshd.certs import files
 from meshd.certs.x509.keygen import child_environment
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoyLimits, TranslationContext
+from meshd.envoy.ecds import listener_of
 from meshd.envoy.listeners import address, addressed_listeners, listener
-from meshd.envoy.resources import Resources
+from meshd.envoy.resources import FILTERS, LISTENERS, Key, Resources
 from meshd.envoy.routes.tables import EXPLICIT, route_configuration
 from meshd.envoy.values import Json, extension
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
@@ -103,16 +104,18 @@ class RejectionSearch:
         raise OSError("Envoy has not finished the validation")
 
 
-def rejected_listeners(snapshot: Snapshot, routes: str | None, message: str) -> dict[Part, str]:
+def rejected_listeners(snapshot: Snapshot, rejected: Key, message: str) -> dict[Part, str]:
     """The listeners to close if the search has found nothing, because their old versions may have older policies.
 
     Args:
         snapshot: The rejected configuration.
-        routes: The name of the rejected route configuration; None if Envoy has rejected listeners.
+        rejected: The listeners, filters or routes that Envoy has rejected.
         message: Envoy's log line.
     """
     tables: tuple[RouteTable, ...] = ()
-    if routes is None:
+    if rejected[0] == FILTERS:
+        listeners = [each for each in snapshot.listeners if each.name == listener_of(rejected[1])]
+    elif rejected == LISTENERS:
         words = message.replace("\\n", " ")
         named = [each for each in addressed_listeners(snapshot) if f" {each.name}: " in words]
         # A listener without a socket has no old version.
@@ -120,7 +123,7 @@ def rejected_listeners(snapshot: Snapshot, routes: str | None, message: str) -> 
         keys = {(each.service or each.name, each.port) for each in failed}
         listeners = [each for each in snapshot.listeners if not named or (each.service or each.name, each.port) in keys]
     else:
-        table, _, owner = routes.partition("@")
+        table, _, owner = rejected[1].partition("@")
         name = table.partition("/")[0]
         tables = tuple(each for each in snapshot.route_tables if name in {each.name, EXPLICIT})
         listeners = [

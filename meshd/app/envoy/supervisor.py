@@ -2,7 +2,8 @@
 
 ``EnvoyDataPlane`` takes the place of an engine, like a ``WorkerSupervisor`` (``app/workers/supervisor.py``). The
 supervisor's own engine checks each configuration and holds its addresses, but serves no traffic. The supervisor
-translates each accepted configuration, and Envoy requests it in parts.
+translates each accepted configuration, and Envoy requests it in parts. A thread translates, because requests wait for the
+decisions of this process meanwhile.
 
 ::
 
@@ -11,6 +12,7 @@ translates each accepted configuration, and Envoy requests it in parts.
     ├ EnvoyManager     starts, configures and restarts Envoy (process.py)
     ├ EnvoyPatcher     applies EnvoyFilters, and loads Wasm modules (patches.py)
     ├ KeyServer        loads the keys of token issuers (keys.py)
+    ├ PolicyServer     decides about the requests that Envoy asks about (policies.py)
     └ _watch_identity  translates again when certificates change without a new configuration
 """
 
@@ -24,22 +26,24 @@ import socket
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import attrs
 import trio
 
+from meshd.app.envoy import lost_messages
 from meshd.app.envoy.keys import KeyServer
 from meshd.app.envoy.old_streams import OldStreams
 from meshd.app.envoy.outages import CalledServices
 from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
 from meshd.app.envoy.rejections import RejectionSearch, rejected_listeners
-from meshd.app.envoy.translation import SecretTranslator, SnapshotTranslator, envoy_limits
+from meshd.app.envoy.translation import Part, SecretTranslator, SnapshotTranslator, envoy_limits
 from meshd.app.process.resources import AUTO, workers_for
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.sources.abc import Feed
-from meshd.app.settings import ProxySettings
+from meshd.app.settings import ProxySettings, SidecarSettings
 from meshd.certs import files
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.clients import client_context
@@ -48,30 +52,34 @@ from meshd.control.discovery import runtime_directory
 from meshd.envoy import stats
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoySockets
+from meshd.envoy.ecds import with_separate_filters
 from meshd.envoy.filters.jwt import KEYS_PATH
-from meshd.envoy.resources import KINDS, Resources
+from meshd.envoy.listeners import addressed_listeners
+from meshd.envoy.resources import FILTERS, KINDS, LISTENERS, Key, Resource, Resources
+from meshd.envoy.runtime import policies
 from meshd.envoy.runtime.admin import TRAFFIC_STATISTICS, EjectionReporter, EnvoyAdmin, wait_idle
 from meshd.envoy.runtime.binary import ENVOY_LEVELS, command, find
 from meshd.envoy.runtime.modules import load
 from meshd.envoy.runtime.patches import EnvoyPatcher
 from meshd.envoy.runtime.process import EnvoyManager
 from meshd.envoy.runtime.serving import EnvoyServing
+from meshd.envoy.sans import Withdrawal
 from meshd.envoy.tls import names_of_mesh
 from meshd.errors import ConfigError, MeshdError, ProblemKind, RuntimeProblem, StartError
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.limits import HttpLimits
 from meshd.net.network import SocketNetwork
-from meshd.net.owners import run_job
+from meshd.net.owners import Contained, Owner, run_job
 from meshd.net.unix import listen_unix
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
+from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.engine import Engine
 from meshd.proxy.isolation import FailedParts, Isolation
 from meshd.proxy.limits import Readiness
-from meshd.proxy.tasks import BackgroundTasks
 from meshd.text import first_names
 from meshd.units import SECONDS
 
@@ -90,6 +98,8 @@ COUNT_PAUSE_FACTOR = 20
 """The pause after a read is at least this many times as long as the read."""
 APPLY_TIMEOUT = 10 * SECONDS
 """Seconds to wait until Envoy runs a new configuration."""
+TRANSLATION_TIMEOUT = 60 * SECONDS
+"""Seconds to wait for its translation before that."""
 SEARCH_RETRY_DELAY = 5 * SECONDS
 """Seconds after a failed search for rejected parts. Envoy keeps their older versions meanwhile."""
 MAX_COMMANDS: Final = 16
@@ -131,7 +141,14 @@ class EnvoyDataPlane:
         self._admin = EnvoyAdmin(self._sockets.admin, deps.network, deps.timers)
         log = settings.logging.access_log
         self._translator = SnapshotTranslator(self._sockets, self._limits, "" if log == OFF else log)
-        self._manager = EnvoyManager(self._admin, self._command, self._record_rejection, self._retry_without_patches)
+        self._policies = policies.PolicyServer(engine)
+        self._manager = EnvoyManager(
+            self._admin,
+            self._command,
+            self._record_rejection,
+            self._retry_without_patches,
+            self._policies.retire_unused,
+        )
         self._patcher = EnvoyPatcher(
             Path(self._sockets.folder),
             lambda module: load(module, client_context(deps)),
@@ -139,11 +156,8 @@ class EnvoyDataPlane:
         )
         self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.translator.known)
         self._ejections = EjectionReporter(self._admin, engine.deps.on_ejection)
-        # The idle engine can neither connect nor run tasks.
-        self._key_tasks = BackgroundTasks()
-        active_deps = attrs.evolve(engine.deps, network=deps.network, tasks=self._key_tasks)
-        self._keys = KeyServer(active_deps, engine.deps.registry, self._admin.stats)
-        self._called_services = CalledServices(active_deps.outages, self._admin.stats)
+        self._keys = KeyServer(engine.deps, engine.deps.registry, self._admin.stats)
+        self._called_services = CalledServices(engine.deps.outages, self._admin.stats)
         self._serving = EnvoyServing(self._admin)
         self._pages = EnvoyAdminPages(engine, self._admin, self._metrics)
         self._restarted = engine.deps.registry.counter(
@@ -151,10 +165,24 @@ class EnvoyDataPlane:
         ).labels()
         self.count = settings.workers
         self._snapshot: Snapshot | None = None
+        """The last one that is translated."""
+        self._newest: tuple[Snapshot, CompiledSnapshot] | None = None
+        """The last one that the engine has accepted, with the engine's form of it."""
+        self._needs_translation = trio.Event()
+        self._translating = trio.Lock()
+        """Held while a thread uses the translator."""
+        self._translated = trio.Event()
+        """Set when the thread has nothing more to do."""
+        self._separate: tuple[object, Mapping[Key, Resource]] = (None, {})
         self._secrets = SecretTranslator()
         self._old_streams = OldStreams()
+        self._lost_messages = lost_messages.LostMessages()
+        self._loss_differences: frozenset[Difference] = frozenset()
         self._unpatched: Resources | None = None
+        self._withdrawals: Mapping[str, Withdrawal] = {}
         self._identity: Identity | None = None
+        """These two are those of the last translation."""
+        self._is_gateway = not isinstance(settings, SidecarSettings)
         self._is_standalone = settings.is_standalone
         self._isolation = Isolation()
         self._failed_parts = FailedParts(engine.deps.report_problem)
@@ -166,36 +194,83 @@ class EnvoyDataPlane:
         self._rejections: dict[str, str] = {}
         self._commands, self._queued_commands = trio.open_memory_channel[tuple[str, Query]](MAX_COMMANDS)
 
-    def pack(self, snapshot: Snapshot) -> Resources:
-        """Translate a snapshot for Envoy. A part with an unsupported setting refuses its traffic.
+    def pack(self, snapshot: Snapshot) -> Resources | None:
+        """Translate the first snapshot for Envoy. A part with an unsupported setting refuses its traffic.
 
         Raises:
-            ConfigError: the first snapshot from files has such a part.
+            ConfigError: the snapshot comes from files, and has such a part.
         """
-        return self._translate(snapshot, self._planned_addresses(snapshot))
+        if self._snapshot is not None:
+            return None
+        identity, isolate = self._feed.identity.current, not self._is_standalone
+        return self._translator.translate(snapshot, self._planned_addresses(snapshot), identity, isolate=isolate)
 
-    def adopt(self, snapshot: Snapshot, packed: Resources) -> None:
+    def adopt(self, snapshot: Snapshot, packed: Resources | None) -> None:
+        config = self._engine.config
+        assert config is not None
+        self._newest = snapshot, config
+        if packed is None:
+            self._translate_again()
+            return
         if self._planned_addresses(snapshot) != self._engine.addresses:
             # A port 0 has become a real port.
-            packed = self._translate(snapshot, self._engine.addresses)
+            packed = self._translator.translate(
+                snapshot, self._engine.addresses, self._feed.identity.current, isolate=True
+            )
         if self.count == AUTO:
             self.count = workers_for(snapshot.concurrency, self._max_workers)
-        self._set_resources(snapshot, packed)
+        self._identity = self._feed.identity.current
+        self._set_resources(snapshot, config, packed)
+        self._translated.set()
 
     def _planned_addresses(self, snapshot: Snapshot) -> dict[str, Address]:
         bindings = self._engine.deps.bindings.plan(snapshot.listeners, {})
         return {name: binding.address for name, binding in bindings.items()}
 
-    def _translate(self, snapshot: Snapshot, addresses: Mapping[str, Address]) -> Resources:
-        isolate = self._snapshot is not None or not self._is_standalone
-        return self._translator.translate(snapshot, addresses, self._feed.identity.current, isolate=isolate)
+    def _translate_again(self) -> None:
+        self._needs_translation.set()
+        if self._translated.is_set():
+            self._translated = trio.Event()
 
-    def _set_resources(self, snapshot: Snapshot, resources: Resources) -> None:
-        self._snapshot, self._identity = snapshot, self._feed.identity.current
+    async def _translate_changes(self) -> None:
+        """Translate the newest snapshot. Those that arrive meanwhile are translated together."""
+        while True:
+            await self._needs_translation.wait()
+            async with self._translating:
+                self._needs_translation = trio.Event()
+                problem = "a bug in meshd"
+                with Contained(Owner.RESOURCE, "a configuration for Envoy"):
+                    problem = await self._translate_newest()
+            if problem:
+                problem = f"Envoy keeps its old configuration and certificate: {problem}"
+                logger.error("%s", problem)
+            self._engine.deps.on_problem("Envoy", "translation", problem)
+            if not self._needs_translation.is_set():
+                self._translated.set()
+
+    async def _translate_newest(self) -> str:
+        """Returns why it has no translation, or ""."""
+        assert self._newest is not None
+        (snapshot, config), identity = self._newest, self._feed.identity.current
+        self._translator.withdrawals = self._secrets.withdrawals
+        translate = partial(self._translator.translate, snapshot, self._engine.addresses, identity, isolate=True)
+        try:
+            resources = await trio.to_thread.run_sync(translate, abandon_on_cancel=True)
+            self._identity = identity
+            self._set_resources(snapshot, config, resources)
+        except ConfigError as error:
+            return str(error)
+        return ""
+
+    def _set_resources(self, snapshot: Snapshot, config: CompiledSnapshot, resources: Resources) -> None:
+        self._snapshot = snapshot
         self._metrics.adopt(snapshot)
         self._called_services.adopt(snapshot)
-        self._old_streams.adopt(snapshot, trio.current_time(), self._engine.drain_timeout(stopping=False))
+        self._policies.adopt(config, resources.delegated)
+        drain_timeout = self._engine.drain_timeout(stopping=False)
+        self._old_streams.adopt(resources.protections, self._manager.next_serial, trio.current_time(), drain_timeout)
         self._unpatched, self._isolation = resources, self._translator.isolation
+        self._withdrawals = self._translator.withdrawals
         self._snapshot_differences = self._translator.differences
         self._failed_parts.update(self._isolation.errors)
         self._send()
@@ -212,16 +287,30 @@ class EnvoyDataPlane:
             domains=names_of_mesh(running),
             now=trio.current_time(),
         )
-        if self._translator.withdrawals != self._secrets.withdrawals:
-            self._translator.withdrawals = self._secrets.withdrawals
-            resources = self._unpatched = self._translate(snapshot, self._engine.addresses)
-        self._manager.want(self._patcher.apply(resources, running), secrets)
+        if self._withdrawals != self._secrets.withdrawals:
+            # The secrets have new names, which the listeners and clusters do not know yet.
+            self._translate_again()
+            return
+        self._manager.want(self._with_separate_filters(self._patcher.apply(resources, running)), secrets)
         self._report_differences()
 
+    def _with_separate_filters(self, resources: Resources) -> Resources:
+        listeners, generations = resources.others[LISTENERS], self._old_streams.generations
+        if self._separate[0] != (listeners.version, generations):
+            separate = with_separate_filters(listeners, generations, self._sockets)
+            self._separate = (listeners.version, generations), separate
+        return attrs.evolve(resources, others={**resources.others, **self._separate[1]})
+
     def _report_differences(self) -> None:
-        of_secrets = self._secrets.differences(trio.current_time())
-        of_streams = self._old_streams.differences()
-        self._on_differences(self._snapshot_differences.union(self._patcher.differences, of_secrets, of_streams))
+        self._on_differences(
+            self._snapshot_differences.union(
+                self._patcher.differences,
+                self._secrets.differences(trio.current_time()),
+                self._old_streams.differences(),
+                self._policies.differences(),
+                self._loss_differences,
+            )
+        )
 
     def _retry_without_patches(self) -> None:
         kind = next((each for each in KINDS if each in self._rejections), "")
@@ -245,27 +334,31 @@ class EnvoyDataPlane:
                 self._program.path, self._translator.context(sent), self._unpatched, sent.endpoints
             )
             try:
-                if self._translator.reject(await search.find()) or await self._close_rejected(snapshot):
+                if await self._reject(await search.find()) or await self._reject(await self._still_rejected(snapshot)):
                     self._patcher.start_again()
-                    self._set_resources(self._snapshot, self._translate(self._snapshot, self._engine.addresses))
+                    self._translate_again()
             except (OSError, ConfigError) as error:
                 logger.warning("cannot find the part that Envoy rejects: %s", error)
                 if is_unfinished := isinstance(error, OSError):
                     await trio.sleep(SEARCH_RETRY_DELAY)
 
-    async def _close_rejected(self, snapshot: Snapshot) -> bool:
-        """Close the listeners that Envoy still rejects after a search in this snapshot. Returns whether there are any."""
+    async def _reject(self, reasons: Mapping[Part, str]) -> bool:
+        """Returns whether one of the parts is new."""
+        async with self._translating:
+            return bool(reasons) and self._translator.reject(reasons)
+
+    async def _still_rejected(self, snapshot: Snapshot) -> Mapping[Part, str]:
+        """The listeners that Envoy still rejects after a search in this snapshot."""
+        await self._translated.wait()
         await self._manager.wait_done()
         assert self._snapshot is not None
         if attrs.evolve(self._snapshot, version="", endpoints=()) != attrs.evolve(snapshot, version="", endpoints=()):
             # The rejection of a newer snapshot starts its own search.
-            return False
-        rejected = self._manager.rejected
-        kind = "routes" if "routes" in rejected else "listeners"
-        reasons = self._manager.reasons(kind) if kind in rejected else []
-        return bool(reasons) and self._translator.reject(
-            rejected_listeners(snapshot, rejected.get("routes"), reasons[-1])
-        )
+            return {}
+        for kind in ("routes", FILTERS, "listeners"):
+            if kind in self._manager.rejected and (reasons := self._manager.reasons(kind)):
+                return rejected_listeners(snapshot, (kind, self._manager.rejected[kind]), reasons[-1])
+        return {}
 
     def _record_rejection(self, kind: str, reason: str) -> None:
         before = self._rejections.pop(kind, "")
@@ -278,6 +371,8 @@ class EnvoyDataPlane:
         self._engine.deps.on_problem("Envoy", kind, reason)
 
     async def wait_done(self) -> None:
+        with trio.move_on_after(TRANSLATION_TIMEOUT):
+            await self._translated.wait()
         with trio.move_on_after(APPLY_TIMEOUT):
             await self._manager.wait_done()
 
@@ -289,9 +384,9 @@ class EnvoyDataPlane:
         """
         folder, path, network = Path(self._sockets.folder), self._sockets.configuration, self._deps.network
         assert isinstance(network, SocketNetwork)
-        limits = ServingLimits(
-            max_connections=MAX_REQUESTS, max_anonymous=MAX_REQUESTS, http=HttpLimits(stream_idle_timeout=0.0)
-        )
+        # Envoy resets a call whenever its client leaves, and that must not end the calls of other clients.
+        http = HttpLimits(stream_idle_timeout=0.0, h2_max_streams=MAX_REQUESTS, h2_premature_resets=MAX_REQUESTS)
+        limits = ServingLimits(max_connections=MAX_REQUESTS, max_anonymous=MAX_REQUESTS, http=http)
         try:
             remove_abandoned_directories(folder.parent)
             files.ensure_directory(folder)
@@ -307,8 +402,8 @@ class EnvoyDataPlane:
                 envoy_nursery.start_soon(run_job, self._send_commands)
                 envoy_nursery.start_soon(run_job, self._poll_counters)
                 envoy_nursery.start_soon(run_job, self._probe)
-                envoy_nursery.start_soon(run_job, self._key_tasks.run)
-                envoy_nursery.start_soon(run_job, self._engine.certificate_check.run)
+                envoy_nursery.start_soon(run_job, self._translate_changes)
+                envoy_nursery.start_soon(self._policies.run)
                 envoy_nursery.start_soon(run_job, self._manager.run, self._restarted.inc)
                 task_status.started()
         finally:
@@ -316,7 +411,9 @@ class EnvoyDataPlane:
             shutil.rmtree(folder, ignore_errors=True)
 
     async def _handle(self, stream: ServerStream) -> None:
-        if stream.request.path == KEYS_PATH.encode():
+        if stream.request.target in policies.METHODS:
+            await self._policies.handle(stream)
+        elif stream.request.path == KEYS_PATH.encode():
             await self._keys.handle(stream)
         else:
             await self._manager.handle(stream)
@@ -339,6 +436,7 @@ class EnvoyDataPlane:
             if self._snapshot is not None:
                 await self._ejections.poll(self._snapshot)
             await self._called_services.poll()
+            await self._follow_lost_messages()
             # A page with thousands of series takes long, and must not keep the processor busy.
             await trio.sleep(max(COUNT_INTERVAL, COUNT_PAUSE_FACTOR * (trio.current_time() - started)))
 
@@ -362,13 +460,22 @@ class EnvoyDataPlane:
     async def certificate_problems(self, chains: Mapping[str, str]) -> Mapping[str, str]:
         return await self._serving.certificate_problems(chains, self._manager.process.pid)
 
+    async def _follow_lost_messages(self) -> None:
+        if self._snapshot is None or self._is_gateway:
+            return
+        self._lost_messages.observe(trio.current_time(), await self._admin.stats(lost_messages.STATISTICS))
+        listeners = addressed_listeners(self._snapshot) if self._lost_messages.has_losses else ()
+        self._loss_differences = frozenset(self._lost_messages.differences(listeners, self._engine.addresses))
+
     async def _follow_old_streams(self) -> None:
         if self._old_streams.may_exist:
-            asked_at = trio.current_time()
+            asked_at, serial = trio.current_time(), self._manager.accepted_serial
             stats = await self._admin.stats(TRAFFIC_STATISTICS)
-            self._old_streams.observe(asked_at, stats)
+            if self._old_streams.observe(asked_at, serial, stats):
+                self._send()
 
     async def _watch_identity(self) -> None:
+        identity = self._identity
         while True:
             await trio.sleep(WATCH_INTERVAL)
             await self._follow_old_streams()
@@ -376,19 +483,14 @@ class EnvoyDataPlane:
             self._engine.deps.on_problem("Envoy", "endpoints", self._manager.xds.endpoints.problem)
             if self._secrets.has_new_files(self._engine.deps.tls.secrets):
                 self._send()
-            snapshot = self._snapshot
-            if snapshot is None or self._feed.identity.current is self._identity:
-                continue
-            try:
+            if self._snapshot is not None and self._feed.identity.current is not identity:
                 # The secrets also contain the banned identities.
-                self._set_resources(snapshot, self._translate(snapshot, self._engine.addresses))
-            except ConfigError as error:
-                logger.error("Envoy keeps its old certificate: %s", error)  # noqa: TRY400 - no bug
-                self._identity = self._feed.identity.current
+                identity = self._feed.identity.current
+                self._translate_again()
 
     def loading_filter(self) -> str:
-        """Envoy runs no Python filters."""
-        return ""
+        """See ``Engine.loading_filter``."""
+        return self._engine.loading_filter()
 
     def expect_end(self) -> None:
         """The proxy is about to stop: an Envoy that ends now is not replaced."""
@@ -422,6 +524,7 @@ class EnvoyDataPlane:
                 await wait_idle(self._admin)
             await self._metrics.poll()
         await self._manager.end()
+        await self._policies.end()
 
     @property
     def ready(self) -> Readiness:

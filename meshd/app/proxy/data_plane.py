@@ -122,7 +122,7 @@ def network_of(settings: ProxySettings, deps: ProcessDependencies) -> Network:
         require_linux("--envoy", "where a supervisor can hold a port for another process; omit the flag")
         from meshd.app.envoy.ports import HeldNetwork
 
-        return HeldNetwork(deps.resources)
+        return HeldNetwork(deps.network, deps.resources)
     from meshd.app.workers.supervisor import create_shared_network
 
     return create_shared_network(deps.resources, settings.workers)

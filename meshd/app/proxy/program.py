@@ -810,7 +810,8 @@ class Proxy:
         handler = self._data_plane or engine
         await _wait_ready(lambda: feed.waiting_for() or handler.ready.reason or self._unbound_reason())
         # Workers do this themselves.
-        if self._has_predecessor and self._data_plane is None and (problem := await engine.wait_filters()):
+        runs_filters = self._data_plane is None or bool(self.settings.envoy)
+        if self._has_predecessor and runs_filters and (problem := await engine.wait_filters()):
             raise StartError(problem, exit_code=ConfigError.exit_code)
         self.accepts_traffic.set()
         await _wait_ready(self.loading_filter)

@@ -332,15 +332,6 @@ class ProxyFlags(NamedTuple):
 
     def apply_to(self, settings: Settings, metadata: Mapping[str, str] | None = None) -> Settings:
         """The settings with the values of these flags and of Istio's variables, which ``metadata`` overrides."""
-        for flag, value in (
-            ("--adapters", self.adapters),
-            ("--lists", self.lists),
-            ("--redis-logins", self.redis_logins),
-        ):
-            if self.envoy and value is not None:
-                raise typer.BadParameter(
-                    "does not work with --envoy: only meshd's own proxy supports it", param_hint=flag
-                )
         if self.detach and not self.takeover:
             raise typer.BadParameter("needs --takeover", param_hint="--detach")
         if self.port_offset is not None:

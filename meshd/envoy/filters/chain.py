@@ -2,20 +2,20 @@
 
 A filter chain contains each filter with settings for single routes once, without settings of its own.
 
-``substitutes.py`` first replaces the protections that Envoy cannot enforce. A chain with any other unknown filter is
-refused, because more requests would pass without it.
+The supervisor enforces the policies of ``delegation.py``, and ``substitutes.py`` replaces those that neither of them can.
+A chain with any other unknown filter is refused, because more requests would pass without it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from itertools import groupby
 from typing import Any, Final
 
 import attrs
 
-from meshd.envoy.filters import aliases, ext_authz, headers, jwt, lists, rate_limits, rbac
+from meshd.envoy.filters import aliases, delegation, ext_authz, headers, jwt, lists, rate_limits, rbac
 from meshd.envoy.filters.challenges import challenge_filter
+from meshd.envoy.filters.compressor import report_zstd
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.substitutes import resources_of, with_substitutes
 from meshd.envoy.formats import header_mutations, request_mutations
@@ -204,11 +204,13 @@ HTTP_WRITERS: Final[Mapping[type, Writer]] = {
     RateLimits: rate_limits.local_rate_limit_http_filters,
     RateLimitService: rate_limits.rate_limit_service_http_filters,
     GrpcWeb: _grpc_web,
+    delegation.Delegated: delegation.call_filters,
 }
-"""The order of ``policy/chain.py``. A configuration with any other filter is refused."""
+"""A configuration with any other filter is refused."""
 
 NETWORK_WRITERS: Final[Mapping[type, Writer]] = {
-    kind: HTTP_WRITERS[kind] for kind in (ExternalAuthorization, Authorization, AccessLists, Scoped)
+    kind: HTTP_WRITERS[kind]
+    for kind in (ExternalAuthorization, Authorization, AccessLists, Scoped, delegation.Delegated)
 }
 
 
@@ -230,11 +232,13 @@ def http_filters(
     Raises:
         ConfigError: Envoy does not support a security filter.
     """
-    result = _translate(HTTP_WRITERS, with_substitutes(filters, report, http=True), origin)
+    result = _translate(HTTP_WRITERS, with_substitutes(filters, report), origin)
     routes = [route for table in tables for host in table.virtual_hosts for route in host.routes]
     for spec in filters:
         if isinstance(spec, HeaderPolicies):
             headers.report_url_changes(spec, report)
+            for rule in spec.rules:
+                report_zstd(rule, report)
         elif isinstance(spec, RateLimits):
             rate_limits.report_ambiguous_headers(spec, report)
         elif isinstance(spec, ExternalAuthorization) and spec.unrouted and any(route.match.claims for route in routes):
@@ -283,28 +287,29 @@ def network_filters(
         ConfigError: Envoy does not support a security filter.
     """
     return _translate(
-        NETWORK_WRITERS, with_substitutes(filters, report, http=False), attrs.evolve(origin, http=False, rewrites=False)
+        NETWORK_WRITERS, with_substitutes(filters, report), attrs.evolve(origin, http=False, rewrites=False)
     )
 
 
 def _translate(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], origin: ConnectionOrigin) -> list[Json]:
-    order = {kind: position for position, kind in enumerate(writers)}
     for each in filters:
-        if type(each) not in HTTP_WRITERS:
+        if type(each) not in HTTP_WRITERS and not delegation.is_delegated(each, http=True):
             raise ConfigError(
                 f"Envoy does not support the filter {type(each).__name__}: start this proxy without --envoy, or remove "
                 "its resource",
                 origin=getattr(each, "resource", ""),
             )
-        if type(each) not in order:
-            raise ConfigError(f"{type(each).__name__} is not a filter for connections")
-    ordered = sorted(filters, key=lambda each: order[type(each)])
     result: list[Json] = []
-    for kind, group in groupby(ordered, type):
-        specs = list(group)
-        # A filter of an earlier kind may have selected another route.
-        if origin.rewrites and any(map(covers_route_rewrites, specs)):
+    has_new_path = False
+    for step in delegation.in_order(filters, http=origin.http):
+        if type(step) not in writers:
+            raise ConfigError(f"{type(step).__name__} is not a filter for connections")
+        specs = step.filters if isinstance(step, delegation.Delegated) else (step,)
+        if origin.rewrites and not has_new_path and any(map(covers_route_rewrites, specs)):
             result += aliases.new_path_filters()
-        for spec in specs:
-            result += writers[kind](spec, origin)
+            has_new_path = True
+        result += writers[type(step)](step, origin)
+        if isinstance(step, ExternalAuthorization | TokenRules):
+            # It may have selected another route.
+            has_new_path = False
     return result

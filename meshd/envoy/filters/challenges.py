@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshd.envoy.values import Json, extension
+from meshd.envoy.values import LUA, Json, extension, lua_string
 from meshd.protocol.snapshot.filters import ChallengeResponses
 
 _SCRIPT: Final = """
@@ -20,11 +20,6 @@ end
 
 def challenge_filter(spec: ChallengeResponses) -> Json:
     """The HTTP filter, which a chain has only during a validation."""
-    entries = ", ".join(f"[{_lua_string(path)}] = {_lua_string(text)}" for path, text in spec.responses)
+    entries = ", ".join(f"[{lua_string(path)}] = {lua_string(text)}" for path, text in spec.responses)
     source = {"inline_string": f"local responses = {{{entries}}}{_SCRIPT}"}
-    return extension("meshd.challenges", "envoy.extensions.filters.http.lua.v3.Lua", default_source_code=source)
-
-
-def _lua_string(text: str) -> str:
-    """The authority chooses the tokens, so each byte is escaped."""
-    return '"' + "".join(f"\\{byte:03}" for byte in text.encode()) + '"'
+    return extension("meshd.challenges", LUA, default_source_code=source)

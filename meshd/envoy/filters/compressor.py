@@ -1,6 +1,7 @@
 """Envoy's filters that compress responses, for rules of header policies with ``compression``. Pure.
 
-Envoy needs one filter for each algorithm.
+Envoy needs one filter for each algorithm. Its zstd holds data back until the response ends, which would stop every
+stream. So Envoy prefers any other algorithm, and uses zstd only for responses with a length.
 """
 
 from __future__ import annotations
@@ -12,12 +13,14 @@ from typing import Final
 from meshd.envoy.filters.predicates import has_response_header, skipped_if
 from meshd.envoy.values import Json, extension, regex_matcher
 from meshd.policy.compression.rules import DEFAULT_CONTENT_TYPES, DIGESTS, TEXT_SUFFIXES
+from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import Compression, HeaderRule
 
 FILTER: Final = "envoy.filters.http.compressor"
 _COMPRESSOR: Final = "envoy.extensions.filters.http.compressor.v3.Compressor"
 _LIBRARY: Final = "envoy.extensions.compression"
 _NOT_GRPC: Final = "([^g]|g[^r]|gr[^p]|grp[^c]).*"
+_IS_STREAM: Final = {"not_matcher": has_response_header("content-length", ".+")}
 _PARTIAL_CONTENT: Final = 206
 """A compressed part would not fit the other parts of a download."""
 
@@ -27,9 +30,22 @@ def compressors(rules: Iterable[HeaderRule]) -> list[Json]:
     chosen = [rule.compression for rule in rules if rule.compression is not None]
     if not chosen:
         return []
-    names = chosen[-1].algorithms or ("zstd", "gzip")
+    names = sorted(chosen[-1].algorithms or ("zstd", "gzip"), key=lambda name: name == "zstd")
     has_digest = {"or_matcher": {"predicate": [has_response_header(name.decode(), ".*") for name in DIGESTS]}}
-    return [skipped_if(has_digest, _compressor(name, chosen[-1], first=name == names[0])) for name in names]
+    filters = []
+    for name in names:
+        compressor = skipped_if(has_digest, _compressor(name, chosen[-1], first=name == names[0]))
+        filters.append(skipped_if(_IS_STREAM, compressor) if name == "zstd" else compressor)
+    return filters
+
+
+def report_zstd(rule: HeaderRule, report: ReportDifference) -> None:
+    """Report a rule that prefers zstd."""
+    algorithms = () if rule.compression is None else rule.compression.algorithms
+    if algorithms[:1] == ("zstd",):
+        effect = "prefers the other algorithms" if algorithms[1:] else "compresses no response without content-length"
+        problem = f"Envoy's zstd holds back streamed data, so Envoy {effect} in spec.rules[{rule.rule}]"
+        report(Difference(problem, "put gzip or br first", rule.resource))
 
 
 def _content_types(settings: Compression) -> Iterator[Json]:

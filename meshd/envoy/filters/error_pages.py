@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from meshd.envoy.filters.headers import log_conditions
-from meshd.envoy.filters.lists import denial_mappers
+from meshd.envoy.filters.lists import denial_mapper
 from meshd.envoy.filters.predicates import has_response_header, header_input, skipped_if
 from meshd.envoy.filters.rbac import challenge_mappers
 from meshd.envoy.formats import escape_format
@@ -25,7 +25,7 @@ _WITHOUT_OWN_PAGE: Final = {
 """A fixed response with another content type keeps its body."""
 
 
-def local_reply_config(filters: Sequence[FilterSpec], report: ReportDifference) -> Json:
+def local_reply_config(filters: Sequence[FilterSpec], report: ReportDifference, *, is_outbound: bool = False) -> Json:
     """The ``local_reply_config`` of an HTTP connection manager; {} without such changes."""
     pages = []
     for rule, page in _pages(filters):
@@ -34,8 +34,10 @@ def local_reply_config(filters: Sequence[FilterSpec], report: ReportDifference) 
             problem = f"Envoy does not show the errorPage of spec.rules[{rule.rule}] for the errors of sidecars"
             report(Difference(problem, "remove its match", rule.resource))
     challenges = (mapper for each in filters if isinstance(each, Authorization) for mapper in challenge_mappers(each))
+    # Open connections keep these settings, so they must already have the mapper for a list that is added later.
+    denials = [] if is_outbound else [denial_mapper()]
     # Envoy uses the first mapper that matches, and the last rule applies.
-    return non_empty(mappers=[*challenges, *reversed(pages), *denial_mappers(filters)])
+    return non_empty(mappers=[*challenges, *reversed(pages), *denials])
 
 
 def _mapper(page: ErrorPage, conditions: Sequence[Json]) -> Json:

@@ -14,6 +14,7 @@ from typing import Final
 
 import attrs
 
+from meshd.envoy.filters.predicates import COMPOSITE, WITH_MATCHER, execute_action
 from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, rbac_filter
 from meshd.envoy.filters.rbac_matchers import PERMISSIONS
 from meshd.envoy.formats import remove_underscored, request_mutations, value_format
@@ -37,14 +38,12 @@ from meshd.protocol.snapshot.matches import StringMatch
 HTTP_FILTER: Final = "envoy.filters.http.ext_authz"
 NETWORK_FILTER: Final = "envoy.filters.network.ext_authz"
 _HTTP: Final = "envoy.extensions.filters.http.ext_authz.v3.ExtAuthz"
-_TCP: Final = "envoy.extensions.filters.network.ext_authz.v3.ExtAuthz"
+NETWORK_TYPE: Final = "envoy.extensions.filters.network.ext_authz.v3.ExtAuthz"
 _PREFIX: Final = "istio_ext_authz_"
 _RULE_PREFIX: Final = "istio-ext-authz"
 """The beginning of the names of rules for which Envoy calls an authorizer."""
 _NO_PROVIDER_SUFFIX: Final = "-deny-due-to-bad-CUSTOM-action"
 """The end of the names of rules that deny requests, because the authorizer cannot be called (Istio)."""
-_MATCHING: Final = "envoy.extensions.common.matching.v3"
-_COMPOSITE: Final = "envoy.extensions.filters.http.composite.v3"
 ROUTE_EDITS: Final = "meshd.before_authorizer"
 ROUTE_AUTHORIZER: Final = "meshd.route_authorizer"
 
@@ -54,24 +53,21 @@ def route_authorizer_filters() -> list[Json]:
 
     They are not marked as disabled, because Envoy would decide this by the first route, which a filter may change.
     """
-    composite = extension("envoy.filters.http.composite", f"{_COMPOSITE}.Composite")
     return [
         extension(ROUTE_EDITS, HEADER_MUTATION),
-        extension(ROUTE_AUTHORIZER, f"{_MATCHING}.ExtensionWithMatcher", extension_config=composite),
+        extension(ROUTE_AUTHORIZER, WITH_MATCHER, extension_config=COMPOSITE),
     ]
 
 
 def route_authorizer_settings(spec: RouteAuthorization) -> Json:
     """The entries in the ``typed_per_filter_config`` of a route."""
     check = extension(HTTP_FILTER, _HTTP, transport_api_version="V3", **_request_settings(spec.authorization))
-    action = extension("check", f"{_COMPOSITE}.ExecuteFilterAction", typed_config=check)
+    action = execute_action("check", check)
     forged = remove_underscored(trusted_headers(spec.authorization))
     edits = {"request_mutations": [*request_mutations(spec.request_headers), *forged]}
     return {
         ROUTE_EDITS: typed(f"{HEADER_MUTATION}PerRoute", mutations=edits),
-        ROUTE_AUTHORIZER: typed(
-            f"{_MATCHING}.ExtensionWithMatcherPerRoute", xds_matcher={"on_no_match": {"action": action}}
-        ),
+        ROUTE_AUTHORIZER: typed(f"{WITH_MATCHER}PerRoute", xds_matcher={"on_no_match": {"action": action}}),
     }
 
 
@@ -97,7 +93,10 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
         },
     }
     if not origin.http:
-        return [selector, extension(NETWORK_FILTER, _TCP, stat_prefix="tcp.", **settings, **_grpc_settings(spec))]
+        return [
+            selector,
+            extension(NETWORK_FILTER, NETWORK_TYPE, stat_prefix="tcp.", **settings, **_grpc_settings(spec)),
+        ]
     forged = remove_underscored(trusted_headers(spec))
     removal = [request_mutation_filter("meshd.forged_headers", forged)] if forged else []
     return [*removal, selector, extension(HTTP_FILTER, _HTTP, **settings, **_request_settings(spec))]

@@ -12,7 +12,7 @@ from typing import Final
 
 from meshd.envoy.filters import rbac
 from meshd.envoy.filters.compressor import compressors
-from meshd.envoy.filters.predicates import skipped_if
+from meshd.envoy.filters.predicates import has_mark, skipped_if
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.rbac_matchers import ANY, PERMISSIONS
 from meshd.envoy.formats import header_mutations, request_mutations
@@ -137,14 +137,7 @@ def _has_parameter(parameter: QueryMatch) -> Json:
 
 def _conditions(rule: HeaderRule) -> list[Json]:
     """The predicates for the requests that match a rule."""
-    if not rule.matches:
-        return []
-    kind = "envoy.extensions.matching.common_inputs.network.v3.DynamicMetadataInput"
-    mark = extension("mark", kind, filter=rbac.HTTP_FILTER, path=_mark_path(rule))
-    is_set = extension(
-        "set", "envoy.extensions.matching.input_matchers.metadata.v3.Metadata", value={"present_match": True}
-    )
-    return [{"single_predicate": {"input": mark, "custom_match": is_set}}]
+    return [has_mark(_mark_name(rule))] if rule.matches else []
 
 
 def _only_if(predicates: Sequence[Json], http_filter: Json) -> Json:

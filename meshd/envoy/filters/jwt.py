@@ -15,6 +15,7 @@ from typing import Final
 from urllib.parse import urlencode
 
 from meshd.envoy.context import CONFIGURATION_CLUSTER
+from meshd.envoy.filters.parameters import with_exact_query
 from meshd.envoy.filters.rbac_matchers import PAYLOAD
 from meshd.envoy.unsupported import check_token_rule
 from meshd.envoy.values import Json, duration, extension, non_empty, request_mutation_filter
@@ -62,7 +63,12 @@ def jwt_authn_http_filters(spec: TokenRules) -> list[Json]:
         rules=[{"match": {"prefix": "/"}, "requires": _all_of(requirements)}],
         bypass_cors_preflight=True,
     )
-    return [*_remove_forged_headers(spec.rules), jwt_filter]
+    removed = {
+        name
+        for index, (kind, name, _) in used_token_locations(spec.rules)
+        if kind == IN_PARAMETER and not spec.rules[index].keep
+    }
+    return [*_remove_forged_headers(spec.rules), *with_exact_query(jwt_filter, removed)]
 
 
 def _group_locations(rules: Sequence[TokenRule]) -> list[tuple[tuple[int, ...], list[LocationKey]]]:

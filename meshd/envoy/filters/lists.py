@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from meshd.envoy.filters.attributes import attribute_filters, state_key
 from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, denied_by, rbac_filter
 from meshd.envoy.filters.rbac_matchers import ANY, PERMISSIONS, PRINCIPALS
 from meshd.envoy.values import Json, string_matcher
+from meshd.errors import ConfigError
 from meshd.policy.lists.filter import DENIED_BODY, kind_of
 from meshd.policy.lists.parser import EntryType, read_entries, read_principal
+from meshd.protocol.snapshot.differences import WITHOUT_ENVOY
 from meshd.protocol.snapshot.filters import (
     AccessList,
     AccessLists,
     AuthorizationRule,
     Condition,
-    FilterSpec,
     Scoped,
     Source,
 )
@@ -59,16 +60,20 @@ def access_list_filters(
 
 
 def scoped_filters(spec: Scoped, origin: ConnectionOrigin) -> list[Json]:
-    """The same for lists with a scope. ``substitutes.py`` has replaced all other protections with one."""
-    assert isinstance(spec.filter, AccessLists)
+    """The same for lists with a scope. The supervisor enforces the other protections with one.
+
+    Raises:
+        ConfigError: It does not know this one either.
+    """
+    if not isinstance(spec.filter, AccessLists):
+        message = f"Envoy does not support a scope for {type(spec.filter).__name__}: {WITHOUT_ENVOY}"
+        raise ConfigError(message, origin=spec.resources[0])
     return access_list_filters(spec.filter, origin, spec.rule)
 
 
-def denial_mappers(filters: Iterable[FilterSpec]) -> list[Json]:
+def denial_mapper() -> Json:
     """The entry of a ``local_reply_config`` that gives the denials of lists their own body."""
-    if not any(isinstance(spec, AccessLists | Scoped) for spec in filters):
-        return []
-    return [{"filter": denied_by(_POLICY_PREFIX), "body": {"inline_string": DENIED_BODY.decode()}}]
+    return {"filter": denied_by(_POLICY_PREFIX), "body": {"inline_string": DENIED_BODY.decode()}}
 
 
 def _allowed_values(attribute: str, entries: Sequence[str]) -> list[Json]:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshd.envoy.filters import rbac
 from meshd.envoy.values import Json, extension
 
+WITH_MATCHER: Final = "envoy.extensions.common.matching.v3.ExtensionWithMatcher"
+COMPOSITE: Final = extension("envoy.filters.http.composite", "envoy.extensions.filters.http.composite.v3.Composite")
 _SKIP: Final = extension("skip", "envoy.extensions.filters.common.matcher.action.v3.SkipFilter")
 
 
@@ -20,6 +23,32 @@ def has_response_header(name: str, pattern: str) -> Json:
     return {"single_predicate": {"input": header, "value_match": {"safe_regex": {"google_re2": {}, "regex": pattern}}}}
 
 
+def has_mark(name: str) -> Json:
+    """The predicate for requests with the mark of ``rbac.mark_filter``."""
+    kind = "envoy.extensions.matching.common_inputs.network.v3.DynamicMetadataInput"
+    mark = extension("mark", kind, filter=rbac.HTTP_FILTER, path=[{"key": rbac.mark_key(name)}])
+    is_set = extension(
+        "set", "envoy.extensions.matching.input_matchers.metadata.v3.Metadata", value={"present_match": True}
+    )
+    return {"single_predicate": {"input": mark, "custom_match": is_set}}
+
+
+def execute_action(name: str, http_filter: Json) -> Json:
+    """The action with which ``COMPOSITE`` runs a filter."""
+    return extension(name, "envoy.extensions.filters.http.composite.v3.ExecuteFilterAction", typed_config=http_filter)
+
+
+def created_if(predicate: Json, http_filter: Json) -> Json:
+    """A filter that exists only for the requests for which the predicate is true. The others do not pay for it."""
+    matchers = [{"predicate": predicate, "on_match": {"action": execute_action("run", http_filter)}}]
+    return extension(
+        http_filter["name"],
+        WITH_MATCHER,
+        extension_config=COMPOSITE,
+        xds_matcher={"matcher_list": {"matchers": matchers}},
+    )
+
+
 def skipped_if(predicate: Json, http_filter: Json) -> Json:
     """A filter that has no further effect as soon as the predicate is true."""
     matchers = [{"predicate": predicate, "on_match": {"action": _SKIP}}]
@@ -30,7 +59,7 @@ def skipped_if(predicate: Json, http_filter: Json) -> Json:
         http_filter = settings["extension_config"]
     return extension(
         http_filter["name"],
-        "envoy.extensions.common.matching.v3.ExtensionWithMatcher",
+        WITH_MATCHER,
         extension_config=http_filter,
         xds_matcher={"matcher_list": {"matchers": matchers}},
     )

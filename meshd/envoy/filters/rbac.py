@@ -53,6 +53,9 @@ class ConnectionOrigin:
     """Whether the filters see requests, and not only opaque bytes."""
     rewrites: bool = False
     """Whether routes can rewrite the requests, and ``aliases.new_path_filters`` precede the filters."""
+    listener: str = ""
+    chain: str = ""
+    """The name of the listener and the ``FilterChain.kind``, with which the supervisor finds the routes."""
 
 
 @attrs.frozen

@@ -19,7 +19,7 @@ from meshd.envoy.patches.extensions import Download, WasmModule, complete_patche
 from meshd.envoy.patches.merge import get, messages
 from meshd.envoy.patches.places import TablePlace, chain_place, listener_place, ports_in_name
 from meshd.envoy.patches.upgrades import restrict_chain_upgrades, restrict_route_upgrades
-from meshd.envoy.resources import LISTENERS, Resource, Resources, discovery_response, encode_resource
+from meshd.envoy.resources import FILTERS, LISTENERS, Resource, Resources, discovery_response, encode_resource
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
@@ -30,6 +30,7 @@ from meshd.protocol.snapshot.root import Snapshot
 
 APPLY_TO: Final = {
     "listeners": (*listeners.APPLY_TO, "EXTENSION_CONFIG"),
+    FILTERS: (*listeners.APPLY_TO, "EXTENSION_CONFIG"),
     "routes": routes.APPLY_TO,
     "clusters": ("CLUSTER",),
 }

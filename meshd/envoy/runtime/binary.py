@@ -16,8 +16,11 @@ MIN_ENVOY_VERSION = (1, 40)
 """The oldest supported release. meshd is tested with it, and older ones do not know some settings."""
 VERSION_TIMEOUT = 10.0
 """Seconds for an Envoy to print its version."""
-DRAIN_TIME = 600
-"""Seconds for which TCP connections may stay with a changed filter chain (Envoy's default)."""
+DRAIN_TIME = 590
+"""Seconds for which connections may stay with a changed filter chain.
+
+It is a little below Envoy's default of ten minutes, because a drain can begin some seconds after its cause.
+"""
 FLUSH_INTERVAL_MS = 1000
 """Milliseconds between writes of the access log.
 

@@ -1,7 +1,8 @@
 """The Envoy process: starts and restarts it, reads its log, and updates its configuration in order.
 
 A new configuration replaces the old one without a gap: first clusters and their endpoints, then listeners and routes,
-and finally the removal of old resources.
+and finally the removal of old resources. Policies that protect more come before the routes, and all others after them, so
+a site is never open while it is added or removed.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ import trio
 from meshd.certs.x509.keygen import child_environment
 from meshd.children import RestartBackoff, describe_exit, die_with_parent, wait_exit
 from meshd.envoy.networks import NETWORK_PREFIX
-from meshd.envoy.resources import CLUSTERS, LISTENERS, Key, Resource, Resources, discovery_response
+from meshd.envoy.protections import Protections, added_protections
+from meshd.envoy.resources import CLUSTERS, FILTERS, LISTENERS, Key, Resource, Resources, discovery_response
 from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.envoy.runtime.xds import XdsServer
 from meshd.errors import StartError, describe_os_error
@@ -164,6 +166,9 @@ class SentConfiguration:
     clusters: Mapping[str, bytes] = attrs.field(factory=dict)
     listeners: str = ""
     """Their version."""
+    filters: frozenset[Key] = frozenset()
+    protections: Protections = attrs.field(factory=dict)
+    """Those in these filters."""
 
 
 @attrs.define(eq=False)
@@ -177,6 +182,8 @@ class EnvoyManager:
     """Called with a kind of resources and the reason why Envoy rejects them, "" when it accepts them."""
     on_rejected: Callable[[], None] = lambda: None
     """Called when Envoy has not accepted the desired configuration. It may set another one."""
+    on_accepted: Callable[[], None] = lambda: None
+    """Called when Envoy runs the desired configuration."""
     xds: XdsServer = attrs.field(factory=XdsServer, init=False)
     process: EnvoyProcess = attrs.field(factory=EnvoyProcess, init=False)
     """The current Envoy. Each one has its own configuration server."""
@@ -184,6 +191,8 @@ class EnvoyManager:
     """Why Envoy does not serve, "" when it does."""
     rejected: dict[str, str] = attrs.field(factory=dict, init=False)
     """For each kind, the name of the resource that Envoy has rejected in the last change."""
+    accepted_serial: int = attrs.field(default=-1, init=False)
+    """The ``serial`` of the last configuration that an Envoy has accepted."""
     ending: bool = attrs.field(default=False, init=False)
     _wanted: EnvoyConfiguration | None = attrs.field(default=None, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -191,11 +200,14 @@ class EnvoyManager:
     _progress: trio.Event = attrs.field(factory=trio.Event, init=False)
     _has_served: bool = attrs.field(default=False, init=False)
 
+    @property
+    def next_serial(self) -> int:
+        """The ``serial`` that the next desired configuration gets."""
+        return 0 if self._wanted is None else self._wanted.serial + 1
+
     def want(self, resources: Resources, secrets: Mapping[Key, Resource]) -> None:
         """Set the desired configuration."""
-        self._wanted = EnvoyConfiguration(
-            self._wanted.serial + 1 if self._wanted is not None else 0, resources, secrets
-        )
+        self._wanted = EnvoyConfiguration(self.next_serial, resources, secrets)
         self._changed.set()
         self._changed = trio.Event()
 
@@ -266,12 +278,18 @@ class EnvoyManager:
                 await changed.wait()
                 continue
             accepted = await self.change(xds, sent, wanted)
-            done = wanted.serial
-            if not accepted and wanted is self._wanted:
+            if accepted or self.rejected:
+                # Otherwise Envoy was only slow, and gets the same configuration again.
+                done = wanted.serial
+            if self.rejected and wanted is self._wanted:
                 self.on_rejected()
                 if wanted is not self._wanted:
                     continue
-            self._applied_serial = done
+            if accepted:
+                self.accepted_serial = wanted.serial
+                if wanted is self._wanted:
+                    self.on_accepted()
+            self._applied_serial = wanted.serial
             if accepted and self.waiting:
                 await self._wait_for_stats(STARTED_STATISTICS, 1)
                 self.waiting, self._has_served = "", True
@@ -296,7 +314,13 @@ class EnvoyManager:
         if changed:
             xds.endpoints.repeat(name for name in changed if name in sent_clusters)
             await self._wait_warm()
-        xds.show({key: each for key, each in immediate.items() if key != CLUSTERS})
+        filters = {key: each for key, each in all_resources.items() if key[0] == FILTERS}
+        used_filters = {key: each for key, each in filters.items() if key in sent.filters}
+        if added_protections(sent.protections, wanted.resources.protections):
+            xds.show(used_filters)
+            if not await self._wait_accepted(xds, [*used_filters]):
+                return False
+        xds.show({key: each for key, each in immediate.items() if key != CLUSTERS and key not in used_filters})
         if not await self._wait_accepted(xds, [LISTENERS]):
             # Envoy does not request the routes of rejected listeners.
             return False
@@ -306,6 +330,9 @@ class EnvoyManager:
         if delayed:
             xds.show({key: all_resources[key] for key in delayed})
         accepted &= await self._wait_accepted(xds, [key for key in all_resources if key[0] == "routes"])
+        xds.show(used_filters)
+        accepted &= await self._wait_accepted(xds, [*filters])
+        sent.filters, sent.protections = frozenset(filters), wanted.resources.protections
         await _wait_endpoints_and_secrets(xds, used_secrets)
         if accepted:
             # Otherwise the remaining resources could still lead to removed ones.
@@ -319,8 +346,8 @@ class EnvoyManager:
         with trio.move_on_after(APPLY_TIMEOUT):
             for key in keys:
                 accepted = await xds.wait_acknowledged(key)
-                while not accepted and key[0] == "routes" and not self.reasons(key[0]):
-                    # A new listener also requests routes again, so only the log shows a rejection.
+                while not accepted and key[0] in {"routes", FILTERS} and not self.reasons(key[0]):
+                    # A new listener also requests these again, so only the log shows a rejection.
                     await trio.sleep(MAX_POLL_INTERVAL)
                     accepted = await xds.wait_acknowledged(key)
                 self._refused(key[0], "" if accepted else [NO_REASON, *self.reasons(key[0])][-1])

@@ -33,7 +33,7 @@ from meshd.policy.adapters.verdicts import judge_request, judge_response
 from meshd.policy.adapters.watchdog import AdapterTimeout, Watchdog, WatchedCoroutine
 from meshd.policy.context import FilterContext, NotRunInExplanations, ServiceClientContext
 from meshd.protocol.snapshot.filters import Adapter
-from meshd.request.exchange import Exchange, Filter, HeadFilter, Next, Reply, Response
+from meshd.request.exchange import Exchange, Filter, HeadFilter, Next, ReadsResponse, Reply, Response
 from meshd.telemetry.metrics.prometheus import Counter, Family
 from meshd.units import MIB
 
@@ -133,8 +133,11 @@ class InlineFilter:
             if code.edits_answers and self.results.is_answer(reply):
                 reply.edit = partial(self._edit, code, request)
             return reply
+        if code.response is None:
+            return await next(exchange)
+        exchange.set_state(ReadsResponse())
         response = await next(exchange)
-        return response if code.response is None else await self._edit(code, request, response) or response
+        return await self._edit(code, request, response) or response
 
     async def _edit(self, code: Code, request: Request, response: Response) -> Reply | None:
         assert code.response is not None

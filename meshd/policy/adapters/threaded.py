@@ -17,7 +17,7 @@ from meshd.policy.adapters.supervisor import AdapterSupervisor
 from meshd.policy.adapters.verdicts import Verdict
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.filters import Adapter
-from meshd.request.exchange import Exchange, Next, Reply, Response
+from meshd.request.exchange import Exchange, Next, ReadsResponse, Reply, Response
 
 
 def find_supervisor(file: AdapterFile, specification: Adapter, context: FilterContext) -> AdapterSupervisor:
@@ -51,6 +51,7 @@ class ThreadedFilter:
         try:
             reply = self.results.of_request(await self._call(process, exchange, None))
             if reply is None and process.loaded.has_response:
+                exchange.set_state(ReadsResponse())
                 response = await next(exchange)
                 return await self._edit(process, exchange, response) or response
         finally:

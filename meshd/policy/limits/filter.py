@@ -22,7 +22,7 @@ from meshd.policy.limits.metrics import (
 from meshd.policy.limits.rules import CompiledLimit, Limits, compile_limits, dry_run_log_metadata, seconds_to_wait
 from meshd.protocol.snapshot.filters import RateLimits
 from meshd.protocol.snapshot.matches import Recorder
-from meshd.request.exchange import Exchange, Reply
+from meshd.request.exchange import Exchange, ReadsResponse, Reply
 from meshd.telemetry.metrics.prometheus import Registry
 
 RESOURCE_EXHAUSTED: Final = 8
@@ -58,6 +58,7 @@ class RateLimiter:
         """Refuse the request with 429 if a limit is reached."""
         reached = self._limits.admit(exchange)
         if self._adds_headers:
+            exchange.set_state(ReadsResponse())
             _record_lowest_remaining(exchange, self._limits.matching(exchange))
         is_limited = reached is not None or (self._dry_run is not None and self._dry_run.evaluate(exchange))
         self._counters["enabled"].labels().value += 1

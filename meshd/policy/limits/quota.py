@@ -21,7 +21,7 @@ from meshd.policy.limits.metrics import policy_name
 from meshd.protocol.messages.quota import SEPARATOR, consumer_name
 from meshd.protocol.snapshot.filters import Quota, Quotas
 from meshd.protocol.snapshot.matches import Recorder
-from meshd.request.exchange import Exchange, Next, Reply, Response
+from meshd.request.exchange import Exchange, Next, ReadsResponse, Reply, Response
 
 RETRY_AFTER: Final = 5
 """The value of retry-after in seconds if the quota cannot be counted."""
@@ -128,10 +128,11 @@ class CompiledQuota:
 class QuotaFilter:
     """The filter with all quotas of a proxy."""
 
-    __slots__ = ("_dry_run_refused", "_quotas", "_refused")
+    __slots__ = ("_dry_run_refused", "_quotas", "_reads_response", "_refused")
 
     def __init__(self, specification: Quotas, context: FilterContext) -> None:
         self._quotas = tuple(CompiledQuota(quota, context) for quota in specification.quotas)
+        self._reads_response = any(quota.cost_header or quota.adds_headers for quota in specification.quotas)
         self._refused = context.registry.counter(
             "meshd_quota_refused_requests_total", "Requests refused because a quota was used up (429).", ("policy",)
         )
@@ -165,6 +166,8 @@ class QuotaFilter:
                 return reply
             self._dry_run_refused.labels(name).inc()
         period_ends = [compiled.take(share, now, exchange) for compiled, share in shares]
+        if self._reads_response:
+            exchange.set_state(ReadsResponse())
         response = await next(exchange)
         for (compiled, share), period_end in zip(shares, period_ends, strict=True):
             compiled.correct_cost(share, exchange, response, period_end)

@@ -25,7 +25,7 @@ from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.values import VOCABULARY, EvaluationError, ValueType, to_text
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.mixer_rules import MixerAction, MixerHeader, MixerRule, MixerRules
-from meshd.request.exchange import Exchange, Next, Reply, Response
+from meshd.request.exchange import Exchange, Next, ReadsResponse, Reply, Response
 
 REQUEST_LINE_HEADERS = frozenset((b":path", b":authority", b":method", b"host"))
 
@@ -103,12 +103,13 @@ def make_mixer_filter(specification: MixerRules, context: FilterContext) -> Mixe
 class MixerFilter:
     """The head filter, which does not wait."""
 
-    __slots__ = ("_now", "_rules", "_specification", "waits")
+    __slots__ = ("_edits_responses", "_now", "_rules", "_specification", "waits")
 
     def __init__(self, specification: MixerRules, context: FilterContext) -> None:
         self._specification = specification
         self._now = context.wall_clock
         self._rules = tuple(_compile_rule(rule, context) for rule in specification.rules)
+        self._edits_responses = any(rule.response for rule in self._rules)
         self.waits = any(each.adapter.waits for rule in self._rules for each in rule.actions)
 
     def request(self, exchange: Exchange) -> Reply | None:
@@ -144,6 +145,8 @@ class MixerFilter:
 
     def match_rules(self, exchange: Exchange, record: Recorder | None) -> MatchedRules:
         """Find the rules that match a request."""
+        if self._edits_responses:
+            exchange.set_state(ReadsResponse())
         attributes = RequestAttributes(exchange, self._specification, self._now)
         return MatchedRules(
             attributes, tuple(rule for rule in self._rules if _matches(rule, attributes, record)), self._now()
@@ -154,7 +157,7 @@ class MixerFilter:
 
     def edit_response(self, exchange: Exchange, headers: Headers) -> None:
         """Apply the header changes of the rules to a response."""
-        if not any(rule.response for rule in self._rules):
+        if not self._edits_responses:
             return
         attributes = RequestAttributes(exchange, self._specification, self._now)
         for rule in self._rules:

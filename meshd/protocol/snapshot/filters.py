@@ -703,9 +703,9 @@ class Scoped:
 
     @property
     def substitute(self) -> Authorization:
-        """The filter for older proxies and for Envoy. It denies the same traffic."""
+        """The filter for older proxies. It denies the same traffic."""
         names = ", ".join(self.resources)
-        reason = f"this proxy cannot enforce {names}: upgrade it, and start it without --envoy"
+        reason = f"this proxy cannot enforce {names}: upgrade it, or start it without --envoy"
         return Authorization(
             (AuthorizationPolicy(names.replace(" ", "_"), (with_all_spellings(self.rule),), reason=reason),)
         )

@@ -48,10 +48,11 @@ class ReplyMetrics:
         if exchange.attempts > 1:
             yield self.retries.labels(*labels), exchange.attempts - 1
         if not exchange.flags and exchange.detail not in _FROM_SERVER:
-            yield self.replies.labels(*labels, _reason_of(exchange.detail)), 1
+            yield self.replies.labels(*labels, reply_reason(exchange.detail)), 1
 
 
-def _reason_of(detail: str) -> str:
+def reply_reason(detail: str) -> str:
+    """The label ``reason`` for a response with these details."""
     for prefix, reason in _REASONS:
         if detail.startswith(prefix):
             return reason

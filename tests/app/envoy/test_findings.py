@@ -20,10 +20,8 @@ from tests.support.system.programs import (
 pytestmark = [pytest.mark.slow, needs_linux]
 
 SITE = answering(80)
-PASSWORD = ingress_policy(
-    "Password", "admin", "users: ['admin:$2b$10$W.0i1IYfTTkww05VOSN82uucof/DfMEaVaOU5xG/whB2kDsO2Ljxm']"
-)
-NAME = "Password istio-system/admin"
+REWRITE = ingress_policy("HeaderPolicy", "old", "rules: [{rewrite: {uri: /new}}]")
+NAME = "HeaderPolicy istio-system/old"
 GATEWAY = ("gateway", "--port", "80=127.0.0.1:0", *QUIET, "--admin", "127.0.0.1:0")
 
 
@@ -36,8 +34,8 @@ def test_from_the_question_to_the_correction(tmp_path, meshd):
     def named(*flags):
         return [row["code"] for row in json.loads(meshd("analyze", "-o", "json", *flags)[1]) if row["origin"] == NAME]
 
-    file = tmp_path / "password.yaml"
-    file.write_text(PASSWORD)
+    file = tmp_path / "rewrite.yaml"
+    file.write_text(REWRITE)
     with running_control(tmp_path, config=SITE):
         with running(tmp_path, *GATEWAY, "--limit", "recorded=0") as gateway:
             gateway.wait_for("INFO ready")
@@ -63,7 +61,7 @@ def test_from_the_question_to_the_correction(tmp_path, meshd):
 
 def test_a_proxy_with_its_own_files(tmp_path, meshd):
     file = tmp_path / "gateway.yaml"
-    file.write_text(f"{SITE}\n---\n{PASSWORD}")
+    file.write_text(f"{SITE}\n---\n{REWRITE}")
     with running(tmp_path, *GATEWAY, "--config", str(file), "--envoy", envoy_path(), "--workers", "1") as gateway:
         gateway.wait_for("INFO ready")
         code, text = meshd("check")

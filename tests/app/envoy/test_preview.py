@@ -30,10 +30,10 @@ from tests.support.builders.resources import (
 )
 from tests.support.system.commands import invoke
 
-USERS = "users: ['admin:$2b$10$W.0i1IYfTTkww05VOSN82uucof/DfMEaVaOU5xG/whB2kDsO2Ljxm']"
+RULES = "rules: [{rewrite: {uri: /new}}]"
 SERVICE = app_service("shop", "{name: http, port: 8080}")
 SITE = SERVICE + http_gateway("public") + route_to("site", "*", "shop", gateway="public")
-PASSWORD = app_policy("Password", "shop", USERS)
+REWRITE = app_policy("HeaderPolicy", "shop", RULES)
 RESET = virtual_service(
     "  - {fault: {abort: {http2Error: CANCEL, percentage: {value: 1}}}, route: [{destination: {host: shop}}]}", "shop"
 )
@@ -49,12 +49,12 @@ def named(findings):
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        (PASSWORD, "Password default/shop"),
-        (SERVICE + PASSWORD, "Password default/shop"),
-        (SERVICE + deployment("shop", "app: shop") + PASSWORD, "Password default/shop"),
-        (resource("Password", "all", f"{{{USERS}}}", namespace="team"), "Password team/all"),
-        (SITE + ingress_policy("Password", "admin", USERS), "Password istio-system/admin"),
-        (ingress_policy("Password", "admin", USERS), "Password istio-system/admin"),
+        (REWRITE, "HeaderPolicy default/shop"),
+        (SERVICE + REWRITE, "HeaderPolicy default/shop"),
+        (SERVICE + deployment("shop", "app: shop") + REWRITE, "HeaderPolicy default/shop"),
+        (resource("HeaderPolicy", "all", f"{{{RULES}}}", namespace="team"), "HeaderPolicy team/all"),
+        (SITE + ingress_policy("HeaderPolicy", "admin", RULES), "HeaderPolicy istio-system/admin"),
+        (ingress_policy("HeaderPolicy", "admin", RULES), "HeaderPolicy istio-system/admin"),
         (SERVICE + RESET, "VirtualService default/shop"),
     ],
     ids=["selector", "service", "deployment", "namespace", "gateway", "gateway with flags", "caller"],
@@ -71,8 +71,8 @@ def test_analyze_asks_only_with_the_flag(tmp_path):
         rows = json.loads(invoke("analyze", tmp_path, "-o", "json", *flags).stdout)
         return {row["code"] for row in rows} & {"MD0253", "MD0254"}
 
-    assert codes(SITE + PASSWORD, "--envoy") == {"MD0254"}
-    assert codes(SITE + PASSWORD) == set()
+    assert codes(SITE + REWRITE, "--envoy") == {"MD0254"}
+    assert codes(SITE + REWRITE) == set()
     assert codes(SITE, "--envoy") == set()
 
 
@@ -81,15 +81,15 @@ def test_a_change_warns_only_about_what_it_causes():
         kept = documents(before)
         return named(findings_of_change(kept, (*kept, *documents(after)), proxies))
 
-    assert warnings(SERVICE, PASSWORD, CLIENT, SHOP) == [("MD0254", "Warning", "Password default/shop")]
-    assert warnings(SERVICE, PASSWORD, CLIENT) == []
-    assert warnings(SERVICE + PASSWORD, app_service("other", "{name: http, port: 80}"), SHOP) == []
-    unused = ingress_policy("Password", "admin", USERS)
-    assert warnings(unused, SITE, GATEWAY) == [("MD0254", "Warning", "Password istio-system/admin")]
+    assert warnings(SERVICE, REWRITE, CLIENT, SHOP) == [("MD0254", "Warning", "HeaderPolicy default/shop")]
+    assert warnings(SERVICE, REWRITE, CLIENT) == []
+    assert warnings(SERVICE + REWRITE, app_service("other", "{name: http, port: 80}"), SHOP) == []
+    unused = ingress_policy("HeaderPolicy", "admin", RULES)
+    assert warnings(unused, SITE, GATEWAY) == [("MD0254", "Warning", "HeaderPolicy istio-system/admin")]
 
 
 def test_a_change_says_when_it_has_skipped_proxies():
-    findings = findings_of_change((), documents(SERVICE + PASSWORD), [CLIENT, SHOP], is_late=lambda: True)
+    findings = findings_of_change((), documents(SERVICE + REWRITE), [CLIENT, SHOP], is_late=lambda: True)
     assert named(findings) == [("MD0199", "Warning", "")]
 
 
@@ -101,7 +101,7 @@ def test_kubectl_gets_the_warning_even_in_a_large_mesh(has_envoy, monkeypatch):
     components = SimpleNamespace(
         publisher=SimpleNamespace(mesh=Mesh.of(cluster)), nodes=SimpleNamespace(local_and_remote=[node])
     )
-    findings = EnvoyWarnings(components, float).of_admission(*documents(PASSWORD), cluster)
+    findings = EnvoyWarnings(components, float).of_admission(*documents(REWRITE), cluster)
     assert [finding.code for finding in findings] == ["MD0254"] * has_envoy
 
 
@@ -114,9 +114,9 @@ def test_an_annotation_accepts_a_reported_difference():
             [ProxyDifferences("shop-1", SHOP, received.differences())], Origins(Mesh.of(loaded), loaded)
         )
 
-    assert findings(PASSWORD)[0].message.endswith("(at shop-1)")
+    assert findings(REWRITE)[0].message.endswith("(at shop-1)")
     assert not findings(
-        app_policy("Password", "shop", USERS, annotations={"galley.istio.io/analyze-suppress": "MD0254"})
+        app_policy("HeaderPolicy", "shop", RULES, annotations={"galley.istio.io/analyze-suppress": "MD0254"})
     )
 
 

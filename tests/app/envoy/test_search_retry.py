@@ -13,8 +13,9 @@ async def test_a_failed_search_is_repeated(nursery, autojump_clock, monkeypatch,
     found = {"a route": "invalid"}
     monkeypatch.setattr(RejectionSearch, "find", AsyncMock(side_effect=[OSError("no memory"), LookupError, found]))
     data_plane = Mock(_needs_search=trio.Event(), _rejections={"listeners": "invalid"})
+    data_plane._reject = AsyncMock()
     data_plane._needs_search.set()
     nursery.start_soon(run_job, EnvoyDataPlane._replace_rejected, data_plane)
     await trio.sleep(60)
-    data_plane._translator.reject.assert_called_once_with(found)
+    data_plane._reject.assert_called_once_with(found)
     assert "LookupError" in expected_bugs()

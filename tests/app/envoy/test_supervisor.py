@@ -14,10 +14,12 @@ from pathlib import Path
 
 import pytest
 
+from meshd.envoy.runtime.process import APPLY_TIMEOUT
 from tests.app.gateways import envoy_gateway
 from tests.support.builders.resources import resource, static_service
+from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import fetch, get, until_connected
-from tests.support.system.programs import NO_SERVERS, ONLY_ADMIN, Program, finished_forked, needs_linux
+from tests.support.system.programs import NO_SERVERS, ONLY_ADMIN, Program, finished_forked, needs_linux, running_gateway
 
 pytestmark = needs_linux
 
@@ -124,16 +126,16 @@ def test_a_request_that_is_lost_by_chance_is_sent_again(tmp_path: Path) -> None:
         assert [get(f"http://{address}/") for _ in range(6)] == ["hello"] * 6
 
 
-QUOTA = resource("AccessList", "guests", "{file: guests.txt, by: remote.ip}", namespace="istio-system")
+REWRITE = resource("HeaderPolicy", "old", "{rules: [{rewrite: {uri: /new}}]}", namespace="istio-system")
 
 
 @pytest.mark.slow
 def test_what_protects_and_envoy_does_not_do_is_refused(tmp_path: Path) -> None:
     with envoy_gateway(tmp_path) as (program, address, _):
         with (tmp_path / "ingress.yaml").open("a") as config:
-            config.write(QUOTA)
+            config.write(REWRITE)
         program.signal(signal.SIGHUP)
-        program.wait_for(r"Envoy cannot load .*AccessList istio-system/guests")
+        program.wait_for(r"Envoy cannot rewrite .*HeaderPolicy istio-system/old")
         until_connected(lambda: fetch(f"http://{address}/").status == 403)
 
 
@@ -142,7 +144,6 @@ def test_what_protects_and_envoy_does_not_do_is_refused(tmp_path: Path) -> None:
     ("flags", "why"),
     [
         (("--envoy", "envoy-of-nobody"), "it is not on PATH; install Envoy"),
-        (("--envoy", "envoy", "--lists", "."), "does not work with --envoy: only meshd's own proxy supports it"),
     ],
 )
 def test_what_cannot_be_meant_is_told(tmp_path: Path, flags: tuple[str, ...], why: str) -> None:
@@ -151,3 +152,13 @@ def test_what_cannot_be_meant_is_told(tmp_path: Path, flags: tuple[str, ...], wh
     )
     assert code != 0
     assert why in re.sub(r"[\s│]+", " ", text)
+
+
+@pytest.mark.slow
+def test_an_envoy_that_starts_slowly_becomes_ready(tmp_path: Path) -> None:
+    slow = tmp_path / "envoy"
+    delay = f'case "$*" in *--version*) ;; *) sleep {APPLY_TIMEOUT + 2:g} ;; esac'
+    slow.write_text(f'#!/bin/sh\n{delay}\nexec {envoy_path()} "$@"\n')
+    slow.chmod(0o755)
+    with running_gateway(tmp_path, "--envoy", str(slow), "--workers", "1") as (_, address, _):
+        assert get(f"http://{address}/") == "hello"

@@ -23,7 +23,7 @@ def rule(*content_types: str, algorithms: tuple[str, ...] = ()) -> HeaderRule:
 
 def test_one_filter_for_each_algorithm_before_the_header_changes() -> None:
     made = http_filters((HeaderPolicies((rule("font/ttf"), rule())),), (), print)
-    assert [each["name"].rpartition(".")[2] for each in made] == ["zstd", "gzip", "header policies"]
+    assert [each["name"].rpartition(".")[2] for each in made] == ["gzip", "zstd", "header policies"]
     assert [each["typed_config"]["extension_config"]["typed_config"]["choose_first"] for each in made[:2]] == [
         True,
         False,

@@ -38,7 +38,7 @@ GUARD = ExternalAuthorization(
 
 
 def test_the_supervisor_has_the_keys_of_outside_issuers() -> None:
-    [made] = http_filters((TokenRules((FETCHED, TokenRule("b", keys='{"keys":[]}'))),), (), fail_on_difference)
+    _, made, _ = http_filters((TokenRules((FETCHED, TokenRule("b", keys='{"keys":[]}'))),), (), fail_on_difference)
     remote = made["typed_config"]["providers"]["rule-0-0"]["remote_jwks"]
     assert remote["http_uri"]["cluster"] == "meshd-configuration"
     assert remote["http_uri"]["uri"].endswith(
@@ -51,7 +51,7 @@ def test_nobody_but_the_proxy_speaks_by_its_headers() -> None:
     rule = TokenRule(
         "a", keys='{"keys":[]}', payload_header="x_payload", claim_headers=(("X-User", "sub"), ("user", "sub"))
     )
-    first, _ = http_filters((TokenRules((rule,)),), (), fail_on_difference)
+    first, *_ = http_filters((TokenRules((rule,)),), (), fail_on_difference)
     [removal] = first["typed_config"]["mutations"]["request_mutations"]
     assert removal == {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": "x[-_]user|x[-_]payload"}}}}
 
@@ -93,7 +93,8 @@ def test_a_route_that_a_token_gives_is_no_way_past_an_authorizer() -> None:
 
 
 def settings_of(spec):
-    return http_filters((spec,), (), fail_on_difference)[-1]["typed_config"]
+    filters = http_filters((spec,), (), fail_on_difference)
+    return [each for each in filters if not each["name"].startswith("meshd.query")][-1]["typed_config"]
 
 
 def test_a_provider_has_the_settings_of_its_rule():

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.envoy.filters.attributes import state_key
-from meshd.envoy.filters.lists import access_list_filters, denial_mappers
+from meshd.envoy.filters.lists import access_list_filters
 from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter
-from meshd.protocol.snapshot.filters import AccessList, AccessLists, Authorization, AuthorizationRule, Operation, Source
+from meshd.protocol.snapshot.filters import AccessList, AccessLists, AuthorizationRule, Operation, Source
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.spellings import with_all_spellings
 
@@ -42,11 +42,6 @@ def test_an_allowed_pattern_does_not_match_several_values_of_a_header(entry):
     assert state_key(keys.by) in str(attributes)
     assert "'secret'" in str(denial)
     assert ("{'contains': ','}" in str(denial)) == ("*" in entry)
-
-
-def test_only_a_chain_with_lists_gets_their_body():
-    assert denial_mappers([Authorization(), AccessLists(())])
-    assert not denial_mappers([Authorization()])
 
 
 def test_a_denied_value_matches_in_each_spelling_of_its_header():

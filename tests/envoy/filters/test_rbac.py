@@ -196,9 +196,9 @@ def test_a_denied_address_is_also_denied_as_ipv6():
     assert not is_allowed(translate("DENY", source(remoteIpBlocks=["10.0.0.2"])), {"remote_ip": "::ffff:10.0.0.2"})
 
 
-@pytest.mark.parametrize("settings", [{"file": "/list"}, {"allows": True, "by": "request.headers[x-a]"}])
-def test_connections_do_not_skip_an_unsupported_list(settings):
-    assert not is_allowed(network_filters([AccessLists((AccessList("a", **settings),))], print))
+def test_no_connection_is_on_a_list_of_header_values():
+    keys = AccessList("a", allows=True, by="request.headers[x-a]")
+    assert not is_allowed(network_filters([AccessLists((keys,))], print))
 
 
 @pytest.mark.parametrize(("rule", "allowed"), [(to(ports=["80"]), True), (to(paths=["/a"]), False)])

@@ -118,13 +118,13 @@ class Request(Call):
                     headers=headers,
                     body=self.body,
                     http2=self.http2,
-                    context=self._tls_context(mesh) if url.scheme == "https" else None,
+                    context=self.tls_context(mesh) if url.scheme == "https" else None,
                     server_name=url.hostname,
                 )
             nursery.cancel_scope.cancel()
         return response
 
-    def _tls_context(self, mesh: Mesh) -> ssl.SSLContext:
+    def tls_context(self, mesh: Mesh) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=mesh.home / "public-ca.pem")
         context.set_alpn_protocols(["h2" if self.http2 else "http/1.1"])
         if self.certificate:

@@ -8,12 +8,14 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+import attrs
 import pytest
 import trio
 
 from tests.interop.modes.calls import Call, Observations
 from tests.interop.modes.cases import Case, Result, find_problems
 from tests.interop.modes.mesh import PROXIES, Mesh, use_local_resolver
+from tests.interop.modes.probes import probes
 from tests.interop.modes.servers import ADDRESSES, Certificates
 from tests.support.fakes.connections import open_sockets
 from tests.support.servers.envoy import envoy_path
@@ -87,6 +89,7 @@ def compare(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Case
             runner.thread.submit(runner.start, tmp_path_factory.mktemp(mode), modes[mode], certificates).result()
 
         def compare_modes(case: Case) -> None:
+            case = attrs.evolve(case, calls=(*case.calls, *probes(case.calls)))
             runs = {mode: runner.thread.submit(runner.run, case) for mode, runner in runners.items()}
             wait(runs.values())
             if problems := list(find_problems(case, {mode: run.result() for mode, run in runs.items()})):

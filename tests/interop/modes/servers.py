@@ -29,6 +29,7 @@ import trustme
 from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
+from meshd.net.http.headers import Headers, ResponseHead
 from tests.support.fakes.backends import (
     Behaviour,
     FakeUpstream,
@@ -51,6 +52,7 @@ OUTSIDE = {
 }
 ADDRESSES = (CLIENT, GATEWAY, WORKLOADS, REMOTE, *OUTSIDE.values())
 APPLICATIONS = {"shop": 8080, "v2": 8081}
+FIRST_PIECE = b"data: first\n\n"
 DOMAIN = ".example.com"
 
 
@@ -89,7 +91,9 @@ async def follow_headers(stream: ServerStream, request: Received) -> None:
     for name, value in request.headers.items():
         if name.startswith(b"x-set-"):
             headers[name.removeprefix(b"x-set-")] = value
-    if status == b"hang":
+    if b"x-stream" in request.headers:
+        behaviour = partial(_stream, headers)
+    elif status == b"hang":
         behaviour = hang()
     elif status == b"reset":
         behaviour = reset()
@@ -99,6 +103,13 @@ async def follow_headers(stream: ServerStream, request: Received) -> None:
         body = request.server * int(request.headers.get(b"x-repeat") or 1)
         behaviour = answer(int(status), body, headers.items())
     await behaviour(stream, request)
+
+
+async def _stream(headers: Mapping[bytes, bytes], stream: ServerStream, request: Received) -> None:
+    """Send ``FIRST_PIECE``, and never the end."""
+    head = ResponseHead(200, Headers.of([*headers.items(), (b"x-stream", b"1")]), length=None)
+    await stream.respond(head, FIRST_PIECE, end=False)
+    await hang()(stream, request)
 
 
 class Servers:

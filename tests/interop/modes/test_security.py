@@ -113,12 +113,12 @@ LISTS = [
         *(get("/", DENIED, headers={"x-api-key": key, "X-Api-Key": "other"}) for key in ("one", "two-a")),
     ]),
     Case("list at a URL", site() + at_gateway("AccessList", "action: DENY, url: 'https://issuer.example.com/list'", ADMIN),
-         [get("/", ALLOWED), get("/admin", {"status": 403}), get("/admin", ALLOWED, source=REMOTE, envoy=DENIED)],
-         servers={"issuer": answer(200, f"{CLIENT}\n".encode())}, differences=("AccessList istio-system/edge: Envoy cannot load",)),
+         [get("/", ALLOWED), get("/admin", {"status": 403}), get("/admin", ALLOWED, source=REMOTE)],
+         servers={"issuer": answer(200, f"{CLIENT}\n".encode())}),
     Case("password", site() + at_gateway("Password", PASSWORD, ADMIN), [
-        get("/", ALLOWED), get("/admin", UNAUTHORIZED, envoy=DENIED),
-        get("/admin", ALLOWED, headers=basic("admin:a-long-random-password"), envoy=DENIED),
-    ], differences=("Password istio-system/edge: Envoy cannot verify",)),
+        get("/", ALLOWED), get("/admin", UNAUTHORIZED),
+        get("/admin", ALLOWED, headers=basic("admin:a-long-random-password")),
+    ]),
 ]  # fmt: skip
 
 GZIP = {"accept-encoding": "gzip", "x-repeat": "500"}
@@ -335,10 +335,9 @@ RATE_LIMITS = [
         get("/", LIMITED, headers={"x-api-key": "over"}, ignore=("auth.body",)),
     ], servers={"auth": limit_service}),
     Case("shared limit", site() + at_gateway("RateLimit", one_per_hour(more=ADMIN), "shared: true"),
-         [get("/", ALLOWED), get("/admin", ALLOWED, envoy=DENIED)], differences=("RateLimit istio-system/edge: Envoy cannot count",)),
+         [get("/", ALLOWED), get("/admin", ALLOWED)]),
     Case("quotas", site() + at_gateway("Quota", "amount: 100, per: day") + at_shop("Quota", "amount: 1, per: day", annotations=DRY_RUN),
-         [get("/", ALLOWED, envoy=DENIED), call("/", ALLOWED, times=2)],
-         differences=("Quota istio-system/edge: Envoy cannot count", "Quota default/shop: Envoy cannot count")),
+         [get("/", ALLOWED), call("/", ALLOWED, times=2)]),
 ]  # fmt: skip
 
 

@@ -49,8 +49,6 @@ class Recipe:
     config: Callable[[], str]
     checks: list[Check]
     files: Callable[[], Mapping[str, str]] = dict
-    envoy: bool = True
-    """Whether Envoy can enforce it. Otherwise it must also refuse the allowed request."""
     allowance: int = 0
     """The requests that pass before the protection begins."""
 
@@ -192,7 +190,6 @@ RECIPES = {
         lambda: block(LISTS, "partners.txt"),
         [needs("/api/page", KEY)],
         lambda: {"partners.txt": "key-1\n"},
-        envoy=False,
     ),
     "token": Recipe(lambda: block(TOKENS, "YOUR-CLIENT-ID"), [needs("/admin/page", TOKEN)]),
     "token for paths": Recipe(
@@ -240,18 +237,15 @@ RECIPES = {
         lambda: block(LISTS, "partners.txt", to=[{"operation": {"notPaths": ["/public/*"]}}]),
         [needs("/api/page", KEY)],
         lambda: {"partners.txt": "key-1\n"},
-        envoy=False,
     ),
-    "filter": Recipe(lambda: block(FILTERS, "name: plans"), [FREE_PLAN], _plans, envoy=False),
+    "filter": Recipe(lambda: block(FILTERS, "name: plans"), [FREE_PLAN], _plans),
     "scoped filter": Recipe(
         lambda: block(FILTERS, "name: plans", to=[{"operation": {"hosts": [HOST], "paths": ["/reports/*"]}}]),
         [FREE_PLAN],
         _plans,
-        envoy=False,
     ),
     "password": Recipe(
         lambda: example(PROTECT, "kind: Password"),
         [needs("/account/page", basic("admin:a-long-random-password").items())],
-        envoy=False,
     ),
 }

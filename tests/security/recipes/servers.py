@@ -158,8 +158,7 @@ def gateway(home: Path, config: str, *flags: str) -> Iterator[int]:
     """Gives its port. Lists and filters are in ``home``."""
     (home / "mesh.yaml").write_text(config)
     port, health = free_port(), free_port()
-    own = ("--config=mesh.yaml", f"--port=80=127.0.0.1:{port}")
-    own += () if "--envoy" in flags else ("--lists=.", "--adapters=.")
+    own = ("--config=mesh.yaml", f"--port=80=127.0.0.1:{port}", "--lists=.", "--adapters=.")
     with running(home, "gateway", *own, *flags, f"--health=127.0.0.1:{health}", forked=True) as program:
         url = f"http://127.0.0.1:{health}/healthz/ready"
         try:

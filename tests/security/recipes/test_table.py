@@ -22,7 +22,13 @@ from tests.support.system.programs import FREE_PORTS, needs_linux, running, runn
 pytestmark = [pytest.mark.slow, needs_linux]
 
 PROXIES = ("meshd", "envoy")
-SAMPLE = [("password", "meshd"), ("Authelia", "meshd"), ("authorizer", "envoy"), ("blocked key", "envoy")]
+SAMPLE = [
+    ("password", "meshd"),
+    ("Authelia", "meshd"),
+    ("authorizer", "envoy"),
+    ("blocked key", "envoy"),
+    ("password", "envoy"),
+]
 
 
 class Authorizer(Handler):
@@ -53,7 +59,7 @@ def bypasses(home, servers, recipe, proxy, step=1, feature=Feature()):
         config += service_entry("login.internal", authorizer.server_port, 4180)
         with gateway(home, config + policies, *proxy_flags(proxy), *feature.flags) as port:
             for check in recipe.checks:
-                is_served = proxy != "envoy" or (recipe.envoy and not feature.is_refused_by_envoy(check.allowed))
+                is_served = proxy != "envoy" or not feature.is_refused_by_envoy(check.allowed)
                 for server in SERVERS:
                     body = send(port, attrs.evolve(check.allowed, http2=server == "nginx"), server)
                     assert (check.expected in body) == is_served, (server, check.allowed, body)

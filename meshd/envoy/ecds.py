@@ -1,0 +1,100 @@
+"""Moves the HTTP filters of inbound and gateway listeners into resources of their own (ECDS). Pure.
+
+A connection keeps the filter chain with which it began, so a policy inside of a listener reaches only new connections.
+A filter that Envoy requests separately applies to the next request on every connection. The filter ``filter_chain``
+lets one such resource contain any number of filters, which then change together.
+
+This is the last step of a translation, so EnvoyFilters still find every filter in its listener.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from itertools import groupby
+from typing import Any, Final
+
+from meshd.envoy.context import EnvoySockets
+from meshd.envoy.resources import FILTERS, LISTENERS, Key, Resource, discovery_response, encode_resource
+from meshd.envoy.routes.hosts import CORRECTIONS
+from meshd.envoy.values import METADATA_NAMESPACE, Json, extension
+
+_FILTER_CHAIN: Final = "envoy.extensions.filters.http.filter_chain.v3.FilterChainConfig"
+
+
+def with_separate_filters(
+    listeners: Resource, generations: Mapping[str, int], sockets: EnvoySockets
+) -> dict[Key, Resource]:
+    """The listeners, and the resources with their filters.
+
+    Args:
+        listeners: The response with all listeners.
+        generations: The names of those that can have policies. Another number makes Envoy drain their HTTP connections.
+        sockets: The source of the resources.
+    """
+    resources: dict[Key, Resource] = {}
+    decoded: list[Json] = json.loads(listeners.body)["resources"]
+    for listener in decoded:
+        name = listener.get("name")
+        if not isinstance(name, str) or name not in generations:
+            continue
+        for chain in _objects(listener.get("filter_chains")) + _objects([listener.get("default_filter_chain")]):
+            for manager in _managers(chain):
+                resources |= _separate(manager, name, chain.get("filter_chain_match"), sockets)
+                _add_generation(chain, generations[name])
+    resources[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in decoded))
+    return resources
+
+
+def listener_of(name: str) -> str:
+    """The listener that uses the resource with this name."""
+    return name.rpartition("/")[0]
+
+
+def _objects(value: Any) -> list[Json]:
+    """A patch can put a value of any type into a listener. Envoy then rejects it."""
+    return [each for each in value if isinstance(each, dict)] if isinstance(value, list) else []
+
+
+def _managers(chain: Json) -> list[Json]:
+    settings = _objects([network_filter.get("typed_config") for network_filter in _objects(chain.get("filters"))])
+    return [each for each in settings if _objects(each.get("http_filters"))]
+
+
+def _add_generation(chain: Json, generation: int) -> None:
+    if generation:
+        chain["metadata"] = {"filter_metadata": {METADATA_NAMESPACE: {"generation": generation}}}
+
+
+def _separate(manager: Json, listener: str, match: object, sockets: EnvoySockets) -> dict[Key, Resource]:
+    """Replace the filters of a connection manager by references, and return the resources for these."""
+    filters = _objects(manager["http_filters"])
+    names = [each.get("name") for each in filters]
+    # The filters from this one on are the same for all policies.
+    end = names.index(CORRECTIONS["name"]) if CORRECTIONS["name"] in names else len(filters) - 1
+    groups = [(is_movable, [*group]) for is_movable, group in groupby(filters[:end], _is_movable)]
+    # Older connections must not get resources that were made for another division: a filter could be in neither part.
+    division = [None if is_movable else [each.get("name") for each in group] for is_movable, group in groups]
+    digest = hashlib.sha256(json.dumps([match, division, names[end:]]).encode()).hexdigest()[:12]
+    resources: dict[Key, Resource] = {}
+    remaining: list[Json] = []
+    for index, (is_movable, group) in enumerate(groups):
+        if not is_movable:
+            remaining += group
+            continue
+        # The semicolon ends the name in Envoy's statistics.
+        name = f"{listener}/{digest}-{index};"
+        content = extension(name, _FILTER_CHAIN, default_filter_chain={"filters": group})
+        resources[FILTERS, name] = discovery_response(FILTERS, [encode_resource(FILTERS, content)])
+        source = {"config_source": sockets.source("ecds", name), "type_urls": [content["typed_config"]["@type"]]}
+        remaining.append({"name": name, "config_discovery": source})
+    manager["http_filters"] = [*remaining, *filters[end:]]
+    return resources
+
+
+def _is_movable(http_filter: Json) -> bool:
+    """Inside of ``filter_chain``, a filter can be neither disabled, nor optional, nor another ``filter_chain``."""
+    settings = http_filter.get("typed_config")
+    is_plain = http_filter.keys() == {"name", "typed_config"} and isinstance(settings, dict)
+    return is_plain and not str(http_filter["typed_config"].get("@type")).endswith(_FILTER_CHAIN)

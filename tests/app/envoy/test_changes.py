@@ -1,0 +1,110 @@
+"""A changed policy applies to the next request on every connection, and drains only what it must."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from contextlib import closing
+
+import pytest
+
+from meshd.app.envoy.old_streams import MAX_IDLE_WAIT
+from tests.app.envoy.modes import Application, begin, paths, policy, proxy
+from tests.app.envoy.test_modes import ADMIN, SIGNER
+from tests.support.builders.resources import resource
+from tests.support.system.http import Load, get
+from tests.support.system.programs import needs_linux, until
+
+pytestmark = [needs_linux, pytest.mark.slow, pytest.mark.timeout(300)]
+
+DENIAL = policy("AuthorizationPolicy", "a", f"action: DENY, rules: [{{{paths('/a')}}}]")
+REFUSALS = {
+    DENIAL: 403,
+    policy("AuthorizationPolicy", "a", f"rules: [{{{paths('/b')}}}]"): 403,
+    policy("AccessList", "a", "action: DENY, entries: [127.0.0.0/8]"): 403,
+    policy("Password", "a", paths("/a"), f'users: ["{ADMIN}"]'): 401,
+    policy("RequestAuthentication", "a", f"jwtRules: [{{issuer: me, jwks: {json.dumps(SIGNER.jwks)}}}]"): 401,
+    policy("RateLimit", "a", "limits: [{requests: 1, per: hour}]"): 429,
+    policy("Quota", "a", "amount: 1, per: month"): 429,
+}
+INVALID_TOKEN = {"authorization": "Bearer a.b.c"}
+TO_SHOP = "[{route: [{destination: {host: shop.example}}]}]"
+
+
+def drained_chains(running):
+    stats = get(f"http://{running.admin}/stats?filter=listener_modified|listener_in_place_updated")
+    return sum(map(int, re.findall(r": (\d+)", stats)))
+
+
+@pytest.mark.parametrize("role", ["gateway", "sidecar"])
+def test_an_open_connection_gets_each_change_at_once(tmp_path, role):
+    with proxy(tmp_path, role, "") as running, closing(running.connect()) as connection:
+        assert running.request("/a", INVALID_TOKEN, connection=connection).status == 200
+        socket = connection.sock
+        for refusal in REFUSALS.items():
+            for text, status in (refusal, ("", 200)):
+                running.configure(text)
+                until(lambda status=status: running.request("/a", INVALID_TOKEN).status == status)
+                assert running.request("/a", INVALID_TOKEN, connection=connection).status == status, text
+                assert connection.sock is socket, text
+        assert "Envoy:" not in running.program.text
+
+
+def test_only_a_stricter_rule_with_running_streams_drains_the_listener(tmp_path):
+    with proxy(tmp_path, "gateway", "") as gateway, closing(gateway.connect()) as connection:
+
+        def change(text, status):
+            gateway.configure(text)
+            until(lambda: gateway.request("/a").status == status)
+            time.sleep(MAX_IDLE_WAIT + 2)
+
+        change(DENIAL, 403)
+        stream = begin(connection, "/stream")
+        try:
+            change(policy("Password", "a", paths("/a"), f'users: ["{ADMIN}"]'), 401)
+            assert drained_chains(gateway) == 0
+            gateway.configure(DENIAL)
+            until(lambda: drained_chains(gateway))
+        finally:
+            Application.may_continue.release()
+        assert stream.read() == b"data: first\n\ndata: last\n\n"
+        assert gateway.request("/a", connection=connection).status == 403
+
+
+def test_a_site_with_a_password_is_never_open_while_it_is_added_or_removed(tmp_path):
+    site = resource("VirtualService", "wiki", f"{{hosts: [wiki.example], gateways: [door], http: {TO_SHOP}}}")
+    site += policy("Password", "wiki", "to: [{operation: {hosts: [wiki.example]}}]", f'users: ["{ADMIN}"]')
+    wiki = {"host": "wiki.example"}
+    unknown = "{directResponse: {status: 404}}"
+    with (
+        proxy(tmp_path, "gateway", "", routes=[unknown]) as gateway,
+        Load(gateway.address, threads=3, pause=0, host="wiki.example") as load,
+    ):
+        for text, status in [(site, 401), ("", 404)] * 8:
+            gateway.configure(text)
+            until(lambda status=status: gateway.request("/", wiki).status == status)
+    assert load.good == []
+    assert {response.status for response in load.failed} == {401, 404}
+
+
+def test_filters_of_patches_keep_their_positions(tmp_path):
+    def patch(name, before, more=""):
+        script = f"function envoy_on_response(h) h:headers():add('x-order', '{name}') end"
+        lua = f"{{'@type': type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua, inlineCode: \"{script}\"}}"
+        match = f"{{listener: {{filterChain: {{filter: {{name: envoy.filters.network.http_connection_manager, subFilter: {{name: {before}}}}}}}}}}}"
+        value = f"{{name: {name}, typed_config: {lua}{more}}}"
+        return f"{{applyTo: HTTP_FILTER, match: {match}, patch: {{operation: INSERT_BEFORE, value: {value}}}}}"
+
+    patches = (
+        patch("first", "envoy.filters.http.rbac"),
+        patch("unused", "envoy.filters.http.rbac", ", disabled: true"),
+        patch("last", "envoy.filters.http.router"),
+    )
+    envoy_filter = policy("EnvoyFilter", "order", f"configPatches: [{', '.join(patches)}]")
+    with proxy(tmp_path, "gateway", envoy_filter + DENIAL) as gateway, closing(gateway.connect()) as connection:
+        seen = gateway.request("/b", connection=connection)
+        assert [value for name, value in seen.headers if name == "x-order"] == ["first", "last"]
+        gateway.configure(envoy_filter + DENIAL.replace("/a", "/b"))
+        until(lambda: gateway.request("/b").status == 403)
+        assert gateway.request("/b", connection=connection).status == 403
