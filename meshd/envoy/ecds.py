@@ -18,7 +18,7 @@ from typing import Any, Final
 from meshd.envoy.context import EnvoySockets
 from meshd.envoy.resources import FILTERS, LISTENERS, Key, Resource, discovery_response, encode_resource
 from meshd.envoy.routes.hosts import CORRECTIONS
-from meshd.envoy.values import METADATA_NAMESPACE, Json, extension
+from meshd.envoy.values import METADATA_NAMESPACE, Json, extension, typed
 
 _FILTER_CHAIN: Final = "envoy.extensions.filters.http.filter_chain.v3.FilterChainConfig"
 
@@ -41,7 +41,7 @@ def with_separate_filters(
             continue
         for chain in _objects(listener.get("filter_chains")) + _objects([listener.get("default_filter_chain")]):
             for manager in _managers(chain):
-                resources |= _separate(manager, name, chain.get("filter_chain_match"), sockets)
+                resources |= _separate(manager, name, _identity(chain), sockets)
                 _add_generation(chain, generations[name])
     resources[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in decoded))
     return resources
@@ -50,6 +50,19 @@ def with_separate_filters(
 def listener_of(name: str) -> str:
     """The listener that uses the resource with this name."""
     return name.rpartition("/")[0]
+
+
+def refusing_filters(name: str) -> Resource:
+    """The content of a resource that only draining connections still use, and that lacks a new policy."""
+    abort = {"http_status": 503, "percentage": {"numerator": 100}}
+    return _resource(
+        name, [extension("meshd.outdated", "envoy.extensions.filters.http.fault.v3.HTTPFault", abort=abort)]
+    )
+
+
+def _resource(name: str, filters: list[Json]) -> Resource:
+    content = extension(name, _FILTER_CHAIN, default_filter_chain={"filters": filters})
+    return discovery_response(FILTERS, [encode_resource(FILTERS, content)])
 
 
 def _objects(value: Any) -> list[Json]:
@@ -62,12 +75,20 @@ def _managers(chain: Json) -> list[Json]:
     return [each for each in settings if _objects(each.get("http_filters"))]
 
 
+def _identity(chain: Json) -> object:
+    """What distinguishes a chain in its listener. A gateway's server keeps it when its hosts change."""
+    match = chain.get("filter_chain_match")
+    if isinstance(match, dict) and match.get("server_names"):
+        match = match | {"server_names": True}
+    return chain.get("name"), match
+
+
 def _add_generation(chain: Json, generation: int) -> None:
     if generation:
         chain["metadata"] = {"filter_metadata": {METADATA_NAMESPACE: {"generation": generation}}}
 
 
-def _separate(manager: Json, listener: str, match: object, sockets: EnvoySockets) -> dict[Key, Resource]:
+def _separate(manager: Json, listener: str, chain: object, sockets: EnvoySockets) -> dict[Key, Resource]:
     """Replace the filters of a connection manager by references, and return the resources for these."""
     filters = _objects(manager["http_filters"])
     names = [each.get("name") for each in filters]
@@ -76,7 +97,7 @@ def _separate(manager: Json, listener: str, match: object, sockets: EnvoySockets
     groups = [(is_movable, [*group]) for is_movable, group in groupby(filters[:end], _is_movable)]
     # Older connections must not get resources that were made for another division: a filter could be in neither part.
     division = [None if is_movable else [each.get("name") for each in group] for is_movable, group in groups]
-    digest = hashlib.sha256(json.dumps([match, division, names[end:]]).encode()).hexdigest()[:12]
+    digest = hashlib.sha256(json.dumps([chain, division, names[end:]]).encode()).hexdigest()[:12]
     resources: dict[Key, Resource] = {}
     remaining: list[Json] = []
     for index, (is_movable, group) in enumerate(groups):
@@ -85,9 +106,8 @@ def _separate(manager: Json, listener: str, match: object, sockets: EnvoySockets
             continue
         # The semicolon ends the name in Envoy's statistics.
         name = f"{listener}/{digest}-{index};"
-        content = extension(name, _FILTER_CHAIN, default_filter_chain={"filters": group})
-        resources[FILTERS, name] = discovery_response(FILTERS, [encode_resource(FILTERS, content)])
-        source = {"config_source": sockets.source("ecds", name), "type_urls": [content["typed_config"]["@type"]]}
+        resources[FILTERS, name] = _resource(name, group)
+        source = {"config_source": sockets.source("ecds", name), "type_urls": [typed(_FILTER_CHAIN)["@type"]]}
         remaining.append({"name": name, "config_discovery": source})
     manager["http_filters"] = [*remaining, *filters[end:]]
     return resources

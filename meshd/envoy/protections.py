@@ -64,6 +64,13 @@ def added_protections(before: Protections, after: Protections) -> dict[ChainName
     return {name: added for name in before.keys() & after.keys() if (added := after[name] - before[name])}
 
 
+def stricter_listeners(before: Protections, after: Protections) -> set[str]:
+    """The listeners with a protection that none of their chains had, or that one of them has gained."""
+    known = {(name.listener, each) for name, protections in before.items() for each in protections}
+    gained = (name for name, protections in after.items() for each in protections if (name.listener, each) not in known)
+    return {name.listener for name in (*gained, *added_protections(before, after))}
+
+
 def _parts(spec: FilterSpec) -> Iterator[Protection]:
     if isinstance(spec, Authorization):
         yield from (Protection(policy, ends_streams=True) for policy in spec.deny)

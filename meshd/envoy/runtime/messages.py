@@ -52,7 +52,7 @@ def read_request(message: bytes, version: str) -> RequestHead:
         version=version,
         upgrade=others.get(b"upgrade", b""),
     )
-    if head.upgrade:
+    if head.upgrade and head.length is None:
         head.length = 0
     for entry in repeated_field(bytes_field(fields, _METADATA_CONTEXT), 1):
         namespace = fields_of(entry)

@@ -32,13 +32,14 @@ from meshd.protocol.snapshot.filters import Adapter, Password
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.route import Route
+from meshd.protocol.snapshot.route import Forward, Rewrite, Route
 from meshd.proxy.compiler import filter_context
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.engine import Engine
 from meshd.proxy.http.chain import compile_chain
 from meshd.proxy.http.replies import local_response
 from meshd.proxy.http.request import ProxyExchange
+from meshd.proxy.http.router import RouteEntry
 from meshd.proxy.http.subrequests import SubrequestStream
 from meshd.proxy.upstream.clusters import Upstreams, endpoints_of
 from meshd.request.exchange import Exchange, Next, ReadsResponse, Reply, Response, WaitingConnectionFilter
@@ -109,7 +110,11 @@ class PolicyServer:
         self._versions: dict[str, _Version] = {}
         self._wanted: Mapping[str, Delegated] = {}
         self._retired: set[_Version] = set()
+        self._adopted: CompiledSnapshot | None = None
         self._config: CompiledSnapshot | None = None
+        """Its copy for the filters."""
+        self._previous: CompiledSnapshot | None = None
+        """While Envoy applies a change, the configuration whose routes it may still use."""
         # The engine has all clusters, and would also resolve their names.
         self._upstreams = Upstreams(engine.deps)
         self._ending, self._ended = trio.Event(), trio.Event()
@@ -126,10 +131,11 @@ class PolicyServer:
             if digest not in self._versions or self._versions[digest] in self._retired:
                 self._versions[digest] = self._compile(delegated)
             for password in delegated.of_type(Password):
-                self._versions[digest].hashes[password.secret] = self._engine.deps.secret(password.secret)
+                self._read_secret(delegated, self._versions[digest].hashes, password.secret)
         called = _with_called_clusters(config.snapshot, (version.delegated for version in self._versions.values()))
         self._upstreams.adopt(called, endpoints_of(called))
-        self._config = copy.copy(config)
+        self._previous = self._previous or self._config
+        self._adopted, self._config = config, copy.copy(config)
         self._config.hold_body = _hold_body
         self._config.upstreams, self._config.start_task = self._upstreams.present, self._upstreams.start_task
 
@@ -156,7 +162,7 @@ class PolicyServer:
         hashes: dict[str, str] = {}
         context = attrs.evolve(
             filter_context(self._engine.deps, claim),
-            secret=lambda name: hashes[name] if name in hashes else self._engine.deps.secret(name),
+            secret=partial(self._read_secret, delegated, hashes),
         )
         for_requests = build_filters(delegated.filters, context) if delegated.http else ()
         for_connections = () if delegated.http else build_connection_filters(delegated.filters, context)
@@ -169,8 +175,16 @@ class PolicyServer:
             hashes,
         )
 
+    def _read_secret(self, delegated: Delegated, hashes: dict[str, str], name: str) -> str:
+        """A secret can arrive after its snapshot. A missing one keeps its last value only while its policy is replaced."""
+        value = self._engine.deps.secret(name)
+        if value or (self._engine.config is self._adopted and delegated.digest in self._wanted):
+            hashes[name] = value
+        return hashes.get(name, "")
+
     def retire_unused(self) -> None:
         """Envoy runs the last adopted policies. The others end as the filters of a replaced snapshot do."""
+        self._previous = None
         for digest, version in self._versions.items():
             if digest not in self._wanted and version not in self._retired:
                 self._retired.add(version)
@@ -270,6 +284,9 @@ class PolicyServer:
         exchange.find_route()
         # Envoy itself adds the headers of the route to a reply.
         exchange.entry = None
+        if self._previous is not None and not _rewrites(exchange.route):
+            # A scope also covers the rewritten path.
+            exchange.route = _rewriting_route(self._previous, exchange) or exchange.route
         return exchange
 
     def _identify_caller(self, exchange: Exchange) -> Response | None:
@@ -281,6 +298,18 @@ class PolicyServer:
                 return local_response(exchange, _UNKNOWN_CALLER)
         headers.remove(peers.HEADER)
         return None
+
+
+def _rewrites(route: Route | None) -> bool:
+    return route is not None and isinstance(route.action, Forward) and route.action.rewrite != Rewrite()
+
+
+def _rewriting_route(config: CompiledSnapshot, exchange: Exchange) -> Route | None:
+    """The route of a request in another configuration, if it has a rewrite."""
+    listener = config.listeners.get(exchange.connection.listener)
+    chain = None if listener is None else listener.chains.get(exchange.connection.chain)
+    found = None if chain is None or chain.manager is None else chain.manager.select(exchange.request)
+    return found.route if isinstance(found, RouteEntry) and _rewrites(found.route) else None
 
 
 def _with_called_clusters(snapshot: Snapshot, all_delegated: Iterable[Delegated]) -> Snapshot:

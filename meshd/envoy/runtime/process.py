@@ -19,11 +19,13 @@ import trio
 
 from meshd.certs.x509.keygen import child_environment
 from meshd.children import RestartBackoff, describe_exit, die_with_parent, wait_exit
+from meshd.envoy.ecds import listener_of, refusing_filters
 from meshd.envoy.networks import NETWORK_PREFIX
-from meshd.envoy.protections import Protections, added_protections
+from meshd.envoy.protections import Protections, added_protections, stricter_listeners
 from meshd.envoy.resources import CLUSTERS, FILTERS, LISTENERS, Key, Resource, Resources, discovery_response
 from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.envoy.runtime.xds import XdsServer
+from meshd.envoy.withdrawn_routes import without_withdrawn_routes
 from meshd.errors import StartError, describe_os_error
 from meshd.net.http.abc import ServerStream
 from meshd.net.owners import Contained, Owner, record_restart
@@ -169,6 +171,9 @@ class SentConfiguration:
     filters: frozenset[Key] = frozenset()
     protections: Protections = attrs.field(factory=dict)
     """Those in these filters."""
+    routes: Mapping[Key, Resource] = attrs.field(factory=dict)
+    removed_filters: frozenset[Key] = frozenset()
+    """Those of removed filter chains, whose connections may still be open."""
 
 
 @attrs.define(eq=False)
@@ -316,10 +321,10 @@ class EnvoyManager:
             await self._wait_warm()
         filters = {key: each for key, each in all_resources.items() if key[0] == FILTERS}
         used_filters = {key: each for key, each in filters.items() if key in sent.filters}
-        if added_protections(sent.protections, wanted.resources.protections):
-            xds.show(used_filters)
-            if not await self._wait_accepted(xds, [*used_filters]):
-                return False
+        routes = {key: each for key, each in all_resources.items() if key[0] == "routes"}
+        is_stricter = bool(added_protections(sent.protections, wanted.resources.protections))
+        if is_stricter and not await self._send_filters_first(xds, used_filters, sent.routes, routes):
+            return False
         xds.show({key: each for key, each in immediate.items() if key != CLUSTERS and key not in used_filters})
         if not await self._wait_accepted(xds, [LISTENERS]):
             # Envoy does not request the routes of rejected listeners.
@@ -329,17 +334,31 @@ class EnvoyManager:
             await self._wait_warm()
         if delayed:
             xds.show({key: all_resources[key] for key in delayed})
-        accepted &= await self._wait_accepted(xds, [key for key in all_resources if key[0] == "routes"])
+        accepted &= await self._wait_accepted(xds, [*routes])
         xds.show(used_filters)
         accepted &= await self._wait_accepted(xds, [*filters])
-        sent.filters, sent.protections = frozenset(filters), wanted.resources.protections
+        refusals = _refuse_at_removed_chains(xds, sent, frozenset(filters), wanted.resources.protections)
+        sent.filters, sent.protections, sent.routes = frozenset(filters), wanted.resources.protections, routes
         await _wait_endpoints_and_secrets(xds, used_secrets)
         if accepted:
             # Otherwise the remaining resources could still lead to removed ones.
             sent.clusters = dict(wanted.resources.clusters)
             xds.show(all_resources)
-            xds.keep_only(all_resources)
+            xds.keep_only({**all_resources, **refusals})
         return accepted
+
+    async def _send_filters_first(
+        self, xds: XdsServer, filters: Mapping[Key, Resource], old: Mapping[Key, Resource], new: Mapping[Key, Resource]
+    ) -> bool:
+        """Send new policies before the new routes, but after the removal of old ones. Returns whether Envoy has them."""
+        changed = [key for key in old.keys() & new.keys() if old[key].version != new[key].version]
+        tables = {key: await trio.to_thread.run_sync(without_withdrawn_routes, old[key], new[key]) for key in changed}
+        xds.show(tables)
+        # A rejected table must not keep a policy away. The new table gets the same rejection.
+        await self._wait_accepted(xds, [*tables])
+        self.rejected.pop("routes", None)
+        xds.show(filters)
+        return await self._wait_accepted(xds, [*filters])
 
     async def _wait_accepted(self, xds: XdsServer, keys: list[Key]) -> bool:
         """Wait until Envoy has received these resources, but not longer than a limit."""
@@ -374,6 +393,17 @@ class EnvoyManager:
     def reasons(self, kind: str) -> list[str]:
         """Envoy's log lines about rejected resources of a kind, the newest last."""
         return [each for each in self.process.errors if f"discovery:{kind} rejected" in each]
+
+
+def _refuse_at_removed_chains(
+    xds: XdsServer, sent: SentConfiguration, filters: frozenset[Key], protections: Protections
+) -> dict[Key, Resource]:
+    """A connection of a removed chain gets no more policies. So its next request fails if its listener has a new one."""
+    sent.removed_filters = frozenset(filter(xds.is_requested, sent.removed_filters)).union(sent.filters) - filters
+    stricter = stricter_listeners(sent.protections, protections) if sent.removed_filters else ()
+    refusals = {key: refusing_filters(key[1]) for key in sent.removed_filters if listener_of(key[1]) in stricter}
+    xds.show(refusals)
+    return refusals
 
 
 async def _wait_endpoints_and_secrets(xds: XdsServer, secrets: list[Key]) -> None:

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import json
 import re
+import ssl
 import time
-from contextlib import closing
+from contextlib import closing, suppress
+from http.client import HTTPConnection
+from socket import create_connection
 
 import pytest
+import trustme
 
 from meshd.app.envoy.old_streams import MAX_IDLE_WAIT
 from tests.app.envoy.modes import Application, begin, paths, policy, proxy
 from tests.app.envoy.test_modes import ADMIN, SIGNER
 from tests.support.builders.resources import resource
 from tests.support.system.http import Load, get
+from tests.support.system.ports import free_port
 from tests.support.system.programs import needs_linux, until
 
 pytestmark = [needs_linux, pytest.mark.slow, pytest.mark.timeout(300)]
@@ -86,6 +91,80 @@ def test_a_site_with_a_password_is_never_open_while_it_is_added_or_removed(tmp_p
             until(lambda status=status: gateway.request("/", wiki).status == status)
     assert load.good == []
     assert {response.status for response in load.failed} == {401, 404}
+
+
+def protected_hosts(hosts):
+    site = resource("VirtualService", "wiki", f"{{hosts: [{hosts}], gateways: [door], http: {TO_SHOP}}}")
+    return site + policy("Password", "wiki", f"to: [{{operation: {{hosts: [{hosts}]}}}}]", f'users: ["{ADMIN}"]')
+
+
+def protected_path(action):
+    rules = f"[{{match: [{{uri: {{prefix: /}}}}], {action}}}]"
+    site = resource("VirtualService", "wiki", f"{{hosts: [wiki.example], gateways: [door], http: {rules}}}")
+    return site + policy("Password", "wiki", paths("/new/*"), f'users: ["{ADMIN}"]')
+
+
+@pytest.mark.parametrize(
+    ("closed", "removed"),
+    [
+        (protected_hosts("a.example, wiki.example"), protected_hosts("a.example")),
+        (protected_hosts("wiki.example"), protected_hosts("b.example")),
+        (
+            protected_path("rewrite: {uri: /new/}, route: [{destination: {host: shop.example}}]"),
+            protected_path("directResponse: {status: 404}"),
+        ),
+    ],
+    ids=["one of two hosts", "renamed host", "rewrite"],
+)
+def test_a_route_is_never_open_while_it_changes_with_its_password(tmp_path, closed, removed):
+    with (
+        proxy(tmp_path, "gateway", "", routes=["{directResponse: {status: 404}}"]) as gateway,
+        Load(gateway.address, threads=3, pause=0, host="wiki.example") as load,
+    ):
+        for text, status in [(closed, 401), (removed, 404)] * 6:
+            gateway.configure(text)
+            until(lambda status=status: gateway.request("/", {"host": "wiki.example"}).status == status)
+    assert load.good == []
+    assert {response.status for response in load.failed} == {401, 404}
+
+
+def test_a_connection_of_a_changed_server_does_not_miss_a_new_policy(tmp_path):
+    authority = trustme.CA()
+    authority.issue_cert("a.example").private_key_and_cert_chain_pem.write_to_path(tmp_path / "site.pem")
+    context = ssl.create_default_context(cadata=authority.cert_pem.bytes().decode())
+    port = free_port()
+
+    def https(name, hosts):
+        tls = f"{{mode: SIMPLE, serverCertificate: {tmp_path}/site.pem, privateKey: {tmp_path}/site.pem}}"
+        server = f"{{port: {{number: {port}, name: {name}, protocol: HTTPS}}, hosts: [{hosts}], tls: {tls}}}"
+        site = resource("VirtualService", "site", f"{{hosts: ['*'], gateways: [https], http: {TO_SHOP}}}")
+        return resource("Gateway", "https", f"{{selector: {{istio: ingressgateway}}, servers: [{server}]}}") + site
+
+    def status(connection):
+        connection.request("GET", "/a")
+        with connection.getresponse() as response:
+            response.read()
+            return response.status
+
+    def connect():
+        connection = HTTPConnection("a.example")
+        connection.sock = context.wrap_socket(create_connection(("127.0.0.1", port)), server_hostname="a.example")
+        return closing(connection)
+
+    def fresh_status():
+        with suppress(OSError), connect() as connection:
+            return status(connection)
+
+    with proxy(tmp_path, "gateway", "") as gateway:
+        for changed, expected in ((https("one", "a.example, b.example"), 403), (https("two", "a.example"), 503)):
+            gateway.configure(https("one", "a.example"))
+            until(lambda: fresh_status() == 200)
+            with connect() as connection:
+                assert status(connection) == 200
+                gateway.configure(changed + DENIAL)
+                until(lambda: fresh_status() == 403)
+                time.sleep(1)
+                assert status(connection) == expected
 
 
 def test_filters_of_patches_keep_their_positions(tmp_path):

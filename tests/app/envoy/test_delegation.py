@@ -89,6 +89,7 @@ def test_a_filter_that_reads_a_body_fails_closed_and_is_reported(tmp_path, threa
     adapter = policy("Adapter", "reading", f"file: reading.py, timeout: 10s, threaded: {threaded}")
     with proxy(tmp_path, "gateway", adapter, files={"reading.py": reading}) as gateway:
         assert [gateway.request("/", body=body).status for body in (None, bytes(11), b"short")] == [202, 413, 500]
+        assert gateway.request("/", {"upgrade": "websocket", "connection": "upgrade"}, body=bytes(11)).status == 413
         gateway.program.wait_for("WARNING Envoy sends no bodies to Python filters.*Adapter istio-system/reading")
 
 

@@ -18,6 +18,7 @@ import ssl
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
+from weakref import WeakKeyDictionary
 
 import dns.message
 import dns.rcode
@@ -120,7 +121,7 @@ class Servers:
         self.behaviours: Mapping[str, Behaviour] = {}
         self.requests: list[tuple[Received, dict[str, object]]] = []
         self.uploads: list[bytes] = []
-        self._last_sni: dict[bytes, str | None] = {}
+        self._server_names: WeakKeyDictionary[ssl.SSLObject, str | None] = WeakKeyDictionary()
 
     async def start(self, nursery: trio.Nursery, network: Network) -> None:
         await nursery.start(_serve_names)
@@ -137,7 +138,7 @@ class Servers:
 
     def _tls_context(self, authority: trustme.CA, name: str) -> ssl.SSLContext:
         context = self.certificates.server_context(authority, name)
-        context.sni_callback = lambda _socket, sni, _context: self._last_sni.update({name.encode(): sni})
+        context.sni_callback = lambda ssl_object, sni, _context: self._server_names.update({ssl_object: sni})
         return context
 
     async def _respond(self, stream: ServerStream, request: Received) -> None:
@@ -146,7 +147,7 @@ class Servers:
         if tls is not None:
             properties = {
                 "tls": tls.version,
-                "sni": self._last_sni[request.server],
+                "sni": self._server_names[stream.connection.ssl_object],
                 "certificate": bool(tls.peer_certificate),
             }
         self.requests.append((request, properties))
