@@ -233,7 +233,11 @@ def _nodes_by_name(document: Document) -> Iterable[Hashable]:
 
 def finding_of(document: Document, problem: Problem) -> Finding:
     """Converts a problem to a finding without a path: the message names the field, and the place is exact."""
-    return attrs.evolve(problem_finding(problem, document), path="")
+    finding = attrs.evolve(problem_finding(problem, document), path="")
+    if not document.generator:
+        return finding
+    note = f"meshd generates this resource from {document.generator}, so change that or your own resources instead"
+    return attrs.evolve(finding, message=f"{finding.message} ({note})")
 
 
 def findings_of(document: Document, problems: Iterable[Problem]) -> Iterator[Finding]:

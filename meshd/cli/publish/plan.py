@@ -18,7 +18,6 @@ import attrs
 from meshd.cli.publish.hints import https_hint, service_hint
 from meshd.config.documents.passwords import SitePassword, includes_path, password_resource, share_paths
 from meshd.config.documents.publish import (
-    ANNOTATION,
     HTTP_PORT,
     Destination,
     Resource,
@@ -33,6 +32,7 @@ from meshd.config.documents.publish import (
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_aliases, service_host
+from meshd.config.yaml.document import PUBLISHED_ANNOTATION
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.operator import ObjectName, ObjectRow
 
@@ -369,11 +369,11 @@ def _names(site: Site) -> list[ObjectName]:
 
 
 def _annotate(resource: Resource, text: str) -> Resource:
-    return resource | {"metadata": resource["metadata"] | {"annotations": {ANNOTATION: text}}}
+    return resource | {"metadata": resource["metadata"] | {"annotations": {PUBLISHED_ANNOTATION: text}}}
 
 
 def _annotation(row: ObjectRow) -> str:
-    return str((_value(row).get("metadata", {}).get("annotations") or {}).get(ANNOTATION, ""))
+    return str((_value(row).get("metadata", {}).get("annotations") or {}).get(PUBLISHED_ANNOTATION, ""))
 
 
 def _annotated_routes(row: ObjectRow) -> Routes:

@@ -458,13 +458,15 @@ class _Host:
     """The port of the first server with it, which is a part of its name."""
     parts: dict[str, tuple[Route, ...]] = attrs.field(factory=dict)
     """The routes of its VirtualServices, each with its Gateway, in order."""
+    generated: dict[str, tuple[Route, ...]] = attrs.field(factory=dict)
+    """The same for the VirtualServices that meshd has generated."""
     requires_tls: bool = False
     cookies: tuple[VersionCookie, ...] = ()
 
     @property
     def key(self) -> tuple[tuple[str, ...], bool]:
         """Equal for hosts with the same VirtualServices, which have the same routes."""
-        return tuple(self.parts), self.requires_tls
+        return (*self.parts, *self.generated), self.requires_tls
 
 
 def route_table(rules: BoundRules, name: str, table: TableServers) -> RouteTable:
@@ -493,7 +495,8 @@ def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, 
                 continue
             for name in host_names:
                 host = hosts.setdefault(name, _Host(port))
-                host.parts.setdefault(source, routes[source])
+                parts = host.generated if bound.rule.is_generated else host.parts
+                parts.setdefault(source, routes[source])
                 cookies = rules.view.destinations(bound.rule).cookies
                 host.cookies += tuple(attrs.evolve(cookie, is_https=table.is_https) for cookie in cookies)
                 host.requires_tls = host.requires_tls or redirected
@@ -521,19 +524,19 @@ def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow, table: TableServer
         empty = VirtualHost(
             names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.requires_tls
         )
-        merged.append(flow.call(_with_routes, empty, tuple(host.parts.values())))
+        merged.append(flow.call(_with_routes, empty, tuple(host.parts.values()), tuple(host.generated.values())))
         if host.cookies:
             merged[-1] = flow.call(with_browser_routes, merged[-1], host.cookies)
         flow.usage.add((table.servers[0].table, empty.name), merged[-1], len(merged[-1].routes))
     return merged
 
 
-def _with_routes(host: VirtualHost, parts: tuple[tuple[Route, ...], ...]) -> VirtualHost:
-    """The routes of several VirtualServices in order, with those that match everything at the end."""
-    routes = (route for part in parts for route in part)
-    return attrs.evolve(
-        host, routes=tuple(sorted(routes, key=lambda route: (route.name == LAST_ROUTE, catches_all(route.match))))
-    )
+def _with_routes(host: VirtualHost, *groups: tuple[tuple[Route, ...], ...]) -> VirtualHost:
+    """The routes of several groups of VirtualServices in order. In each group, those that match everything come last."""
+    routes: list[Route] = []
+    for parts in groups:
+        routes += sorted((route for part in parts for route in part), key=lambda route: catches_all(route.match))
+    return attrs.evolve(host, routes=tuple(sorted(routes, key=lambda route: route.name == LAST_ROUTE)))
 
 
 def used_clusters(hosts: Collection[VirtualHost]) -> Iterator[str]:

@@ -21,8 +21,6 @@ from meshd.errors import ConfigError
 Resource = dict[str, Any]
 
 API_VERSION: Final = "networking.istio.io/v1"
-ANNOTATION: Final = "meshd.dev/published"
-"""On a VirtualService ``SITE=SERVICE:PORT`` for each site, and on a Password its site."""
 REDIRECT_WWW_LABEL: Final = "meshd.dev/redirect-www"
 """On a container, the same as ``--redirect-www``."""
 INGRESS_SELECTOR: Final[Mapping[str, str]] = {"istio": "ingressgateway"}
@@ -111,7 +109,7 @@ def parse_server(text: str) -> Destination:
 
 
 def annotated_routes(annotation: str) -> dict[Site, Destination]:
-    """The sites in the ``ANNOTATION`` of a VirtualService; {} if it is invalid."""
+    """The sites in the ``PUBLISHED_ANNOTATION`` of a VirtualService; {} if it is invalid."""
     pairs = (each.rpartition("=") for each in annotation.split())
     try:
         return {parse_site(site): parse_server(server) for site, _, server in pairs}

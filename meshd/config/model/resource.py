@@ -7,7 +7,7 @@ from typing import Any, Final, Generic, TypeVar
 import attrs
 
 from meshd.config.kinds.fields import Map, PolicyTargetReference
-from meshd.config.yaml.document import Document
+from meshd.config.yaml.document import GENERATED_AGE, Document
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.protocol.snapshot.nginx import NginxLocation
@@ -94,6 +94,11 @@ class NamedResource(Generic[Resource]):
         """A resource with the kind, the name and the age of the document that it comes from."""
         others.setdefault("age_key", document.age_key)
         return NamedResource(document.kind, document.namespace, document.name, resource, **others)
+
+    @property
+    def is_generated(self) -> bool:
+        """Whether meshd has generated it for a published host."""
+        return self.age_key[0] == GENERATED_AGE
 
     def __str__(self) -> str:
         return f"{self.kind} {self.namespace}/{self.name}"

@@ -22,6 +22,13 @@ __all__ = ["CLUSTER_PREFIX", "Document", "Key", "Origin", "Path", "format_path",
 
 CLUSTER_PREFIX = "kubernetes://"
 """The beginning of the file name in the origin of a Kubernetes object."""
+HOST_LABEL_FILE = "the label meshd.dev/host"
+PUBLISH_FLAG_FILE = "--publish"
+"""The file names in the origins of resources that meshd generates for a published host."""
+PUBLISHED_ANNOTATION = "meshd.dev/published"
+"""From ``meshd publish``: on a VirtualService ``SITE=SERVICE:PORT`` for each site, and on a Password its site."""
+GENERATED_AGE = "~~"
+"""In place of a creation time, it sorts after every object that a user wrote."""
 
 
 @attrs.frozen(cache_hash=True)
@@ -103,12 +110,20 @@ class Document:
         return f"{self.namespace}/{self.name}"
 
     @property
+    def generator(self) -> str:
+        """The label, flag or command from which meshd has generated the object; "" if a user wrote it."""
+        if self.origin.file in {HOST_LABEL_FILE, PUBLISH_FLAG_FILE}:
+            return self.origin.file
+        return "`meshd publish`" if PUBLISHED_ANNOTATION in self.annotations else ""
+
+    @property
     def age_key(self) -> tuple[str, str, str]:
         """A sort key: objects with a creation timestamp first, the oldest first, then by name and namespace.
 
-        Istio sorts objects of equal age in the same way.
+        Istio sorts objects of equal age in the same way. Generated objects come last, so written ones have priority.
         """
-        return (self.creation_timestamp or "~", self.name, self.namespace)
+        age = GENERATED_AGE if self.generator else self.creation_timestamp or "~"
+        return (age, self.name, self.namespace)
 
     def __str__(self) -> str:
         return str(self.key)

@@ -11,6 +11,7 @@ from meshd.control.sources.sidecars.claims import Claim, parse_sites, updated_cl
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
+from meshd.protocol.messages.builds import BUILD_CREATED
 from meshd.protocol.messages.docker import ContainerService
 from meshd.request.exchange import Exchange
 from tests.support.builders.compiled import GATEWAY, compiled
@@ -62,7 +63,7 @@ def test_the_labels_of_all_instances_apply_to_all_their_sites(order):
     assert list(sites.check()) == []
 
 
-@pytest.mark.parametrize(("service", "site"), [("shop", "a.test"), ("api", "a.test/api"), ("web", "a.test")])
+@pytest.mark.parametrize(("service", "site"), [("api", "a.test/api"), ("web", "a.test")])
 def test_conflicting_labels_both_apply(service, site):
     sites = PublishedSites(lambda *_: True)
     other = protected(site, f"/api bob:{HASH}", service)
@@ -72,6 +73,55 @@ def test_conflicting_labels_both_apply(service, site):
     assert "two passwords" in str(list(sites.check()))
     sites.entries([protected("a.test", f"/admin {ENTRY}"), other])
     assert "two passwords" not in str(list(sites.check()))
+
+
+OLD, NEW = "ann:{SHA}" + "z" * 28, "ann:{SHA}" + "a" * 28
+
+
+def instance(created, site, password, service="shop"):
+    workload = protected(site, password, service)
+    labels = ((BUILD_CREATED, str(created)),)
+    return attrs.evolve(workload, registration=attrs.evolve(workload.registration, labels=labels))
+
+
+def required(sites, *instances):
+    """The users of each Password. A request must satisfy all of them."""
+    return {each.document.resource.users for each in sites.entries(instances) if each.document.kind == "Password"}
+
+
+@pytest.mark.parametrize("new", [NEW, f"bob:{HASH}", f"/admin {NEW}", f"{NEW} bob:{HASH}"])
+@pytest.mark.parametrize("old", [OLD, f"/admin/x /other {OLD}"])
+def test_the_old_password_works_until_its_last_instance_is_gone(old, new):
+    first, second = instance(1, "a.test", old), instance(2, "a.test", new)
+    sites = PublishedSites(lambda *_: True)
+    assert required(sites, second, first) == {(OLD,)}
+    assert closed_urls(sites.entries([second, first]), "a.test/admin a.test/other") == "a.test/admin a.test/other"
+    (line,) = sites.check()
+    assert "keeps its previous password" in line.details[0]
+    assert required(sites, second) == {tuple(new.removeprefix("/admin ").split())}
+    assert list(sites.check()) == []
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_password_of_two_services_changes_with_the_second_one(order):
+    (first, second), sites = [("web", "a.test"), ("api", "a.test/api")][::order], PublishedSites(lambda *_: True)
+    old = {name: instance(1, site, OLD, name) for name, site in (first, second)}
+    new = {name: instance(2, site, NEW, name) for name, site in (first, second)}
+    assert required(sites, *old.values()) == {(OLD,)}
+    assert required(sites, *old.values(), new[first[0]]) == {(OLD,)}
+    assert required(sites, old[second[0]], new[first[0]]) == {(OLD,)}
+    assert "do not work yet" in str(list(sites.check()))
+    assert required(sites, old[second[0]], *new.values()) == {(OLD,)}
+    assert required(sites, *new.values()) == {(NEW,)}
+    assert list(sites.check()) == []
+
+
+def test_a_removed_user_and_the_password_of_another_host_do_not_wait():
+    sites = PublishedSites(lambda *_: True)
+    web = instance(1, "a.test", f"{OLD} {ENTRY.replace('ann', 'bob')}", "web")
+    required(sites, web, instance(1, "a.test/api", web.registration.password, "api"), instance(1, "b.test", OLD))
+    after = required(sites, web, instance(2, "a.test/api", OLD, "api"), instance(2, "b.test", NEW))
+    assert {(OLD,), (NEW,)} < after
 
 
 def test_another_project_gets_a_path_only_with_its_password():

@@ -1,7 +1,7 @@
 """Gateways and the VirtualServices that are bound to them: hosts without routes, routes without a matching port, and rules that are lost when a gateway merges VirtualServices. Pure.
 
 When a gateway merges VirtualServices, the rules of the oldest one come first, and rules that match everything come
-last. Source: Istio's ``pilot/pkg/networking/core/gateway.go`` and ``pilot/pkg/model/gateway.go``.
+last. Generated rules follow all written ones. Source: Istio's ``pilot/pkg/networking/core/gateway.go`` and ``pilot/pkg/model/gateway.go``.
 """
 
 from __future__ import annotations
@@ -538,6 +538,17 @@ def _in_gateway_order(context: AnalyzerContext, name: tuple[str, str], documents
 def _check_host_rules(
     gateway: str, host: str, documents: list[Document], reported: set[tuple[object, int]]
 ) -> Iterator[Finding]:
+    written = [each for each in documents if not each.generator]
+    generated = [each for each in documents if each.generator]
+    yield from _check_rule_order(gateway, host, written, reported)
+    yield from _check_rule_order(gateway, host, generated, reported)
+    for document in generated:
+        yield from _check_published_paths(gateway, host, written, document, reported)
+
+
+def _check_rule_order(
+    gateway: str, host: str, documents: list[Document], reported: set[tuple[object, int]]
+) -> Iterator[Finding]:
     earlier, catch_all = EarlierMatchIndex(), EarlierMatchIndex()
 
     def index_of(match: CoveredMatch) -> EarlierMatchIndex:
@@ -561,6 +572,30 @@ def _check_host_rules(
         for match, position in pending:
             index_of(match).add(match, position)
         yield from findings_of(document, problems)
+
+
+def _check_published_paths(
+    gateway: str, host: str, written: Iterable[Document], generated: Document, reported: set[tuple[object, int]]
+) -> Iterator[Finding]:
+    """Finds written rules for a whole host that also forward the requests of a published path to another service.
+
+    Written rules are meant to replace generated ones, but such a rule is more likely meant for the other paths.
+    """
+    paths = [each for each in generated.resource.http if each.route and any(match.uri for match in each.match)]
+    for document in written if paths else ():
+        for index, rule in enumerate(document.resource.http):
+            takes_all = any(
+                attrs.evolve(each, port=0).is_catch_all for each in _matches_at_gateway(gateway, rule, document)
+            )
+            receivers = {hosts.resolve(each.destination.host, document.namespace) for each in rule.route}
+            hidden = sorted({each.route[0].destination.host for each in paths} - receivers)
+            if takes_all and receivers and hidden and (document.key, index) not in reported:
+                reported.add((document.key, index))
+                message = (
+                    f"rule {index} takes all requests for {host}, so the published paths of {' and '.join(hidden)} get "
+                    "none: your rules come before generated ones; add rules for these paths before it, or narrow its match"
+                )
+                yield finding_of(document, SHADOWED_AT_GATEWAY.problem(("spec", "http", index), message))
 
 
 def _matches_at_gateway(gateway: str, route: Route, document: Document) -> list[CoveredMatch]:

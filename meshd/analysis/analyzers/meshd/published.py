@@ -7,7 +7,7 @@ from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
 from meshd.config.documents.passwords import share_paths
-from meshd.config.documents.publish import ANNOTATION, Destination, Site, annotated_routes
+from meshd.config.documents.publish import Destination, Site, annotated_routes
 from meshd.config.extensions.password import Password
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level
@@ -15,7 +15,7 @@ from meshd.config.kinds.security import Operation
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import covers
-from meshd.config.yaml.document import Document
+from meshd.config.yaml.document import PUBLISHED_ANNOTATION, Document
 
 HOST_WITHOUT_PASSWORD: Final = Code(
     "MD0217",
@@ -30,12 +30,12 @@ HOST_WITHOUT_PASSWORD: Final = Code(
 def hosts_without_password(context: AnalyzerContext) -> Iterable[Finding]:
     """Compares the sites that have the same destination."""
     passwords = context.all(Password)
-    published = [each for each in passwords if ANNOTATION in each.annotations]
+    published = [each for each in passwords if PUBLISHED_ANNOTATION in each.annotations]
     if not published:
         return
     sites: dict[Destination, list[Site]] = {}
     for document in context.all(VirtualService):
-        for site, destination in annotated_routes(document.annotations.get(ANNOTATION, "")).items():
+        for site, destination in annotated_routes(document.annotations.get(PUBLISHED_ANNOTATION, "")).items():
             sites.setdefault(destination, []).append(site)
     for destination, group in sites.items():
         for document in published if len(group) > 1 else ():

@@ -45,7 +45,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import available_secret_names, find_secret
-from meshd.config.yaml.document import Document
+from meshd.config.yaml.document import PUBLISH_FLAG_FILE, Document
 from meshd.config.yaml.loader import Loader
 from meshd.control.quotas.counters import QUOTAS_FILE, SharedQuotas
 from meshd.control.sources.files import FileSource, Store, make_watcher, wait_until
@@ -315,7 +315,7 @@ class StaticFeed:
         self._reader = FileReader(directory, self._now, accept_flags=("--proxy", str(os.getpid())))
         store: Store = self._reader
         if self.published:
-            store = PublishedStore(store, read_entries(loader, self.published, "--publish"))
+            store = PublishedStore(store, read_entries(loader, self.published, PUBLISH_FLAG_FILE))
         return with_settings_of(store, self.mesh_files, self._now)
 
     def _on_change(self, merged: MergeResult, change: Change) -> None:

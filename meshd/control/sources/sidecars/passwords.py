@@ -1,21 +1,24 @@
 """Combines the labels ``meshd.dev/password`` of all containers to Password resources. Pure.
 
-No label replaces another. Where labels with different users cover the same path, a request must satisfy all of them.
+Where services with different users cover the same path, a request must satisfy all of them. A request has only one
+password, so a changed one takes effect when no label has the old one any more.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 
 import attrs
 
 from meshd.config.documents.passwords import SitePassword, parse_password, password_resource, share_paths, takes_host
 from meshd.config.documents.publish import Resource, Site
+from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import covers
 from meshd.errors import ConfigError
+from meshd.htpasswd import read_hashes
 
 
 @attrs.frozen
@@ -25,6 +28,8 @@ class Protection:
     site: Site
     service: str
     password: SitePassword
+    is_changing: bool = False
+    """Whether a newer label has other users, which do not apply yet."""
 
 
 def read_label(text: str, sites: Iterable[Site] = (Site("*"),)) -> SitePassword | None:
@@ -36,17 +41,54 @@ def read_label(text: str, sites: Iterable[Site] = (Site("*"),)) -> SitePassword 
 
 
 def merge_labels(labels: Iterable[tuple[Site, str, str]]) -> list[Protection]:
-    """The protections for labels, each given with a site and its service."""
-    paths: dict[tuple[Site, str, tuple[str, ...]], set[str]] = {}
+    """The protections for labels, each given with a site and its service, the oldest instance first."""
+    by_owner: dict[tuple[Site, str], list[Protection]] = {}
     for site, service, text in dict.fromkeys(labels):
-        if text and (password := read_label(text)):
-            users = tuple(sorted(password.users))
-            paths.setdefault((site, service, users), set()).update(password.paths_at(site))
+        password = read_label(text) if text else None
+        if password is not None and (paths := password.paths_at(site)):
+            protection = Protection(site, service, SitePassword(tuple(sorted(password.users)), tuple(sorted({*paths}))))
+            by_owner[site, service] = _add_instance(by_owner.get((site, service), []), protection)
+    return [each for protections in by_owner.values() for each in protections]
+
+
+def _add_instance(older: Sequence[Protection], new: Protection) -> list[Protection]:
+    """Labels with the same users or a common path become one protection, with the users of the oldest.
+
+    These users gain nothing by that, because a path that their own label lacks was public.
+    """
+    users, paths = new.password.users, new.password.paths
+    related = [each for each in older if each.password.users == users or share_paths(each.password.paths, paths)]
+    oldest, *others = *related, new
+    all_paths = tuple(sorted({path for each in (oldest, *others) for path in each.password.paths}))
+    is_changing = any(each.is_changing or each.password.users != oldest.password.users for each in (oldest, *others))
+    merged = attrs.evolve(oldest, password=SitePassword(oldest.password.users, all_paths), is_changing=is_changing)
+    if not related:
+        return [*older, merged]
+    return [merged if each is oldest else each for each in older if each not in others or each is oldest]
+
+
+def keep_shared_entries(protections: Sequence[Protection], before: Iterable[Protection]) -> list[Protection]:
+    """Let a user keep the previous password at a service, while another one still requires it for the same requests.
+
+    The services of a site are released one after the other, and the user could not satisfy both in between.
+    """
+    previous = grouped(((each.site, each.service), entry) for each in before for entry in each.password.users)
     return [
-        Protection(site, service, SitePassword(users, tuple(sorted(protected))))
-        for (site, service, users), protected in paths.items()
-        if protected
+        _with_shared_entries(each, previous.get((each.site, each.service), ()), protections) for each in protections
     ]
+
+
+def _with_shared_entries(protection: Protection, previous: Iterable[str], others: Iterable[Protection]) -> Protection:
+    dropped = set(previous).difference(protection.password.users)
+    if not dropped:
+        return protection
+    required = {entry for each in others if _share_requests(protection, each) for entry in each.password.users}
+    kept = read_hashes("\n".join(sorted(dropped & required)))
+    hashes = read_hashes("\n".join(protection.password.users))
+    if kept.keys().isdisjoint(hashes):
+        return protection
+    users = tuple(sorted(f"{user}:{kept.get(user, hashed)}" for user, hashed in hashes.items()))
+    return attrs.evolve(protection, password=SitePassword(users, protection.password.paths), is_changing=True)
 
 
 def protection_resources(
@@ -66,17 +108,25 @@ def protection_resources(
 
 def find_conflicts(protections: Iterable[Protection]) -> list[str]:
     """A text for each two protections with different users that cover the same requests."""
-    conflicts = set()
-    for first, second in combinations(protections, 2):
-        if first.password.users == second.password.users:
-            continue
-        shares_host = _covers_host(first, second) or _covers_host(second, first)
-        if shares_host and share_paths(first.password.paths, second.password.paths):
-            owners = f"{first.service} and {second.service}"
-            if first.service == second.service:
-                owners = f"the instances of {first.service}"
-            conflicts.add(f"{second.site.host}{second.site.path}: {owners} have different users or hashes")
+    conflicts = {
+        f"{second.site.host}{second.site.path}: {first.service} and {second.service} have different users or hashes"
+        for first, second in combinations(protections, 2)
+        if first.password.users != second.password.users and _share_requests(first, second)
+    }
     return sorted(conflicts)
+
+
+def find_unfinished_changes(protections: Iterable[Protection]) -> list[str]:
+    """A text for each protection that still has the users of an older label."""
+    changing = (each for each in protections if each.is_changing)
+    return sorted(
+        {f"{each.site.host}{each.site.path}: {each.service} keeps its previous password" for each in changing}
+    )
+
+
+def _share_requests(first: Protection, second: Protection) -> bool:
+    shares_host = _covers_host(first, second) or _covers_host(second, first)
+    return shares_host and share_paths(first.password.paths, second.password.paths)
 
 
 def _covers_host(protection: Protection, other: Protection) -> bool:

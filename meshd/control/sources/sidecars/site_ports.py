@@ -11,8 +11,8 @@ from meshd.config.kinds.fields import Map, grouped
 from meshd.config.model.discovery.workloads import APP_PORT
 from meshd.config.model.hosts import service_host
 from meshd.config.model.proxy import SERVICE_LABEL
-from meshd.config.yaml.document import Document
-from meshd.control.sources.sidecars import sites, workloads
+from meshd.config.yaml.document import HOST_LABEL_FILE, Document
+from meshd.control.sources.sidecars import workloads
 
 PUBLISHED_PORT: Final = "meshd.dev/published-port-{}"
 """Annotation with the container's port for a rule, so that the rule can follow the next change of the Service, too."""
@@ -20,7 +20,7 @@ PUBLISHED_PORT: Final = "meshd.dev/published-port-{}"
 
 def is_label_route(document: Document) -> bool:
     """Whether this is a VirtualService that the label ``meshd.dev/host`` has generated."""
-    return document.kind == "VirtualService" and document.origin.file == sites.ORIGIN
+    return document.kind == "VirtualService" and document.origin.file == HOST_LABEL_FILE
 
 
 def described_host(document: Document) -> str:

@@ -1,7 +1,7 @@
 """Converts the hosts that containers publish to a Gateway and VirtualServices. Pure.
 
 All projects share the Gateway. So each label is checked alone, and a newer one never takes the host of an older one.
-Passwords have no such order: those of all labels apply (``passwords.py``).
+The passwords of all labels apply together (``passwords.py``).
 """
 
 from __future__ import annotations
@@ -27,24 +27,28 @@ from meshd.config.documents.publish import (
     www_alias,
 )
 from meshd.config.documents.source import Entry, read_entries
+from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_host
+from meshd.config.yaml.document import HOST_LABEL_FILE
 from meshd.config.yaml.loader import Loader
 from meshd.control.health.lines import report
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
 from meshd.control.sources.sidecars.passwords import (
     Protection,
     find_conflicts,
+    find_unfinished_changes,
+    keep_shared_entries,
     merge_labels,
     protection_resources,
     read_label,
 )
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.net.owners import report_resource_bug
+from meshd.protocol.messages.builds import creation_time
 from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Line
 
-ORIGIN: Final = "the label meshd.dev/host"
 NAME: Final = "docker"
 _ON: Final = frozenset({"true", "yes", "on", "1"})
 _OFF: Final = frozenset({"false", "no", "off", "0", ""})
@@ -82,8 +86,8 @@ class PublishedSites:
     _owners: dict[str, _Label] = attrs.field(factory=dict, init=False)
     _routes: dict[Site, Destination | HTTPStatus] = attrs.field(factory=dict, init=False)
     _passwords: list[Resource] = attrs.field(factory=list, init=False)
-    _password_labels: dict[str, set[str]] = attrs.field(factory=dict, init=False, repr=False)
-    """By service, those of all instances."""
+    _password_labels: dict[str, list[str]] = attrs.field(factory=dict, init=False, repr=False)
+    """By service, those of all instances, the oldest first."""
     _protections: list[Protection] = attrs.field(factory=list, init=False)
     _problems: dict[Site, str] = attrs.field(factory=dict, init=False)
     _conflicts: set[str] = attrs.field(factory=set, init=False)
@@ -96,13 +100,16 @@ class PublishedSites:
     def entries(self, workloads: Iterable[Workload]) -> tuple[Entry, ...]:
         """The resources for these workloads."""
         containers = [each for each in workloads if each.registration.ports and each.registration.service]
-        labels = self._ordered_labels(containers)
+        containers.sort(key=_age)
+        running = [label for each in containers for label in _labels_of(each, self.allows)]
+        labels = self._ordered_labels(running)
         known, sites = self._problems, {each.site for each in labels}
         self._problems = {each: known[each] if each in known else self._find_problem(each) for each in sites}
         routes = self._make_routes(labels, {_service_of(each) for each in containers})
-        self._password_labels = self._find_password_labels(labels)
+        self._password_labels = self._find_password_labels(running)
         services = {site: owner.service for site in routes if (owner := self._owners.get(site.host + site.path))}
-        self._protections = merge_labels(self._protected_sites(labels, services))
+        protections = merge_labels(self._protected_sites(labels, services))
+        self._protections = keep_shared_entries(protections, self._protections)
         passwords = list(protection_resources(self._protections, services, NAME))
         www_hosts = self._find_www_hosts(labels)
         if (routes, passwords, www_hosts) != (self._routes, self._passwords, self._www_hosts):
@@ -136,16 +143,15 @@ class PublishedSites:
                 return f"{owner.service} publishes {owner.site.host}"
         return ""
 
-    def _find_password_labels(self, labels: Iterable[_Label]) -> dict[str, set[str]]:
+    def _find_password_labels(self, running_labels: Iterable[_Label]) -> dict[str, list[str]]:
         """A stopped service keeps its passwords, because other services may still serve their paths."""
-        running: dict[str, set[str]] = {}
-        for label in labels:
-            if label.port:
-                running.setdefault(label.service, set()).add(label.password)
-        known: dict[str, set[str]] = {}
-        for claim in self.claims:
-            known.setdefault(claim.service, set()).update(self._password_labels.get(claim.service) or claim.passwords)
-        return known | running
+        stopped = grouped(
+            (claim.service, text)
+            for claim in self.claims
+            for text in self._password_labels.get(claim.service) or claim.passwords
+        )
+        running = grouped((label.service, label.password) for label in running_labels)
+        return {service: list(dict.fromkeys(texts)) for service, texts in {**stopped, **running}.items()}
 
     def _protected_sites(self, labels: Iterable[_Label], published: Iterable[Site]) -> Iterator[tuple[Site, str, str]]:
         """Each instance gets the requests for all sites of its service, so its password applies to all of them."""
@@ -154,7 +160,7 @@ class PublishedSites:
             # A stopped copy of a project must not lock the site of the original.
             if label.port or self._owners.get(label.location, label).namespace == label.namespace:
                 site = attrs.evolve(label.site, https=label.site.host in https_hosts)
-                for text in sorted(self._password_labels.get(label.service, ())):
+                for text in self._password_labels.get(label.service, ()):
                     yield site, label.service, text
 
     def _taken_paths(self) -> Iterator[str]:
@@ -181,15 +187,18 @@ class PublishedSites:
         yield from report(PROXIES, WARNING, "some hosts have no redirect from www", sorted(self._www_problems), hint)
         hint = "only users of both get in: write the same users, or separate paths, in the labels meshd.dev/password"
         yield from report(PROXIES, WARNING, "some paths have two passwords", find_conflicts(self._protections), hint)
+        hint = "finish the release, and write the new label meshd.dev/password for each service that shares it"
+        unfinished = find_unfinished_changes(self._protections)
+        yield from report(PROXIES, WARNING, "some new passwords do not work yet", unfinished, hint)
         hint = (
             "add MESHD_ACME=you@example.com to .env and run `docker compose up --detach`, which accepts the terms of "
             "Let's Encrypt (with systemd: MESHD_CONTROL_ACME in /etc/meshd/control.env)"
         )
         yield from report(PROXIES, WARNING, "some public hosts have no HTTPS", sorted(self._without_https), hint)
 
-    def _ordered_labels(self, containers: Iterable[Workload]) -> list[_Label]:
+    def _ordered_labels(self, running_labels: Iterable[_Label]) -> list[_Label]:
         """The labels of running and stopped services, the oldest project first."""
-        labels = {label for each in containers for label in _labels_of(each, self.allows)}
+        labels = set(running_labels)
         running = {(each.service, each.location) for each in labels}
         ages: dict[tuple[str, str], tuple[float, float]] = {}
         for claim in self.claims:
@@ -274,11 +283,17 @@ class PublishedSites:
     ) -> tuple[Entry, ...]:
         resources = route_resources(routes, name=NAME, namespace=GATEWAY_NAMESPACE, redirect=True, www_hosts=www_hosts)
         text = resources_text((*resources, *passwords))
-        return read_entries(self._loader, text, ORIGIN)
+        return read_entries(self._loader, text, HOST_LABEL_FILE)
 
     @cached_property
     def _loader(self) -> Loader:
         return Loader(without_certificate=None, on_bug=report_resource_bug)
+
+
+def _age(workload: Workload) -> tuple[int, str]:
+    """A sort key. The password gives all replicas of the control plane the same order."""
+    registration = workload.registration
+    return creation_time(dict(registration.labels)), registration.password
 
 
 def _service_of(workload: Workload) -> str:
