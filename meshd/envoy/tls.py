@@ -38,10 +38,11 @@ from meshd.envoy.sans import (
 )
 from meshd.envoy.values import Json, extension, non_empty, typed
 from meshd.errors import ConfigError, IdentityError
+from meshd.protocol.snapshot.ciphers import is_supported, tls12_entries
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
-from meshd.protocol.snapshot.names import CIPHER_SUITES, TCP_OFFER
+from meshd.protocol.snapshot.names import TCP_OFFER
 from meshd.protocol.snapshot.root import (
     FILE_CERTIFICATE,
     Snapshot,
@@ -420,12 +421,10 @@ def _wildcard_matchers(service: str) -> Json:
 
 
 def _cipher_suites(configured: Sequence[str]) -> list[str]:
-    """Envoy rejects a list with a suite of TLS 1.3, or with an unknown one, about which the validation has warned."""
-    suites = [suite for suite in configured if not suite.startswith("TLS_")]
-    if CIPHER_SUITES.isdisjoint(suites):
-        # An empty list would allow the default suites.
-        return suites
-    return [suite for suite in suites if suite in CIPHER_SUITES or suite == "ALL" or not suite[:1].isalnum()]
+    """Envoy rejects a list with an entry that it does not know."""
+    entries = tls12_entries(configured)
+    # An empty list would allow the default suites.
+    return list(filter(is_supported, entries)) or list(entries)
 
 
 def _common_tls_context(

@@ -107,7 +107,7 @@ class Engine:
         self._acceptors = Acceptors(context)
         self._upstreams = Upstreams(deps)
         self._overload = Overload(context, self._upstreams.limit_idle)
-        self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock, deps.registry)
+        self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock, deps.registry, deps.report_problem)
         """Runs in ``run`` and ``run_filters``. The supervisor of workers must run it itself."""
         self.checks_certificates = True
         """False in workers, because their supervisor checks the same certificates."""
@@ -344,6 +344,7 @@ class Engine:
 
     async def run_filters(self, ended: trio.Event) -> None:
         """Run only the background work of filters, until the event is set. Another program carries the traffic."""
+        self.certificate_check.uses_envoy = True
         await self._run(ended.wait, connects=False)
 
     def claim_filter_state(self) -> FilterStateClaim:

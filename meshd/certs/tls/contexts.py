@@ -47,9 +47,8 @@ from meshd.errors import ConfigError, IdentityError, LinkFault
 from meshd.internals.tls_chain import has_chains
 from meshd.net.tls.context import NO_CHECK_TIME, VerifyingSslContext
 from meshd.pem import CERTIFICATE, PRIVATE_KEY, pem_problem
+from meshd.protocol.snapshot.ciphers import DEFAULT_SUITES, tls12_entries
 
-CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
-"""TLS 1.2: only forward secrecy and AEAD, which are Istio's suites without RSA key exchange. TLS 1.3 has no others."""
 SECURITY_LEVEL = "@SECLEVEL=2"
 """OpenSSL: no RSA or DH below 2,048 bits, no SHA-1 signatures."""
 MAX_CACHED_CONTEXTS = 256
@@ -76,7 +75,7 @@ class TlsSettings(NamedTuple):
     """The TLS settings that an operator may choose. A tuple, because each handshake finds its context with it.
 
     Versions are ``TLSv1_2`` or ``TLSv1_3``. ``cipher_suites`` are OpenSSL's names for TLS 1.2; an empty list means
-    ``CIPHERS``. ``ecdh_curves``: see ``certs/tls/curves.py``; an empty list means OpenSSL's default.
+    ``DEFAULT_SUITES``. ``ecdh_curves``: see ``certs/tls/curves.py``; an empty list means OpenSSL's default.
     """
 
     alpn: tuple[str, ...] = ()
@@ -331,7 +330,10 @@ def new_context(settings: TlsSettings, *, server: bool) -> VerifyingSslContext:
     if settings.maximum_version:
         context.maximum_version = _version(settings.maximum_version)
     if context.maximum_version < context.minimum_version and settings.maximum_version:
-        raise ConfigError("the maximum TLS version is lower than the minimum")
+        raise ConfigError(
+            "the maximum TLS version is lower than the minimum, or cipherSuites has no supported suite for it: "
+            "remove maxProtocolVersion"
+        )
     _set_ciphers(context, settings.cipher_suites)
     if settings.ecdh_curves:
         set_curves(context, settings.ecdh_curves)
@@ -349,12 +351,13 @@ def _version(name: str) -> ssl.TLSVersion:
 
 def _set_ciphers(context: ssl.SSLContext, suites: tuple[str, ...]) -> None:
     """Set the cipher suites. Those of TLS 1.3 are fixed; their names in a list are accepted, as in Envoy."""
-    chosen = [suite for suite in suites if not suite.startswith("TLS_")]
+    chosen = tls12_entries(suites)
     try:
-        # OpenSSL ignores unknown names if it knows at least one. Validation warns about them.
-        context.set_ciphers(":".join([*(chosen or [CIPHERS]), SECURITY_LEVEL]))
+        context.set_ciphers(":".join([*(chosen or DEFAULT_SUITES), SECURITY_LEVEL]))
     except ssl.SSLError as error:
-        raise ConfigError(f"the cipher suite {':'.join(chosen)!r} is unknown: use OpenSSL's names") from error
+        raise ConfigError(
+            f"{ssl.OPENSSL_VERSION} has no cipher suite for {':'.join(chosen)!r}: use OpenSSL's names of current suites"
+        ) from error
 
 
 def forbid_resumption(context: ssl.SSLContext, *, server: bool) -> None:

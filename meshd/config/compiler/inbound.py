@@ -23,7 +23,7 @@ from meshd.config.compiler.clusters import connection_limits, connection_pool, k
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.policies.authn import Policy, effective_mtls_mode, ports_with_mode
 from meshd.config.compiler.routes.http import inbound_retry_policy
-from meshd.config.compiler.tls import downstream_tls
+from meshd.config.compiler.tls import downstream_tls, with_cipher_suites
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.destination_rule import ConnectionPoolSettings
 from meshd.config.kinds.networking.proxies import CaptureMode, IstioIngressListener, ServerTLSSettings, Sidecar
@@ -302,12 +302,12 @@ class ChainBuilder:
         )
 
     def _mesh_tls(self) -> DownstreamTls:
-        return DownstreamTls(
+        tls = DownstreamTls(
             alpn=SERVED_ALPN,
             trust_domains=self.connection_settings.trust_domains(self.scope),
             minimum_version=self.connection_settings.mesh_min_version,
-            cipher_suites=self.connection_settings.mesh_ciphers,
         )
+        return with_cipher_suites(tls, self.connection_settings.mesh_ciphers)
 
     def _chain(self, served: InboundPort, port: int, chain_type: _ChainType, tls: DownstreamTls | None) -> FilterChain:
         match = FilterChainMatch(

@@ -14,7 +14,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 
@@ -31,6 +31,7 @@ from meshd.config.model.resource import NamedResource
 from meshd.config.model.secrets import CA_SUFFIX, KUBERNETES_PREFIX, PASSWORD_PREFIXES, secret_at, value_of, version
 from meshd.config.validation.fields import known_curves
 from meshd.protocol.snapshot import names
+from meshd.protocol.snapshot.ciphers import allowed_suites
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls, names_of
 from meshd.protocol.snapshot.listener import DownstreamTls, Listener
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD, single_secrets
@@ -169,7 +170,7 @@ def web_tls(
     public = settings.credentialName.startswith(CONFIG_MAP)
     secret = settings.credentialName if credentials and not public else ""
     ca_secret = settings.credentialName if public else credential(secret) if secret else ""
-    return UpstreamTls(
+    tls = UpstreamTls(
         mode=TlsMode.MUTUAL if mutual else TlsMode.SIMPLE,
         sni=settings.sni,
         subject_alt_names=sans,
@@ -180,9 +181,20 @@ def web_tls(
         insecure_skip_verify=bool(settings.insecureSkipVerify),
         validation="" if settings.insecureSkipVerify or not ca_secret else f"{ca_secret}{CA_SUFFIX}",
         revocations="" if settings.insecureSkipVerify else settings.caCrl,
-        cipher_suites=defaults.cipher_suites,
         ecdh_curves=defaults.ecdh_curves,
     )
+    return with_cipher_suites(tls, defaults.cipher_suites)
+
+
+_Tls = TypeVar("_Tls", UpstreamTls, DownstreamTls)
+
+
+def with_cipher_suites(tls: _Tls, configured: tuple[str, ...]) -> _Tls:
+    """Apply a list of ``cipherSuites``. One without a supported suite leaves only TLS 1.3, and not the default suites."""
+    suites = allowed_suites(configured)
+    if suites is None:
+        return attrs.evolve(tls, minimum_version="TLSv1_3")
+    return attrs.evolve(tls, cipher_suites=suites) if suites else tls
 
 
 # TLS termination with the settings of a Gateway's server or of a Sidecar's ingress listener.
@@ -221,14 +233,13 @@ def downstream_tls(
     # As in Envoy, a restriction by name or hash requires a client certificate.
     restrictions = settings.subjectAltNames or settings.verifyCertificateHash or settings.verifyCertificateSpki
     required = settings.mode is ServerTLSmode.MUTUAL or (verifies and bool(restrictions) and not insecure)
-    return DownstreamTls(
+    tls = DownstreamTls(
         certificate=certificate,
         validation=_roots(settings) if verifies else "",
         require_client_certificate=required,
         alpn=alpn,
         minimum_version=VERSIONS.get(settings.minProtocolVersion, defaults.min_version),
         maximum_version=VERSIONS.get(settings.maxProtocolVersion, "TLSv1_3"),
-        cipher_suites=settings.cipherSuites or defaults.tls_defaults.cipher_suites,
         ecdh_curves=known_curves(settings.ecdhCurves) or defaults.tls_defaults.ecdh_curves,
         subject_alt_names=settings.subjectAltNames if verifies else (),
         certificates=tuple(others),
@@ -237,6 +248,7 @@ def downstream_tls(
         key_hashes=_key_hashes(settings) if verifies else (),
         trust_anyone=insecure,
     )
+    return with_cipher_suites(tls, settings.cipherSuites or defaults.tls_defaults.cipher_suites)
 
 
 def _istio_mutual_tls(
@@ -245,13 +257,12 @@ def _istio_mutual_tls(
     alpn: tuple[str, ...],
     connection_settings: ConnectionSettings,
 ) -> DownstreamTls:
-    return DownstreamTls(
+    tls = DownstreamTls(
         WORKLOAD,
         MESH_ROOTS,
         alpn=alpn,
         minimum_version=VERSIONS.get(settings.minProtocolVersion, connection_settings.mesh_min_version),
         maximum_version=VERSIONS.get(settings.maxProtocolVersion, "TLSv1_3"),
-        cipher_suites=settings.cipherSuites or connection_settings.mesh_ciphers,
         trust_domains=trust_domains,
         subject_alt_names=settings.subjectAltNames,
         revocations=revocation_list_file(settings.caCrl) if settings.caCrl else "",
@@ -259,6 +270,7 @@ def _istio_mutual_tls(
         key_hashes=_key_hashes(settings),
         trust_anyone=bool(settings.insecureSkipVerify),
     )
+    return with_cipher_suites(tls, settings.cipherSuites or connection_settings.mesh_ciphers)
 
 
 def with_revocation_lists(

@@ -20,6 +20,7 @@ from meshd.config.yaml.document import Path
 from meshd.durations import format_duration
 from meshd.errors import ConfigError, ProtocolError
 from meshd.net.http.validation import check_authority
+from meshd.protocol.snapshot.ciphers import allowed_suites, is_exclusion, is_supported, split_suites
 from meshd.protocol.snapshot.regex import full_match, substitute
 
 LABEL = re.compile(r"[a-zA-Z0-9](?:[-a-zA-Z0-9]{0,61}[a-zA-Z0-9])?")
@@ -109,6 +110,24 @@ def check_exclusive(block: object, path: Path, *names: str) -> Iterator[Problem]
 def known_curves(names: tuple[str, ...]) -> tuple[str, ...]:
     """The supported curves of a list. If it has none, it stays unchanged, so that no connection uses other curves."""
     return tuple(name for name in dict.fromkeys(names) if name in ECDH_CURVES) or names
+
+
+def check_cipher_suites(texts: Iterable[tuple[Path, str]]) -> Iterator[Problem]:
+    """A list of cipher suites. Each of its texts has a path."""
+    entries = [(path, entry) for path, text in texts for entry in split_suites((text,))]
+    seen: set[str] = set()
+    for path, entry in entries:
+        if not (is_supported(entry) or is_exclusion(entry)):
+            yield warning(path, f'proxies do not support the cipher suite "{entry}" and ignore it', at_value=True)
+        elif entry in seen:
+            yield warning(path, f'"{entry}" appears twice', at_value=True)
+        seen.add(entry)
+    if allowed_suites(entry for _, entry in entries) is None:
+        message = (
+            "the list has no supported cipher suite, so proxies refuse TLS 1.2: add ECDHE-ECDSA-AES128-GCM-SHA256 and "
+            "ECDHE-RSA-AES128-GCM-SHA256"
+        )
+        yield warning(entries[0][0], message, at_value=True)
 
 
 def check_ecdh_curves(names: Iterable[str], path: Path) -> Iterator[Problem]:

@@ -14,7 +14,6 @@ from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
 from meshd.config.validation.services import UNIX
 from meshd.config.yaml.document import Document, Path
-from meshd.protocol.snapshot.names import CIPHER_SUITES
 
 SERVER_WITHOUT_CERTIFICATE = "MD0147"
 _OLD_VERSIONS = (TLSProtocol.TLSV1_0, TLSProtocol.TLSV1_1)
@@ -42,7 +41,7 @@ _KEY_HASH = re.compile(r"[0-9A-Za-z+/]{43}=")
 def check_server_tls(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
     """Istio's rules for ServerTLSSettings."""
     yield from _check_versions(tls, path)
-    yield from _check_ciphers(tls, path)
+    yield from fields.check_cipher_suites(with_paths(tls.cipherSuites, *path, "cipherSuites"))
     yield from fields.check_ecdh_curves(tls.ecdhCurves, (*path, "ecdhCurves"))
     if tls.ecdhCurves and tls.mode not in _CERTIFICATE_MODES:
         message = f"it has no effect with {tls.mode}: only servers with their own certificate (SIMPLE, MUTUAL) use it"
@@ -104,17 +103,6 @@ def _check_versions(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
             (*path, "maxProtocolVersion"),
             f"meshd does not support {maximum}, so it refuses all clients: remove this field",
         )
-
-
-def _check_ciphers(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:
-    seen: set[str] = set()
-    for suite_path, suite in with_paths(tls.cipherSuites, *path, "cipherSuites"):
-        # A sign or another operator before a name belongs to BoringSSL's own syntax.
-        if suite and suite != "ALL" and suite[0].isalnum() and suite not in CIPHER_SUITES:
-            yield warning(suite_path, f'proxies do not support the cipher suite "{suite}" and ignore it', at_value=True)
-        elif suite in seen:
-            yield warning(suite_path, f'"{suite}" appears twice', at_value=True)
-        seen.add(suite)
 
 
 def _check_istio_mutual(tls: ServerTLSSettings, path: Path) -> Iterator[Problem]:

@@ -72,7 +72,6 @@ from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
 from meshd.config.validation.gateway_fields import HOST, check_gateway_host, validate_values
 from meshd.config.yaml.document import Document, Path
-from meshd.protocol.snapshot.names import CIPHER_SUITES as KNOWN_SUITES
 
 
 def validate_gateway(document: Document) -> Iterator[Problem]:
@@ -179,10 +178,7 @@ def _check_tls(listener: Listener, tls: ListenerTLSConfig, path: Path) -> Iterat
         if name not in OPTIONS:
             message = f"meshd reads only {' and '.join(sorted(OPTIONS))}: this option has no effect"
             yield not_supported((*path, "options", name), message)
-    for each in tls.options.get(CIPHER_SUITES, "").split(","):
-        if each.strip() and each.strip() not in KNOWN_SUITES:
-            message = f'proxies do not support the cipher suite "{each.strip()}" and ignore it'
-            yield warning((*path, "options", CIPHER_SUITES), message)
+    yield from fields.check_cipher_suites([((*path, "options", CIPHER_SUITES), tls.options.get(CIPHER_SUITES, ""))])
     if tls.mode is TLSMode.TERMINATE and not tls.certificateRefs and terminate_mode not in ISTIO_MODES:
         report = warning if tls.options else error
         yield report(path, "without certificateRefs the listener has no certificate, so all TLS connections fail")

@@ -146,6 +146,9 @@ def _check_trust_domain(domain: str, path: Path) -> Iterator[Problem]:
 
 
 def _check_tls(mesh: MeshConfig, path: Path) -> Iterator[Problem]:
+    for name, settings in (("meshMTLS", mesh.meshMTLS), ("tlsDefaults", mesh.tlsDefaults)):
+        if settings is not None:
+            yield from fields.check_cipher_suites(with_paths(settings.cipherSuites, *path, name, "cipherSuites"))
     if mesh.meshMTLS is not None and mesh.meshMTLS.ecdhCurves:
         yield error(
             (*path, "meshMTLS", "ecdhCurves"), "the curves for mTLS within the mesh cannot be changed: remove them"
@@ -213,7 +216,13 @@ def _check_tracing(tracing: Tracing, path: Path, namespace: str) -> Iterator[Pro
         yield error((*path, "lightstep"), "accessToken is required", at_value=False)
     if tracing.tlsSettings is not None:
         yield from check_client_tls(tracing.tlsSettings, (*path, "tlsSettings"), namespace=namespace, private=True)
-    yield from fields.check_percent(tracing.sampling, (*path, "sampling"))
+    yield from fields.check_percent(tracing.sampling or 0.0, (*path, "sampling"))
+    if tracing.sampling == 0:
+        message = (
+            "0 counts as not set, as in Istio, so 1 % of the requests are traced: to trace none, write "
+            "randomSamplingPercentage: 0 in a Telemetry resource"
+        )
+        yield no_effect((*path, "sampling"), message, at_value=True)
 
 
 def _check_key_provider(provider: PrivateKeyProvider, path: Path) -> Iterator[Problem]:

@@ -28,26 +28,6 @@ BLOCK_ALL: Final = "block_all"
 ALLOW_ANY_DYNAMIC_DNS: Final = "allow_any_dynamic_dns"
 """The name of the virtual host and route table for HTTP to unknown ports."""
 DYNAMIC_DNS: Final = "AllowAnyDynamicDNSCluster"
-CIPHER_SUITES: Final = frozenset(
-    {
-        "ECDHE-ECDSA-AES128-GCM-SHA256",
-        "ECDHE-RSA-AES128-GCM-SHA256",
-        "ECDHE-ECDSA-AES256-GCM-SHA384",
-        "ECDHE-RSA-AES256-GCM-SHA384",
-        "ECDHE-ECDSA-CHACHA20-POLY1305",
-        "ECDHE-RSA-CHACHA20-POLY1305",
-        "ECDHE-ECDSA-AES128-SHA",
-        "ECDHE-RSA-AES128-SHA",
-        "ECDHE-ECDSA-AES256-SHA",
-        "ECDHE-RSA-AES256-SHA",
-        "AES128-GCM-SHA256",
-        "AES256-GCM-SHA384",
-        "AES128-SHA",
-        "AES256-SHA",
-        "DES-CBC3-SHA",
-    }
-)
-"""BoringSSL's names of the supported cipher suites."""
 DEFAULT_ROUTE: Final = "default"
 VERSION_COOKIE_PREFIX: Final = "meshd-version-"
 STABLE_SUBSET: Final = "rollout_stable"

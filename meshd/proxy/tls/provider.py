@@ -5,7 +5,8 @@ connectors use the interface ``TlsProvider``. ``MeshTls`` implements it. The cod
 ``handshakes.py``, is loaded with the first handshake.
 
 Each problem of a configured certificate creates a warning and has no other effect: the other hosts of a gateway still
-work, and a renewed certificate is used without a new configuration.
+work, and a renewed certificate is used without a new configuration. Versions, cipher suites and curves that cannot work
+are reported for ``meshd check`` (``trial.py``).
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, Protocol
 import attrs
 import trio
 
+from meshd.errors import ProblemKind, RuntimeProblem
 from meshd.net.abc import Connection
 from meshd.protocol.snapshot.cluster import Endpoint, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
@@ -219,6 +221,8 @@ class _Verdict:
     versions: list[str] | None = None
     """The versions of ``secrets`` at the check."""
     problem: str = ""
+    settings_problem: str = ""
+    """The result of ``trial.py``."""
     expiry: float = math.inf
 
 
@@ -229,7 +233,16 @@ class CertificateCheck:
     if it has changed or expired.
     """
 
-    def __init__(self, tls: TlsProvider, wall_clock: Callable[[], float], registry: Registry) -> None:
+    def __init__(
+        self,
+        tls: TlsProvider,
+        wall_clock: Callable[[], float],
+        registry: Registry,
+        report_problem: Callable[[RuntimeProblem], None],
+    ) -> None:
+        self.uses_envoy = False
+        self._report_problem = report_problem
+        self._reported: frozenset[RuntimeProblem] = frozenset()
         self._tls = tls
         self._registry = registry
         self._lists: ListExpiryReport | None = None
@@ -281,12 +294,36 @@ class CertificateCheck:
             if versions != verdict.versions or not versions or may_be_repaired or verdict.expiry < now:
                 await trio.lowlevel.checkpoint()
                 verdict.versions, verdict.problem = versions, self._tls.examine(tls)
+                verdict.settings_problem = self._try_settings(tls)
                 verdict.expiry = math.inf if verdict.problem else self._first_expiry(verdict.secrets)
             if verdict.problem and (problem := (verdict.origin, verdict.problem)) not in problems:
                 problems.add(problem)
                 if problem not in self._warned:
                     _log.warning("%s: TLS cannot work: %s", *problem)
         self._warned = frozenset(problems)
+        self._report_settings()
+
+    def _try_settings(self, tls: DownstreamTls | UpstreamTls) -> str:
+        is_limited = isinstance(tls, DownstreamTls) and tls.maximum_version != "TLSv1_3"
+        if not (is_limited or tls.cipher_suites or tls.ecdh_curves):
+            return ""
+        # Most proxies have only the default settings.
+        from meshd.proxy.tls.trial import find_problem
+
+        names = (tls.certificate, *tls.certificates) if isinstance(tls, DownstreamTls) else ()
+        chains = [self._tls.chain(name) for name in names if name != WORKLOAD]
+        return find_problem(tls, chains, uses_envoy=self.uses_envoy)
+
+    def _report_settings(self) -> None:
+        failed = (each for each in self._verdicts.values() if each.settings_problem)
+        problems = frozenset(
+            RuntimeProblem(ProblemKind.RESOURCE, each.origin, each.settings_problem, "TLS settings") for each in failed
+        )
+        for problem in self._reported - problems:
+            self._report_problem(problem._replace(text=""))
+        for problem in problems - self._reported:
+            self._report_problem(problem)
+        self._reported = problems
 
     def _follow(self, snapshot: Snapshot) -> None:
         """Keep a verdict for exactly the settings of this snapshot."""

@@ -283,8 +283,8 @@ def test_a_retry_budget(given: str, percent: float, least: int, interval: float)
 
 
 def test_the_mesh_s_cipher_suites_and_curves_hold_for_servers_outside() -> None:
-    mesh = mesh_config("tlsDefaults: {cipherSuites: [A], ecdhCurves: [P-256]}")
-    for mode, suites in (("SIMPLE", ("A",)), ("ISTIO_MUTUAL", ())):
+    mesh = mesh_config("tlsDefaults: {cipherSuites: [AES], ecdhCurves: [P-256]}")
+    for mode, suites in (("SIMPLE", ("AES",)), ("ISTIO_MUTUAL", ())):
         text = SERVICE + rule(f"trafficPolicy: {{tls: {{mode: {mode}}}}}") + mesh
         tls = cluster(compiled(text), "outbound|80||web.default.svc.cluster.local").tls
         assert tls is not None

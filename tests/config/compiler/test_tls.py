@@ -74,8 +74,8 @@ def test_istio_mutual_is_the_meshs_own() -> None:
 
 
 def test_versions_and_ciphers() -> None:
-    found = of(mode=ServerTLSmode.SIMPLE, minProtocolVersion=TLSProtocol.TLSV1_3, cipherSuites=("A",), **FILES)
-    assert (found.minimum_version, found.maximum_version, found.cipher_suites) == ("TLSv1_3", "TLSv1_3", ("A",))
+    found = of(mode=ServerTLSmode.SIMPLE, minProtocolVersion=TLSProtocol.TLSV1_3, cipherSuites=("AES",), **FILES)
+    assert (found.minimum_version, found.maximum_version, found.cipher_suites) == ("TLSv1_3", "TLSv1_3", ("AES",))
     assert of(mode=ServerTLSmode.SIMPLE, **FILES).minimum_version == "TLSv1_2"
     oldest = of(mode=ServerTLSmode.SIMPLE, minProtocolVersion=TLSProtocol.TLSV1_0, **FILES)
     assert oldest.minimum_version == "TLSv1_0"
@@ -110,8 +110,8 @@ def test_of_several_certificates_the_first() -> None:
 
 def test_the_meshs_defaults() -> None:
     config = MeshConfig(
-        meshMTLS=TLSConfig(LeastVersion.TLSV1_3, cipherSuites=("M",)),
-        tlsDefaults=TLSConfig(LeastVersion.TLSV1_3, cipherSuites=("D",)),
+        meshMTLS=TLSConfig(LeastVersion.TLSV1_3, cipherSuites=("ECDHE",)),
+        tlsDefaults=TLSConfig(LeastVersion.TLSV1_3, cipherSuites=("AESGCM",)),
     )
     connection_settings = ConnectionSettings.of(config)
 
@@ -121,10 +121,10 @@ def test_the_meshs_defaults() -> None:
         )  # type: ignore[arg-type]
         return found.minimum_version, found.cipher_suites
 
-    assert made(mode=ServerTLSmode.ISTIO_MUTUAL) == ("TLSv1_3", ("M",))
-    assert made(mode=ServerTLSmode.SIMPLE, **FILES) == ("TLSv1_3", ("D",))
-    own = {"minProtocolVersion": TLSProtocol.TLSV1_2, "cipherSuites": ("S",)}
-    assert made(mode=ServerTLSmode.SIMPLE, **own, **FILES) == ("TLSv1_2", ("S",))
+    assert made(mode=ServerTLSmode.ISTIO_MUTUAL) == ("TLSv1_3", ("ECDHE",))
+    assert made(mode=ServerTLSmode.SIMPLE, **FILES) == ("TLSv1_3", ("AESGCM",))
+    own = {"minProtocolVersion": TLSProtocol.TLSV1_2, "cipherSuites": ("CHACHA20",)}
+    assert made(mode=ServerTLSmode.SIMPLE, **own, **FILES) == ("TLSv1_2", ("CHACHA20",))
 
 
 TEXT = joined(
@@ -307,8 +307,8 @@ def test_credentials_keep_a_scheme_they_have() -> None:
 
 def test_the_revocation_lists_of_a_server() -> None:
     for mode in (ServerTLSmode.MUTUAL, ServerTLSmode.ISTIO_MUTUAL):
-        tls = of(mode=mode, caCrl="/l", cipherSuites=("A",), verifyCertificateSpki=("YQ!==",), **FILES)
-        assert (tls.revocations, tls.cipher_suites, tls.key_hashes) == ("file-crl:/l", ("A",), ("YQ!==",))
+        tls = of(mode=mode, caCrl="/l", cipherSuites=("AES",), verifyCertificateSpki=("YQ!==",), **FILES)
+        assert (tls.revocations, tls.cipher_suites, tls.key_hashes) == ("file-crl:/l", ("AES",), ("YQ!==",))
         assert not of(mode=mode, **FILES).revocations
     secrets = {("gw", "a"): Secret(data=Map({"ca.crl": "YQ=="}))}
     for names in ({"credentialName": "a"}, {"credentialNames": ("a",)}):

@@ -75,6 +75,11 @@ GUIDES = [
     Case("ciphers", routes() + public_gateway("""mode: SIMPLE, maxProtocolVersion: TLSV1_2, ecdhCurves: [P-256, P-384],
             cipherSuites: [ECDHE-ECDSA-AES256-GCM-SHA384, ECDHE-RSA-AES256-GCM-SHA384, ECDHE-RSA-AES256-SHA384]"""),
          [Request(f"{SITE}/", {"body": "shop"})]),
+    *(Case(f"ciphers {name}", routes() + public_gateway(f"mode: SIMPLE, {settings}"), [Request(f"{SITE}/", {"body": "shop"})]) for name, settings in {
+        "in groups": "maxProtocolVersion: TLSV1_2, cipherSuites: ['[ECDHE-ECDSA-AES128-GCM-SHA256|ECDHE-RSA-AES128-GCM-SHA256]']",
+        "by selectors": "maxProtocolVersion: TLSV1_2, cipherSuites: ['ECDHE+AESGCM:!aNULL:!MD5']",
+        "that are all unknown": "cipherSuites: [DHE-RSA-AES128-GCM-SHA256]",
+    }.items()),
     *(Case(f"client certificates {mode}", public_gateway(f"mode: {mode}, {PRIVATE_CA}") + routes(), [
         Request(f"{SITE}/", {"shop.header.x-forwarded-client-cert": Containing("DNS=client.example.com")}, certificate=True),
         Request(f"{SITE}/", {"status": status}, headers={"x-forwarded-client-cert": "DNS=forged"}),

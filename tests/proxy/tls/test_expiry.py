@@ -44,7 +44,7 @@ async def test_a_list_is_reported_until_it_is_unused(nursery, autojump_clock, tm
         "environment": ("SSL_CERT_FILE or SSL_CERT_DIR", UpstreamTls(TlsMode.SIMPLE)),
     }[source]
     now, registry = EPOCH, Registry()
-    check = CertificateCheck(proxy_tls(IdentityHolder(None), SECRETS), lambda: now, registry)
+    check = CertificateCheck(proxy_tls(IdentityHolder(None), SECRETS), lambda: now, registry, [].append)
     nursery.start_soon(check.run)
     settings = {"tls": tls} if isinstance(tls, DownstreamTls) else {"clusters": [cluster("a", tls=tls)]}
     check.submit(gateway(route(forward("a")), **settings))

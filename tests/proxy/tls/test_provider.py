@@ -97,7 +97,7 @@ async def test_a_change_loads_only_changed_certificates(nursery, autojump_clock,
 
 async def test_a_check_with_a_bug_is_repeated(autojump_clock, nursery, caplog, expected_bugs):
     check = CertificateCheck(
-        Mock(examine=Mock(side_effect=[LookupError, "no roots"]), secrets={}), lambda: 0.0, Registry()
+        Mock(examine=Mock(side_effect=[LookupError, "no roots"]), secrets={}), lambda: 0.0, Registry(), [].append
     )
     nursery.start_soon(run_job, check.run)
     check.submit(Snapshot(clusters=(Cluster("a", tls=UpstreamTls(TlsMode.SIMPLE)),)))

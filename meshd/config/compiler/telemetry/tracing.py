@@ -182,7 +182,8 @@ def _base_settings(
     proxy_config = view.own_config.defaultConfig
     proxy_tracing = proxy_config.tracing or ProxyTracing()
     # Istio treats 0, and values that are not a percentage, as unset.
-    share = proxy_tracing.sampling if 0 < proxy_tracing.sampling <= 100 else DEFAULT_SAMPLING_PERCENT
+    sampling = proxy_tracing.sampling or 0.0
+    share = sampling if 0 < sampling <= 100 else DEFAULT_SAMPLING_PERCENT
     return Tracing(
         provider,
         target.collector,

@@ -76,7 +76,7 @@ class CustomTag:
 
 @attrs.frozen
 class Tracing:
-    """At most one of the first five fields. ``sampling`` is in percent."""
+    """At most one of the first five fields. ``sampling`` is in percent, and 0 means the default of 1."""
 
     zipkin: Address | None = None
     lightstep: Lightstep | None = None
@@ -85,7 +85,7 @@ class Tracing:
     openCensusAgent: OpenCensusAgent | None = None
     customTags: Map[str, CustomTag] = Map()
     maxPathTagLength: UInt32 = 0
-    sampling: float = 0.0
+    sampling: float | None = None
     tlsSettings: ClientTLSSettings | None = None
     enableIstioTags: bool | None = None
 

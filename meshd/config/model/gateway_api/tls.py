@@ -29,6 +29,7 @@ from meshd.config.model.gateway_api.backends import Grants
 from meshd.config.model.secrets import CA_SUFFIX, secret_at, value_of
 from meshd.config.yaml.document import Document, Key
 from meshd.pem import CERTIFICATE, PRIVATE_KEY, pem_problem
+from meshd.protocol.snapshot.ciphers import split_suites
 
 TERMINATE_MODE: Final = "gateway.istio.io/tls-terminate-mode"
 CIPHER_SUITES: Final = "gateway.istio.io/tls-cipher-suites"
@@ -81,7 +82,7 @@ def tls_of(listener: Listener, owner: Document, gateway: Document, grants: Grant
         return ServerTLSSettings(mode=ServerTLSmode.AUTO_PASSTHROUGH if between_networks else ServerTLSmode.PASSTHROUGH)
     terminate_mode = tls.options.get(TERMINATE_MODE, "")
     mode = MODES.get(terminate_mode, ServerTLSmode.SIMPLE)
-    suites = tuple(each.strip() for each in tls.options.get(CIPHER_SUITES, "").split(",") if each.strip())
+    suites = split_suites((tls.options.get(CIPHER_SUITES, ""),))
     settings = ServerTLSSettings(mode=mode, cipherSuites=suites)
     if mode is ServerTLSmode.ISTIO_MUTUAL:
         return settings

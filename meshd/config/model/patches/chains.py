@@ -12,10 +12,10 @@ from meshd.config.model.patches.filters.rbac import read_connection_rules
 from meshd.config.model.patches.patch import Patch
 from meshd.config.model.patches.values import Message, Untranslatable
 from meshd.config.validation.fields import ECDH_CURVES
+from meshd.protocol.snapshot.ciphers import CIPHER_SUITES, split_suites
 from meshd.protocol.snapshot.envoy import MANAGER, TCP_PROXY
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import CIPHER_SUITES
 from meshd.protocol.snapshot.rbac import ConnectionRbac
 
 NETWORK_RBAC: Final = "envoy.extensions.filters.network.rbac.v3.RBAC"
@@ -34,8 +34,7 @@ def _read(value: Message) -> Iterator[Effect]:
     versions = (
         parameters.choice(f"tls_{each}_protocol_version", _VERSIONS, "TLS_AUTO") for each in ("minimum", "maximum")
     )
-    # Brackets join suites with the same preference.
-    suites = tuple(word for each in parameters.texts("cipher_suites") for word in each.strip("[]").split("|"))
+    suites = split_suites(parameters.texts("cipher_suites"))
     curves = parameters.texts("ecdh_curves")
     for name, values, supported in (("cipher_suites", suites, CIPHER_SUITES), ("ecdh_curves", curves, ECDH_CURVES)):
         if not set(values) <= set(supported):

@@ -110,9 +110,9 @@ def test_several_certificates_and_options() -> None:
     found = tls_of(SECURE % (", {name: rsa}, {name: theirs, namespace: vault}", ""))
     assert found is not None
     assert (found.certificate, found.certificates) == (WEB, ("kubernetes-gateway://shop/rsa",))
-    found = tls_of(SECURE % ("", ", options: {gateway.istio.io/tls-cipher-suites: 'A, B'}"))
+    found = tls_of(SECURE % ("", ", options: {gateway.istio.io/tls-cipher-suites: 'AES128-SHA, AES256-SHA'}"))
     assert found is not None
-    assert found.cipher_suites == ("A", "B")
+    assert found.cipher_suites == ("AES128-SHA", "AES256-SHA")
     found = tls_of(
         "{name: s, port: 443, protocol: HTTPS, tls: {options: {gateway.istio.io/tls-terminate-mode: ISTIO_SIMPLE}}}"
     )

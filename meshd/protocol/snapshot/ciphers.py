@@ -1,0 +1,83 @@
+"""Reads lists of cipher suites for TLS 1.2, as Istio, Envoy and OpenSSL write them. Pure.
+
+An entry is the name of a suite, a selector for several suites such as ``ECDHE+AESGCM``, or one of these after ``!``,
+``-`` or ``+``. Source: the cipher suite configuration in BoringSSL's ``include/openssl/ssl.h``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+CIPHER_SUITES: Final = frozenset(
+    {
+        "ECDHE-ECDSA-AES128-GCM-SHA256",
+        "ECDHE-RSA-AES128-GCM-SHA256",
+        "ECDHE-ECDSA-AES256-GCM-SHA384",
+        "ECDHE-RSA-AES256-GCM-SHA384",
+        "ECDHE-ECDSA-CHACHA20-POLY1305",
+        "ECDHE-RSA-CHACHA20-POLY1305",
+        "ECDHE-ECDSA-AES128-SHA",
+        "ECDHE-RSA-AES128-SHA",
+        "ECDHE-ECDSA-AES256-SHA",
+        "ECDHE-RSA-AES256-SHA",
+        "AES128-GCM-SHA256",
+        "AES256-GCM-SHA384",
+        "AES128-SHA",
+        "AES256-SHA",
+        "DES-CBC3-SHA",
+    }
+)
+"""The suites that Istio accepts. BoringSSL and OpenSSL have the same names for them."""
+DEFAULT_SUITES: Final = ("ECDHE+AESGCM", "ECDHE+CHACHA20")
+"""Only forward secrecy and AEAD, which are Istio's suites without RSA key exchange."""
+_SELECTORS: Final = frozenset(
+    {
+        *("ALL", "HIGH", "FIPS", "TLSv1.2", "kRSA", "kECDHE", "kEECDH", "ECDH", "ECDHE", "EECDH", "aRSA", "aECDSA"),
+        *("RSA", "ECDSA", "3DES", "AES", "AES128", "AES256", "AESGCM", "CHACHA20", "SHA", "SHA1"),
+    }
+)
+"""The selectors that both libraries know."""
+_OPERATORS: Final = "!-+"
+_SORT: Final = "@STRENGTH"
+_SEPARATORS: Final = re.compile(r"[\s:,;|\[\]]+")
+"""Brackets and bars join suites with the same preference, which OpenSSL lacks. They keep the order of the list."""
+
+
+def split_suites(texts: Iterable[str]) -> tuple[str, ...]:
+    """The single entries of a list, without groups."""
+    return tuple(entry for text in texts for entry in _SEPARATORS.split(text) if entry)
+
+
+def is_supported(entry: str) -> bool:
+    """Whether meshd's own proxy and Envoy both understand an entry."""
+    name = entry[1:] if entry[0] in _OPERATORS else entry
+    return entry == _SORT or name in CIPHER_SUITES or _SELECTORS.issuperset(name.split("+"))
+
+
+def is_exclusion(entry: str) -> bool:
+    """Whether an entry removes suites."""
+    return entry[0] in "!-"
+
+
+def tls12_entries(texts: Iterable[str]) -> tuple[str, ...]:
+    """The entries that concern TLS 1.2. The suites of TLS 1.3 are fixed, so their names have no effect."""
+    return tuple(entry for entry in split_suites(texts) if not entry.startswith("TLS_"))
+
+
+def allowed_suites(texts: Iterable[str]) -> tuple[str, ...] | None:
+    """The entries that proxies apply: () for the default suites, and None if the list allows no suite for TLS 1.2.
+
+    A list that only removes suites applies to the default ones. An unknown exclusion stays, because OpenSSL may have
+    the suites that it removes.
+    """
+    entries = tls12_entries(texts)
+    if entries and not any(map(_adds_suites, entries)):
+        entries = (*DEFAULT_SUITES, *entries)
+    kept = tuple(dict.fromkeys(each for each in entries if is_supported(each) or is_exclusion(each)))
+    return kept if not entries or any(map(_adds_suites, kept)) else None
+
+
+def _adds_suites(entry: str) -> bool:
+    return entry[0].isalnum()
