@@ -2,7 +2,7 @@
 
 Clients of a headless service may need one certain workload, because another workload may have other data. Therefore
 each endpoint is a subset of its cluster, by its name (``db-0`` of ``db-0.db``) and by its address. A filter reads the
-name from requests, and filter chains for a workload's address contain that address. Requests and connections that
+name or address from requests, and filter chains for a workload's address contain that address. Requests and connections that
 name no workload use any endpoint.
 
 Source of field numbers: ``api/envoy/config/endpoint/v3`` and ``api/envoy/config/core/v3`` in Envoy's repository.
@@ -24,6 +24,7 @@ from meshd.protocol.snapshot.zones import zone_shares
 LB_METADATA_KEY: Final = "envoy.lb"
 """The metadata by which Envoy selects a subset."""
 WORKLOAD, ADDRESS = "workload", "address"
+_ADDRESS_REGEX: Final = r"^([0-9.]+)(?::[0-9]+)?$|^\[([0-9a-f:.]+)\](?::[0-9]+)?$|^.*$"
 
 
 def subsets(cluster: Cluster) -> Json:
@@ -67,11 +68,16 @@ def request_filters(clusters: Iterable[Cluster]) -> list[Json]:
     services = sorted({each.service.lower() for each in clusters if each.headless and each.service})
     if not services:
         return []
-    rewrite = {"pattern": {"regex": workload_host_regex(services)}, "substitution": r"\1"}
-    found = {"metadata_namespace": LB_METADATA_KEY, "key": WORKLOAD, "regex_value_rewrite": rewrite}
-    rule = {"header": ":authority", "on_header_present": found}
+    rules = [_host_rule(WORKLOAD, workload_host_regex(services), r"\1"), _host_rule(ADDRESS, _ADDRESS_REGEX, r"\1\2")]
     kind = "envoy.extensions.filters.http.header_to_metadata.v3.Config"
-    return [extension("envoy.filters.http.header_to_metadata", kind, request_rules=[rule])]
+    return [extension("envoy.filters.http.header_to_metadata", kind, request_rules=rules)]
+
+
+def _host_rule(key: str, regex: str, groups: str) -> Json:
+    """Copies groups of an expression from the host of a request to the metadata, unless it is empty."""
+    rewrite = {"pattern": {"regex": regex}, "substitution": groups}
+    found = {"metadata_namespace": LB_METADATA_KEY, "key": key, "regex_value_rewrite": rewrite}
+    return {"header": ":authority", "on_header_present": found}
 
 
 def workload_host_regex(services: Iterable[str]) -> str:

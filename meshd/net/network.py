@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import logging
 import math
 import os
 import socket
+import termios
 from collections.abc import AsyncIterator, Callable, Container, Iterable
 from contextlib import asynccontextmanager
 from functools import lru_cache
@@ -397,8 +399,7 @@ class SocketNetwork:
             except BlockingIOError:
                 if not _is_connected(sock):
                     await trio.lowlevel.wait_writable(sock)
-                    if error_code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-                        raise OSError(error_code, os.strerror(error_code)) from None
+                    _check_connected(sock)
         except BaseException:
             sock.close()
             raise
@@ -513,6 +514,23 @@ def _is_connected(sock: socket.socket) -> bool:
     except OSError:
         return False
     return True
+
+
+def _check_connected(sock: socket.socket) -> None:
+    """Raise the error of a finished attempt to connect.
+
+    A server that has sent data has accepted the connection, even if its reset has arrived too. Linux returns that data
+    before the error, so the reader gets both in order.
+    """
+    if _has_received(sock):
+        return
+    if error_code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+        raise OSError(error_code, os.strerror(error_code)) from None
+
+
+def _has_received(sock: socket.socket) -> bool:
+    """A read would clear the error of the socket."""
+    return any(fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))
 
 
 def _bind_source(sock: socket.socket, source: str) -> None:

@@ -29,6 +29,15 @@ async def test_each_workload_is_called_by_its_own_name(mesh: Mesh) -> None:
     assert "no endpoint of db.default.svc.cluster.local is called db-2" in nobody.expect(status=503).reason
 
 
+async def test_each_workload_is_called_by_its_address_under_strict(mesh: Mesh) -> None:
+    db = mesh.service("db", versions={"0": b"0", "1": b"1"})
+    mesh.service("page")
+    mesh.apply(DB + resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}"))
+    for number, workload in 3 * [*enumerate(db.workloads)]:
+        answer = await mesh.call("page", f"GET http://{workload.address.host}/")
+        answer.expect(status=200, mtls=True, body=b"%d" % number, headers={"x-rule": "db"})
+
+
 BYTES = resource("Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{port: 5432, name: tcp}]}")
 
 

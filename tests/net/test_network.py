@@ -6,6 +6,7 @@ import errno
 import logging
 import os
 import socket
+import struct
 
 import pytest
 import trio
@@ -25,6 +26,27 @@ from tests.support.system.programs import needs_linux
 async def test_nobody_there_is_refused(network):
     with pytest.raises(ConnectionLost, match=r"^connection refused$"):
         await network.connect(Address("127.0.0.1", free_port()))
+
+
+@needs_linux
+async def test_a_message_before_an_immediate_reset_arrives(network, monkeypatch):
+    class Late(socket.socket):
+        def connect(self, target) -> None:
+            try:
+                super().connect(target)
+            finally:
+                accepted, _ = server.accept()
+                accepted.sendall(b"too many connections")
+                accepted.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                accepted.close()
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        monkeypatch.setattr(socket, "socket", Late)
+        connection = await network.connect(Address(*server.getsockname()))
+    assert await connection.receive() == b"too many connections"
+    with pytest.raises(ConnectionLost, match="reset"):
+        await connection.receive()
+    connection.close()
 
 
 async def test_a_name_is_not_looked_up(network):

@@ -22,7 +22,6 @@ from typing import Final, NamedTuple
 import attrs
 
 from meshd.config.compiler.dataflow import MeshDataflow, backends_of
-from meshd.config.compiler.endpoints import knows_unready_endpoints
 from meshd.config.compiler.excerpts import FOLLOWED, ROUTES, RULES, SERVICES, MeshChange, depend_on_members
 from meshd.config.compiler.http import TlsDefaults, with_grpc_web
 from meshd.config.compiler.inbound import PLAIN, TLS
@@ -207,20 +206,14 @@ class _Builder:
 
     def _workload_destinations(self, service: Service, port: Port) -> Iterator[tuple[str, str]]:
         """The same for a service without an address, whose clients may connect to the addresses of its workloads."""
-        if service.headless or (service.source is Source.CLIENT and not service.dynamic):
-            hosts = self._workload_addresses(service, port)
+        if service.is_called_by_workload_address:
+            hosts = self.view.workload_addresses(service, port.number)
             # A ServiceEntry without workloads gets all connections to its port that have no listener of their own.
             if hosts or service.headless or service.selector:
                 # The address of the proxy itself belongs to the inbound side.
                 yield from ((host, "") for host in hosts if host != self.view.scope.address)
                 return
         yield "", ""
-
-    def _workload_addresses(self, service: Service, port: Port) -> tuple[str, ...]:
-        """The addresses of a service's workloads."""
-        backends = dict(backends_of(self.view.mesh, service)).get(port.number, ())
-        known = (each for each in backends if not each.unready or knows_unready_endpoints(self.view.scope))
-        return tuple(dict.fromkeys(each.host for each in known if is_ip(each.host)))
 
     def _add_http(self, egress: Egress, port: Port) -> None:
         host = self._bind(egress)
@@ -559,9 +552,7 @@ def special_clusters(
 
 
 def _listens_on_endpoints(service: Service) -> bool:
-    return (service.headless or service.source is Source.CLIENT) and not all(
-        each.protocol.http for each in service.ports
-    )
+    return service.headless or service.source is Source.CLIENT
 
 
 def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> _Capture | None:
@@ -596,9 +587,21 @@ def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> 
 
 
 def _is_complete(excerpt: Mesh) -> bool:
-    """An alias needs its target, and rules of equal age need their order in the whole mesh."""
+    """An alias needs its target, and rules of equal age need their order in the whole mesh.
+
+    So do services that may share the address of a workload in a route table.
+    """
     rules = excerpt.virtual_services
+    if any(_has_addresses_in_table(excerpt, each) for each in excerpt.services):
+        return False
     return not any(each.alias for each in excerpt.services) and len({each.age_key for each in rules}) == len(rules)
+
+
+def _has_addresses_in_table(mesh: Mesh, service: Service) -> bool:
+    has_http = any(each.protocol.http for each in service.ports)
+    return (
+        service.is_called_by_workload_address and has_http and any(listed for _, listed in backends_of(mesh, service))
+    )
 
 
 def _splice_tables(

@@ -86,7 +86,7 @@ from meshd.config.model.discovery.localities import (
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.gateway_api.backends import unusable_authorizer_reason
-from meshd.config.model.hosts import MESH, domains, resolve
+from meshd.config.model.hosts import MESH, domains, is_ip, resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.replacement import (
@@ -494,6 +494,12 @@ class ProxyView:
     def inbound_rules(self, service: Service) -> tuple[NamedResource[DestinationRule], ...]:
         """The same for a service that the proxy itself serves. Rules for other workloads do not count."""
         return self.flow.call(_rules_for, self.mesh, service, self.scope.namespace, self.scope.labels, self.flow)
+
+    def workload_addresses(self, service: Service, port: int) -> tuple[str, ...]:
+        """The addresses of the workloads of a service's port."""
+        backends = dict(backends_of(self.mesh, service)).get(port, ())
+        known = (each for each in backends if not each.unready or knows_unready_endpoints(self.scope))
+        return tuple(dict.fromkeys(each.host for each in known if is_ip(each.host)))
 
     def hashed(self, service: Service) -> tuple[str, ...]:
         """The clusters of a service that select endpoints by a hash of the request."""

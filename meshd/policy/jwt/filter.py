@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import re
+from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
@@ -39,7 +40,6 @@ from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 from meshd.protocol.snapshot.matches import Recorder, Step
 from meshd.protocol.snapshot.matching import text
 from meshd.request.exchange import Exchange, HeadFilter, Next, Reply, Response
-from meshd.text import to_base64url
 
 MAX_TRIED_KEYS: Final = 64
 """The number of keys that may fit one token. Every client can send a token without a key name, which fits them all."""
@@ -161,7 +161,7 @@ def _as_header(value: Any) -> str:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     encoded = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
-    return to_base64url(encoded.encode()) if isinstance(value, list | dict) else encoded
+    return b64encode(encoded.encode()).decode() if isinstance(value, list | dict) else encoded
 
 
 class TokenCheck:

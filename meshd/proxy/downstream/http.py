@@ -555,8 +555,8 @@ def _record_grpc_status(exchange: ProxyExchange, head: ResponseHead, trailers: H
 
 def _record_failure(exchange: ProxyExchange, error: BaseException) -> None:
     """Record which side ended the exchange early, for the log."""
-    if exchange.grpc and exchange.status and exchange.grpc_status < 0:
-        # Envoy, too, derives the status of a broken stream from its HTTP status (``Common::getGrpcStatus``).
+    if exchange.grpc and exchange.grpc_status < 0:
+        # Envoy, too, derives it from the HTTP status, which is 0 without a response (``Common::getGrpcStatus``).
         exchange.grpc_status = grpc_status_of(exchange.status)
     cause = exchange.failure or error
     if isinstance(cause, StreamReset):

@@ -323,12 +323,12 @@ class UpstreamAttempts:
             return False
         return self._wait is None or self.exchange.config.now() < self._wait.deadline
 
-    async def prepare_next(self, outcome: ResponseHead | Exception, decision: Decision) -> None:
+    async def prepare_next(self, facts: Facts, decision: Decision) -> None:
         """Release the failed attempt, and wait until the next one may begin. Raises the failure of the exchange."""
-        exchange, step, ended = self.exchange, decision.step, trio.current_time()
+        exchange, outcome, step, ended = self.exchange, facts.outcome, decision.step, trio.current_time()
         exchange.request_body.rewind()
         exchange.request.headers.remove(ATTEMPT_COUNT)
-        self._release_attempt(outcome, step)
+        self._release_attempt(facts, step)
         if not decision.is_probe:
             exchange.note_try(outcome, ended - self.attempt_started)
             note_failed_peer(exchange)
@@ -358,17 +358,18 @@ class UpstreamAttempts:
             self._end_retry()
             self.upstream = self.upstream.current()
 
-    def _release_attempt(self, outcome: ResponseHead | Exception, step: Step) -> None:
+    def _release_attempt(self, facts: Facts, step: Step) -> None:
         exchange, lease, host, retry = self.exchange, self.exchange.lease, self.host, self.retry
         exchange.lease, exchange.current, self.host, self.is_simple = None, None, None, False
         if lease is not None:
             _read_rest(lease.stream)
             lease.release()
         is_host_failure = step is not Step.REPEAT or (
-            isinstance(outcome, Exception) and is_unreachable(outcome, self.upstream)
+            isinstance(facts.outcome, Exception) and is_unreachable(facts.outcome, self.upstream)
         )
         if host is not None and is_host_failure:
-            if step is Step.SWITCH or retry is None or retry.policy.ignore_previous_hosts:
+            # A hash would select the same host again, although it cannot be reached.
+            if step is Step.SWITCH or retry is None or retry.policy.ignore_previous_hosts or facts.is_unreachable:
                 self.avoid.append(host.base or host)
             if step is Step.RETRY and retry is not None and retry.policy.remote_localities:
                 self.earlier_hosts.append(host.base or host)

@@ -205,7 +205,7 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             return response
         if isinstance(outcome, Exception):
             strip_traceback(outcome)
-        await attempts.prepare_next(outcome, decision)
+        await attempts.prepare_next(facts, decision)
 
 
 def _accept_ordinary(attempts: UpstreamAttempts, head: ResponseHead) -> bool:

@@ -317,6 +317,8 @@ class HeadlessUpstream(Upstream):
         host = self._by_name.get(name)
         if host is None and client.captured:
             host = self._by_address.get(client.local.host)
+        if host is None and not client.captured:
+            host = self._by_address.get(host_of(authority).strip(b"[]").decode("ascii", "replace"))
         if host is None and name:
             raise no_healthy_upstream_error(unknown_endpoint_reason(self.cluster, name))
         return host

@@ -191,6 +191,10 @@ TOKENS = [
            {header: x-groups, claim: groups}, {header: x-plan, claim: 'https://example.com/plan'}]""", at=at_shop) + at_shop(
         "AuthorizationPolicy", f"action: DENY, rules: [{{{ADMIN}, when: [{{key: 'request.auth.claims[groups]', notValues: [admin]}}]}}]"), [
         *both("/admin", {"shop.header.x-user": "ann"}, headers=bearer(groups=["admin"], org={"id": 12345678901})),
+        *(call("/", {"shop.header.x-groups": value}, headers=bearer(groups=[group]))
+          for group, value in {"dev": "WyJkZXYiXQ==", "???": "WyI/Pz8iXQ==", "größe": "WyJncsO2w59lIl0="}.items()),
+        call("/", {"shop.header.x-org": "eyJhIjoxfQ=="}, headers=bearer(org={"id": {"a": 1}})),
+        *(call("/", ALLOWED, headers=bearer(org={"id": value})) for value in (True, 1.5, 0.1234567, 2**40, [1, 2.5, None], [], "")),
         call("/", ALLOWED, headers=bearer(**{"https://example.com/plan": "gold"})),
         call("/admin", DENIED, headers=bearer()), call("/", {"shop.header.x-user": None}, headers={"x-user": "forged"}),
         call(f"/?a=b&access_token={token()}", {"shop.header.x-user": "ann"}),

@@ -5,6 +5,7 @@ import re
 from functools import partial
 
 import pytest
+import trio
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.interop.modes.calls import Containing, Eventually, Outbound, Request
@@ -194,7 +195,21 @@ def metrics(name, status, overrides, client, server):
     return Case(name, NAMED_ROUTE + rule, calls)
 
 
+class GivenUp(Outbound):
+    async def observe(self, mesh):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(super().observe, mesh)
+            await Eventually(lambda _: {"arrived": True} if mesh.servers.requests else None, {}).observe(mesh)
+            nursery.cancel_scope.cancel()
+        return {}
+
+
+HANGING_CALL = {"content-type": "application/grpc", "te": "trailers", "x-status": "hang"}
 METRICS = [
+    Case("cancelled gRPC call", NAMED_ROUTE, [
+        GivenUp("http://shop/a.B/C", {}, method="POST", http2=True, tunnel=True, body=bytes(5), headers=HANGING_CALL),
+        Eventually(partial(counted, "client", 0), {"grpc_response_status": "2", "response_flags": "DC"}),
+    ]),
     metrics("standard metrics", 290, "", {"destination_version": "v1", "istio_requests_total": 1}, {"source_principal": Containing("/sa/client")}),
     metrics("customized metrics", 291, """{match: {metric: RESPONSE_SIZE}, disabled: true},
             {match: {metric: REQUEST_COUNT, mode: CLIENT}, tagOverrides: {request_host: {value: request.host}, route: {value: xds.route_name},

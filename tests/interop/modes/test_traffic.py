@@ -24,6 +24,13 @@ from tests.support.builders.resources import app_policy, app_service, dns_servic
 from tests.support.system.programs import PATIENCE
 
 API, TO_API = outside("api", 80, tls=""), to("api.example.com")
+HEADLESS = resource("Service", "db", "{clusterIP: None, selector: {app: db}, ports: [{name: http, port: 80}]}")
+HEADLESS += "".join(
+    resource("WorkloadEntry", name, f"{{address: {OUTSIDE[name]}, labels: {{app: db}}}}") for name in ("api", "backup")
+)
+HEADLESS += resource(
+    "VirtualService", "db", f"{{hosts: [db], http: [{{{to('db')}, headers: {{response: {{set: {{x-rule: db}}}}}}}}]}}"
+)
 BROWSER = {"accept": "text/html"}
 GRPC = {"method": "POST", "http2": True, "body": bytes(5)}
 GRPC_HEADERS = {"content-type": "application/grpc", "te": "trailers"}
@@ -217,6 +224,12 @@ BALANCING = [
          + traffic_policy("pool.internal", f"{EJECT}, loadBalancer: {{localityLbSetting: {{failoverPriority: [role=main]}}}}"),
          [*both("/", {"body": "api"}), *both("/", {"status": 500}, headers={"x-status": "500"}),
           *both("/", {"body": "backup"}, headers={"x-api-status": "500"}, times=4, ignore=("bodies", *ANY_SERVER))]),
+    *(Case(f"hashed server is down {name}", pool("ports: {http: 81}").replace(to("pool.internal"), to("pool.internal") + retries)
+           + traffic_policy("pool.internal", "loadBalancer: {consistentHash: {httpHeaderName: x-user}}"),
+           [call for user in "abcdef" for call in both("/", {"body": "backup"}, headers={"x-user": user}, ignore=("backup.header.x-envoy",))])
+      for name, retries in {"by default": "", "with retries": ", retries: {attempts: 1, retryOn: 'gateway-error,connect-failure'}"}.items()),
+    Case("address of a headless workload", site() + HEADLESS, [
+        Outbound(f"http://{OUTSIDE[name]}/", {"body": name, "bodies": 1, "header.x-rule": "db"}, times=6) for name in ("api", "backup")]),
     Case("a server is down", pool("ports: {http: 81}"),
          both("/", {"body": "backup", "bodies": 1}, method="POST", body=b"a", times=8, ignore=("backup.header.x-envoy-attempt-count",))),
     Case("connection pool", site() + traffic_policy("shop", """retryBudget: {}, outlierDetection: {}, connectionPool: {

@@ -224,7 +224,7 @@ def test_what_the_application_is_told_nobody_else_can_say() -> None:
         b"x-group": b"g",
         b"x-role": b"true",
         b"x-n": b"7",
-        b"x-list": b64(b'["a"]').encode(),
+        b"x-list": b"WyJhIl0=",
     }
     nobody = exchange(headers=(("x-sub", "root"), ("x-payload", "root")))
     assert words(made, nobody) is None

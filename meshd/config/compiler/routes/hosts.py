@@ -23,7 +23,7 @@ from meshd.config.compiler.routes import http
 from meshd.config.compiler.routes.split import split_route
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
-from meshd.config.model.discovery.services import Service
+from meshd.config.model.discovery.services import NO_ADDRESS, Service
 from meshd.config.model.hosts import NameIndex, address_literals, domains, is_wildcard
 from meshd.config.model.routing.rules import HostIndex, VisibleVirtualService
 from meshd.config.model.routing.scope import Egress, OutboundPolicy, SidecarScope
@@ -45,6 +45,8 @@ LEGACY_PORT: Final = 80
 """The port of the routes for hosts that are not services (Istio)."""
 
 BLOCKED_STATUS: Final = 502
+WORKLOAD_ADDRESSES_SINCE: Final = 12
+"""The snapshot format. An older proxy could send a request for the address of a workload to another one."""
 
 
 def compile_tables(
@@ -248,7 +250,23 @@ def _service_host(view: ProxyView, service: Service, number: int, routes: tuple[
     if service.session is not None:
         routes = view.flow.call(with_session_affinity, routes, service.session)
     host = view.flow.call(service_host, service, number, view.scope.namespace, view.aliases_of(service), routes)
+    if addresses := _workload_addresses(view, service, number):
+        host = view.flow.call(_with_addresses, host, addresses)
     return _counted(view, host)
+
+
+def _workload_addresses(view: ProxyView, service: Service, number: int) -> tuple[str, ...]:
+    """The addresses by which HTTP clients call single workloads. For other protocols, each of them has a listener."""
+    if not service.is_called_by_workload_address or view.scope.reads < WORKLOAD_ADDRESSES_SINCE:
+        return ()
+    port = service.port(number)
+    if port is None or not port.protocol.http or NO_ADDRESS not in service.addresses_at(number):
+        return ()
+    return view.workload_addresses(service, number)
+
+
+def _with_addresses(host: VirtualHost, addresses: tuple[str, ...]) -> VirtualHost:
+    return attrs.evolve(host, domains=tuple(dict.fromkeys((*host.domains, *address_literals(addresses)))))
 
 
 def _counted(view: ProxyView, host: VirtualHost) -> VirtualHost:

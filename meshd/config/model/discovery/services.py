@@ -289,6 +289,11 @@ class Service:
         return not (self.source is Source.CLIENT or self.headless or self.alias or self.dynamic)
 
     @property
+    def is_called_by_workload_address(self) -> bool:
+        """Whether clients look up its workloads, and connect to their addresses."""
+        return self.headless or (self.source is Source.CLIENT and not self.dynamic)
+
+    @property
     def only_port(self) -> int:
         """The number of its only port, else 0."""
         return self.ports[0].number if len(self.ports) == 1 else 0
