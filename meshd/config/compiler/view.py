@@ -103,7 +103,14 @@ from meshd.protocol.snapshot.route import Route, Session, VirtualHost
 _LOCALITY_LABELS: Final = frozenset({NETWORK, REGION, ZONE, SUBZONE})
 SERVICE_LISTENERS_SINCE: Final = 8
 """Older proxies derive these listeners themselves, from that of the port."""
-_OUTBOUND_FORMATS: Final = (UNREADY_ENDPOINTS_SINCE - 1, UNREADY_ENDPOINTS_SINCE, SERVICE_LISTENERS_SINCE)
+WORKLOAD_ADDRESSES_SINCE: Final = 12
+"""The snapshot format. An older proxy could send a request for the address of a workload to another one."""
+_OUTBOUND_FORMATS: Final = (
+    UNREADY_ENDPOINTS_SINCE - 1,
+    UNREADY_ENDPOINTS_SINCE,
+    SERVICE_LISTENERS_SINCE,
+    WORKLOAD_ADDRESSES_SINCE,
+)
 """The formats for which the outbound side differs."""
 
 

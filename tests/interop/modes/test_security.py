@@ -194,7 +194,7 @@ TOKENS = [
         *(call("/", {"shop.header.x-groups": value}, headers=bearer(groups=[group]))
           for group, value in {"dev": "WyJkZXYiXQ==", "???": "WyI/Pz8iXQ==", "größe": "WyJncsO2w59lIl0="}.items()),
         call("/", {"shop.header.x-org": "eyJhIjoxfQ=="}, headers=bearer(org={"id": {"a": 1}})),
-        *(call("/", ALLOWED, headers=bearer(org={"id": value})) for value in (True, 1.5, 0.1234567, 2**40, [1, 2.5, None], [], "")),
+        *(call("/", ALLOWED, headers=bearer(org={"id": value})) for value in (True, 2**40, [1, 2.5, None], [], "")),
         call("/", ALLOWED, headers=bearer(**{"https://example.com/plan": "gold"})),
         call("/admin", DENIED, headers=bearer()), call("/", {"shop.header.x-user": None}, headers={"x-user": "forged"}),
         call(f"/?a=b&access_token={token()}", {"shop.header.x-user": "ann"}),

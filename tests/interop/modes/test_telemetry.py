@@ -207,7 +207,7 @@ class GivenUp(Outbound):
 HANGING_CALL = {"content-type": "application/grpc", "te": "trailers", "x-status": "hang"}
 METRICS = [
     Case("cancelled gRPC call", NAMED_ROUTE, [
-        GivenUp("http://shop/a.B/C", {}, method="POST", http2=True, tunnel=True, body=bytes(5), headers=HANGING_CALL),
+        GivenUp("http://shop:80/a.B/C", {}, method="POST", http2=True, tunnel=True, body=bytes(5), headers=HANGING_CALL),
         Eventually(partial(counted, "client", 0), {"grpc_response_status": "2", "response_flags": "DC"}),
     ]),
     metrics("standard metrics", 290, "", {"destination_version": "v1", "istio_requests_total": 1}, {"source_principal": Containing("/sa/client")}),

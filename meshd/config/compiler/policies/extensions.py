@@ -25,6 +25,8 @@ from meshd.protocol.snapshot.matches import HeaderOperations, Redirect, RouteMat
 from meshd.protocol.snapshot.matching import compile_any
 from meshd.protocol.snapshot.spellings import host_pattern
 
+ENVOY_POLICIES_SINCE: Final = 12
+"""The snapshot format. An older proxy with Envoy refuses the requests of a policy that has a secret."""
 _FORMATS_WITHOUT_SCOPES: Final = range(2, 9)
 _REQUIRE_HTTP: Final = AccessLists((AccessList("AccessList scopes", by="request.headers[authorization]"),))
 """An empty list, which denies nothing. Without a filter that reads requests, an older sidecar forwards unusual ones as
@@ -49,7 +51,8 @@ def compile_extensions(
             compiled += kind.compile(selected, compiler)
     if scope.reads in _FORMATS_WITHOUT_SCOPES and any(isinstance(each, Scoped) for each in compiled.http):
         return compiled + CompiledFilters(http=() if view.is_gateway else (_REQUIRE_HTTP,))
-    secrets = filter(None, map(policy_secret, () if scope.envoy else policies))
+    needs_secrets = not scope.envoy or scope.reads >= ENVOY_POLICIES_SINCE
+    secrets = filter(None, map(policy_secret, policies if needs_secrets else ()))
     return attrs.evolve(
         compiled, secrets=tuple(each for each in secrets if (scope.namespace, each) in mesh.gateway_secrets)
     )

@@ -21,7 +21,7 @@ import attrs
 from meshd.config.compiler.copies import TOO_MANY_ROUTES
 from meshd.config.compiler.routes import http
 from meshd.config.compiler.routes.split import split_route
-from meshd.config.compiler.view import ProxyView
+from meshd.config.compiler.view import WORKLOAD_ADDRESSES_SINCE, ProxyView
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
 from meshd.config.model.discovery.services import NO_ADDRESS, Service
 from meshd.config.model.hosts import NameIndex, address_literals, domains, is_wildcard
@@ -45,8 +45,6 @@ LEGACY_PORT: Final = 80
 """The port of the routes for hosts that are not services (Istio)."""
 
 BLOCKED_STATUS: Final = 502
-WORKLOAD_ADDRESSES_SINCE: Final = 12
-"""The snapshot format. An older proxy could send a request for the address of a workload to another one."""
 
 
 def compile_tables(
