@@ -48,7 +48,7 @@ TAGS: Final = {
     "upstream_tls": "%UPSTREAM_TLS_VERSION%",
     "upstream_protocol": "%UPSTREAM_PROTOCOL%",
 }
-
+_GRPC_UNKNOWN: Final = "2"
 
 _SERIES_ATTRIBUTES: Final = (
     *("filter_state", "upstream_peer", "downstream_peer", "node", "xds.node", "cluster_name", "xds.cluster_name"),
@@ -89,9 +89,30 @@ def expression_tags(measures: Measures, report: ReportDifference) -> dict[str, s
     return tags
 
 
-def request_logger(direction: Direction, expressions: Mapping[str, str]) -> Json:
-    """Counts completed requests. ``expressions`` are the ``expression_tags``."""
+def request_loggers(direction: Direction, expressions: Mapping[str, str]) -> list[Json]:
+    """Count completed requests. ``expressions`` are the ``expression_tags``.
+
+    Envoy has no gRPC status for a call without a response, so a second logger counts these with Istio's value.
+    """
     tags = {"side": SIDES[direction], **TAGS, **expressions}
+    others = {"or_filter": {"filters": [_has_status("GE", 1), _is_grpc(invert=True)]}}
+    unanswered_calls = {"and_filter": {"filters": [_has_status("EQ", 0), _is_grpc(invert=False)]}}
+    return [
+        _request_logger(tags, expressions) | {"filter": others},
+        _request_logger(tags | {"grpc": _GRPC_UNKNOWN}, expressions) | {"filter": unanswered_calls},
+    ]
+
+
+def _has_status(operator: str, status: int) -> Json:
+    return {"status_code_filter": {"comparison": {"op": operator, "value": {"default_value": status}}}}
+
+
+def _is_grpc(*, invert: bool) -> Json:
+    header = {"name": "content-type", "string_match": {"prefix": "application/grpc"}}
+    return {"header_filter": {"header": header | {"invert_match": invert, "treat_missing_header_as_empty": True}}}
+
+
+def _request_logger(tags: Mapping[str, str], expressions: Mapping[str, str]) -> Json:
     histograms = [
         {"stat": _stat(REQUEST_DURATION, tags), "unit": "Milliseconds", "value_format": "%DURATION%"},
         {"stat": _stat(REQUEST_BYTES, tags), "unit": "Bytes", "value_format": "%BYTES_RECEIVED%"},
@@ -100,13 +121,12 @@ def request_logger(direction: Direction, expressions: Mapping[str, str]) -> Json
     return _logger(expressions, counters=[_counter(REQUESTS, tags)], histograms=histograms)
 
 
-def connection_logger(direction: Direction, expressions: Mapping[str, str]) -> Json:
-    """Counts opaque connections that have ended."""
+def connection_loggers(direction: Direction, expressions: Mapping[str, str]) -> list[Json]:
+    """Count opaque connections that have ended."""
     tags = {"side": SIDES[direction], **TAGS, **expressions}
     received = _counter(BYTES_RECEIVED, tags, "%BYTES_RECEIVED%")
-    return _logger(
-        expressions, counters=[_counter(CONNECTIONS, tags), received, _counter(BYTES_SENT, tags, "%BYTES_SENT%")]
-    )
+    sent = _counter(BYTES_SENT, tags, "%BYTES_SENT%")
+    return [_logger(expressions, counters=[_counter(CONNECTIONS, tags), received, sent])]
 
 
 def _logger(expressions: Mapping[str, str], **statistics: list[Json]) -> Json:

@@ -28,7 +28,7 @@ from meshd.envoy.resources import (
 from meshd.envoy.routes.tables import route_configuration
 from meshd.envoy.runtime.binary import DRAIN_TIME
 from meshd.envoy.sans import AcceptedIdentities, Withdrawal
-from meshd.envoy.stats import connection_logger, expression_tags, request_logger
+from meshd.envoy.stats import connection_loggers, expression_tags, request_loggers
 from meshd.envoy.tls import accepted_identities, secret, trust_source
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError, IdentityError
@@ -206,8 +206,8 @@ class SnapshotTranslator:
             tables={each.name: each for each in snapshot.route_tables},
             listeners=snapshot.listeners,
             clusters={each.name: each for each in snapshot.clusters},
-            request_logs=self._with_counters(snapshot.telemetry, logs, request_logger, report),
-            connection_logs=self._with_counters(snapshot.telemetry, logs, connection_logger, report),
+            request_logs=self._with_counters(snapshot.telemetry, logs, request_loggers, report),
+            connection_logs=self._with_counters(snapshot.telemetry, logs, connection_loggers, report),
             limits=self.limits,
             ipv6=_has_ipv6(),
             node=snapshot.telemetry.node,
@@ -220,16 +220,16 @@ class SnapshotTranslator:
         self,
         telemetry: Telemetry,
         logs: Mapping[Direction, list[Json]],
-        counter_of: Callable[[Direction, Mapping[str, str]], Json],
+        counters_of: Callable[[Direction, Mapping[str, str]], list[Json]],
         report: ReportDifference,
     ) -> dict[Direction, list[Json]]:
-        """The access loggers of each direction, with the logger that counts for the metrics."""
+        """The access loggers of each direction, with the loggers that count for the metrics."""
         sides = telemetry.measures or BothMeasures()
         loggers = {direction: list(logs.get(direction, ())) for direction in Direction}
         for direction in Direction:
             measures = sides.server if direction is Direction.INBOUND else sides.client
             if telemetry.metrics and not measures.disabled:
-                loggers[direction].append(counter_of(direction, expression_tags(measures, report)))
+                loggers[direction] += counters_of(direction, expression_tags(measures, report))
         return loggers
 
     def _peers_of(self, identity: Identity | None) -> AcceptedIdentities:
