@@ -22,12 +22,15 @@ PACKAGE = Path(__file__).parents[1] / "meshd"
 
 # A package imports only those before it.
 ORDER = [
-    "errors", "text", "pem", "htpasswd", "units", "durations", "reloader", "caches", "children", "optional", "incremental", "internals",
+    "errors", "text", "pem", "htpasswd", "units", "durations", "reloader", "caches", "grouping", "children", "optional", "incremental",
+    "internals", "disk",
     "net", "protocol", "request", "certs", "telemetry", "policy", "config", "agent", "capture", "proxy", "envoy", "control",
     "analysis", "app", "testing", "cli",
 ]  # fmt: skip
 # What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
-EVERYWHERE = "errors text pem htpasswd units durations reloader caches children optional incremental internals"
+EVERYWHERE = (
+    "errors text pem htpasswd units durations reloader caches grouping children optional incremental internals disk"
+)
 PROTOCOL = "protocol.snapshot protocol.messages"
 EXCHANGE = f"request net net.http {PROTOCOL}"
 KINDS = "config.kinds config.yaml config.extensions"

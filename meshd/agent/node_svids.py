@@ -31,13 +31,13 @@ from meshd.agent.client import (
 from meshd.agent.enrolment import trust_of, with_trust_of
 from meshd.agent.settings import AgentConfig, AgentDependencies
 from meshd.caches import put_newest
-from meshd.certs import files
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.identities import JwtIdentity, KeyringSnapshot, TokenUnavailable
 from meshd.certs.x509.keygen import Keys
 from meshd.certs.x509.parser import KeyAndRequest
 from meshd.certs.x509.roots import TrustBundle, split_pem
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError, LinkFault
 from meshd.net import clock_jumps
 from meshd.net.owners import run_job

@@ -15,8 +15,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from meshd.disk.deadlines import DISKS
 from meshd.errors import ConfigError
-from meshd.net.disk import DISKS
 from meshd.net.writes import release_file
 from meshd.protocol.snapshot.catalog import Catalog, PackedSnapshot
 from meshd.protocol.snapshot.codec import Codecs

@@ -10,7 +10,7 @@ from pathlib import Path
 import attrs
 
 from meshd.app.settings import ControlAccess
-from meshd.certs import files
+from meshd.disk import files
 from meshd.errors import ConfigError, StartError
 from meshd.protocol.snapshot.codec import read_json
 

@@ -1,7 +1,7 @@
 """The files that a proxy keeps on disk: its last valid identity, configuration and gateway secrets.
 
 A proxy uses them at its start if no control plane responds. All files are private (0700, 0600) and complete
-(``certs/files.py``). Unreadable or invalid files are ignored with one log line, because the proxy also works
+(``disk/files.py``). Unreadable or invalid files are ignored with one log line, because the proxy also works
 without them. A full disk never stops a proxy, and is only logged.
 
 Only one process may use a directory. A lock ensures this, and the system releases it when the process ends. During a
@@ -27,9 +27,9 @@ from typing import Any, TypeVar
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.x509.roots import split_pem
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.handover import TransferableResources
 from meshd.net.writes import STATE_WRITES

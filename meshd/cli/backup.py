@@ -21,7 +21,6 @@ from meshd.app.control.backup.settings import read_settings, store_variables
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.replication import run_command
 from meshd.app.control.stores import is_etcd
-from meshd.certs import files
 from meshd.cli.clients.control import ENABLED_UNIT, belongs_to_systemd, default_state
 from meshd.cli.clock import format_time, wall_clock
 from meshd.cli.options.shared import expand_flag_groups
@@ -33,6 +32,7 @@ from meshd.config.documents.input import STDIN
 from meshd.control import discovery
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
+from meshd.disk import files
 from meshd.errors import UNUSABLE, ConfigError, StartError
 from meshd.text import format_count
 

@@ -156,7 +156,7 @@ def exit_for_exception(error: BaseException) -> NoReturn:
 def file_problem(path: str, error: OSError) -> str:
     """What is wrong with a file, and how to correct it."""
     if isinstance(error, PermissionError):
-        from meshd.certs.files import permission_problem
+        from meshd.disk.files import permission_problem
 
         return f"{path}: {permission_problem(Path(path))}"
     hint = "; free some space" if error.errno in {errno.ENOSPC, errno.EDQUOT} else ""

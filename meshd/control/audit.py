@@ -20,10 +20,10 @@ from pathlib import Path
 
 import attrs
 
-from meshd.certs.files import ensure_directory
 from meshd.control.state.files import UnreadableState, list_state
+from meshd.disk.deadlines import DISKS
+from meshd.disk.files import ensure_directory
 from meshd.errors import ConfigError, MeshdError
-from meshd.net.disk import DISKS
 
 MAX_FIELD_LENGTH = 512
 """Characters of one value. The limit prevents a peer from filling the disk with long values."""

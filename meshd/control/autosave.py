@@ -11,7 +11,7 @@ from typing import TypeVar, cast
 
 import trio
 
-from meshd.certs import files
+from meshd.disk import files
 from meshd.net.owners import Contained, Owner, plan_restart
 from meshd.net.writes import run_write
 from meshd.protocol.snapshot.codec import cached_codec

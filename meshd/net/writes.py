@@ -16,7 +16,7 @@ from typing import ClassVar, Final, TypeVar
 
 import trio
 
-from meshd.net.disk import DISKS, THREAD
+from meshd.disk.deadlines import DISKS, THREAD
 from meshd.net.owners import Owner, report_bug
 
 MAX_WRITE_WAIT: Final = 0.05

@@ -10,7 +10,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from meshd.certs import files
+from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net.writes import STATE_WRITES
 from meshd.units import DAYS

@@ -17,7 +17,6 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from meshd.agent.client import IdentityHolder
 from meshd.app.proxy.reports import EjectedEndpoints
-from meshd.certs import files
 from meshd.certs.authority import Lifetimes, Subject
 from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
 from meshd.certs.storage import Keystore
@@ -30,6 +29,7 @@ from meshd.control.api.listener import ApiListener, make_tls_handshaker
 from meshd.control.ca.authority import open_authority
 from meshd.control.registry.status import Node
 from meshd.control.sources.sidecars.workloads import documents
+from meshd.disk import files
 from meshd.errors import ConfigError, StartError
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream

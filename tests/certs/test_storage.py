@@ -13,9 +13,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from meshd.certs import files
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.certs.storage import Keystore, SavedOrigin, saved_identity
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.handover import TransferableResources
 from tests.support.builders.pki import REVIEWS, make_ca
@@ -212,7 +212,7 @@ def test_a_renewal_writes_a_part_of_many_secrets(store: Keystore) -> None:
 
 def test_a_stamp_that_cannot_be_replaced_is_removed(store: Keystore, monkeypatch) -> None:
     store.save_origin(SavedOrigin(stamp="old"))
-    monkeypatch.setattr("meshd.certs.files.write", Mock(side_effect=OSError("full")))
+    monkeypatch.setattr("meshd.disk.files.write", Mock(side_effect=OSError("full")))
     store.save_origin(SavedOrigin(stamp="new"))
     assert store.load_origin() == SavedOrigin()
 
@@ -241,7 +241,7 @@ async def test_a_cancellation_and_a_close_wait_for_the_write(store: Keystore, mo
 def test_a_manifest_is_saved_only_after_its_parts_and_secrets(store: Keystore, monkeypatch) -> None:
     digest, secrets = hashlib.sha256(b"part").hexdigest(), {"a": SecretMaterial("a", "1")}
     with monkeypatch.context() as patch:
-        patch.setattr("meshd.certs.files.write", write := Mock(side_effect=OSError("full")))
+        patch.setattr("meshd.disk.files.write", write := Mock(side_effect=OSError("full")))
         store.save_configuration({}, secrets, b"manifest")
         write.assert_called_once()
     store.save_configuration({digest: b"part"}, secrets, b"manifest")

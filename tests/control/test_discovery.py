@@ -13,8 +13,8 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.certs import files
 from meshd.control import discovery
+from meshd.disk import files
 from meshd.errors import ConfigError
 from tests.support.system.programs import needs_linux
 

@@ -10,10 +10,10 @@ import trio
 import trio.testing
 from attrs import evolve as attrs_evolve
 
-from meshd.certs import files
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import make_root
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
+from meshd.disk import files
 from meshd.errors import StartError
 from meshd.testing import Mesh, open_mesh
 from tests.journeys.bookinfo import (

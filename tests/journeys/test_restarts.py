@@ -9,7 +9,6 @@ import re
 import pytest
 
 from meshd.certs.authority import Subject
-from meshd.certs.files import ensure_directory
 from meshd.certs.spiffe.bundle import write_bundle
 from meshd.control.api.operator.roles import Role
 from meshd.control.autosave import save_json
@@ -19,6 +18,7 @@ from meshd.control.releases.guards import Guard, Watch
 from meshd.control.releases.rises import Scope
 from meshd.control.replicas.checkpoint import ETCD_NAMES, NAMES
 from meshd.control.replicas.state import SHARED_DIRECTORIES
+from meshd.disk.files import ensure_directory
 from meshd.errors import ConnectionLost
 from meshd.protocol.messages.rollouts import RolloutRequest
 from meshd.testing import Mesh, hang, respond

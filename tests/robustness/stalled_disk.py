@@ -11,7 +11,7 @@ import time
 import traceback
 from pathlib import Path
 
-from meshd.net import disk
+from meshd.disk import deadlines
 
 HOME = Path.cwd()
 EVENTS = {f"os.{name}" for name in ("rename", "remove", "mkdir", "rmdir", "link", "utime", "chmod", "truncate")}
@@ -41,6 +41,6 @@ if __name__ == "__main__":
     sys.addaudithook(on_event)
     for name in ("write", "pwrite", "fsync", "fdatasync"):
         setattr(os, name, watched(getattr(os, name)))
-    disk.WRITE_TIMEOUT = 4.0
+    deadlines.WRITE_TIMEOUT = 4.0
     del sys.argv[1:3]
     runpy.run_module("meshd", run_name="__main__")

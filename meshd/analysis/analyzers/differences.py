@@ -9,12 +9,12 @@ import attrs
 
 from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.config.compiler.origins import Origins
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.codes import ENVOY_DIFFERS, ENVOY_REFUSES
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.origins import Origin
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.differences import Difference
 from meshd.text import first_names
 

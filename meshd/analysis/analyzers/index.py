@@ -21,7 +21,7 @@ import attrs
 from meshd.analysis.analyzers.fields import is_for_sidecars
 from meshd.analysis.analyzers.groups import GroupIndex, Resources
 from meshd.config.compiler.policies.authn import PeerAuthenticationIndex, effective_mtls_mode
-from meshd.config.kinds.fields import Labels, Map, UntypedResource, grouped
+from meshd.config.kinds.fields import Labels, Map, UntypedResource
 from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.networking.destination_rule import ClientTLSSettings, DestinationRule, TrafficPolicy
 from meshd.config.kinds.networking.entries import ServiceEntry, WorkloadGroup
@@ -49,6 +49,7 @@ from meshd.config.model.replacement import (
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import DestinationRules
 from meshd.config.yaml.document import Document, Key, Path
+from meshd.grouping import grouped
 
 if TYPE_CHECKING:
     from meshd.config.compiler.policies.authn import EffectiveMtlsMode

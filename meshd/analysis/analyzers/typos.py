@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from meshd.config.kinds.fields import grouped
+from meshd.grouping import grouped
 
 MIN_WORD_LENGTH: Final = 4
 """A shorter word with another letter is usually another word."""

@@ -13,8 +13,8 @@ from typing import Any
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.durations import hours_or_minutes, rounded_duration
+from meshd.grouping import grouped
 from meshd.protocol.messages.operator import InstanceTraffic
 from meshd.text import first_names, format_count, printable
 

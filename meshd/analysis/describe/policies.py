@@ -14,7 +14,6 @@ from meshd.analysis.explain.config import REFUSAL_NAME, Labels, MeshConfiguratio
 from meshd.config.compiler.patches import inserted_positions
 from meshd.config.compiler.policies.authn import peer_authentications_for
 from meshd.config.compiler.policies.selection import policies_for_workload
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication, Rule
 from meshd.config.model.ambient import Binding
 from meshd.config.model.discovery.workloads import selects
@@ -26,6 +25,7 @@ from meshd.config.model.replacement import (
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.model.unsupported.parts import Chains, Workloads
 from meshd.config.yaml.document import parse_path
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, TokenRules
 from meshd.protocol.snapshot.matches import Direction
 from meshd.text import format_count

@@ -27,7 +27,6 @@ from meshd.analysis.describe.workloads import (
     workloads_of_service,
 )
 from meshd.analysis.explain.config import MeshConfiguration, account_of
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.kubernetes import KnownWorkload
 from meshd.config.model.discovery.services import Port, Service
 from meshd.config.model.discovery.workloads import APP_PORT, selects
@@ -41,6 +40,7 @@ from meshd.config.model.hosts import (
 )
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.protocol.messages.proxy import NodeStatus
 from meshd.text import similar_names
 

@@ -12,11 +12,11 @@ from meshd.analysis.explain.config import MeshConfiguration, find_cluster
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, LocalityPreference, Verdict
 from meshd.analysis.explain.request import Call
 from meshd.analysis.explain.routing import end_decision
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.localities import NETWORK
 from meshd.config.model.discovery.workloads import Backend, selects
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.cluster import (

@@ -24,7 +24,6 @@ from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.selection import applies_to, protections_of
 from meshd.config.compiler.servers import servers_of
 from meshd.config.compiler.view import PolicyCandidates, ProxyView, targets_of
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.security import PeerAuthentication
 from meshd.config.model.discovery.kubernetes import DEFAULT_GATEWAY, GATEWAY_LABELS, GATEWAY_PROXY, KnownWorkload
 from meshd.config.model.discovery.services import Service
@@ -36,6 +35,7 @@ from meshd.config.model.proxy import GATEWAY, ProxyAttributes, with_workload_gro
 from meshd.config.model.replacement import replaced_labels, replaced_namespace, selects_labels
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.names import parse_cluster_name
 
 Policy: TypeAlias = NamedResource[Any]

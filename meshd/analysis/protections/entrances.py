@@ -20,8 +20,8 @@ from meshd.config.compiler.inbound import PASSTHROUGH_PORT, ChainBuilder, served
 from meshd.config.compiler.policies.authn import ports_with_mode
 from meshd.config.compiler.snapshot import compile_inbound_policies
 from meshd.config.compiler.view import ProxyView
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.hosts import NameIndex, specificity
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.matches import MatchKind

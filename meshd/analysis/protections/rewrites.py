@@ -19,9 +19,9 @@ from meshd.analysis.protections.coverage import Coverage
 from meshd.analysis.protections.effects import ANY_LABEL, Effect, sample_request
 from meshd.analysis.protections.sites import rewriting_sites
 from meshd.analysis.protections.traces import Page, Sample, Site, Trace
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Problem
 from meshd.errors import MeshdError
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.matching import compile_any
 from meshd.protocol.snapshot.spellings import canonical_path
 

@@ -21,7 +21,7 @@ from meshd.analysis.protections.coverage import (
     has_targets,
     is_default_gateway,
 )
-from meshd.config.kinds.fields import PolicyTargetReference, grouped
+from meshd.config.kinds.fields import PolicyTargetReference
 from meshd.config.kinds.problems import ANY_RESOURCE, ANY_WORKLOAD, MissingKind, MissingTarget, Problem
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
@@ -30,6 +30,7 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.replacement import replaced_labels, selects_labels
 from meshd.config.model.resource import selector_labels, target_refs
 from meshd.config.model.unsupported.search import POLICIES
+from meshd.grouping import grouped
 from meshd.text import similar_names
 
 MIN_SIMILARITY: Final = 0.8

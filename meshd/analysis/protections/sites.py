@@ -9,10 +9,10 @@ from meshd.analysis.protections.effects import ANY_LABEL, Effect, Matching
 from meshd.analysis.protections.entrances import HTTP, Entrance
 from meshd.analysis.protections.traces import Hop, Site
 from meshd.config.extensions.header_policy import HeaderPolicy
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.names import parse_cluster_name
 
 

@@ -19,13 +19,14 @@ from meshd.analysis.analyzers.meshd.protections import PROTECTION_CODES, UNPROTE
 from meshd.analysis.analyzers.typos import Names
 from meshd.analysis.repository.installers import Installers
 from meshd.analysis.repository.selection import Extent
-from meshd.config.kinds.fields import DEFAULT_NAMESPACE, grouped
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.kubernetes import Service
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.problems import Level, MissingKind, MissingTarget
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.yaml.document import Document, Key
+from meshd.grouping import grouped
 
 _SUFFIX: Final = f".svc.{DOMAIN}"
 _OTHER_SOURCE: Final = "the input is incomplete, so another source may have it"

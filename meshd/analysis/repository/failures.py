@@ -15,11 +15,11 @@ from meshd.analysis.repository.documents import MESH_RESOURCE
 from meshd.analysis.repository.packages import searchable_text
 from meshd.analysis.repository.variants import configures_mesh
 from meshd.config.extensions.registry import KINDS
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import KIND_NOT_SUPPORTED, NO_OBJECT, SCHEMA_ERROR, SYNTAX_ERROR, Level
 from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.config.model.findings import DEFINED_TWICE, Finding
 from meshd.config.yaml.document import Key
+from meshd.grouping import grouped
 
 _ALL_KINDS: Final = (*KINDS, *FOREIGN_KINDS)
 _OTHER_KINDS: Final = frozenset(

@@ -13,9 +13,9 @@ import attrs
 from meshd.analysis.repository.packages import read_bytes
 from meshd.config.documents.files import has_suffix
 from meshd.config.documents.source import Entry
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import IRRELEVANT_KIND
 from meshd.config.yaml.parser import parse
+from meshd.grouping import grouped
 
 INSTALLER_KINDS: Final = frozenset({"HelmRelease", "HelmChart", "Application", "ApplicationSet"})
 _INSTALLER_GROUP: Final = re.compile(rb"(?:toolkit\.fluxcd\.io|argoproj\.io|helm\.cattle\.io)/v")

@@ -16,9 +16,9 @@ import attrs
 from meshd.analysis.repository.documents import MESH_RESOURCE
 from meshd.analysis.repository.skipped import UNUSED, SkippedInput, SkipReason
 from meshd.config.documents.directory import DEFAULT_DIRECTORY_LIMITS
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.yaml.parser import DEFAULT_LIMITS, parse
+from meshd.grouping import grouped
 
 CHART: Final = "Chart.yaml"
 KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")

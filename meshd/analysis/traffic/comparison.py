@@ -17,9 +17,9 @@ from meshd.analysis.traffic.fields import ComparedParts, unrecorded_inputs
 from meshd.analysis.traffic.names import destination_name
 from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome, Rule, narrow_config
 from meshd.analysis.traffic.variants import MAX_VARIANTS, possible_requests
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.hosts import resolve
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
 from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.request.exchange import namespace_of

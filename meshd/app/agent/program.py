@@ -23,11 +23,11 @@ from meshd.app.proxy.identity import has_valid_identity
 from meshd.app.proxy.sources.late_join import NO_CONTROL_PLANE, SEARCH_INTERVAL
 from meshd.app.settings import AgentSettings, ControlAccess, MachineCertificate
 from meshd.app.state import agent_socket, read_control, remember_control, state_home
-from meshd.certs.files import ensure_directory
 from meshd.certs.spiffe import x509pop
 from meshd.certs.workload_api.server import AcceptedConnection, ServerLimits, WorkloadApiServer, open_socket
 from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.control.discovery import runtime_directory
+from meshd.disk.files import ensure_directory
 from meshd.errors import ConfigError, IdentityError, StartError, describe_os_error
 from meshd.net.network import SocketListener, SocketNetwork
 from meshd.net.owners import run_job

@@ -22,7 +22,6 @@ from meshd.app.control.components import Components
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.certs.acme import create_certificates
-from meshd.certs import files
 from meshd.certs.acme.records import WAITING
 from meshd.certs.acme.renewer import AutomaticCertificates
 from meshd.certs.acme.snapshot import OrderedCertificates
@@ -35,6 +34,7 @@ from meshd.control.autosave import save_json
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
 from meshd.control.state.files import StateDirectory, UnreadableState, list_state, load_state
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.owners import run_job
 from meshd.protocol.snapshot.codec import read_json

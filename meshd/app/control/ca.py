@@ -14,7 +14,6 @@ from meshd.app.control.settings import CaFiles, ControlSettings
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.authority import Lifetimes
-from meshd.certs.files import ensure_directory, stamp
 from meshd.certs.tls.clients import client_context
 from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.certs.x509.crypto import describe
@@ -25,6 +24,7 @@ from meshd.control.ca.signing.rotation import Reports, RotationSteps
 from meshd.control.ca.signing.source import Source
 from meshd.control.ca.signing.upstream import PROBE_LIMITS, Renewal, UpstreamCa, Vault
 from meshd.control.ca.signing.vault import VaultSettings
+from meshd.disk.files import ensure_directory, stamp
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.owners import run_job
 from meshd.telemetry.metrics.prometheus import Registry

@@ -25,7 +25,6 @@ from meshd.app.control.stores import is_etcd
 from meshd.app.kubeconfig import read_kubeconfig
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs import files
 from meshd.certs.spiffe.bundle import MAX_BUNDLE_SIZE
 from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.spiffe.svid import Identity
@@ -73,6 +72,7 @@ from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.state.check import explain_unreadable
 from meshd.control.state.required import RequiredState
 from meshd.control.store.apply import ConfigurationChanger
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from meshd.incremental.lists import ListMapper
 from meshd.net.clients.http import ServiceClient

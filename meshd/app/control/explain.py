@@ -24,7 +24,6 @@ from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_rows, explanation_text
 from meshd.app.control.components import Components
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
@@ -32,6 +31,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.control.graph.activity import ServiceActivity
 from meshd.errors import ConfigError, MeshdError
+from meshd.grouping import grouped
 from meshd.net.abc import Work
 from meshd.net.owners import Owner, report_bug
 from meshd.protocol.messages.operator import InstanceTraffic

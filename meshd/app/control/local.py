@@ -14,11 +14,11 @@ import attrs
 import trio
 
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs import files
 from meshd.control import discovery
 from meshd.control.api.listener import ApiListener
 from meshd.control.autosave import RETRY_INTERVAL
 from meshd.control.ca.authority import Authority
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.http.handler import Handler

@@ -18,9 +18,9 @@ from meshd.app.control.backup.location import Location, write_location
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import check_store, is_etcd, is_lost_store
-from meshd.certs import files
 from meshd.control import discovery
 from meshd.control.ca.authority import SIGNING_ROOT
+from meshd.disk import files
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.linux import IS_LINUX
 

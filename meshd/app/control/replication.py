@@ -20,7 +20,6 @@ from meshd.app.control.lost_ca import check_no_mesh
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import etcd_client, etcd_of
 from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
-from meshd.certs import files
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.ca.jwt import JWT_DIRECTORY, JwtAuthority
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
@@ -38,6 +37,7 @@ from meshd.control.replicas.sync import (
     read_mark,
 )
 from meshd.control.replicas.transactions import Replica
+from meshd.disk import files
 from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.service import Limits, ServiceError
 from meshd.net.owners import run_job

@@ -16,7 +16,6 @@ from meshd.app.control.settings import ControlSettings
 from meshd.app.mesh_config import with_settings_of
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs.files import permission_problem
 from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.directory import DirectoryStore, is_below
@@ -33,6 +32,7 @@ from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.etcd import EtcdStore
 from meshd.control.store.history import History, VersionHistory
 from meshd.control.store.plan import RecordingMemory
+from meshd.disk.files import permission_problem
 from meshd.errors import ConfigError, ProtocolError, StartError
 from meshd.net.address import Address, is_loopback
 from meshd.net.clients.etcd import EtcdClient

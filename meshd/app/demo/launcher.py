@@ -35,8 +35,8 @@ from meshd.app.demo.tour import Visitor
 from meshd.app.paths import DEMO_LINK
 from meshd.app.process.runtime import expected_error, open_dependencies
 from meshd.app.process.signals import Effect, effect_of, handle_faults_and_timers, handled_signals, name_of
-from meshd.certs.files import ensure_directory, permission_problem
 from meshd.control import discovery
+from meshd.disk.files import ensure_directory, permission_problem
 from meshd.errors import ConfigError, MeshdError, StartError
 
 READY_TIMEOUT = 300.0

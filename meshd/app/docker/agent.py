@@ -31,7 +31,7 @@ from meshd.capture.docker.names import NameHistory
 from meshd.capture.docker.proxies import ProxyContext
 from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.watcher import EngineWatcher
-from meshd.certs import files
+from meshd.disk import files
 from meshd.errors import ConnectionLost, MeshdError, StartError
 from meshd.net.abc import Connection
 from meshd.net.network import SocketNetwork

@@ -16,8 +16,8 @@ import attrs
 import trio
 
 from meshd.app.envoy.translation import Part, RejectedListener
-from meshd.certs import files
 from meshd.certs.x509.keygen import child_environment
+from meshd.disk import files
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoyLimits, TranslationContext
 from meshd.envoy.ecds import listener_of

@@ -44,11 +44,11 @@ from meshd.app.process.resources import AUTO, workers_for
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.sources.abc import Feed
 from meshd.app.settings import ProxySettings, SidecarSettings
-from meshd.certs import files
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.tls.clients import client_context
 from meshd.control.api.listener import ApiListener, ServingLimits
 from meshd.control.discovery import runtime_directory
+from meshd.disk import files
 from meshd.envoy import stats
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoySockets

@@ -28,7 +28,7 @@ from pathlib import Path
 
 import attrs
 
-from meshd.certs import files
+from meshd.disk import files
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.address import Address
 from meshd.protocol.snapshot.codec import read_json

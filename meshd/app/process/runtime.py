@@ -34,13 +34,13 @@ from meshd.app.process.signals import (
     name_of,
 )
 from meshd.app.settings import ListenAddress, Logging
+from meshd.disk.deadlines import DISKS, WRITE_TIMEOUT
 from meshd.errors import MeshdError, StartError, describe_os_error
 from meshd.internals.bytecode import BYTECODE
 from meshd.internals.clock import make_clock
 from meshd.net import clock_jumps, linux, open_files
 from meshd.net.abc import Listener, Network, Resolver, Work
 from meshd.net.address import Address, is_loopback, is_wildcard_host
-from meshd.net.disk import DISKS, WRITE_TIMEOUT
 from meshd.net.dns.resolver import SystemResolver
 from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.handover import TransferableResources

@@ -22,12 +22,12 @@ from meshd.agent.workload_api import WorkloadApiClient
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import ControlAccess, ProxySettings, SidecarSettings, Workload
 from meshd.app.state import JOINED_DIRECTORY, read_control, state_home
-from meshd.certs import files
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import IDENTITY, JOINED_WITH, saved_identity
 from meshd.certs.x509.keygen import ChildKeyMaker
 from meshd.control import discovery
+from meshd.disk import files
 from meshd.errors import IdentityError, StartError
 from meshd.net.address import Address
 

@@ -11,9 +11,9 @@ from typing import Final
 import trio
 
 from meshd.app.settings import ListenAddress
-from meshd.certs import files
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity, IdentitySource
+from meshd.disk import files
 from meshd.errors import IdentityError
 from meshd.net.abc import Connection
 from meshd.net.address import Address

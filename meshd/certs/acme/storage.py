@@ -17,13 +17,13 @@ from typing import Final, TypeVar
 
 import attrs
 
-from meshd.certs import files
 from meshd.certs.acme import records
 from meshd.certs.acme.dns.abc import TxtRecord
 from meshd.certs.acme.jws import AccountKey
 from meshd.certs.acme.orders import Account
 from meshd.certs.acme.problems import STORAGE, AcmeError
 from meshd.certs.acme.records import CertificateRecord
+from meshd.disk import files
 from meshd.errors import ConfigError, DirectoryError
 from meshd.protocol.snapshot.codec import read_json
 

@@ -11,7 +11,6 @@ from typing import Any
 from cryptography.x509.oid import NameOID
 
 from meshd.app.control.ca import rotation_steps
-from meshd.certs import files
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.crypto import describe, load_certificates
 from meshd.cli.clients.state import control_state, state_directory_change, write_audit_entry
@@ -20,6 +19,7 @@ from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.signing.roots import root_id
 from meshd.control.ca.signing.rotation import Report, RotationRefused, RotationSteps
 from meshd.control.ca.signing.upstream import UpstreamCa
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError, StartError
 
 

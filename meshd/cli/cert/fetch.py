@@ -22,10 +22,10 @@ from meshd.agent.workload_api import SECURITY_HEADER, STREAM_LIMITS, watch_ident
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.process.signals import report_signals
 from meshd.app.proxy.discovery import find_agent
-from meshd.certs.files import write
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.messages import WORKLOAD
 from meshd.cli.clients.runner import run_async
+from meshd.disk.files import write
 from meshd.errors import UNREACHABLE, MeshdError, StartError, describe_os_error
 from meshd.net.grpc.calls import ClientCall, call_unary
 from meshd.net.http.h2.client import connect_h2

@@ -9,7 +9,7 @@ from pathlib import Path
 import attrs
 
 from meshd.app.state import state_home
-from meshd.certs import files
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.codec import read_json
 

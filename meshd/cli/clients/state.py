@@ -12,7 +12,6 @@ from pathlib import Path
 
 import trio
 
-from meshd.certs import files
 from meshd.certs.x509.crypto import describe
 from meshd.cli.clients.control import (
     NO_SERVICE,
@@ -28,6 +27,7 @@ from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.replicas import receipts
 from meshd.control.replicas.sync import FILE, is_copy_locked
+from meshd.disk import files
 from meshd.errors import UNREACHABLE, IdentityError, StartError
 from meshd.net.address import Address, is_loopback
 from meshd.net.linux import is_listening, own_addresses

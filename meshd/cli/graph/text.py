@@ -11,7 +11,7 @@ from typing import Final
 
 from meshd.cli.output import table
 from meshd.cli.top.load import Load
-from meshd.config.kinds.fields import grouped
+from meshd.grouping import grouped
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
 from meshd.text import printable
 

@@ -19,13 +19,13 @@ from meshd.app.process.runtime import open_dependencies
 from meshd.app.proxy.identity import directory_of
 from meshd.app.settings import ControlAccess
 from meshd.app.state import JOINED_DIRECTORY, node_name, remember_control, state_home
-from meshd.certs import files
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import Keystore
 from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.cli.clients.control import unreachable_error
 from meshd.cli.clients.runner import run_async
+from meshd.disk import files
 from meshd.errors import StartError
 
 

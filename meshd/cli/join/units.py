@@ -14,11 +14,11 @@ import trio
 from meshd.app.environment_file import parse_variables, with_variables
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.settings import is_empty_directory
-from meshd.certs import files
 from meshd.cli.clients.control import hot_restart_directory
 from meshd.cli.clients.proxy import client_of, fetch_application_problem, find_proxies, unready_reason
 from meshd.cli.options.parsers import PORT_OFFSETS
 from meshd.cli.output import print_message
+from meshd.disk import files
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.clients.service import ServiceError

@@ -15,7 +15,6 @@ from typing import Final
 import attrs
 
 from meshd.app.paths import SYSTEMD_MARKER
-from meshd.certs import files
 from meshd.cli.clients.control import CONTROL_LIMITS, find_local_control_plane, needs_sudo, request_error
 from meshd.cli.clients.runner import open_client, run_async
 from meshd.cli.operator.credentials import add_operator, has_credential
@@ -24,6 +23,7 @@ from meshd.cli.prometheus.config import CREDENTIAL_FILE, RULES_FILE, add_mesh
 from meshd.cli.sudo import acting_as, find_systemd_user
 from meshd.control import discovery
 from meshd.control.api.operator.credentials import MAX_TTL
+from meshd.disk import files
 from meshd.errors import UNREACHABLE, ConfigError, MeshdError, StartError
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.clients.service import Service, ServiceError

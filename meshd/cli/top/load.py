@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
+from meshd.grouping import grouped
 from meshd.protocol.messages.operator import GraphEdge, GraphResponse
 
 

@@ -20,7 +20,6 @@ from meshd.config.compiler.networks import (
 )
 from meshd.config.compiler.policies.authn import mode_at
 from meshd.config.compiler.usage import Usage
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.clusters import backends_in_cluster, view_of_cluster
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK
@@ -31,6 +30,7 @@ from meshd.config.model.hosts import is_ip
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes, peer_of, spiffe_id
 from meshd.config.model.resource import NamedResource
+from meshd.grouping import grouped
 from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot import names

@@ -29,7 +29,6 @@ from meshd.config.compiler.routes.tcp import connection_match, tcp_route, tls_ro
 from meshd.config.compiler.servers import GatewayServerOnPort, merge_servers, servers_of
 from meshd.config.compiler.tls import downstream_tls, with_revocation_lists
 from meshd.config.compiler.view import ProxyView
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.discovery.membership import Target
@@ -38,6 +37,7 @@ from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
 from meshd.config.model.hosts import NameIndex, covers, specificity
 from meshd.config.model.resource import LAST_ROUTE, NamedResource, ServerAdditions
 from meshd.config.model.routing.rules import VisibleVirtualService, gateways_of, virtual_services
+from meshd.grouping import grouped
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, by_name
 from meshd.protocol.snapshot.filters import FilterSpec, RouteAuthorization

@@ -33,13 +33,13 @@ from meshd.config.compiler.nginx import compile_backends, password_secrets
 from meshd.config.compiler.servers import HTTP, HTTPS, GatewayServerOnPort, servers_of
 from meshd.config.compiler.tls import with_revocation_lists
 from meshd.config.compiler.view import ProxyView, SharedView
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Source
 from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.rules import gateways_of
+from meshd.grouping import grouped
 from meshd.incremental.dataflow import Fields, Updatable
 from meshd.incremental.lists import changed_items, find_by_name, splice
 from meshd.incremental.persistent import difference

@@ -17,11 +17,12 @@ from zlib import crc32
 
 import attrs
 
-from meshd.config.kinds.fields import Map, grouped
+from meshd.config.kinds.fields import Map
 from meshd.config.model.discovery.localities import NETWORK, Locality, format_locality, split_locality
 from meshd.config.model.discovery.networks import NetworkGateway, Networks
 from meshd.config.model.discovery.split import Split
 from meshd.config.model.discovery.workloads import Backend
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.cluster import Endpoint, Peer, RemoteNetwork
 
 REMOTE_INSTANCES_SINCE: Final = 10

@@ -22,7 +22,6 @@ from meshd.config.compiler.providers import service_cluster
 from meshd.config.compiler.tls import secret_refs
 from meshd.config.compiler.view import ProxyView
 from meshd.config.extensions.abc import ServiceCluster
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.patches.effects import (
     DISABLED,
     AddedCluster,
@@ -42,6 +41,7 @@ from meshd.config.model.patches.versions import is_older_copy
 from meshd.config.model.providers import find_service
 from meshd.config.model.unsupported.parts import Chains, Clusters, Routes
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.policy.checks import layout_for
 from meshd.protocol.snapshot.cluster import Cluster, by_cluster, by_name
 from meshd.protocol.snapshot.envoy import MANAGER, ROUTER, EnvoyPatch

@@ -46,12 +46,12 @@ from meshd.config.documents.source import (
     downgrade_foreign_file_findings,
     uncertain_files,
 )
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import NO_OBJECT, SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, FILE_SKIPPED, Finding
 from meshd.config.yaml.document import Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import too_large_error
+from meshd.grouping import grouped
 from meshd.incremental.persistent import CHUNK_SIZE, ChunkCache, SortedMap, changed_keys
 
 MTIME_RESOLUTION = 2.0

@@ -25,7 +25,6 @@ import attrs
 from meshd.config.documents.installation import SETTINGS_KEY, choose_settings
 from meshd.config.documents.source import GENERATED_RANK, REGISTRY_RANK, Entry, Place, SourceSet
 from meshd.config.documents.version import Change, change_between
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.mesh.installation import INSTALLATION
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import (
@@ -36,6 +35,7 @@ from meshd.config.model.findings import (
     Finding,
 )
 from meshd.config.yaml.document import Document, Key
+from meshd.grouping import grouped
 from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import ChunkCache, SortedMap, difference
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.extensions.registry import ACCESS_KINDS
-from meshd.config.kinds.fields import FALSE, TRUE, Map, UntypedResource, freeze, grouped
+from meshd.config.kinds.fields import FALSE, TRUE, Map, UntypedResource, freeze
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.kinds.networking.destination_rule import (
@@ -54,6 +54,7 @@ from meshd.config.validation.selectors import TARGETS
 from meshd.config.yaml.document import Document, Key, Path
 from meshd.config.yaml.loader import ENVELOPE, Loader, LoadResult
 from meshd.config.yaml.positions import Positions
+from meshd.grouping import grouped
 from meshd.text import similar_names
 
 SELECTION_FIELDS: Final = ("selector", "targetRef", "targetRefs", "workloadSelector")

@@ -313,11 +313,3 @@ def look_up_text(value: Any, *path: str | int) -> str:
 def look_up_port(value: Any, *path: str | int) -> int:
     """The port at a path in frozen plain data; 0 if there is none."""
     return inner if type(inner := look_up(value, *path)) is int and inner > 0 else 0
-
-
-def grouped(pairs: Iterable[tuple[K, V]]) -> dict[K, list[V]]:
-    """The values by their keys, both in their order."""
-    groups: dict[K, list[V]] = {}
-    for key, value in pairs:
-        groups.setdefault(key, []).append(value)
-    return groups

@@ -47,6 +47,7 @@ from meshd.control.quotas.api import QuotaLeaseApi
 from meshd.control.registry.status import NodeKey
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.control.staleness.gate import UNCONFIRMED, StaleGate
+from meshd.disk.deadlines import DiskStalled
 from meshd.errors import (
     ConfigError,
     ConnectionLost,
@@ -57,7 +58,6 @@ from meshd.errors import (
     link_fault_of,
 )
 from meshd.net.clients.liveness import run_first
-from meshd.net.disk import DiskStalled
 from meshd.net.http.abc import ServerStream, read_all
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.timers import next_tick

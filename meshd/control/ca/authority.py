@@ -20,7 +20,6 @@ from typing import Final
 import attrs
 from cryptography import x509
 
-from meshd.certs import files
 from meshd.certs.authority import CertificateAuthority, IssuedChain, Lifetimes, Subject, verify_mtls_handshake
 from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.spiffe.svid import Identity, utc_text
@@ -35,6 +34,7 @@ from meshd.control.ca.signing.roots import OwnCa, Roots, root_id, valid_roots
 from meshd.control.ca.signing.source import Source
 from meshd.control.replicas.agreement import Agreement, SingleControlPlane
 from meshd.control.state.files import load_state, read_state
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE
 from meshd.protocol.snapshot.formats import FIRST_FORMAT

@@ -18,11 +18,11 @@ from typing import Final
 
 import attrs
 
-from meshd.certs import files
 from meshd.certs.spiffe.federation import write_banned
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.control.state.files import UnreadableState, list_state, load_state
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError, LinkFault
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE, MAX_REASON_LENGTH, is_name
 from meshd.protocol.snapshot.codec import read_json

@@ -20,7 +20,6 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.certs.spiffe.bundle import SpiffeBundle, read_bundle
 from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
 from meshd.certs.spiffe.id import SCHEME
@@ -31,6 +30,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.control.autosave import save_json
 from meshd.control.state.files import UnreadableState, load_or_set_aside, read_state, set_aside
+from meshd.disk import files
 from meshd.errors import IdentityError, MeshdError
 from meshd.net import clock_jumps
 from meshd.net.owners import run_job_in

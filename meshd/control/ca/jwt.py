@@ -19,10 +19,10 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from meshd.certs import files
 from meshd.certs.jwt import signing
 from meshd.certs.x509.crypto import key_to_pem
 from meshd.control.state.files import list_state, read_state
+from meshd.disk import files
 from meshd.errors import IdentityError
 from meshd.protocol.messages.node import JwtResponse
 from meshd.text import to_base64url

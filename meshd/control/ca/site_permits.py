@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from meshd.certs import files
+from meshd.disk import files
 
 SITES_DIRECTORY: Final = "sites"
 

@@ -21,11 +21,11 @@ from pathlib import Path
 
 import attrs
 
-from meshd.certs import files
 from meshd.certs.spiffe.id import NODE_PATH
 from meshd.control.audit import AuditWriteError
 from meshd.control.ca.hashes import hash_secret, matches_secret_hash
 from meshd.control.state.files import CorruptState, UnreadableState, list_state, load_state
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import is_name
 from meshd.units import DAYS, MINUTES

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.graph.builder import HOUR, MINUTE, CallReports, Window, complete_window, report_lateness
 from meshd.control.graph.events import change_events, events_between, instance_events, rollout_events
 from meshd.control.graph.instances import Instance, Instances, Location, instance_rows
@@ -15,6 +14,7 @@ from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.changes import Change
+from meshd.grouping import grouped
 from meshd.protocol.messages.operator import Event, InstanceTraffic
 from meshd.protocol.messages.rollouts import RolloutRow
 

@@ -29,9 +29,9 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.graph.reasons import REASON_COUNTERS
 from meshd.errors import ResponseFlag
+from meshd.grouping import grouped
 from meshd.protocol.messages import outcomes
 from meshd.protocol.messages.graph import (
     CLIENT,

@@ -13,7 +13,6 @@ from urllib.parse import parse_qsl
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import is_visible
@@ -24,6 +23,7 @@ from meshd.control.api.requests import Request, Response, Routes, uncached_respo
 from meshd.control.graph.routes import RouteReports
 from meshd.control.registry.status import Node
 from meshd.control.state.files import UnreadableState, read_state, set_aside
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.writes import run_write
 from meshd.protocol.messages.calls import CallKind, CallReport, ComparedNames, RecordedCalls, RecordedCallsResponse

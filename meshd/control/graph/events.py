@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.graph.instances import Instance, instance_names
 from meshd.control.store.changes import Change
+from meshd.grouping import grouped
 from meshd.protocol.messages.operator import Event
 from meshd.protocol.messages.rollouts import FAILED, PROGRESSING, PROMOTED, UNJUDGED, RolloutRow, version_name
 from meshd.text import first_names

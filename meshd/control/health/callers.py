@@ -7,13 +7,13 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.config.yaml.document import Document
 from meshd.control.health.lines import label, report
 from meshd.control.health.outages import OUTAGES
 from meshd.control.health.reports import ProxyProblem, summarize_problems
 from meshd.control.registry.status import Node
 from meshd.errors import ProblemKind
+from meshd.grouping import grouped
 from meshd.net.address import is_ip_literal
 from meshd.protocol.messages.health import (
     PROXIES,

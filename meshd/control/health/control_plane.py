@@ -16,9 +16,9 @@ from meshd.control.health.lines import first_details, label, report
 from meshd.control.health.reports import ProxyProblem, summarize_problems
 from meshd.control.peers.table import Peers
 from meshd.control.registry.status import Node
+from meshd.disk.deadlines import DISKS, DiskStalled
 from meshd.net import open_files
 from meshd.net.address import Address, is_loopback
-from meshd.net.disk import DISKS, DiskStalled
 from meshd.net.writes import run_write
 from meshd.protocol.messages.health import (
     CONTROL,

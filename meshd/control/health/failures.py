@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Sequence
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.graph.builder import (
     ARRIVED,
     BLOCKED,
@@ -21,6 +20,7 @@ from meshd.control.graph.builder import (
     good_calls,
 )
 from meshd.control.health.requests import RECENT_PERIOD, SAMPLE_SIZE, RecentRequests
+from meshd.grouping import grouped
 from meshd.protocol.messages.health import ERROR
 from meshd.protocol.messages.operator import GraphNode
 

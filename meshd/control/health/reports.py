@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.health.lines import label, report
 from meshd.control.health.outages import OUTAGES
+from meshd.grouping import grouped
 from meshd.protocol.messages.health import Line
 from meshd.protocol.messages.reports import ProblemReport
 

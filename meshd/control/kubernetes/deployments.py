@@ -10,9 +10,10 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import freeze, grouped
+from meshd.config.kinds.fields import freeze
 from meshd.control.kubernetes.injection.selection import object_at
 from meshd.control.releases.intent import DEFAULT_DEADLINE
+from meshd.grouping import grouped
 
 REVISION: Final = "deployment.kubernetes.io/revision"
 

@@ -12,8 +12,8 @@ from urllib.parse import quote
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.control.peers.table import Peer, Record, parse_peer
+from meshd.disk import files
 from meshd.net.writes import run_write
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, write
 

@@ -26,11 +26,11 @@ from typing import Any, BinaryIO, Final
 
 import trio
 
-from meshd.certs import files
 from meshd.control.autosave import Write, save_on_change
 from meshd.control.quotas.leases import Accounts, HolderRow, Row
+from meshd.disk import files
+from meshd.disk.deadlines import DISKS, DiskStalled
 from meshd.errors import ConfigError
-from meshd.net.disk import DISKS, DiskStalled
 from meshd.net.owners import run_job
 from meshd.protocol.messages.quota import period_at
 from meshd.protocol.snapshot.filters import Quota

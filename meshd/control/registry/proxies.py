@@ -21,7 +21,6 @@ import attrs
 import trio
 
 from meshd.caches import put_newest
-from meshd.certs import files
 from meshd.config.documents.source import Entry, ListedClusters, SourceSet
 from meshd.config.model.discovery.announcements import RegisteredGateway, announcement_documents
 from meshd.config.model.hosts import service_host
@@ -35,6 +34,7 @@ from meshd.control.sources.sidecars.claims import Claim
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import ORIGIN, RegisteredEntries, Workload
 from meshd.control.state.files import load_or_set_aside
+from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net.backoff import Backoff
 from meshd.protocol.messages.health import RESTART_PERIOD, Line

@@ -13,7 +13,6 @@ from pathlib import Path
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.config.model.hosts import matches_pod_of_proxy, service_aliases, service_host
 from meshd.control.autosave import Write, encode_json, save_on_change
 from meshd.control.registry.pods import is_injected
@@ -21,6 +20,7 @@ from meshd.control.registry.status import Node, NodeKey, status_row, workload_of
 from meshd.control.registry.targets import Target, proxy_targets
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.state.files import load_or_set_aside
+from meshd.disk import files
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import NodeStatus, SilentNode
 from meshd.units import HOURS, MIB

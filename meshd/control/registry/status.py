@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator
 import attrs
 
 from meshd.certs.spiffe.svid import utc_text
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import matches_workload_name, select_proxies, service_host
@@ -16,6 +15,7 @@ from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.control.health.outages import OUTAGES
 from meshd.control.registry.pods import PodLabels
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.grouping import grouped
 from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.messages.operator import GraphNode

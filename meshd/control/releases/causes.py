@@ -11,9 +11,9 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.releases.rises import RATE_PERIOD, UNROUTED, Accounts, CallerView, Scope
 from meshd.control.releases.verdict import Sample, Verdict, compare_outcomes
+from meshd.grouping import grouped
 from meshd.protocol.messages.operator import GraphNode
 
 MIN_FAILURES: Final = 3

@@ -21,9 +21,7 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.certs.spiffe.svid import utc_text
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.yaml.document import Document
 from meshd.control.api.operator.roles import Operator, Role
@@ -42,7 +40,9 @@ from meshd.control.state.files import UnreadableState, list_state, load_state
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import Change
 from meshd.control.store.plan import Action, ChangeNotPossible, digest_of
+from meshd.disk import files
 from meshd.errors import MeshdError
+from meshd.grouping import grouped
 from meshd.incremental.persistent import difference
 from meshd.net.writes import run_write
 from meshd.protocol.messages.health import CONTROL, OK, TRAFFIC, WARNING, Line

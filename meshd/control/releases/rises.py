@@ -19,7 +19,6 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.hosts import covers
 from meshd.control.graph.builder import (
     ERRORS,
@@ -37,6 +36,7 @@ from meshd.control.graph.builder import (
     Window,
 )
 from meshd.control.releases.verdict import Comparison, Sample, Verdict, compare_outcomes, describe_rise
+from meshd.grouping import grouped
 from meshd.protocol.messages.graph import LOST, SERVER
 from meshd.protocol.messages.operator import GraphNode
 from meshd.text import first_names

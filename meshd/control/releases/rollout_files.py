@@ -8,12 +8,12 @@ from typing import Final
 
 import attrs
 
-from meshd.certs import files
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.control.autosave import save_json
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.record import Record, from_record, to_record
 from meshd.control.state.files import StateDirectory, load_state
+from meshd.disk import files
 
 DIRECTORY: Final = "rollouts"
 

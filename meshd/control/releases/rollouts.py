@@ -17,7 +17,6 @@ import attrs
 import trio
 
 from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.registry import CORE
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.discovery.split import Split
@@ -60,6 +59,7 @@ from meshd.control.releases.updates import follow_intents, pending_updates, spli
 from meshd.control.releases.verdict import Sample
 from meshd.control.replicas.agreement import Agreement
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.incremental.persistent import ChunkCache, concatenate
 from meshd.protocol.messages.builds import build_key
 from meshd.protocol.messages.graph import CLIENT, SERVER, Signals

@@ -13,11 +13,11 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.graph.builder import REJECTED, REQUESTS, SLOT, Window
 from meshd.control.graph.routes import CONNECTIONS, OTHER, Route, RouteReports
 from meshd.control.releases.rises import MIN_EXPECTED_CALLS, MIN_STEADY_CALLS, RATE_PERIOD, RECENT_REPORTS, Scope
 from meshd.control.releases.verdict import Sample, Verdict, chance_of_streak, compare_outcomes
+from meshd.grouping import grouped
 
 MIN_CALLS: Final = 5
 """The fewest good calls before a change, and bad ones after it, with which a route decides."""

@@ -20,12 +20,12 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.control.replicas.client import KeyValueClient
 from meshd.control.replicas.state import Encryption, NoEncryption, StateStore
 from meshd.control.state.check import StateCheck
 from meshd.control.state.files import list_state
 from meshd.control.state.table import KEPT_FILES, Sharing, names_with
+from meshd.disk import files
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.abc import Work
 from meshd.units import KIB, SECONDS

@@ -20,12 +20,12 @@ from typing import Final
 
 import attrs
 
-from meshd.certs import files
 from meshd.control.audit import AuditLog, certificate_expiry, unexpired_lines
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.replicas.changes import ChangeLog
 from meshd.control.replicas.state import REPORTS_PREFIX, StateFiles, StateStore
 from meshd.control.state.files import parse_object, read_state
+from meshd.disk import files
 from meshd.errors import ConfigError
 
 log = logging.getLogger(__name__)

@@ -18,11 +18,11 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.quotas.counters import encode_rows, read_rows
 from meshd.control.quotas.leases import Accounts, Row, UsageDelta
 from meshd.control.replicas.state import StateStore
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.net.clients.etcd import Event
 from meshd.net.clients.service import ServiceError
 from meshd.units import HOURS, SECONDS

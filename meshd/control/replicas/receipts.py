@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from meshd.certs import files
+from meshd.disk import files
 
 DIRECTORY: Final = "handing"
 

@@ -37,16 +37,16 @@ import attrs
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from meshd.certs import files
 from meshd.control.replicas.changes import ChangeLog, Step, parse_change_log
 from meshd.control.replicas.client import KeyValueClient
 from meshd.control.state.check import explain_unreadable
 from meshd.control.state.files import CorruptState, UnreadableState, list_names, read_state, set_aside
 from meshd.control.state.table import Sharing, StateFile, Unreadable, find_state_file, names_with
+from meshd.disk import files
+from meshd.disk.deadlines import DISKS
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
 from meshd.net.clients.etcd import Compare, Event
-from meshd.net.disk import DISKS
 from meshd.units import KIB
 
 log = logging.getLogger(__name__)

@@ -19,7 +19,6 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.certs.x509.roots import split_pem
 from meshd.control.audit import unexpired_lines
 from meshd.control.ca.authority import SIGNING_ROOT
@@ -34,6 +33,7 @@ from meshd.control.replicas.state import (
     needs_no_agreement,
 )
 from meshd.control.state.files import UnreadableState, load_state
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.snapshot.codec import read_json

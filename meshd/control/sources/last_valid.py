@@ -22,10 +22,10 @@ from pathlib import Path
 
 import attrs
 
-from meshd.certs import files
 from meshd.config.documents.source import Entry, Place, SourceSet, Texts, read_entries
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, changed_keys, difference, update_groups
 from meshd.protocol.snapshot.codec import read_json

@@ -11,7 +11,6 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.config.documents.source import GeneratedEntries, SourceSet, loss_finding
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import CANNOT_BE_READ, Finding
@@ -20,6 +19,7 @@ from meshd.control.autosave import Write, save_json, save_on_change
 from meshd.control.sources.instances import Instance
 from meshd.control.sources.known_instances import KnownInstances, RegistryVersion, Services
 from meshd.control.state.files import load_or_set_aside
+from meshd.disk import files
 from meshd.text import first_names
 from meshd.units import MIB, SECONDS
 

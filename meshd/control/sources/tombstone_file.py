@@ -13,7 +13,6 @@ from typing import TypeVar
 
 import trio
 
-from meshd.certs import files
 from meshd.config.documents.source import ListedClusters
 from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.endpoints import ServiceKey
@@ -32,6 +31,7 @@ from meshd.control.sources.tombstones import (
     undeclared_services,
 )
 from meshd.control.state.files import load_state
+from meshd.disk import files
 from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import changed_keys, concatenate, difference
 from meshd.protocol.snapshot.codec import cached_codec

@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import Map, grouped
+from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.kubernetes import ServicePort as KubernetesPort
@@ -29,6 +29,7 @@ from meshd.config.model.proxy import SERVICE_LABEL
 from meshd.config.model.settings import config_of
 from meshd.config.yaml.document import CLUSTER_PREFIX, Document, Origin
 from meshd.control.sources.sidecars.workloads import UNREADY, is_silent_service
+from meshd.grouping import grouped
 
 ORIGIN: Final = Origin("remembered")
 

@@ -13,10 +13,10 @@ from typing import Final
 
 import attrs
 
-from meshd.certs import files
 from meshd.control.autosave import encode_json
 from meshd.control.staleness.stamps import SavedVersions, SeenVersions
 from meshd.control.state.files import load_or_set_aside
+from meshd.disk import files
 
 STORE_VERSIONS: Final = "store-versions.json"
 STATE_VERSIONS: Final = "state-versions.json"

@@ -10,10 +10,10 @@ from typing import Final
 
 import attrs
 
-from meshd.certs import files
 from meshd.control.health.lines import report
 from meshd.control.state.files import UnreadableState, list_state, read_state
 from meshd.control.state.table import KEPT_FILES, STATE_FILES, Parse, StateFile, Unreadable, find_state_file
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.protocol.messages.health import CONTROL, ERROR, WARNING, Line
 

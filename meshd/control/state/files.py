@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 
 import attrs
 
-from meshd.certs import files
+from meshd.disk import files
 from meshd.errors import MeshdError, describe_os_error
 from meshd.protocol.snapshot.codec import read_json
 from meshd.text import json_object

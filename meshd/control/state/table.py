@@ -15,7 +15,6 @@ from typing import Final
 
 import attrs
 
-from meshd.certs import files
 from meshd.certs.spiffe.bundle import read_bundle
 from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.x509.ca_keys import CaMaterial, load_key
@@ -45,6 +44,7 @@ from meshd.control.state.files import parse_object
 from meshd.control.store import history
 from meshd.control.store.changes import AnnouncedChange, ConfigurationHistory
 from meshd.control.store.directory import MAX_JOURNAL_SIZE
+from meshd.disk import files
 from meshd.protocol.snapshot.codec import read_json
 from meshd.units import MIB
 

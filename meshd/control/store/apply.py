@@ -13,7 +13,6 @@ import trio
 from meshd.config.documents.source import Pending, Place, downgrade_foreign_file_findings
 from meshd.config.documents.text import WrittenResource, read_written, stamp_of
 from meshd.config.documents.version import pause_after_move
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import DEFINED_TWICE, NOT_CONFIRMED, Finding
 from meshd.config.yaml.document import Document, Key
@@ -43,6 +42,7 @@ from meshd.control.store.plan import (
     plan_texts,
 )
 from meshd.errors import DirectoryError, MeshdError, describe_os_error
+from meshd.grouping import grouped
 from meshd.incremental.persistent import as_tuple, changed_keys
 from meshd.net.abc import Work
 from meshd.net.owners import report_resource_bug

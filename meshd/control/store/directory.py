@@ -26,12 +26,12 @@ from typing import Final
 
 import attrs
 
-from meshd.certs import files
 from meshd.config.documents.directory import is_below
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.files import Store
 from meshd.control.sources.reader import FileReader
 from meshd.control.store.plan import APPLIED_PREFIX, ConcurrentChange, NotWritable, digest_of
+from meshd.disk import files
 from meshd.errors import describe_os_error
 from meshd.net.abc import Work
 from meshd.protocol.snapshot.codec import read_json

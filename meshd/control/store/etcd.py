@@ -19,7 +19,6 @@ import attrs
 import trio
 
 from meshd import __version__
-from meshd.certs import files
 from meshd.config.documents.source import Entry, SourceLost, SourceSet, read_entries, uncertain_files
 from meshd.config.documents.version import object_digests, object_id
 from meshd.config.kinds.problems import Level
@@ -37,6 +36,7 @@ from meshd.control.store.changes import (
     without_oldest,
 )
 from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent, digest_of
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
 from meshd.net.clients.etcd import Compare, EtcdClient, Item

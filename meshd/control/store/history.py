@@ -25,7 +25,6 @@ import attrs
 import trio
 
 from meshd import __version__
-from meshd.certs import files
 from meshd.config.documents.version import VersionHasher, object_digests, pause_after_move
 from meshd.config.yaml.document import Document
 from meshd.control.sources.sidecars.workloads import ORIGIN
@@ -41,6 +40,7 @@ from meshd.control.store.changes import (
     unused_digests,
     without_oldest,
 )
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import SortedMap, difference
 from meshd.net.abc import Work

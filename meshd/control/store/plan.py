@@ -28,12 +28,13 @@ from meshd.config.documents.merge import entry_precedence
 from meshd.config.documents.source import Entry, SourceSet, Texts, uncertain_files
 from meshd.config.documents.text import STAMP, WrittenResource, is_hidden, is_same_secret, read_written
 from meshd.config.extensions.registry import KINDS
-from meshd.config.kinds.fields import DEFAULT_NAMESPACE, grouped
+from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
 from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.writer import to_yaml
 from meshd.errors import MeshdError
+from meshd.grouping import grouped
 from meshd.incremental.persistent import SortedMap, changed_keys
 
 ABSENT_DIGEST: Final = ""

@@ -18,8 +18,8 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.children import restart_delay
+from meshd.disk import files
 from meshd.envoy.patches.extensions import Download, WasmModule, modules_of
 from meshd.envoy.patches.resources import APPLY_TO, apply_patches
 from meshd.envoy.resources import Resources

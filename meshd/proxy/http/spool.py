@@ -18,8 +18,8 @@ from typing import Final
 
 import trio
 
+from meshd.disk.deadlines import DISKS
 from meshd.errors import ConnectionLost
-from meshd.net.disk import DISKS
 from meshd.net.http.abc import Body
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import Headers

@@ -19,9 +19,9 @@ from meshd.analysis.explain.request import ExplainRequest, RequestOptions
 from meshd.analysis.explain.text import explanation_text
 from meshd.config.documents.offline import load as load_config
 from meshd.config.kinds.conversion import suggestion
-from meshd.config.kinds.fields import grouped
 from meshd.config.yaml.document import Document
 from meshd.errors import MeshdError
+from meshd.grouping import grouped
 from meshd.net.address import is_ip_literal
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import tables_with_host

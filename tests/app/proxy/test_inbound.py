@@ -16,7 +16,7 @@ from meshd.app.proxy.sources.late_join import JoiningFeed
 from meshd.app.proxy.warnings import plain_proxy_warning, waiting_warning
 from meshd.app.settings import ControlAccess, ListenAddress, SidecarSettings
 from meshd.app.state import remember_control
-from meshd.certs import files
+from meshd.disk import files
 from meshd.errors import StartError
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket

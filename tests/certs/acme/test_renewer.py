@@ -353,7 +353,7 @@ async def test_a_full_disk(
 
     made = setup.certificates()
     with monkeypatch.context() as patch:
-        patch.setattr("meshd.certs.files.write", disk_full)
+        patch.setattr("meshd.disk.files.write", disk_full)
         nursery.start_soon(made.run)
         await trio.sleep(HOUR)
         assert (setup.authority.orders, "free space" in row(made)["cause"]) == ({}, True)
@@ -361,7 +361,7 @@ async def test_a_full_disk(
     with monkeypatch.context() as patch:
         # It becomes full during the next order: the certificate counts, and is stored later.
         check = setup.authority.check
-        setup.authority.check = lambda wanted: patch.setattr("meshd.certs.files.write", disk_full) or check(wanted)
+        setup.authority.check = lambda wanted: patch.setattr("meshd.disk.files.write", disk_full) or check(wanted)
         await trio.sleep(62 * DAY)
         assert len(setup.authority.orders) == 2
     await trio.sleep(HOUR)

@@ -2,10 +2,10 @@
 
 import pytest
 
-from meshd.certs import files
 from meshd.certs.acme.jws import AccountKey
 from meshd.certs.acme.problems import AcmeError
 from meshd.certs.acme.storage import ACME, Account, StateFiles
+from meshd.disk import files
 from tests.support.fakes.disk import disk_full
 
 

@@ -66,7 +66,7 @@ def test_trouble_with_the_disk_lets_nobody_in(tmp_path: Path, monkeypatch: pytes
         trouble.undo()
         bans.add(Ban(IDENTITY, REVIEWS, 1.0, "said anew"))
         os.utime(tmp_path / "bans", (200, 200))
-        trouble.setattr("meshd.certs.files.read", refuse)
+        trouble.setattr("meshd.disk.files.read", refuse)
         assert len(bans.all) == 1
     assert [each.reason for each in bans.all] == ["said anew"], "and is read as soon as it can be"
 
@@ -191,7 +191,7 @@ def test_too_many_bans_are_an_error_and_a_temporary_file_is_no_ban(tmp_path, mon
     with pytest.raises(IdentityError, match="more than proxies can receive"):
         bans.text()
     with monkeypatch.context() as removal:
-        removal.setattr("meshd.certs.files.read", lambda _path, limit: None)
+        removal.setattr("meshd.disk.files.read", lambda _path, limit: None)
         assert not Bans(tmp_path, time.time).all
     next(tmp_path.glob("*.json")).rename(tmp_path / ".temporary")
     assert not bans.all

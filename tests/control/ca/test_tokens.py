@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from meshd.certs import files
 from meshd.control.audit import AuditWriteError
 from meshd.control.ca.tokens import DEFAULT_TTL, USED_TOKEN_RETENTION, TokenStore
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from tests.support.fakes.disk import disk_full
 from tests.support.fakes.process import ManualClock

@@ -4,7 +4,7 @@ import errno
 
 import trio
 
-from meshd.certs import files
+from meshd.disk import files
 from tests.control.replicas.nodes import WEB, ReplicaNode
 from tests.support.fakes.etcd import FakeEtcd
 

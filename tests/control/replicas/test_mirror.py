@@ -12,7 +12,6 @@ import pytest
 import trio
 
 from meshd.app.control.ca import rotation_steps
-from meshd.certs import files
 from meshd.certs.x509.ca_keys import make_root
 from meshd.control.audit import AuditLog, unexpired_certificates
 from meshd.control.ca.authority import SIGNING_ROOT, open_authority
@@ -20,6 +19,7 @@ from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas.mirror import Mirror, merge
 from meshd.control.replicas.state import StateFiles, StateStore
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
 from tests.support.fakes.disk import record_flushes

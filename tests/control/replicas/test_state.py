@@ -51,7 +51,7 @@ def test_what_is_no_key_is_told(text: str, why: str) -> None:
 def test_a_file_that_the_disk_has_rejected_is_no_local_removal(tmp_path, monkeypatch):
     folder = StateFiles(tmp_path)
     with monkeypatch.context() as patch:
-        patch.setattr("meshd.certs.files.write_temporary", Mock(side_effect=OSError("full")))
+        patch.setattr("meshd.disk.files.write_temporary", Mock(side_effect=OSError("full")))
         for step in (lambda: folder.take({"tokens/a.used": b"{}"}), folder.differences):
             with pytest.raises(OSError, match="full"):
                 step()

@@ -10,7 +10,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from meshd.certs import files
 from meshd.certs.x509.ca_keys import make_root
 from meshd.control.autosave import encode_json
 from meshd.control.ca.authority import SIGNING_ROOT
@@ -18,6 +17,7 @@ from meshd.control.ca.tokens import Token
 from meshd.control.replicas.changes import MAX_NAMES_PER_STEP
 from meshd.control.replicas.state import NoEncryption, StateFiles, StateStore
 from meshd.control.replicas.sync import INITIAL_MARK, StateCopy, initialize_copy, is_copy_locked, lock_copy, read_mark
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Event
 from meshd.net.clients.service import ServiceError

@@ -11,7 +11,6 @@ import trio.lowlevel
 from trio.testing import MockClock
 
 from meshd.app.control.ca import rotation_steps
-from meshd.certs import files
 from meshd.control.api.operator.roles import Role
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
@@ -22,9 +21,10 @@ from meshd.control.replicas import receipts
 from meshd.control.replicas.agreement import SharedStateUnavailable
 from meshd.control.replicas.state import Encryption
 from meshd.control.replicas.sync import read_mark
+from meshd.disk import files
+from meshd.disk.deadlines import DISKS, DiskStalled
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import WatchBatch
-from meshd.net.disk import DISKS, DiskStalled
 from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
 

@@ -455,7 +455,7 @@ def test_a_failed_save_is_repeated_without_another_change(root, monkeypatch):
     write(root, policy(path="/other"))
     life.read(save=False)
     with monkeypatch.context() as patch:
-        patch.setattr("meshd.certs.files.write_all", Mock(side_effect=OSError("full")))
+        patch.setattr("meshd.disk.files.write_all", Mock(side_effect=OSError("full")))
         assert not life.memory.save()
     assert life.memory.save()
 

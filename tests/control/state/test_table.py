@@ -14,7 +14,6 @@ import trio
 
 from meshd.app.control.acme import GatewayCertificates
 from meshd.app.control.backup.state import DirectoryState
-from meshd.certs import files
 from meshd.certs.acme import storage
 from meshd.certs.acme.records import CertificateRecord
 from meshd.certs.x509.ca_keys import CaMaterial
@@ -30,6 +29,7 @@ from meshd.control.staleness.version_file import VersionFile
 from meshd.control.state.check import StateCheck
 from meshd.control.state.files import UnreadableState
 from meshd.control.state.table import KEPT_FILES, STATE_FILES, InBackup, Sharing, Unreadable, find_state_file
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.protocol.messages.rollouts import RolloutRequest
 from tests.support.builders.resources import resource

@@ -12,13 +12,13 @@ from unittest.mock import Mock
 import attrs
 import pytest
 
-from meshd.certs import files as certs_files
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
 from meshd.config.yaml.document import Key
 from meshd.control.sources.files import inline
 from meshd.control.store import directory as module
 from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.plan import ABSENT_DIGEST, ConcurrentChange, NotWritable, digest_of, place_of
+from meshd.disk import files as disk_files
 from tests.support.fakes.disk import record_flushes
 from tests.support.system.programs import needs_linux
 
@@ -56,14 +56,14 @@ async def test_what_somebody_has_changed_meanwhile_is_his(folder: WritableDirect
 
 
 async def test_a_full_disk_changes_nothing(folder: WritableDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
-    real = certs_files.write_temporary
+    real = disk_files.write_temporary
 
     def full(path: Path, data: bytes, *, flush: bool = True, mode: int = 0o600) -> Path:
         if path.name == "b.yaml":
             raise OSError(errno.ENOSPC, "No space left on device")
         return real(path, data, flush=flush, mode=mode)
 
-    monkeypatch.setattr(certs_files, "write_temporary", full)
+    monkeypatch.setattr(disk_files, "write_temporary", full)
     with pytest.raises(NotWritable, match=r"no space left on device.*Free space on its disk"):
         await folder.replace({"a.yaml": b"A", "b.yaml": b"B"}, {"a.yaml": ABSENT_DIGEST, "b.yaml": ABSENT_DIGEST})
     assert files(folder) == {}
@@ -104,7 +104,7 @@ async def test_a_change_that_was_reported_as_failed_is_never_completed(folder, m
 
     def undo(_move):
         if not restarts:
-            monkeypatch.setattr(certs_files, "write", broken)
+            monkeypatch.setattr(disk_files, "write", broken)
         broken()
 
     monkeypatch.setattr(WritableDirectory, "_read_back", broken)
@@ -336,7 +336,7 @@ async def test_a_link_is_deleted_before_its_target_and_the_end_is_flushed(folder
     (folder.root / "a.yaml").write_bytes(b"a")
     (folder.root / "b.yaml").symlink_to("a.yaml")
     flushed, names = {}, ("a.yaml", "b.yaml")
-    monkeypatch.setattr(certs_files, "flush_directory", lambda path: flushed.update({path: [*path.iterdir()]}))
+    monkeypatch.setattr(disk_files, "flush_directory", lambda path: flushed.update({path: [*path.iterdir()]}))
     await folder.replace(dict.fromkeys(names), dict.fromkeys(names, digest_of(b"a")))
     assert list(folder.root.iterdir()) == flushed[folder.state] == []
 

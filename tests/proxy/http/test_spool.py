@@ -9,8 +9,8 @@ from unittest.mock import Mock, create_autospec
 
 import pytest
 
+from meshd.disk.deadlines import DISKS
 from meshd.errors import ConnectionLost
-from meshd.net.disk import DISKS
 from meshd.net.http.body import whole_body
 from meshd.proxy.http.spool import PIECE_SIZE, SpooledBody
 from meshd.request.exchange import SpoolSpace

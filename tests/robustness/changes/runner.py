@@ -16,9 +16,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.certs import files
 from meshd.config.documents import offline
 from meshd.control.replicas.sync import LOCK
+from meshd.disk import files
 from meshd.internals.scheduler import seeded_scheduler
 from meshd.testing.machines import wires_of
 from tests.robustness.changes.mesh import PROXIES, ObservedMesh, extra_roots, holds_within, write_etcd

@@ -12,7 +12,6 @@ from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_
 from meshd.analysis.analyzers.fields import field_values, policy_sources
 from meshd.analysis.analyzers.istio.injection import in_mesh, is_ambient, is_ambient_namespace, relies_on_ambient
 from meshd.analysis.analyzers.istio.virtual_services import NOT_FOUND
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Sidecar
 from meshd.config.kinds.problems import ANY_WORKLOAD, Level, MissingKind, MissingTarget, Problem
 from meshd.config.kinds.security import AuthorizationPolicy
@@ -22,6 +21,7 @@ from meshd.config.model.discovery.kubernetes import KnownWorkload, labels_text
 from meshd.config.model.findings import Finding
 from meshd.config.model.resource import selector_labels, target_refs
 from meshd.config.yaml.document import Document, Path
+from meshd.grouping import grouped
 
 SIDECARS_FOR_ONE_WORKLOAD: Final = Code(
     "IST0110",

@@ -17,7 +17,6 @@ from meshd.analysis.analyzers.groups import one_group
 from meshd.analysis.analyzers.index import DescribedWorkload, SortedLabels
 from meshd.config.compiler.gateway import auto_passthrough
 from meshd.config.compiler.servers import HTTP, HTTPS, GatewayServerOnPort, servers_of
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.problems import Level, Problem
 from meshd.config.kinds.security import (
@@ -38,6 +37,7 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.replacement import selects_labels
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.config.yaml.document import Document, Path
+from meshd.grouping import grouped
 
 IDENTITY_WITHOUT_MTLS: Final = Code(
     "MD0052",

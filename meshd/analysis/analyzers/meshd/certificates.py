@@ -23,7 +23,7 @@ from meshd.analysis.analyzers.istio.virtual_services import gateway_key
 from meshd.certs.x509.crl import expiry_of_lists, read_lists
 from meshd.certs.x509.parser import certificates_of, fault_of_roots
 from meshd.config.compiler.tls import CLIENT_MODES
-from meshd.config.kinds.fields import UntypedResource, grouped, look_up, look_up_list
+from meshd.config.kinds.fields import UntypedResource, look_up, look_up_list
 from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
 from meshd.config.kinds.gateway_api.gateway import GatewayTLSConfig, ListenerSet
 from meshd.config.kinds.gateway_api.references import ReferenceGrant
@@ -43,6 +43,7 @@ from meshd.config.model.secrets import CA_SUFFIX, value_of
 from meshd.config.model.settings import CONFIG_MAP, ROOT_NAMESPACE
 from meshd.config.yaml.document import Document, Key, Path
 from meshd.errors import IdentityError
+from meshd.grouping import grouped
 
 if TYPE_CHECKING:
     from meshd.certs.tls.served import CertificateProblem

@@ -10,7 +10,6 @@ from typing import Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
 from meshd.config.extensions.abc import ServiceCluster
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level, MissingKind, MissingTarget, Problem
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.kinds.security import Action, AuthorizationPolicy
@@ -22,6 +21,7 @@ from meshd.config.model.providers import authorizer_errors, authorizer_of, find_
 from meshd.config.model.resource import selector_labels
 from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.names import parse_cluster_name
 
 SEVERAL_AUTHORIZERS: Final = Code(

@@ -14,7 +14,6 @@ import attrs
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, findings_of, for_each
 from meshd.analysis.analyzers.meshd.gateways import HOST_WITHOUT_ROUTES, SHADOWED_AT_GATEWAY
 from meshd.analysis.analyzers.meshd.visibility import gateway_names
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.gateway_api.gateway import Gateway, GatewayClass, ListenerSet
 from meshd.config.kinds.gateway_api.references import (
     BackendObjectReference,
@@ -65,6 +64,7 @@ from meshd.config.model.gateway_api.routes import is_default_gateway, is_gateway
 from meshd.config.model.gateway_api.tls import secret_name
 from meshd.config.model.hosts import is_wildcard, narrower_host, service_host
 from meshd.config.yaml.document import Document, Key, Path
+from meshd.grouping import grouped
 
 NOT_ATTACHED: Final = Code(
     "MD0062",

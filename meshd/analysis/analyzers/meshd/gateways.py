@@ -38,7 +38,6 @@ from meshd.config.compiler.servers import (
     merge_servers,
     server_kind,
 )
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Gateway, Server, ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem
@@ -49,6 +48,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import NameIndex
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document
+from meshd.grouping import grouped
 
 HOST_WITHOUT_ROUTES: Final = Code(
     "MD0041",

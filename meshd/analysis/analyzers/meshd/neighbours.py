@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import ANY_RESOURCE, Level
 from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.codes import Code
@@ -17,6 +16,7 @@ from meshd.config.model.patches.neighbours import may_overlap, neighbour_of
 from meshd.config.model.patches.patch import ISTIO_NAMES
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.unsupported.parts import POLICY_DIRECTIONS, Workloads
+from meshd.grouping import grouped
 from meshd.text import printable
 
 if TYPE_CHECKING:

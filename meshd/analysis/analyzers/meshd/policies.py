@@ -15,7 +15,7 @@ from typing import Final
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of, for_each
 from meshd.analysis.analyzers.index import WORKLOAD_KINDS
 from meshd.config.extensions.registry import POLICY_KINDS
-from meshd.config.kinds.fields import UntypedResource, grouped
+from meshd.config.kinds.fields import UntypedResource
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.networking.proxies import ProxyConfig
@@ -25,6 +25,7 @@ from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.resource import selector_labels
 from meshd.config.yaml.document import Document, Path
+from meshd.grouping import grouped
 
 SELECTS_NOTHING: Final = Code(
     "MD0049",

@@ -13,10 +13,10 @@ from typing import Final
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.names import count_text
 from meshd.analysis.traffic.report import minute_text
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import covers, resolve
 from meshd.config.yaml.flow import flow_yaml
+from meshd.grouping import grouped
 from meshd.protocol.messages.calls import RecordedCalls
 from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.request.exchange import namespace_of

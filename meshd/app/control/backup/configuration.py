@@ -21,13 +21,13 @@ from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.kubernetes import store as kubernetes
 from meshd.app.control.stores import ETCD_MARK, etcd_client, etcd_of, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs import files
 from meshd.config.documents.files import has_suffix
 from meshd.config.yaml.loader import Loader
 from meshd.control.store.changes import AnnouncedChange
 from meshd.control.store.directory import JOURNAL, WritableDirectory
 from meshd.control.store.etcd import MAX_VALUE_SIZE, EtcdStore
 from meshd.control.store.plan import digest_of
+from meshd.disk import files
 from meshd.errors import ConfigError
 
 Changes = Mapping[str, bytes | None]

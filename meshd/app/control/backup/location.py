@@ -11,8 +11,8 @@ import attrs
 
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.stores import is_etcd
-from meshd.certs import files
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.codec import cached_codec, read_json
 

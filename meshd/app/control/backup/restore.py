@@ -29,7 +29,7 @@ from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.stores import is_etcd
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs import files
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.text import first_names, format_count
 

@@ -15,7 +15,7 @@ from typing import Final
 from meshd.app.control.backup.archive import Backup, Files, Permissions
 from meshd.app.control.backup.directory import read_directory
 from meshd.app.environment_file import parse_variables
-from meshd.certs import files
+from meshd.disk import files
 from meshd.errors import ConfigError
 
 PATTERNS: Final = ("etc/meshd", "etc/meshd/*", "etc/systemd/system/meshd-*")

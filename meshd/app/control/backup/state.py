@@ -23,7 +23,6 @@ from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.control.replication import open_shared_state
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs import files
 from meshd.control import discovery
 from meshd.control.audit import unexpired_lines
 from meshd.control.ca.authority import SIGNING_ROOT
@@ -35,6 +34,7 @@ from meshd.control.replicas.kubernetes.client import SecretClient
 from meshd.control.replicas.state import REPORTS_PREFIX, is_shared_name
 from meshd.control.state.check import StateCheck, repair_hint
 from meshd.control.state.table import KEPT_FILES, InBackup, names_with
+from meshd.disk import files
 from meshd.errors import ConfigError, MeshdError
 
 IN_USE: Final = "a control plane uses this directory: stop it first"

@@ -14,11 +14,11 @@ import trio
 from meshd.app.control.kubernetes.state import MIRRORED, open_secret_client, state_store_of
 from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.process.runtime import ProcessDependencies
-from meshd.certs import files
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.checkpoint import Checkpoint
 from meshd.control.replicas.mirror import Mirror
 from meshd.control.replicas.sync import lock_copy
+from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net.log_limit import ProblemLog
 from meshd.units import SECONDS

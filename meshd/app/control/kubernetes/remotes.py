@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import attrs
 
 from meshd.app.kubeconfig import KubeAccess, read_kubeconfig
-from meshd.certs import files
 from meshd.config.documents.source import REGISTRY_RANK, Entry, ListedClusters, Source, SourceSet
 from meshd.config.kinds.problems import MissingKind, MissingTarget
 from meshd.config.model.discovery.clusters import RemoteCluster, remote_clusters
@@ -24,6 +23,7 @@ from meshd.control.sources.kubernetes.kinds import REMOTE_CLUSTER_KINDS
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.control.state.files import source_file
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import difference
 from meshd.net.abc import Work

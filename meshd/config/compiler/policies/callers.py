@@ -26,7 +26,6 @@ from meshd.config.compiler.policies.waypoints import WaypointPolicies
 from meshd.config.compiler.refusals import with_chains
 from meshd.config.compiler.view import ProxyView
 from meshd.config.extensions.registry import ACCESS_KINDS
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import Action
 from meshd.config.model.discovery.services import Service
@@ -35,6 +34,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import routed_hosts
 from meshd.config.model.unsupported.parts import REFUSAL_BODY, REFUSAL_STATUS
+from meshd.grouping import grouped
 from meshd.policy.authz.callers import KnownCaller
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.differences import Difference, ReportDifference

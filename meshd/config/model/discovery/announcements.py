@@ -17,7 +17,7 @@ from zlib import crc32
 
 import attrs
 
-from meshd.config.kinds.fields import Map, grouped
+from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.networking.proxies import Gateway, ServerTLSmode
 from meshd.config.model.discovery.clusters import Endpoints
@@ -27,6 +27,7 @@ from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.replacement import selects_labels
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document, Origin
+from meshd.grouping import grouped
 
 INSTANCE_ROUTING: Final = "meshd.dev/instance-routing"
 """A gateway's label: ``true`` announces the ability for a pod, and any other value withdraws it for any gateway."""

@@ -14,7 +14,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
-from meshd.config.kinds.fields import Map, UntypedResource, grouped
+from meshd.config.kinds.fields import Map, UntypedResource
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.registry import CORE, GATEWAY_API
@@ -58,6 +58,7 @@ from meshd.config.model.discovery.workloads import (
 from meshd.config.model.proxy import Groups
 from meshd.config.model.settings import settings_of
 from meshd.config.yaml.document import Document, Key
+from meshd.grouping import grouped
 from meshd.incremental.dataflow import Dataflow, Index, Step
 from meshd.incremental.persistent import SortedMap, difference
 from meshd.protocol.messages.builds import NODE_UNREADY

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import Labels, Map, UntypedResource, grouped, look_up, look_up_list, look_up_map
+from meshd.config.kinds.fields import Labels, Map, UntypedResource, look_up, look_up_list, look_up_map
 from meshd.config.kinds.kubernetes import EndpointConditions, EndpointPort, Endpoints, EndpointSlice, ObjectReference
 from meshd.config.kinds.kubernetes import EndpointPort as KubernetesPort
 from meshd.config.kinds.networking.entries import WorkloadEntry
@@ -34,6 +34,7 @@ from meshd.config.model.replacement import (
     selects_labels,
 )
 from meshd.config.yaml.document import Document, Path
+from meshd.grouping import grouped
 from meshd.protocol.messages.builds import POD_HELD, POD_REPLICA_SET, SINCE_START, TEMPLATE_HASH
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 

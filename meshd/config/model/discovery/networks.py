@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import Map, grouped, look_up, look_up_list
+from meshd.config.kinds.fields import Map, look_up, look_up_list
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.kinds.kubernetes import Service as KubernetesService
 from meshd.config.kinds.mesh.config import MeshNetworks
@@ -25,6 +25,7 @@ from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.discovery.localities import NETWORK
 from meshd.config.model.hosts import DOMAIN, is_ip, service_host
 from meshd.config.yaml.document import Document
+from meshd.grouping import grouped
 from meshd.text import json_object
 
 GATEWAY_PORT: Final = 15443

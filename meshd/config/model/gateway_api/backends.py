@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import Percent, PortSelector, grouped
+from meshd.config.kinds.fields import Percent, PortSelector
 from meshd.config.kinds.gateway_api.references import (
     GROUP,
     BackendObjectReference,
@@ -25,6 +25,7 @@ from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.hosts import service_host
 from meshd.config.yaml.document import Document, Key
+from meshd.grouping import grouped
 
 
 class Grants:

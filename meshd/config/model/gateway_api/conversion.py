@@ -8,7 +8,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import Map, grouped
+from meshd.config.kinds.fields import Map
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.proxies import Gateway
@@ -30,6 +30,7 @@ from meshd.config.model.gateway_api.routes import (
 )
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document
+from meshd.grouping import grouped
 from meshd.incremental.lists import ListMapper
 from meshd.protocol.snapshot.matches import single_secrets
 

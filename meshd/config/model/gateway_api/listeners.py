@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import Labels, Map, grouped
+from meshd.config.kinds.fields import Labels, Map
 from meshd.config.kinds.gateway_api.gateway import (
     AllowedListeners,
     AllowedRoutes,
@@ -41,6 +41,7 @@ from meshd.config.model.gateway_api.tls import backend_certificate, tls_of
 from meshd.config.model.hosts import NameIndex, is_wildcard, overlaps, service_host
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import CLUSTER_PREFIX, Document, Key
+from meshd.grouping import grouped
 
 CONTROLLER: Final = "istio.io/gateway-controller"
 ISTIO_CLASS: Final = "istio"

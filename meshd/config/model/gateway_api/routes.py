@@ -14,7 +14,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.gateway_api.references import GROUP, DefaultScope, ParentReference
 from meshd.config.kinds.networking.proxies import ServerTLSmode
 from meshd.config.kinds.networking.virtual_service import (
@@ -31,6 +30,7 @@ from meshd.config.model.gateway_api.listeners import PARENT_KINDS, GatewayListen
 from meshd.config.model.hosts import MESH, covers, narrower_host, service_host
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document, Key
+from meshd.grouping import grouped
 
 EntryHosts = Mapping[tuple[str, str], tuple[str, ...]]
 """The hosts of ServiceEntries by namespace and name."""

@@ -12,7 +12,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.config.kinds.conversion import Converter
-from meshd.config.kinds.fields import grouped, thaw
+from meshd.config.kinds.fields import thaw
 from meshd.config.kinds.mixer import (
     Action,
     Handler,
@@ -37,6 +37,7 @@ from meshd.config.model.mixer.descriptors import Variety
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Path
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.values import VOCABULARY, ValueType
 

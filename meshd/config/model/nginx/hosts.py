@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import StringMatch, grouped, look_up, look_up_list
+from meshd.config.kinds.fields import StringMatch, look_up, look_up_list
 from meshd.config.kinds.networking.virtual_service import Destination
 from meshd.config.model.hosts import service_host
 from meshd.config.model.nginx.backends import Services
@@ -28,6 +28,7 @@ from meshd.config.model.nginx.syntax import is_pattern, library_hint, to_re2
 from meshd.config.model.unsupported.ingress import RefusalScope, protected_path
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.config.yaml.document import Path
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.nginx import ClientCertificate
 
 ANY_HOST: Final = "*"

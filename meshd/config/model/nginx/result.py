@@ -7,12 +7,12 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.unsupported.parts import UnsupportedPart
 from meshd.config.yaml.document import Document
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.cluster import Balancing, UpstreamTls
 from meshd.units import KIB
 

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import attrs
 
-from meshd.config.kinds.fields import Map, StringMatch, grouped, look_up, look_up_list
+from meshd.config.kinds.fields import Map, StringMatch, look_up, look_up_list
 from meshd.config.kinds.gateway_api.references import SessionPersistence
 from meshd.config.kinds.networking.virtual_service import (
     Destination,
@@ -35,6 +35,7 @@ from meshd.config.model.resource import LAST_ROUTE, RuleAdditions
 from meshd.config.model.secrets import CA_SUFFIX
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.filters import Compression, FilterSpec, ResponseCompression
 from meshd.protocol.snapshot.matches import HeaderOperations

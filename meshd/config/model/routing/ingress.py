@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import Map, PortSelector, StringMatch, grouped, look_up, look_up_list
+from meshd.config.kinds.fields import Map, PortSelector, StringMatch, look_up, look_up_list
 from meshd.config.kinds.mesh.config import IngressControllerMode, IngressNginxController, MeshConfig
 from meshd.config.kinds.networking.proxies import Gateway, Port, Server, ServerTLSmode, ServerTLSSettings
 from meshd.config.kinds.networking.virtual_service import (
@@ -29,6 +29,7 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.unsupported.ingress import RefusalScope, protected_path, refusal_of, uses_patterns
 from meshd.config.yaml.document import Document
+from meshd.grouping import grouped
 from meshd.incremental.lists import ListMapper
 
 CONTROLLER: Final = "istio.io/ingress-controller"

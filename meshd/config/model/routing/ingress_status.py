@@ -12,7 +12,7 @@ from typing import Any
 
 import attrs
 
-from meshd.config.kinds.fields import grouped, look_up, thaw
+from meshd.config.kinds.fields import look_up, thaw
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.discovery.kubernetes import is_istiod
 from meshd.config.model.discovery.networks import external_addresses
@@ -26,6 +26,7 @@ from meshd.config.model.routing.ingress import (
     serves_ingress,
 )
 from meshd.config.yaml.document import Document
+from meshd.grouping import grouped
 
 
 @attrs.frozen

@@ -10,7 +10,6 @@ from typing import Generic, TypeVar
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.virtual_service import Destination, VirtualService
 from meshd.config.model.discovery.services import Service
@@ -21,6 +20,7 @@ from meshd.config.model.replacement import (
     selects_labels,
 )
 from meshd.config.model.resource import NamedResource
+from meshd.grouping import grouped
 
 Rule = TypeVar("Rule")
 

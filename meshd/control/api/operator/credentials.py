@@ -15,11 +15,11 @@ from pathlib import Path
 
 import attrs
 
-from meshd.certs import files
 from meshd.control.api.operator.roles import Operator, Role
 from meshd.control.api.requests import Caller, Refusal
 from meshd.control.ca.hashes import hash_secret, matches_secret_hash
 from meshd.control.state.files import UnreadableState, list_state, load_state
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import is_name
 from meshd.units import DAYS

@@ -17,12 +17,12 @@ import attrs
 import trio
 
 from meshd.caches import put_newest
-from meshd.config.kinds.fields import grouped
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.proxy.handlers import Header, ProxyApi
 from meshd.control.api.requests import Refusal, Request, Response, Routes, uncached_response
 from meshd.control.registry.status import Node, NodeKey, named_nodes
+from meshd.grouping import grouped
 from meshd.protocol.messages.admin import PageResult
 from meshd.protocol.messages.proxy import RECALL_HEADER, TAP_HEADER, read, write
 from meshd.protocol.messages.recorder import (

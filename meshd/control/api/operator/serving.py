@@ -7,7 +7,7 @@ from functools import partial
 
 import trio
 
-from meshd.config.kinds.fields import Map, grouped
+from meshd.config.kinds.fields import Map
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE, OWN_PROXIES
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY
@@ -18,6 +18,7 @@ from meshd.config.model.secrets import acme_grants, may_have_key, split_secret_n
 from meshd.control.api.context import ApiContext
 from meshd.control.api.served_certs import ServingProxy
 from meshd.control.registry.status import Node, absence_reason
+from meshd.grouping import grouped
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE
 from meshd.text import first_names
 

@@ -33,13 +33,13 @@ from pathlib import Path
 
 import attrs
 
-from meshd.certs import files
 from meshd.certs.x509.ca_keys import CaMaterial, backdate_root, make_root
 from meshd.certs.x509.crypto import describe, load_certificates
 from meshd.certs.x509.roots import split_pem
 from meshd.control.state.files import StateDirectory, list_state, read_state
+from meshd.disk import files
+from meshd.disk.deadlines import DISKS
 from meshd.errors import ConfigError, IdentityError
-from meshd.net.disk import DISKS
 from meshd.protocol.snapshot.codec import read_json
 from meshd.text import NotText, read_text
 

@@ -26,7 +26,6 @@ from typing import NamedTuple
 import attrs
 from cryptography import x509
 
-from meshd.certs import files
 from meshd.certs.authority import CertificateAuthority
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.ca_keys import MAX_BACKDATE
@@ -40,6 +39,7 @@ from meshd.control.discovery import JOIN_FILE
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import SharedStateUnavailable, SingleControlPlane
 from meshd.control.state.files import UnreadableState, list_state, load_state
+from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net import clock_jumps
 from meshd.text import format_count

@@ -25,7 +25,6 @@ from urllib.parse import quote
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.certs.authority import CertificateAuthority
 from meshd.certs.renewal import Freshness, Rotation
 from meshd.certs.tls.contexts import Credential
@@ -35,6 +34,7 @@ from meshd.certs.x509.parser import KeyAndRequest
 from meshd.control.ca.authority import check_handshake
 from meshd.control.ca.signing.vault import VaultSettings
 from meshd.control.state.files import load_or_set_aside
+from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff

@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.graph.builder import (
     BLOCKED,
     ERRORS,
@@ -32,6 +31,7 @@ from meshd.control.graph.builder import (
 )
 from meshd.control.graph.instances import Instance
 from meshd.control.graph.routes import Route, with_graph_buckets
+from meshd.grouping import grouped
 from meshd.protocol.messages.graph import SERVER
 from meshd.protocol.messages.operator import Event, GraphNode
 

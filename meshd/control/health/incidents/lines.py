@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.graph.builder import HOUR, MINUTE
 from meshd.control.graph.instances import Instance
 from meshd.control.health.incidents.causes import MAX_ONSET_DIFFERENCE
 from meshd.control.health.incidents.restarts import last_crash_loop
 from meshd.control.health.incidents.rules import Incident
 from meshd.control.health.incidents.text import Headline, clock_text, instance_text, service_name
+from meshd.grouping import grouped
 from meshd.protocol.messages.health import INCIDENTS, OK, WARNING, Check, Line
 from meshd.protocol.messages.operator import GraphNode
 from meshd.text import first_names, format_count

@@ -11,7 +11,6 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.control.graph.builder import HOUR, MINUTE, REQUESTS
 from meshd.control.health.incidents.causes import Cause, CauseSearch, Episodes
 from meshd.control.health.incidents.facts import Facts, describe_cause
@@ -19,6 +18,7 @@ from meshd.control.health.incidents.history import ALL, SERVED, History, Part, S
 from meshd.control.health.incidents.measures import Kind
 from meshd.control.health.incidents.parts import Breakdown
 from meshd.control.health.incidents.symptoms import Search, Symptom, follow_symptom, has_calls_after, has_ended
+from meshd.grouping import grouped
 from meshd.protocol.messages.graph import BLOCKED_PREFIX, NO_ROUTE_PREFIX
 
 MAX_COMPARED_TIME: Final = 50.0 * MINUTE

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME
 from meshd.config.model.gateway_api.infrastructure import CLASS_DEFAULTS, CLASS_DEFAULTS_NAMESPACE, is_deployed
@@ -19,6 +18,7 @@ from meshd.control.kubernetes.gateways.objects import GatewayObject, ObjectKey, 
 from meshd.control.kubernetes.injection.pod import MAX_LABEL_LENGTH, Sidecar
 from meshd.control.kubernetes.injection.users import ProxyUser
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 
 REVISION: Final = "istio.io/rev"
 """Label of a Gateway: the revision of the control plane that starts its proxies. Without it, every control plane may."""

@@ -14,7 +14,6 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.config.documents.source import SourceLost
 from meshd.config.kinds.mesh.reader import holds_settings
 from meshd.config.kinds.registry import CORE
@@ -24,6 +23,7 @@ from meshd.control.sources.kubernetes.client import FORBIDDEN, MISSING, ApiServe
 from meshd.control.sources.kubernetes.conversion import is_of_mesh
 from meshd.control.sources.kubernetes.kinds import Family, Resource
 from meshd.control.state.files import load_state
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
 from meshd.text import first_names

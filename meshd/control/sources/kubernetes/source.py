@@ -17,7 +17,6 @@ from typing import Final, TypeVar
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.config.documents.directory import LastGoodStore
 from meshd.config.documents.source import OPERATOR_RANK, SourceSet
 from meshd.config.documents.version import VOLATILE_KINDS
@@ -41,6 +40,7 @@ from meshd.control.sources.kubernetes.kinds import (
     versions_to_discover,
 )
 from meshd.control.state.files import load_or_set_aside
+from meshd.disk import files
 from meshd.net.abc import Work
 from meshd.net.clients.http import ClientContext
 from meshd.net.clients.service import Service, ServiceError

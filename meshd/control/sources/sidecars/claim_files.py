@@ -10,10 +10,10 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.certs import files
 from meshd.control.autosave import save_json
 from meshd.control.sources.sidecars.claims import Claim, removed_services, updated_claims, valid_claims
 from meshd.control.state.files import StateDirectory, load_state
+from meshd.disk import files
 from meshd.protocol.messages.docker import REPORT_INTERVAL, ContainerService
 
 PREFIX: Final = "machine-"

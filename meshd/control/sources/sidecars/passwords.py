@@ -14,10 +14,10 @@ import attrs
 
 from meshd.config.documents.passwords import SitePassword, parse_password, password_resource, share_paths, takes_host
 from meshd.config.documents.publish import Resource, Site
-from meshd.config.kinds.fields import grouped
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import covers
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.htpasswd import read_hashes
 
 

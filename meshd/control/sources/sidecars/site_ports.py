@@ -7,12 +7,13 @@ from typing import Final
 
 import attrs
 
-from meshd.config.kinds.fields import Map, grouped
+from meshd.config.kinds.fields import Map
 from meshd.config.model.discovery.workloads import APP_PORT
 from meshd.config.model.hosts import service_host
 from meshd.config.model.proxy import SERVICE_LABEL
 from meshd.config.yaml.document import HOST_LABEL_FILE, Document
 from meshd.control.sources.sidecars import workloads
+from meshd.grouping import grouped
 
 PUBLISHED_PORT: Final = "meshd.dev/published-port-{}"
 """Annotation with the container's port for a rule, so that the rule can follow the next change of the Service, too."""

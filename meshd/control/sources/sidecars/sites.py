@@ -27,7 +27,6 @@ from meshd.config.documents.publish import (
     www_alias,
 )
 from meshd.config.documents.source import Entry, read_entries
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_host
@@ -45,6 +44,7 @@ from meshd.control.sources.sidecars.passwords import (
     read_label,
 )
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.grouping import grouped
 from meshd.net.owners import report_resource_bug
 from meshd.protocol.messages.builds import creation_time
 from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Line

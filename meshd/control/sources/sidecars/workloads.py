@@ -23,7 +23,7 @@ import attrs
 from meshd.config.documents.source import Entry, GeneratedEntries
 from meshd.config.extensions.rollout import LABEL as ROLLOUT_LABEL
 from meshd.config.extensions.rollout import LABEL_PROBLEM, Rollout, rollout_of_label
-from meshd.config.kinds.fields import Map, grouped
+from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Service, ServicePort
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.problems import Level
@@ -50,6 +50,7 @@ from meshd.config.model.replacement import (
 )
 from meshd.config.yaml.document import Document, Origin
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
 from meshd.protocol.messages.builds import creation_time

@@ -20,7 +20,6 @@ import trio
 
 from meshd.config.documents.source import Entry
 from meshd.config.documents.text import LAST_APPLIED, STAMP, WrittenResource
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key, Origin
@@ -65,6 +64,7 @@ from meshd.control.store.plan import (
     digest_of,
 )
 from meshd.errors import MeshdError
+from meshd.grouping import grouped
 from meshd.net.clients.service import ServiceError
 from meshd.text import first_names
 from meshd.units import SECONDS

@@ -12,13 +12,13 @@ from meshd.app.control.kubernetes.mirror import StateMirror
 from meshd.app.control.kubernetes.state import REPAIR_INTERVAL, ClusterState, state_store_of
 from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
 from meshd.app.control.settings import ControlSettings
-from meshd.certs import files
 from meshd.control.ca.authority import open_authority
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.peers.table import Peer, Peers
 from meshd.control.replicas.kubernetes.volume import CHECK_INTERVAL
 from meshd.control.replicas.mirror import Mirror
 from meshd.control.replicas.sync import INITIAL_MARK, SyncMark
+from meshd.disk import files
 from tests.support.fakes.objects import FakeCluster
 from tests.support.fakes.process import memory_dependencies
 

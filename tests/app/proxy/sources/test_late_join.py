@@ -14,8 +14,8 @@ import pytest
 from meshd import __version__
 from meshd.app.settings import ControlAccess
 from meshd.app.state import remember_control
-from meshd.certs import files
 from meshd.certs.x509.crypto import describe, key_to_pem
+from meshd.disk import files
 from tests.support.builders.pki import make_ca
 from tests.support.system.programs import (
     NO_SERVERS,

@@ -10,7 +10,6 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from meshd.certs import files
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.x509.ca_keys import CaMaterial
@@ -28,6 +27,7 @@ from meshd.control.ca.signing.rotation import (
     RotationSteps,
 )
 from meshd.control.discovery import JOIN_FILE
+from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net import clock_jumps
 from tests.support.builders.pki import REVIEWS, key_to_pem, load_ca, make_ca, make_crl

@@ -19,7 +19,6 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import grouped
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.kinds.gateway_api.references import BackendObjectReference, LocalObjectReference, ParentReference
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
@@ -69,6 +68,7 @@ from meshd.config.model.hosts import overlaps, service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.secrets import secret_at
 from meshd.config.yaml.document import Document, Key
+from meshd.grouping import grouped
 
 INSECURE: Final = Condition(
     INSECURE_MODE, "ConfigurationChanged", "clients without a valid certificate can connect (AllowInsecureFallback)"

@@ -10,10 +10,11 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.fields import grouped, thaw
+from meshd.config.kinds.fields import thaw
 from meshd.config.model.patches.effects import DISABLED, HttpTranslator, RouteValue, SettingsTranslator, Site
 from meshd.config.model.patches.values import Message
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.policy.lua.syntax import strings
 from meshd.protocol.snapshot.lua import LuaScript
 

@@ -2,7 +2,7 @@
 
 All keys, tokens, certificates and stored configurations use this module. Directories have the mode 0700, and files
 0600. A file gets its name only after it is complete and flushed (temporary file, ``fsync``, ``rename``), so that the
-old content stays after a crash or with a full disk. The functions block, at most as long as ``net/disk.py`` allows.
+old content stays after a crash or with a full disk. The functions block, at most as long as ``disk/deadlines.py`` allows.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
+from meshd.disk.deadlines import DISKS, DiskStalled
 from meshd.errors import DirectoryError
-from meshd.net.disk import DISKS, DiskStalled
 from meshd.units import MIB
 
 MAX_FILE_SIZE = 4 * MIB

@@ -3,7 +3,7 @@
 A system call cannot be interrupted. So another thread makes it, and the caller gives up after its timeout. Until that
 call returns, later changes of the same file system fail, which keeps their order and bounds the number of threads.
 
-A task calls code that only writes files with ``run_write`` (``writes.py``). Code that writes in the middle of a
+A task calls code that only writes files with ``run_write`` (``net/writes.py``). Code that writes in the middle of a
 decision stays in the event loop, so that its state has one owner.
 """
 

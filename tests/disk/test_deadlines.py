@@ -7,10 +7,9 @@ import time
 import pytest
 import trio
 
-from meshd.certs import files
 from meshd.control.quotas.counters import SharedQuotas
-from meshd.net import disk
-from meshd.net.disk import DISKS, DiskStalled
+from meshd.disk import deadlines, files
+from meshd.disk.deadlines import DISKS, DiskStalled
 from meshd.net.writes import WriteThread
 from meshd.protocol.snapshot.limits import Allowance, LeaseReport
 from meshd.proxy.http.spool import SpooledBody
@@ -27,7 +26,7 @@ def stall(monkeypatch):
         resumed.set()
         until(lambda: all(each.done.is_set() for each in DISKS._abandoned))
         monkeypatch.setattr(DISKS, "loop_timeout", PATIENCE)
-        monkeypatch.setattr(disk, "WRITE_TIMEOUT", PATIENCE)
+        monkeypatch.setattr(deadlines, "WRITE_TIMEOUT", PATIENCE)
 
     def stall(name):
         function = getattr(os, name)
@@ -46,7 +45,7 @@ def stall(monkeypatch):
     ("call", "change"), [("fsync", lambda path: files.write(path, b"new")), ("rmdir", files.remove)]
 )
 def test_a_change_that_has_failed_has_no_effect(tmp_path, stall, monkeypatch, call, change):
-    monkeypatch.setattr(disk, "WRITE_TIMEOUT", 0.05 if call == "fsync" else 1000)
+    monkeypatch.setattr(deadlines, "WRITE_TIMEOUT", 0.05 if call == "fsync" else 1000)
     (path := tmp_path / "ban").write_bytes(b"old")
     resume = stall(call)
     for each in (change, files.remove):
@@ -115,7 +114,7 @@ def test_the_event_loop_waits_for_a_slow_disk(tmp_path, delay):
 
 @pytest.mark.parametrize("write", [files.write, files.create])
 def test_a_change_that_is_in_force_does_not_fail(tmp_path, delay, monkeypatch, write):
-    monkeypatch.setattr(disk, "WRITE_TIMEOUT", 0.001)
+    monkeypatch.setattr(deadlines, "WRITE_TIMEOUT", 0.001)
     resumed = threading.Event()
     join = delay("fsync", lambda: resumed.wait(PATIENCE), skip=1)
     try:
