@@ -109,6 +109,7 @@ MAX_REQUESTS: Final = 1_000_000
 OFF = "off"
 PREFIX: Final = "meshd-envoy-"
 """The beginning of the directory names. The process ID follows."""
+_RESTARTED: Final = ("meshd_envoy_restarted_total", "Envoy processes that exited unexpectedly and were replaced.")
 
 
 class EnvoyDataPlane:
@@ -134,9 +135,7 @@ class EnvoyDataPlane:
         self._feed = feed
         self._max_workers = max_workers
         self._limits = envoy_limits(engine.deps.limits, engine.deps.http_limits)
-        # No other process can have created this directory before.
-        name = f"{PREFIX}{os.getpid()}-{deps.rng.getrandbits(64):016x}"
-        self._sockets = EnvoySockets(str(_temporary_directory() / name))
+        self._sockets = _new_sockets(deps)
         assert isinstance(deps.network, SocketNetwork)
         self._admin = EnvoyAdmin(self._sockets.admin, deps.network, deps.timers)
         log = settings.logging.access_log
@@ -160,9 +159,7 @@ class EnvoyDataPlane:
         self._called_services = CalledServices(engine.deps.outages, self._admin.stats)
         self._serving = EnvoyServing(self._admin)
         self._pages = EnvoyAdminPages(engine, self._admin, self._metrics)
-        self._restarted = engine.deps.registry.counter(
-            "meshd_envoy_restarted_total", "Envoy processes that exited unexpectedly and were replaced."
-        ).labels()
+        self._restarted = engine.deps.registry.counter(*_RESTARTED).labels()
         self.count = settings.workers
         self._snapshot: Snapshot | None = None
         """The last one that is translated."""
@@ -182,8 +179,7 @@ class EnvoyDataPlane:
         self._withdrawals: Mapping[str, Withdrawal] = {}
         self._identity: Identity | None = None
         """These two are those of the last translation."""
-        self._is_gateway = not isinstance(settings, SidecarSettings)
-        self._is_standalone = settings.is_standalone
+        self._settings = settings
         self._isolation = Isolation()
         self._failed_parts = FailedParts(engine.deps.report_problem)
         self._on_differences = on_differences
@@ -202,7 +198,7 @@ class EnvoyDataPlane:
         """
         if self._snapshot is not None:
             return None
-        identity, isolate = self._feed.identity.current, not self._is_standalone
+        identity, isolate = self._feed.identity.current, not self._settings.is_standalone
         return self._translator.translate(snapshot, self._planned_addresses(snapshot), identity, isolate=isolate)
 
     def adopt(self, snapshot: Snapshot, packed: Resources | None) -> None:
@@ -461,7 +457,7 @@ class EnvoyDataPlane:
         return await self._serving.certificate_problems(chains, self._manager.process.pid)
 
     async def _follow_lost_messages(self) -> None:
-        if self._snapshot is None or self._is_gateway:
+        if self._snapshot is None or not isinstance(self._settings, SidecarSettings):
             return
         self._lost_messages.observe(trio.current_time(), await self._admin.stats(lost_messages.STATISTICS))
         listeners = addressed_listeners(self._snapshot) if self._lost_messages.has_losses else ()
@@ -569,6 +565,12 @@ class EnvoyDataPlane:
 
     def pages(self) -> dict[str, Action]:
         return self._pages.pages()
+
+
+def _new_sockets(deps: ProcessDependencies) -> EnvoySockets:
+    """Their directory has a random name, so that no other process can have created it before."""
+    name = f"{PREFIX}{os.getpid()}-{deps.rng.getrandbits(64):016x}"
+    return EnvoySockets(str(_temporary_directory() / name))
 
 
 def _temporary_directory() -> Path:

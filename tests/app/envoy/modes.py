@@ -14,10 +14,41 @@ from pathlib import Path
 import attrs
 
 from tests.support.builders.resources import app_service, ingress_routes, resource, static_service
+from tests.support.builders.tokens import Signer, basic
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import Handler, ThreadedServer, get
 from tests.support.system.programs import ONLY_ADMIN, Program, replace_file, running, until
 
+SIGNER = Signer()
+ADMIN = "admin:$2b$10$W.0i1IYfTTkww05VOSN82uucof/DfMEaVaOU5xG/whB2kDsO2Ljxm"
+LOGIN = basic("admin:a-long-random-password")
+MIXER = """
+---
+apiVersion: config.istio.io/v1alpha2
+kind: handler
+metadata: {name: denier, namespace: istio-system}
+spec: {compiledAdapter: denier, params: {status: {code: 7, message: Not allowed}}}
+---
+apiVersion: config.istio.io/v1alpha2
+kind: instance
+metadata: {name: deny, namespace: istio-system}
+spec: {compiledTemplate: checknothing}
+---
+apiVersion: config.istio.io/v1alpha2
+kind: rule
+metadata: {name: deny, namespace: istio-system}
+spec:
+  match: request.path.startsWith("/mixer/denied") && (request.auth.claims["plan"] | "") != "gold"
+  actions: [{handler: denier, instances: [deny]}]
+---
+apiVersion: config.istio.io/v1alpha2
+kind: rule
+metadata: {name: edit, namespace: istio-system}
+spec:
+  match: request.path.startsWith("/mixer/edited")
+  requestHeaderOperations: [{name: x-method, values: [request.method]}]
+  responseHeaderOperations: [{name: x-host, values: [request.host]}]
+"""
 LOG_FORMAT = "%REQ(x-case)% %RESPONSE_CODE% %RESPONSE_FLAGS% %RESPONSE_CODE_DETAILS% %MESHD_FILTER% %MESHD_REASON%"
 VARYING = {"date", "x-envoy-upstream-service-time", "x-request-id", "connection", "transfer-encoding"}
 """They differ between two requests, or belong to the connection."""
@@ -160,3 +191,9 @@ def proxy(home: Path, role: str, text: str, *, envoy: bool = True, routes=(), fi
             yield Proxy(program, address, admin, home, role, base)
             assert program.stop() == 0
             assert "Traceback" not in program.text
+
+
+def carriers(program: Program) -> list[int]:
+    """Process ids of its Envoys."""
+    children = Path(f"/proc/{program.process.pid}/task/{program.process.pid}/children").read_text().split()
+    return [int(each) for each in children if b"bootstrap.json" in Path(f"/proc/{each}/cmdline").read_bytes()]

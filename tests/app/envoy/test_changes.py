@@ -14,8 +14,7 @@ import pytest
 import trustme
 
 from meshd.app.envoy.old_streams import MAX_IDLE_WAIT
-from tests.app.envoy.modes import Application, begin, paths, policy, proxy
-from tests.app.envoy.test_modes import ADMIN, SIGNER
+from tests.app.envoy.modes import ADMIN, SIGNER, Application, begin, paths, policy, proxy
 from tests.support.builders.resources import resource
 from tests.support.system.http import Load, get
 from tests.support.system.ports import free_port

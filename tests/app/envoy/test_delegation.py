@@ -12,9 +12,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.app.envoy.modes import Application, begin, paths, policy, proxy
-from tests.app.envoy.test_modes import ADMIN, LOGIN, MIXER
-from tests.app.envoy.test_supervisor import carriers
+from tests.app.envoy.modes import ADMIN, LOGIN, MIXER, Application, begin, carriers, paths, policy, proxy
 from tests.support.builders.resources import app_policy, resource, static_service
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import Load, ThreadedServer, fetch

@@ -9,16 +9,13 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.app.envoy.modes import Application, begin, paths, policy, proxy
-from tests.support.builders.tokens import Signer, basic
+from tests.app.envoy.modes import ADMIN, LOGIN, MIXER, SIGNER, Application, begin, paths, policy, proxy
+from tests.support.builders.tokens import basic
 from tests.support.system.programs import needs_linux
 
 pytestmark = [needs_linux, pytest.mark.slow, pytest.mark.timeout(300)]
 
-SIGNER = Signer()
 TOKEN = SIGNER.token(plan="gold", customer=1234567890123)
-ADMIN = "admin:$2b$10$W.0i1IYfTTkww05VOSN82uucof/DfMEaVaOU5xG/whB2kDsO2Ljxm"
-LOGIN = basic("admin:a-long-random-password")
 FILTER = """
 from meshd.policy import Answer
 
@@ -45,33 +42,6 @@ class adapter:
             raise KeyError("too late")
 """
 FILES = {"edit.py": FILTER, "keys.txt": "key-1\nkey-2\n", "blocked.txt": "127.0.0.0/8\n"}
-MIXER = """
----
-apiVersion: config.istio.io/v1alpha2
-kind: handler
-metadata: {name: denier, namespace: istio-system}
-spec: {compiledAdapter: denier, params: {status: {code: 7, message: Not allowed}}}
----
-apiVersion: config.istio.io/v1alpha2
-kind: instance
-metadata: {name: deny, namespace: istio-system}
-spec: {compiledTemplate: checknothing}
----
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: deny, namespace: istio-system}
-spec:
-  match: request.path.startsWith("/mixer/denied") && (request.auth.claims["plan"] | "") != "gold"
-  actions: [{handler: denier, instances: [deny]}]
----
-apiVersion: config.istio.io/v1alpha2
-kind: rule
-metadata: {name: edit, namespace: istio-system}
-spec:
-  match: request.path.startsWith("/mixer/edited")
-  requestHeaderOperations: [{name: x-method, values: [request.method]}]
-  responseHeaderOperations: [{name: x-host, values: [request.host]}]
-"""
 POLICIES = "".join(
     (
         policy("RequestAuthentication", "tokens", f"jwtRules: [{{issuer: me, jwks: {json.dumps(SIGNER.jwks)}}}]"),

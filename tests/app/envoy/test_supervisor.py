@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from meshd.envoy.runtime.process import APPLY_TIMEOUT
+from tests.app.envoy.modes import carriers
 from tests.app.gateways import envoy_gateway
 from tests.support.builders.resources import resource, static_service
 from tests.support.servers.envoy import envoy_path
@@ -33,12 +34,6 @@ def refused(address: str) -> bool:
 
 def folders(program: Program) -> list[Path]:
     return list(Path(tempfile.gettempdir()).glob(f"meshd-envoy-{program.process.pid}-*"))
-
-
-def carriers(program: Program) -> list[int]:
-    """Process ids of its Envoys."""
-    children = Path(f"/proc/{program.process.pid}/task/{program.process.pid}/children").read_text().split()
-    return [int(each) for each in children if b"bootstrap.json" in Path(f"/proc/{each}/cmdline").read_bytes()]
 
 
 @pytest.mark.slow
