@@ -375,7 +375,7 @@ spec:
         args: [capture, node]
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-        resources: {"requests":{"cpu":"10m","memory":"48Mi"}}
+        resources: {"requests":{"cpu":"10m","memory":"64Mi"}}
         # The program creates this file ten times a second, unless it hangs.
         startupProbe: {exec: {command: [rm, /dev/shm/meshd-node]}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 90}
         livenessProbe: {exec: {command: [rm, /dev/shm/meshd-node]}, periodSeconds: 5, timeoutSeconds: 5, failureThreshold: 3}
@@ -469,7 +469,7 @@ spec:
         - --webhook-service=meshd-system/meshd-control
         - --proxy-image=meshd:0.6.0
         - --capture=node
-        - "--proxy-resources={\"limits\":{\"cpu\":\"2\",\"memory\":\"1Gi\"},\"requests\":{\"cpu\":\"100m\",\"memory\":\"64Mi\"}}"
+        - "--proxy-resources={\"limits\":{\"cpu\":\"2\",\"memory\":\"1Gi\"},\"requests\":{\"cpu\":\"100m\",\"memory\":\"96Mi\"}}"
         - --revision=default
         - --trust-domain=cluster.local
         env:
@@ -617,7 +617,7 @@ spec:
           timeoutSeconds: 3
           periodSeconds: 15
           failureThreshold: 4
-        resources: {"limits":{"cpu":"2","memory":"1Gi"},"requests":{"cpu":"100m","memory":"64Mi"}}
+        resources: {"limits":{"cpu":"2","memory":"1Gi"},"requests":{"cpu":"100m","memory":"128Mi"}}
         securityContext:
           runAsNonRoot: true
           allowPrivilegeEscalation: false

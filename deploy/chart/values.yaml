@@ -46,7 +46,7 @@ capture: ""
 
 node:
   resources:
-    requests: {cpu: 10m, memory: 48Mi}
+    requests: {cpu: 10m, memory: 64Mi}
   # Pods with a sidecar start only on the nodes that these values select. Without tolerations, it tolerates all taints.
   nodeSelector: {}
   tolerations: []
@@ -58,8 +58,9 @@ node:
 
 sidecar:
   # The resources of all sidecars and gateways that set none of their own. null removes a value.
+  # With this default memory request, a gateway requests 128Mi. A lower limit also lowers a default request.
   resources:
-    requests: {cpu: 100m, memory: 64Mi}
+    requests: {cpu: 100m, memory: 96Mi}
     limits: {cpu: "2", memory: 1Gi}
 
 # What the sidecars call the control plane's revision. With one, only namespaces and pods that name it by the label

@@ -288,7 +288,7 @@ class WebhookFlags(NamedTuple):
             parser=resources,
             metavar="JSON",
             help="Resource requests and limits for proxy containers, as in a pod spec.",
-            show_default="requests 100m and 64Mi, limits 2 and 1Gi",
+            show_default="requests 100m and 96Mi (128Mi for a gateway), limits 2 and 1Gi",
         ),
     ] = ""
     proxy_pull_secret: Annotated[

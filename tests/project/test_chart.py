@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from typing import Any
@@ -10,13 +11,14 @@ import pytest
 import yaml
 
 from meshd import __version__
-from meshd.config.kinds.containers import DEFAULT_RESOURCES, parse_resources, requests_above_limit
+from meshd.config.kinds.containers import DEFAULT_RESOURCES, GATEWAY_RESOURCES, parse_resources, requests_above_limit
 from meshd.config.migration.converter import Text
 from meshd.config.migration.operator.resources import CONTROL_RESOURCES
 from meshd.config.migration.operator.values import convert_to_values
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.sources.kubernetes.cache import CHART_ANNOTATION, CHART_REMOVAL_DELAY
 from tests.support.servers.node import blocks
+from tests.support.system.paths import DOCS
 from tests.support.system.programs import run_command
 from tests.support.system.releases import ROOT, unpack
 from tools import chart
@@ -67,7 +69,7 @@ def test_converted_gateways_do_not_get_the_resources_of_sidecars() -> None:
     assert parse_resources(control_flags(found)["--proxy-resources"]) == small
     for name, cpus in (("meshd-gateway", "2"), ("partners", "4")):
         (proxy,) = found["Deployment", name]["spec"]["template"]["spec"]["containers"]
-        assert proxy["resources"] == {**DEFAULT_RESOURCES, "limits": {"cpu": cpus, "memory": "1Gi"}}
+        assert proxy["resources"] == {**GATEWAY_RESOURCES, "limits": {"cpu": cpus, "memory": "1Gi"}}
 
 
 @pytest.mark.parametrize(
@@ -140,7 +142,7 @@ def test_registries_and_clouds_are_told_what_they_want() -> None:
     assert found["Service", "meshd-gateway"]["metadata"]["annotations"] == cloud
     gateway = pod_of(found, "meshd-gateway")["containers"][0]
     assert (gateway["resources"], gateway["env"][-1:]) == (
-        {**DEFAULT_RESOURCES, "limits": {"cpu": "2", "memory": "512Mi"}},
+        {**GATEWAY_RESOURCES, "limits": {"cpu": "2", "memory": "512Mi"}},
         settings,
     )
 
@@ -253,6 +255,35 @@ def test_the_control_plane_relies_on_the_nodes_only_with_their_daemon_set(value,
     found = rendered(capture=value)
     assert control_flags(found)["--capture"] == way
     assert (("DaemonSet", "meshd-node") in found) == (way == "node")
+
+
+def memory_requests(found) -> dict[str, str]:
+    pods = {"gateway": ("Deployment", "meshd-gateway"), "control plane": ("Deployment", "meshd-control")}
+    pods["node agent"] = ("DaemonSet", "meshd-node")
+    resources = {
+        name: found[key]["spec"]["template"]["spec"]["containers"][0]["resources"] for name, key in pods.items()
+    }
+    resources["sidecar"] = parse_resources(control_flags(found)["--proxy-resources"])
+    return {name: each["requests"]["memory"] for name, each in resources.items()}
+
+
+def test_the_memory_requests_are_those_of_the_sizing_table() -> None:
+    table = (DOCS / "reference/performance.md").read_text().partition("## Sizing")[2].partition("\n## ")[0]
+    sizes = re.findall(r"^\| ([a-z ]+) \| (\d+) MB", table, re.MULTILINE)
+    assert memory_requests(rendered()) == {name: f"{size}Mi" for name, size in sizes}
+
+
+def test_a_default_request_follows_a_lower_limit() -> None:
+    limits = {"sidecar": "80Mi", "control": "200Mi", "node": "50Mi"}
+    found = rendered(**{name: {"resources": {"limits": {"memory": limit}}} for name, limit in limits.items()})
+    assert memory_requests(found) == {
+        "sidecar": "80Mi",
+        "gateway": "80Mi",
+        "control plane": "200Mi",
+        "node agent": "50Mi",
+    }
+    found = rendered(sidecar={"resources": {"limits": {"memory": "100Mi"}}})
+    assert [memory_requests(found)[name] for name in ("sidecar", "gateway")] == ["96Mi", "100Mi"]
 
 
 def test_sidecars_get_the_resources_of_the_values() -> None:
@@ -409,7 +440,18 @@ def test_the_schema_names_each_misspelt_value(capfd) -> None:
 
 @pytest.mark.parametrize(
     "commit",
-    ["1ad51230", "3e94db04", "7f30aa0e", "93d002fe", "1cb6eff8e", "156a8cc04", "a4ffd6485", "0f1f5837c", "3a17b2807"],
+    [
+        "1ad51230",
+        "3e94db04",
+        "7f30aa0e",
+        "93d002fe",
+        "1cb6eff8e",
+        "156a8cc04",
+        "a4ffd6485",
+        "0f1f5837c",
+        "3a17b2807",
+        "10d0978b0",
+    ],
 )
 def test_the_values_of_earlier_releases_work_without_newer_defaults(commit, tmp_path, monkeypatch) -> None:
     """`helm upgrade --reuse-values` renders the chart in this way."""
@@ -417,7 +459,9 @@ def test_the_values_of_earlier_releases_work_without_newer_defaults(commit, tmp_
     monkeypatch.setattr(chart, "CHART", shutil.copytree(chart.CHART, tmp_path / "chart"))
     shutil.copy(tmp_path / "unpacked/deploy/chart/values.yaml", chart.CHART)
     found = rendered(network="n")
-    assert pod_of(found, "meshd-gateway")["containers"][0]["resources"] == DEFAULT_RESOURCES
+    resources = pod_of(found, "meshd-gateway")["containers"][0]["resources"]
+    # The values of most releases have their own memory request.
+    assert resources in (GATEWAY_RESOURCES, {**GATEWAY_RESOURCES, "requests": {"cpu": "100m", "memory": "64Mi"}})
     assert {("PodDisruptionBudget", "meshd-control"), ("PriorityClass", "meshd")} <= found.keys()
 
 

@@ -6,10 +6,29 @@
 {{- mulf (trimSuffix $unit $text) (get $factors $unit | default 1) }}
 {{- end }}
 
+{{- /* The resources of a container, as JSON. Arguments: its values, and the default requests for CPU and memory.
+Kubernetes refuses a request above its limit, so a default request follows a lower limit. */}}
+{{- define "meshd.resources" }}
+{{- $resources := first . | default dict | deepCopy }}
+{{- range $name, $default := dict "cpu" (index . 1) "memory" (index . 2) }}
+{{- $limit := get ($resources.limits | default dict) $name }}
+{{- if and $limit (eq (toString (get ($resources.requests | default dict) $name)) $default) }}
+{{- if gt (include "meshd.quantity" $default | float64) (include "meshd.quantity" $limit | float64) }}
+{{- $_ := set $resources.requests $name $limit }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toJson $resources }}
+{{- end }}
+
 {{- /* The resources of a gateway, as JSON. Arguments: those of all proxies, and its own.
 A request must not be above its limit, so an own value moves the other value of its pair, as the injection does. */}}
 {{- define "meshd.gatewayResources" }}
-{{- $all := first . | default (fromYaml "{requests: {cpu: 100m, memory: 64Mi}, limits: {cpu: '2', memory: 1Gi}}") }}
+{{- $all := first . | default (fromYaml "{requests: {cpu: 100m, memory: 96Mi}, limits: {cpu: '2', memory: 1Gi}}") | deepCopy }}
+{{- if eq (toString ($all.requests).memory) "96Mi" }}
+{{- $_ := set $all.requests "memory" "128Mi" }}
+{{- end }}
+{{- $all = include "meshd.resources" (list $all "100m" "128Mi") | fromJson }}
 {{- $own := last . | default dict }}
 {{- $requests := include "meshd.strings" (list $all.requests $own.requests) | fromYaml }}
 {{- $limits := include "meshd.strings" (list $all.limits $own.limits) | fromYaml }}

@@ -82,7 +82,7 @@ spec:
         {{- end }}
         - --capture={{ include "meshd.capture" . }}
         {{- with (.Values.sidecar).resources }}
-        - {{ printf "--proxy-resources=%s" (toJson .) | quote }}
+        - {{ printf "--proxy-resources=%s" (include "meshd.resources" (list . "100m" "96Mi")) | quote }}
         {{- end }}
         {{- range .Values.imagePullSecrets }}
         - --proxy-pull-secret={{ .name }}
@@ -142,7 +142,7 @@ spec:
             exec:
               command: [sleep, "5"]
         terminationMessagePolicy: FallbackToLogsOnError
-        resources: {{ toJson .Values.control.resources }}
+        resources: {{ include "meshd.resources" (list .Values.control.resources "100m" "256Mi") }}
         securityContext:
           {{- include "meshd.restricted" . | nindent 10 }}
         volumeMounts:

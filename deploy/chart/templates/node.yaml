@@ -101,7 +101,7 @@ spec:
         args: [capture, node]
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-        resources: {{ toJson ($values.resources | default dict) }}
+        resources: {{ include "meshd.resources" (list $values.resources "10m" "64Mi") }}
         # The program creates this file ten times a second, unless it hangs.
         startupProbe: {exec: {command: [rm, /dev/shm/meshd-node]}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 90}
         livenessProbe: {exec: {command: [rm, /dev/shm/meshd-node]}, periodSeconds: 5, timeoutSeconds: 5, failureThreshold: 3}

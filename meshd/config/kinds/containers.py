@@ -18,11 +18,13 @@ Resources = Mapping[str, Mapping[str, str]]
 """``requests`` and ``limits``, as in a container."""
 
 DEFAULT_RESOURCES: Final[Resources] = {
-    "requests": {"cpu": "100m", "memory": "64Mi"},
+    "requests": {"cpu": "100m", "memory": "96Mi"},
     "limits": {"cpu": "2", "memory": "1Gi"},
 }
-"""Istio's defaults for proxies, with half of its memory request. With a tenth of this CPU, requests on a busy node
+"""Istio's defaults for proxies, with the memory that a sidecar needs. With a tenth of this CPU, requests on a busy node
 take seconds."""
+GATEWAY_RESOURCES: Final[Resources] = {**DEFAULT_RESOURCES, "requests": {"cpu": "100m", "memory": "128Mi"}}
+"""The same with the memory that a gateway needs."""
 _QUANTITY: Final = re.compile(
     r"\+?(\d{1,30}(?:\.\d{0,30})?|\.\d{1,30})([eE][+-]?\d{1,2}|[KMGTPE]i|[numkMGTPE])?", re.ASCII
 )
@@ -76,6 +78,15 @@ def requests_above_limit(resources: Resources) -> list[str]:
     return [
         name for name in requests if name in limits and parse_quantity(requests[name]) > parse_quantity(limits[name])
     ]
+
+
+def gateway_resources(resources: Resources) -> Resources:
+    """The resources of a gateway, from those for all proxies. Only the default memory request differs."""
+    requests = resources.get("requests", {})
+    if requests.get("memory") != DEFAULT_RESOURCES["requests"]["memory"]:
+        return resources
+    raised = {"requests": {**requests, "memory": GATEWAY_RESOURCES["requests"]["memory"]}}
+    return override_resources(raised, {"limits": resources.get("limits", {})})
 
 
 def override_resources(resources: Resources, overrides: Resources) -> dict[str, dict[str, str]]:

@@ -248,7 +248,7 @@ spec:
         resources:
           requests:
             cpu: 20m
-            memory: 64Mi
+            memory: 128Mi
           limits:
             cpu: '2'
             memory: 1Gi

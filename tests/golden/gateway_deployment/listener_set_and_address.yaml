@@ -207,7 +207,7 @@ spec:
         resources:
           requests:
             cpu: 100m
-            memory: 64Mi
+            memory: 128Mi
           limits:
             cpu: '2'
             memory: 1Gi

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.containers import DEFAULT_RESOURCES
+from meshd.config.kinds.containers import GATEWAY_RESOURCES
 from meshd.config.kinds.mesh.installation import overlay
 from meshd.config.migration.operator.deployments import convert_deployment
 from meshd.config.migration.operator.fields import Field, take_first, take_merged, without_empty
@@ -70,9 +70,9 @@ class GatewayConverter:
         k8s = component["k8s"]
         gateway = {"podLabels": self._convert_labels(component, usual_name)}
         gateway |= self._convert_service(k8s, helm)
-        gateway |= convert_deployment(k8s, helm, global_values, DEFAULT_RESOURCES)
+        gateway |= convert_deployment(k8s, helm, global_values, GATEWAY_RESOURCES)
         # Unless the values repeat the defaults, a gateway gets the resources of sidecars, unlike in Istio.
-        gateway["resources"] = overlay(DEFAULT_RESOURCES, gateway.get("resources"))
+        gateway["resources"] = overlay(GATEWAY_RESOURCES, gateway.get("resources"))
         # Istio applies these two defaults to gateways, but not to istiod.
         node_selector = take_first(dict, helm["nodeSelector"], global_values["defaultNodeSelector"]) or {}
         gateway["nodeSelector"] = node_selector | take_merged(k8s["nodeSelector"])

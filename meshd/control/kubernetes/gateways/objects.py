@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.containers import override_resources
+from meshd.config.kinds.containers import GATEWAY_RESOURCES, Resources, override_resources
 from meshd.config.kinds.gateway_api.gateway import Listener
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, SERVICE_TYPE
@@ -181,10 +181,16 @@ def _patched_object(
             )
     for container in object_at(value, "spec", "template", "spec", "containers"):
         if container.get("name") == PROXY and object_at(container, "resources", "requests"):
-            # A patch that raises a request also raises the default limit.
-            resources = container["resources"]
-            container["resources"] = override_resources(resources, {"requests": resources["requests"]})
+            container["resources"] = _with_requests_in_limits(container["resources"])
     return GatewayObject(kind, gateway.namespace, name, value)
+
+
+def _with_requests_in_limits(resources: Resources) -> Resources:
+    """A patch that raises a request also raises the default limit, and one that lowers a limit lowers the default request."""
+    defaults = GATEWAY_RESOURCES["requests"]
+    requests = {name: amount for name, amount in resources["requests"].items() if amount != defaults.get(name)}
+    limits = {name: amount for name, amount in (resources.get("limits") or {}).items() if name not in requests}
+    return override_resources(resources, {"requests": requests, "limits": limits})
 
 
 def _immutable_fields(value: Mapping[str, Any]) -> tuple[Any, ...]:

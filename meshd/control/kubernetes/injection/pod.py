@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.kinds.containers import DEFAULT_RESOURCES, Resources, override_resources
+from meshd.config.kinds.containers import DEFAULT_RESOURCES, Resources, gateway_resources, override_resources
 from meshd.control.kubernetes.injection import probes
 from meshd.control.kubernetes.injection.ambient import dns_settings, is_ambient_pod, without_sidecar_settings
 from meshd.control.kubernetes.injection.annotations import (
@@ -348,6 +348,7 @@ def _proxy_container(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) ->
     """Return the container of a sidecar or gateway, without the settings of the pod's own container."""
     annotations = object_at(pod, "metadata", "annotations")
     settings = proxy_settings(annotations, sidecar.metadata)
+    resources = gateway_resources(sidecar.resources) if is_gateway(annotations) else sidecar.resources
     fields = {
         "POD_NAMESPACE": "metadata.namespace",
         "SERVICE_ACCOUNT": "spec.serviceAccountName",
@@ -382,7 +383,7 @@ def _proxy_container(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) ->
         # ready.
         "startupProbe": _ready_probe(period=1, failures=600, query="?wait=true"),
         "readinessProbe": _ready_probe(period=15, failures=4) | readiness_timing(annotations),
-        "resources": override_resources(sidecar.resources, annotated_resources(annotations)),
+        "resources": override_resources(resources, annotated_resources(annotations)),
         "securityContext": context,
         "volumeMounts": [
             {"name": STATE, "mountPath": STATE_PATH},

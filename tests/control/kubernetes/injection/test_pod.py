@@ -322,10 +322,10 @@ def test_the_connections_of_root_are_always_captured():
 @pytest.mark.parametrize(
     ("annotations", "requests", "limits"),
     [
-        ({}, ("100m", "64Mi"), ("2", "1Gi")),
+        ({}, ("100m", "96Mi"), ("2", "1Gi")),
         ({"proxyCPU": "3", "proxyMemory": "2e9"}, ("3", "2e9"), ("3", "2e9")),
         ({"proxyCPULimit": "0.05", "proxyMemoryLimit": "60M"}, ("0.05", "60M"), ("0.05", "60M")),
-        ({"proxyMemoryLimit": "1E"}, ("100m", "64Mi"), ("2", "1E")),
+        ({"proxyMemoryLimit": "1E"}, ("100m", "96Mi"), ("2", "1E")),
     ],
 )
 def test_no_request_is_above_its_limit(annotations, requests, limits):
