@@ -45,6 +45,16 @@ def test_the_playground_works(environ: dict[str, str], tmp_path: Path) -> None:
     play(steps(read_page("start/playground.md"), QUICKSTART_PORTS), environ, tmp_path)
 
 
+@needs_curl
+def test_a_policy_that_protects_nothing_is_found_and_fixed(environ: dict[str, str], tmp_path: Path) -> None:
+    text = after_playground(read_strictly("security/coverage.md"))
+    # `meshd analyze` prints the address of the control plane, so its port must be known.
+    text = text.replace("meshd control --store mesh", "meshd control --store mesh --listen 127.0.0.1:15012")
+    played = steps(text, ("8081", "15006", "15012", "15101"))
+    assert saved_files(played) == ["mesh/hello.yaml"]
+    play(played, environ, tmp_path)
+
+
 def test_change_configuration(environ: dict[str, str], tmp_path: Path) -> None:
     text = read_page("operate/change-configuration.md")
     told = steps(text, ("8080",))
