@@ -11,7 +11,10 @@ from typing import Any, Final
 
 from meshd.errors import MeshdError
 
-VARINT, FIXED64, BYTES, FIXED32 = 0, 1, 2, 5
+VARINT: Final = 0
+FIXED64: Final = 1
+BYTES: Final = 2
+FIXED32: Final = 5
 """The wire types of a field."""
 UINT64_MASK: Final = 2**64 - 1
 _MAX_VARINT_SIZE: Final = 10

@@ -26,7 +26,7 @@ from meshd.envoy.resources import FILTERS, LISTENERS, Key, Resources
 from meshd.envoy.routes.tables import EXPLICIT, route_configuration
 from meshd.envoy.values import Json, extension
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
-from meshd.protocol.snapshot.listener import FilterChain
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
 
@@ -116,12 +116,7 @@ def rejected_listeners(snapshot: Snapshot, rejected: Key, message: str) -> dict[
     if rejected[0] == FILTERS:
         listeners = [each for each in snapshot.listeners if each.name == listener_of(rejected[1])]
     elif rejected == LISTENERS:
-        words = message.replace("\\n", " ")
-        named = [each for each in addressed_listeners(snapshot) if f" {each.name}: " in words]
-        # A listener without a socket has no old version.
-        failed = [each for each in named if f" {each.name}: cannot bind" not in words]
-        keys = {(each.service or each.name, each.port) for each in failed}
-        listeners = [each for each in snapshot.listeners if not named or (each.service or each.name, each.port) in keys]
+        listeners = _listeners_in_message(snapshot, message)
     else:
         table, _, owner = rejected[1].partition("@")
         name = table.partition("/")[0]
@@ -133,6 +128,16 @@ def rejected_listeners(snapshot: Snapshot, rejected: Key, message: str) -> dict[
         ]
     reason = f"Envoy rejects it: {message[-MAX_REASON_LENGTH:]}"
     return {RejectedListener(each, tables, snapshot.envoy): reason for each in listeners}
+
+
+def _listeners_in_message(snapshot: Snapshot, message: str) -> list[Listener]:
+    """The listeners that a rejection names; all if it names none."""
+    words = message.replace("\\n", " ")
+    named = [each for each in addressed_listeners(snapshot) if f" {each.name}: " in words]
+    # A listener without a socket has no old version.
+    failed = [each for each in named if f" {each.name}: cannot bind" not in words]
+    keys = {(each.service or each.name, each.port) for each in failed}
+    return [each for each in snapshot.listeners if not named or (each.service or each.name, each.port) in keys]
 
 
 async def _bisect(parts: Sequence[T], judge: Callable[[Sequence[T]], Awaitable[str]]) -> list[tuple[T, str]]:

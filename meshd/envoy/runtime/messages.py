@@ -92,7 +92,8 @@ def _read_headers(message: bytes) -> tuple[Headers, dict[bytes, bytes], bool]:
         name_start, name_end = _content_range(data, entry_start)
         name, value = data[name_start:name_end], b""
         if name_end < offset:
-            value = data[_content_range(data, name_end)[0] : offset]
+            value_start, _ = _content_range(data, name_end)
+            value = data[value_start:offset]
         if name.startswith(b":") or name in _NOT_FOR_FILTERS:
             others[name] = value
         else:

@@ -304,21 +304,11 @@ class EnvoyManager:
     async def change(self, xds: XdsServer, sent: SentConfiguration, wanted: EnvoyConfiguration) -> bool:
         """Replace the configuration. Returns whether Envoy has accepted it."""
         self.rejected = {}
-        all_resources, sent_clusters = wanted.all_resources, sent.clusters
-        sent.clusters = clusters = {**sent_clusters, **wanted.resources.clusters}
-        delayed = _delayed_endpoints(wanted, sent_clusters)
+        all_resources = wanted.all_resources
+        delayed = _delayed_endpoints(wanted, sent.clusters)
         immediate = {key: each for key, each in all_resources.items() if key not in delayed}
-        first = {key: each for key, each in immediate.items() if key[0] in {"endpoints", "secrets"}}
-        changed = [name for name, each in clusters.items() if sent_clusters.get(name) != each]
         used_secrets = list(filter(xds.is_requested, wanted.secrets))
-        xds.show(first | {CLUSTERS: discovery_response("clusters", clusters.values())})
-        accepted = await self._wait_accepted(xds, [CLUSTERS])
-        if not accepted:
-            # Otherwise each later response would contain the rejected cluster.
-            sent.clusters = sent_clusters
-        if changed:
-            xds.endpoints.repeat(name for name in changed if name in sent_clusters)
-            await self._wait_warm()
+        accepted = await self._send_clusters(xds, sent, wanted.resources.clusters, immediate)
         filters = {key: each for key, each in all_resources.items() if key[0] == FILTERS}
         used_filters = {key: each for key, each in filters.items() if key in sent.filters}
         routes = {key: each for key, each in all_resources.items() if key[0] == "routes"}
@@ -345,6 +335,24 @@ class EnvoyManager:
             sent.clusters = dict(wanted.resources.clusters)
             xds.show(all_resources)
             xds.keep_only({**all_resources, **refusals})
+        return accepted
+
+    async def _send_clusters(
+        self, xds: XdsServer, sent: SentConfiguration, wanted: Mapping[str, bytes], resources: Mapping[Key, Resource]
+    ) -> bool:
+        """Add the new clusters to the old ones, with their endpoints and secrets. Returns whether Envoy accepts them."""
+        before = sent.clusters
+        sent.clusters = clusters = {**before, **wanted}
+        needed = {key: each for key, each in resources.items() if key[0] in {"endpoints", "secrets"}}
+        changed = [name for name, each in clusters.items() if before.get(name) != each]
+        xds.show(needed | {CLUSTERS: discovery_response("clusters", clusters.values())})
+        accepted = await self._wait_accepted(xds, [CLUSTERS])
+        if not accepted:
+            # Otherwise each later response would contain the rejected cluster.
+            sent.clusters = before
+        if changed:
+            xds.endpoints.repeat(name for name in changed if name in before)
+            await self._wait_warm()
         return accepted
 
     async def _send_filters_first(

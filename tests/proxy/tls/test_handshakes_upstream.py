@@ -113,7 +113,7 @@ UNKNOWN = "no trusted certificate authority signed it"
         ("good", {"ca_certificates": "ca"}, ""),
         ("good", {"ca_certificates": "other"}, UNKNOWN),
         ("good", {"ca_certificates": "ca", "cipher_suites": ("ECDHE-ECDSA-AES128-GCM-SHA256",)}, ""),
-        ("good", {"ca_certificates": "ca", "cipher_suites": ("NONE-SUCH",)}, "'NONE-SUCH' is unknown"),
+        ("good", {"ca_certificates": "ca", "cipher_suites": ("NONE-SUCH",)}, "no cipher suite for 'NONE-SUCH'"),
         ("good", {}, UNKNOWN),
         ("good", {"ca_certificates": "system"}, UNKNOWN),
         ("good", {"insecure_skip_verify": True}, ""),
