@@ -64,6 +64,24 @@ def test_change_configuration(environ: dict[str, str], tmp_path: Path) -> None:
 
 
 @needs_curl
+def test_deploy_files(environ: dict[str, str], tmp_path: Path) -> None:
+    # `meshd wait` prints to standard error, and its version is a hash that other releases may compute differently.
+    text = re.sub(r"version [0-9a-f]{12}", "version HASH", read_strictly("operate/deploy-files.md"))
+    text = text.replace("\nmeshd wait\n", "\nmeshd wait 2>&1 | sed -E 's/version [0-9a-f]{12}/version HASH/'\n")
+    played = steps(after_playground(text), ("8081", "15006", "15101"))
+    assert saved_files(played) == ["policy.yaml"]
+    assert "a policy was removed" not in play(played, environ, tmp_path)
+
+
+@needs_curl
+def test_egress(environ: dict[str, str], tmp_path: Path) -> None:
+    text = read_strictly("traffic/egress.md")
+    played = steps(after_playground(text), ("8081", "9001", "15006", "15101"))
+    assert saved_files(played) == ["mesh/payments.yaml", "mesh/settings.yaml", "mesh/payments.yaml"]
+    play(played, environ, tmp_path)
+
+
+@needs_curl
 def test_python_filters(environ: dict[str, str], tmp_path: Path) -> None:
     played = steps(with_gateway(read_strictly("operate/python-filters.md")), ("8098", "8099"))
     assert saved_files(played) == ["gateway.yaml", "adapters/plans.py", "adapter.yaml"]
