@@ -19,5 +19,5 @@ its reason and stack to stderr (``crash.py``). Code reports any problem that is 
 ``process_problems().set`` (``net/owners.py``).
 
 A stalled disk or reader must not stop the event loop. So threads write the logs, stdout, and the state of proxies and
-agents (``net/writes.py``). Other writes have a deadline (``net/disk.py``), and tasks await them with ``run_write``.
+agents (``net/writes.py``). Other writes have a deadline (``disk/deadlines.py``), and tasks await them with ``run_write``.
 """
