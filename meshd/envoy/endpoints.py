@@ -63,12 +63,17 @@ def workload_metadata_match(cluster: Cluster, address: str) -> Json:
     return {"metadata_match": {"filter_metadata": {LB_METADATA_KEY: {ADDRESS: address}}}}
 
 
-def request_filters(clusters: Iterable[Cluster]) -> list[Json]:
-    """The filter that finds the selected workload of a request, for connection managers with routes to such clusters."""
+def request_filters(clusters: Iterable[Cluster], *, by_address: bool = True) -> list[Json]:
+    """The filter that finds the selected workload of a request, for connection managers with routes to such clusters.
+
+    ``by_address`` is False for a gateway, where an address in the host is that of the gateway itself.
+    """
     services = sorted({each.service.lower() for each in clusters if each.headless and each.service})
     if not services:
         return []
-    rules = [_host_rule(WORKLOAD, workload_host_regex(services), r"\1"), _host_rule(ADDRESS, _ADDRESS_REGEX, r"\1\2")]
+    rules = [_host_rule(WORKLOAD, workload_host_regex(services), r"\1")]
+    if by_address:
+        rules.append(_host_rule(ADDRESS, _ADDRESS_REGEX, r"\1\2"))
     kind = "envoy.extensions.filters.http.header_to_metadata.v3.Config"
     return [extension("envoy.filters.http.header_to_metadata", kind, request_rules=rules)]
 

@@ -309,7 +309,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
             *([restore_application_headers(chain.direction)] if chain.direction in KEPT_HEADERS else []),
             *http_filters(manager.filters, tables, context.report, origin=chain.origin),
             *([] if chain.direction is Direction.INBOUND else route_authorizer_filters()),
-            *_destination_filters(called_clusters(tables), context, by_name=manager.route_by_port),
+            *_destination_filters(called_clusters(tables), context, chain.direction, by_name=manager.route_by_port),
             *session_filters(tables),
             private_connections(),
             CORRECTIONS,
@@ -353,9 +353,12 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
     return extension("envoy.filters.network.http_connection_manager", KIND, **settings)
 
 
-def _destination_filters(clusters: set[str], context: TranslationContext, *, by_name: bool) -> list[Json]:
+def _destination_filters(
+    clusters: set[str], context: TranslationContext, direction: Direction, *, by_name: bool
+) -> list[Json]:
     """The filters that determine the destination before the route: a selected workload, or an unknown host."""
-    workloads = endpoints.request_filters(context.clusters[name] for name in clusters if name in context.clusters)
+    known = (context.clusters[name] for name in clusters if name in context.clusters)
+    workloads = endpoints.request_filters(known, by_address=direction is Direction.OUTBOUND)
     by_name_clusters = {name + CLUSTER_SUFFIX for name in clusters} if by_name else set()
     return [*workloads, *request_filters(clusters | by_name_clusters, context.caches)]
 

@@ -226,6 +226,9 @@ def _has_value(tag: str) -> bool:
 
 def _parse_flags(text: str) -> Iterator[ResponseFlag]:
     for each in text.split(","):
+        if each == "DR":
+            # The client has reset its stream. meshd has one flag for that and for a closed connection.
+            yield ResponseFlag.DOWNSTREAM_TERMINATION
         # Envoy has some values that meshd does not use.
         with suppress(ValueError):
             yield ResponseFlag(each)

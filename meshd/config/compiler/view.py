@@ -509,7 +509,12 @@ class ProxyView:
         return tuple(dict.fromkeys(each.host for each in known if is_ip(each.host)))
 
     def hashed(self, service: Service) -> tuple[str, ...]:
-        """The clusters of a service that select endpoints by a hash of the request."""
+        """The clusters of a service whose retries keep the endpoint that a hash has selected.
+
+        Envoy would also keep one that it cannot reach, so its retries always move.
+        """
+        if self.scope.envoy:
+            return ()
         rules = self.destination_rules(service)
         return self.flow.call(hashed_clusters, service, rules) if mentions_hash(rules) else ()
 

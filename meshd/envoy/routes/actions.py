@@ -127,9 +127,6 @@ _RESET_CONDITIONS: Final[Mapping[str, tuple[int, ...]]] = {
 """Conditions for lost connections, with the responses that they also include."""
 _UNSENT_CONDITIONS: Final = ("connect-failure", "refused-stream", "reset-before-request")
 """Conditions that are only true if the server has not seen the request."""
-_OUTAGE_CONDITIONS: Final = frozenset(
-    {*_UNSENT_CONDITIONS, "reset", "gateway-error", "unavailable", "cancelled", _BY_STATUS}
-)
 
 _UNREACHABLE: Final = {"name": "x-meshd-reason", "string_match": {"prefix": "UF"}}
 """The response of another proxy that has not passed the request to its application. It counts as a failed connection."""
@@ -169,16 +166,6 @@ def safe_retry_policy(policy: RetryPolicy) -> RetryPolicy:
     return attrs.evolve(policy, on=tuple(dict.fromkeys(on)), status_codes=tuple(sorted(codes)))
 
 
-def _avoids_previous_hosts(policy: RetryPolicy) -> bool:
-    """A retry must leave an endpoint that cannot be reached, but Envoy selects in the same way for all conditions.
-
-    So it also leaves an endpoint that reports itself as unavailable. A condition for other responses keeps the endpoint.
-    """
-    is_for_outages = _OUTAGE_CONDITIONS.issuperset(policy.on) and {*policy.status_codes} <= {502, 503, 504}
-    retries_connections = not {"connect-failure", "gateway-error", "reset"}.isdisjoint(policy.on)
-    return policy.ignore_previous_hosts or (is_for_outages and retries_connections)
-
-
 def retry_policy(policy: RetryPolicy) -> Json:
     """A ``RetryPolicy``."""
     reasons = [_UNREACHABLE] * ("connect-failure" in policy.on) + [_UNANSWERED] * retries_processed_requests(policy)
@@ -196,7 +183,7 @@ def retry_policy(policy: RetryPolicy) -> Json:
         retriable_status_codes=list(policy.status_codes),
         retriable_headers=reasons,
         per_try_timeout=duration(policy.per_try_timeout) if policy.per_try_timeout else None,
-        retry_host_predicate=[_PREVIOUS_HOSTS] if _avoids_previous_hosts(policy) else None,
+        retry_host_predicate=[_PREVIOUS_HOSTS] if policy.ignore_previous_hosts else None,
         retry_priority=_PREVIOUS_PRIORITIES if policy.remote_localities else None,
     )
 

@@ -112,7 +112,8 @@ def observe_data_plane(proxy):
     if data_plane is None:
         return deps.limits, deps.http_limits, deps.adapters, deps.lists, deps.redis_logins, deps.log_writer is None
     if proxy.settings.envoy:
-        return data_plane.count, data_plane._limits, data_plane._translator.log, data_plane._level
+        for_filters = deps.adapters, deps.lists, deps.redis_logins
+        return data_plane.count, data_plane._limits, data_plane._translator.log, data_plane._level, *for_filters
     os.close(data_plane.shared_memory)
     return data_plane.start(WorkerPosition(0, data_plane.count))
 

@@ -78,7 +78,6 @@ HASHING = (
     Scenario("a key's host fails, and is asked again", ILL, KEYS, by(), AGAIN),
     Scenario("a key's host fails, and another is asked", ILL, KEYS, by(), ELSEWHERE),
     Scenario("Maglev: a key's host fails, and another is asked", ILL, KEYS, by(**MAGLEV), ELSEWHERE),
-    Scenario("a key's host has gone", GONE, KEYS, by()),
     after_ejections("keys of ejected hosts", ILL, by() | EJECTING),
     after_ejections("Maglev: keys of ejected hosts", ILL, by(**MAGLEV) | EJECTING),
     Scenario(

@@ -227,7 +227,7 @@ BALANCING = [
     *(Case(f"hashed server is down {name}", pool("ports: {http: 81}").replace(to("pool.internal"), to("pool.internal") + retries)
            + traffic_policy("pool.internal", "loadBalancer: {consistentHash: {httpHeaderName: x-user}}"),
            [call for user in "abcdef" for call in both("/", {"body": "backup"}, headers={"x-user": user}, ignore=("backup.header.x-envoy",))])
-      for name, retries in {"by default": "", "with retries": ", retries: {attempts: 1, retryOn: 'gateway-error,connect-failure'}"}.items()),
+      for name, retries in {"by default": "", "with retries": ", retries: {attempts: 1, retryOn: '5xx,connect-failure'}"}.items()),
     Case("address of a headless workload", site() + HEADLESS, [
         Outbound(f"http://{OUTSIDE[name]}/", {"body": name, "bodies": 1, "header.x-rule": "db"}, times=6) for name in ("api", "backup")]),
     Case("a server is down", pool("ports: {http: 81}"),
