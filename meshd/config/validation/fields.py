@@ -20,7 +20,13 @@ from meshd.config.yaml.document import Path
 from meshd.durations import format_duration
 from meshd.errors import ConfigError, ProtocolError
 from meshd.net.http.validation import check_authority
-from meshd.protocol.snapshot.ciphers import allowed_suites, is_exclusion, is_supported, split_suites
+from meshd.protocol.snapshot.ciphers import (
+    allowed_suites,
+    is_exclusion,
+    is_needless_in_envoy,
+    is_supported,
+    split_suites,
+)
 from meshd.protocol.snapshot.regex import full_match, substitute
 
 LABEL = re.compile(r"[a-zA-Z0-9](?:[-a-zA-Z0-9]{0,61}[a-zA-Z0-9])?")
@@ -119,6 +125,11 @@ def check_cipher_suites(texts: Iterable[tuple[Path, str]]) -> Iterator[Problem]:
     for path, entry in entries:
         if not (is_supported(entry) or is_exclusion(entry)):
             yield warning(path, f'proxies do not support the cipher suite "{entry}" and ignore it', at_value=True)
+        elif not (is_supported(entry) or is_needless_in_envoy(entry)):
+            message = (
+                f'Envoy does not know "{entry}", and OpenSSL may not either: list the suites that you allow instead'
+            )
+            yield warning(path, message, at_value=True)
         elif entry in seen:
             yield warning(path, f'"{entry}" appears twice', at_value=True)
         seen.add(entry)

@@ -39,6 +39,13 @@ _SELECTORS: Final = frozenset(
     }
 )
 """The selectors that both libraries know."""
+_ONLY_IN_OPENSSL: Final = frozenset(
+    {
+        *("aNULL", "eNULL", "NULL", "MD5", "RC4", "DES", "EXP", "EXPORT", "LOW", "MEDIUM", "DSS", "ADH", "AECDH", "DH"),
+        *("DHE", "EDH", "kDHE", "kEDH", "PSK", "SRP", "CAMELLIA", "ARIA", "SEED", "IDEA", "AESCCM"),
+    }
+)
+"""Selectors for suites that Envoy never negotiates."""
 _OPERATORS: Final = "!-+"
 _SORT: Final = "@STRENGTH"
 _SEPARATORS: Final = re.compile(r"[\s:,;|\[\]]+")
@@ -59,6 +66,11 @@ def is_supported(entry: str) -> bool:
 def is_exclusion(entry: str) -> bool:
     """Whether an entry removes suites."""
     return entry[0] in "!-"
+
+
+def is_needless_in_envoy(entry: str) -> bool:
+    """Whether an entry only removes suites that Envoy lacks."""
+    return is_exclusion(entry) and entry[1:] in _ONLY_IN_OPENSSL
 
 
 def tls12_entries(texts: Iterable[str]) -> tuple[str, ...]:

@@ -315,9 +315,12 @@ class CertificateCheck:
         return find_problem(tls, chains, uses_envoy=self.uses_envoy)
 
     def _report_settings(self) -> None:
-        failed = (each for each in self._verdicts.values() if each.settings_problem)
+        failed = {tls: each.settings_problem for tls, each in self._verdicts.items() if each.settings_problem}
+        # Several settings of one place can have different problems, so the text is also their key.
         problems = frozenset(
-            RuntimeProblem(ProblemKind.RESOURCE, each.origin, each.settings_problem, "TLS settings") for each in failed
+            RuntimeProblem(ProblemKind.RESOURCE, place, failed[tls], failed[tls])
+            for place, tls in (_places(self._last) if failed else ())
+            if tls in failed
         )
         for problem in self._reported - problems:
             self._report_problem(problem._replace(text=""))
@@ -359,6 +362,16 @@ def _settings(snapshot: Snapshot) -> Iterator[tuple[str, DownstreamTls | Upstrea
     for cluster in snapshot.clusters:
         if cluster.tls is not None and cluster.tls.mode in {TlsMode.SIMPLE, TlsMode.MUTUAL}:
             yield f"{cluster.rules[0] if cluster.rules else cluster.name}", cluster.tls
+
+
+def _places(snapshot: Snapshot) -> Iterator[tuple[str, DownstreamTls | UpstreamTls]]:
+    """The same settings, each with a name by which users find it in their resources."""
+    for listener in snapshot.listeners:
+        for chain in listener.every_chain:
+            if chain.tls is not None:
+                hosts = f" for {chain.match.server_names[0]}" if chain.match.server_names else ""
+                yield f"the TLS server{hosts} at port {listener.port}", chain.tls
+    yield from ((origin, tls) for origin, tls in _settings(snapshot) if isinstance(tls, UpstreamTls))
 
 
 def _secrets_of(tls: DownstreamTls | UpstreamTls) -> tuple[str, ...]:

@@ -59,6 +59,11 @@ def test_an_exclusion_alone_applies_to_the_default_suites():
     assert negotiable([f"-{AES}"]) == [each for each in negotiable([]) if each != AES]
 
 
+def test_an_exclusion_that_envoy_would_miss_gets_a_warning():
+    (message,) = messages(["ALL:!aNULL:!CBC"])
+    assert 'Envoy does not know "!CBC"' in message
+
+
 def test_openssl_knows_the_names_of_the_supported_suites():
     suites = sorted(CIPHER_SUITES - {"DES-CBC3-SHA"})
     assert negotiable(suites) == suites

@@ -23,7 +23,7 @@ def servers(*settings):
     return Snapshot(listeners=(Listener("https", 443, Direction.GATEWAY, chains),))
 
 
-async def reports(nursery, *snapshots, names=("site",), uses_envoy=False):
+async def problems(nursery, *snapshots, names=("site",), uses_envoy=False):
     found = []
     tls = proxy_tls(IdentityHolder(None), dict.fromkeys(names, web_secret("site")))
     check = CertificateCheck(tls, lambda: 0.0, Registry(), found.append)
@@ -32,7 +32,11 @@ async def reports(nursery, *snapshots, names=("site",), uses_envoy=False):
     for snapshot in snapshots:
         check.submit(snapshot)
         await wait_all_tasks_blocked()
-    return [each.text for each in found]
+    return found
+
+
+async def reports(*arguments, **options):
+    return [each.text for each in await problems(*arguments, **options)]
 
 
 @pytest.mark.parametrize(
@@ -56,6 +60,13 @@ async def test_a_problem_is_reported_until_it_is_corrected(nursery, settings, te
     problem, withdrawal = await reports(nursery, servers(good), bad, bad, servers(good))
     assert (text in problem, withdrawal) == (True, "")
     assert bool(await reports(nursery, bad, uses_envoy=True)) is also_with_envoy
+
+
+async def test_servers_with_one_certificate_have_separate_problems(nursery):
+    first, second = (DownstreamTls("site", validation="", cipher_suites=each) for each in (("NO-SUCH",), RSA))
+    reported = {each.key: each.text for each in await problems(nursery, servers(first, second), servers(second))}
+    (remaining,) = filter(None, reported.values())
+    assert "no cipher suite fits" in remaining
 
 
 async def test_settings_for_servers_are_tried_too(nursery):

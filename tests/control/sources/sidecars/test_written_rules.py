@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from meshd.config.documents import publish
@@ -15,6 +17,7 @@ from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.resources import resource
 from tests.support.builders.workloads import container
 from tests.support.findings import Member, gateway, problems
+from tests.support.system.pages import example
 
 pytestmark = pytest.mark.slow
 
@@ -52,6 +55,16 @@ def test_a_written_rule_comes_first_without_a_warning(generated, match, host, na
     first, *others = table.virtual_hosts[0].routes
     assert first.action.status == 503
     assert {type(each.action) for each in others} == {Forward}
+    assert findings(entries) == []
+
+
+def test_the_maintenance_page_of_the_manual_comes_before_its_other_recipes(generated):
+    pages = {"gateway/labelled-sites.md": ("503", "old-cart"), "traffic/websites.md": ("retryOn",)}
+    text = "---\n".join(example(page, word) for page, words in pages.items() for word in words)
+    text = re.sub(r"shop\.(localhost|example\.com)", "shop.test", text).replace("namespace: shop", "namespace: default")
+    entries = (*generated, *read_entries(Loader(), text, "own.yaml"))
+    (table,) = compiled((*workloads.documents(CONTAINERS), *(each.document for each in entries)), GATEWAY).route_tables
+    assert table.virtual_hosts[0].routes[0].action.status == 503
     assert findings(entries) == []
 
 
