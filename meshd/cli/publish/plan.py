@@ -240,7 +240,10 @@ class Planner:
 
     def _check_others(self, site: Site, host: str) -> None:
         own = [self._row(each) for each in _names(site)]
-        others = [row for row in self.rows if row not in own and _names_host(row, host)]
+        gateway, *_ = _names(site)
+        others = [
+            row for row in self.rows if row not in own and _names_host(row, host) and not _adds_rules(row, gateway)
+        ]
         if others and not self.force:
             raise MeshdError(
                 f"{host} already belongs to {' and '.join(map(_title, others))}: change or delete that, "
@@ -392,6 +395,14 @@ def _value(row: ObjectRow) -> dict[str, Any]:
 def _names_host(row: ObjectRow, host: str) -> bool:
     """Whether a resource names this host for gateways."""
     return host in row.text if row.note and row.kind in ROUTING_KINDS else host in _gateway_hosts(row)
+
+
+def _adds_rules(row: ObjectRow, gateway: ObjectName) -> bool:
+    """Whether a user's VirtualService is bound to a generated Gateway. Its rules then precede the generated ones."""
+    if row.kind != "VirtualService" or row.note:
+        return False
+    names = {each if "/" in each else f"{row.namespace}/{each}" for each in _spec(row).get("gateways") or ()}
+    return f"{gateway.namespace}/{gateway.name}" in names
 
 
 def _gateway_hosts(row: ObjectRow) -> list[str]:

@@ -118,6 +118,15 @@ def test_an_edit_is_not_overwritten(kind: str, field: str) -> None:
     assert not store.resources
 
 
+def test_own_rules_at_the_generated_gateway_do_not_block_a_change() -> None:
+    store = Store()
+    store.publish("shop", "a.com")
+    (gateway,) = store.specs("VirtualService")[0]["gateways"]
+    store.add("VirtualService", {"hosts": ["a.com"], "gateways": [f"istio-system/{gateway}"]})
+    store.publish("api", "a.com/api")
+    assert "/api" in str(store.specs("VirtualService"))
+
+
 def test_a_resource_with_errors_keeps_its_host() -> None:
     value = json.dumps({"spec": {"servers": "a.com"}})
     planner = Planner([ObjectRow("Gateway", ISTIO, "default", "own", "", value, value, "invalid")], has_acme=True)
