@@ -38,7 +38,7 @@ from meshd.envoy.sans import (
 )
 from meshd.envoy.values import Json, extension, non_empty, typed
 from meshd.errors import ConfigError, IdentityError
-from meshd.protocol.snapshot.ciphers import is_supported, tls12_entries
+from meshd.protocol.snapshot.ciphers import ECDH_CURVES, is_supported, leaves_suites, tls12_entries
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.listener import DownstreamTls
 from meshd.protocol.snapshot.matches import MESH_ROOTS, WORKLOAD
@@ -421,10 +421,23 @@ def _wildcard_matchers(service: str) -> Json:
 
 
 def _cipher_suites(configured: Sequence[str]) -> list[str]:
-    """Envoy rejects a list with an entry that it does not know."""
+    """The entries that Envoy knows.
+
+    Envoy tries suites and curves only when a certificate arrives, and then fails for all servers with that certificate.
+    So an unusable list raises ConfigError here, which affects only its own server.
+    """
     entries = tls12_entries(configured)
-    # An empty list would allow the default suites.
-    return list(filter(is_supported, entries)) or list(entries)
+    if entries and not leaves_suites(entries):
+        raise ConfigError(f"Envoy has no cipher suite for {':'.join(entries)!r}: add ECDHE+AESGCM")
+    return list(filter(is_supported, entries))
+
+
+def _curves(configured: Sequence[str]) -> list[str]:
+    """The same for elliptic curves."""
+    known = [each for each in configured if each in ECDH_CURVES]
+    if configured and not known:
+        raise ConfigError(f"Envoy supports none of the curves {', '.join(configured)}: add P-256 to ecdhCurves")
+    return known
 
 
 def _common_tls_context(
@@ -434,7 +447,7 @@ def _common_tls_context(
         tls_minimum_protocol_version=minimum or "TLSv1_2",
         tls_maximum_protocol_version=maximum or "TLSv1_3",
         cipher_suites=_cipher_suites(ciphers),
-        ecdh_curves=list(curves),
+        ecdh_curves=_curves(curves),
     )
     return non_empty(tls_params=versions, alpn_protocols=list(alpn))
 

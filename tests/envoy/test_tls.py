@@ -225,11 +225,11 @@ def test_accepted_servers_outside_the_mesh(settings, service, accepted, verified
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
 def test_versions_and_ciphers(version):
-    settings = {"minimum_version": version, "cipher_suites": ("A", "TLS_B"), "ecdh_curves": ("X25519",)}
+    settings = {"minimum_version": version, "cipher_suites": ("AES", "TLS_B"), "ecdh_curves": ("X25519",)}
     server = downstream_socket(DownstreamTls(maximum_version=version, **settings), SOCKETS)
     client = web_client_socket(UpstreamTls(TlsMode.SIMPLE, **settings), "", SOCKETS)
     assert "suffix" not in repr(client), "Envoy rejects an empty suffix"
-    expected = {"tls_minimum_protocol_version": version, "cipher_suites": ["A"], "ecdh_curves": ["X25519"]}
+    expected = {"tls_minimum_protocol_version": version, "cipher_suites": ["AES"], "ecdh_curves": ["X25519"]}
     for socket, maximum in ((server, version), (client, "TLSv1_3")):
         parameters = socket["typed_config"]["common_tls_context"]["tls_params"]
         assert parameters == expected | {"tls_maximum_protocol_version": maximum}
@@ -278,6 +278,14 @@ def test_envoy_gets_the_content_of_a_certificate_file_that_was_read() -> None:
 def test_the_lists_among_the_system_s_roots_stay() -> None:
     found = secret("file-root:system|servers", None, {}, system_trust=lambda: TrustMaterial(ROOT, LIST))
     assert LIST in found["validation_context"]["trusted_ca"]["inline_string"]
+
+
+@pytest.mark.parametrize(
+    "settings", [{"cipher_suites": ("NO-SUCH",)}, {"cipher_suites": ("AESGCM:!AES",)}, {"ecdh_curves": ("P-1",)}]
+)
+def test_an_unusable_list_never_reaches_envoy(settings):
+    with pytest.raises(ConfigError, match="Envoy"):
+        downstream_socket(DownstreamTls(**settings), SOCKETS)
 
 
 def test_an_unknown_suite_beside_a_known_one_is_omitted():

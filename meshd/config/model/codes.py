@@ -291,7 +291,8 @@ CONFIG_CODES: Final = (
         "or from a file beside the analyzed resources. A proxy reads lists from its `--lists` directory or from their "
         "URL. The last loaded list stays in effect. If none was ever loaded, "
         "the resource itself decides which requests are allowed. The same code reports a listener, route or cluster "
-        "that a proxy cannot apply, and that refuses its traffic, and a Python filter that a proxy cannot load.",
+        "that a proxy cannot apply, and that refuses its traffic, a TLS setting that cannot work, and a Python filter "
+        "that a proxy cannot load.",
         "Fix the cause that the message names.",
     ),
     Code(

@@ -21,6 +21,7 @@ from meshd.durations import format_duration
 from meshd.errors import ConfigError, ProtocolError
 from meshd.net.http.validation import check_authority
 from meshd.protocol.snapshot.ciphers import (
+    ECDH_CURVES,
     allowed_suites,
     is_exclusion,
     is_needless_in_envoy,
@@ -53,8 +54,6 @@ MAX_REGEX_SIZE = 1024
 MIN_DURATION = 0.001
 MAX_PORT = 65535
 NEEDS_ENCODING = "contains a character that must be percent-encoded (such as %20 for a space)"
-ECDH_CURVES = ("P-224", "P-256", "P-521", "P-384", "X25519", "X25519Kyber768Draft00", "X25519MLKEM768")
-"""BoringSSL's names of the supported elliptic curves."""
 
 
 T = TypeVar("T")
@@ -135,7 +134,7 @@ def check_cipher_suites(texts: Iterable[tuple[Path, str]]) -> Iterator[Problem]:
         seen.add(entry)
     if allowed_suites(entry for _, entry in entries) is None:
         message = (
-            "the list has no supported cipher suite, so proxies refuse TLS 1.2: add ECDHE-ECDSA-AES128-GCM-SHA256 and "
+            "the list leaves no supported cipher suite, so proxies refuse TLS 1.2: add ECDHE-ECDSA-AES128-GCM-SHA256 and "
             "ECDHE-RSA-AES128-GCM-SHA256"
         )
         yield warning(entries[0][0], message, at_value=True)

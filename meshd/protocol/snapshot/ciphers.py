@@ -32,13 +32,23 @@ CIPHER_SUITES: Final = frozenset(
 """The suites that Istio accepts. BoringSSL and OpenSSL have the same names for them."""
 DEFAULT_SUITES: Final = ("ECDHE+AESGCM", "ECDHE+CHACHA20")
 """Only forward secrecy and AEAD, which are Istio's suites without RSA key exchange."""
-_SELECTORS: Final = frozenset(
-    {
-        *("ALL", "HIGH", "FIPS", "TLSv1.2", "kRSA", "kECDHE", "kEECDH", "ECDH", "ECDHE", "EECDH", "aRSA", "aECDSA"),
-        *("RSA", "ECDSA", "3DES", "AES", "AES128", "AES256", "AESGCM", "CHACHA20", "SHA", "SHA1"),
-    }
-)
-"""The selectors that both libraries know."""
+ECDH_CURVES: Final = ("P-224", "P-256", "P-521", "P-384", "X25519", "X25519Kyber768Draft00", "X25519MLKEM768")
+"""BoringSSL's names of the supported elliptic curves."""
+_SELECTORS: Final = {
+    "ALL": "",
+    "HIGH": "AES|CHACHA20",
+    "FIPS": "AES",
+    "TLSv1.2": "GCM|CHACHA20",
+    **dict.fromkeys(("kECDHE", "kEECDH", "ECDH", "ECDHE", "EECDH"), "^ECDHE"),
+    **dict.fromkeys(("kRSA", "RSA"), "^(?!ECDHE)"),
+    **dict.fromkeys(("aECDSA", "ECDSA"), "ECDSA"),
+    "aRSA": "^(?!ECDHE-ECDSA)",
+    **{name: name for name in ("AES", "AES128", "AES256", "CHACHA20")},
+    "AESGCM": "GCM",
+    "3DES": "DES",
+    **dict.fromkeys(("SHA", "SHA1"), "SHA$"),
+}
+"""The selectors that both libraries know, each with a regular expression for the names of its suites."""
 _ONLY_IN_OPENSSL: Final = frozenset(
     {
         *("aNULL", "eNULL", "NULL", "MD5", "RC4", "DES", "EXP", "EXPORT", "LOW", "MEDIUM", "DSS", "ADH", "AECDH", "DH"),
@@ -60,7 +70,7 @@ def split_suites(texts: Iterable[str]) -> tuple[str, ...]:
 def is_supported(entry: str) -> bool:
     """Whether meshd's own proxy and Envoy both understand an entry."""
     name = entry[1:] if entry[0] in _OPERATORS else entry
-    return entry == _SORT or name in CIPHER_SUITES or _SELECTORS.issuperset(name.split("+"))
+    return entry == _SORT or name in CIPHER_SUITES or all(each in _SELECTORS for each in name.split("+"))
 
 
 def is_exclusion(entry: str) -> bool:
@@ -88,7 +98,28 @@ def allowed_suites(texts: Iterable[str]) -> tuple[str, ...] | None:
     if entries and not any(map(_adds_suites, entries)):
         entries = (*DEFAULT_SUITES, *entries)
     kept = tuple(dict.fromkeys(each for each in entries if is_supported(each) or is_exclusion(each)))
-    return kept if not entries or any(map(_adds_suites, kept)) else None
+    return kept if not entries or leaves_suites(kept) else None
+
+
+def leaves_suites(entries: Iterable[str]) -> bool:
+    """Whether any of the ``CIPHER_SUITES`` is left after all entries. After ``!``, a suite cannot be added again."""
+    chosen: set[str] = set()
+    banned: set[str] = set()
+    for entry in filter(is_supported, entries):
+        if _adds_suites(entry):
+            chosen |= _selected_suites(entry)
+        elif entry[0] == "-":
+            chosen -= _selected_suites(entry[1:])
+        elif entry[0] == "!":
+            banned |= _selected_suites(entry[1:])
+    return bool(chosen - banned)
+
+
+def _selected_suites(name: str) -> set[str]:
+    if name in CIPHER_SUITES:
+        return {name}
+    patterns = [_SELECTORS[each] for each in name.split("+")]
+    return {suite for suite in CIPHER_SUITES if all(re.search(pattern, suite) for pattern in patterns)}
 
 
 def _adds_suites(entry: str) -> bool:

@@ -61,4 +61,5 @@ def proposed(home: Path, console: str, complete: Callable[[str], bool]) -> str:
     while True:
         code, text = finished(home, "propose", "policies", "--control", console)
         if code == 0 and complete(text):
-            return text
+            # The output includes stderr.
+            return "".join(line for line in text.splitlines(keepends=True) if not line.startswith("meshd: "))

@@ -154,7 +154,8 @@ async def test_a_bad_version_is_rolled_back(mesh, kind):
     results = await shop.load(timeout=2)
     assert (shop.row.phase, shop.row.stable, shop.row.cause) == ("failed", "v1", cause)
     assert reason in shop.row.message
-    assert kind == "slow" or results.total() - results["v1"] <= 20
+    # Requests that their clients give up count only once the route has had no response for 10 seconds.
+    assert kind == "slow" or results.total() - results["v1"] <= (40 if kind == "hanging" else 20)
     assert await shop.served() == {"v1": 20}
 
 

@@ -74,7 +74,7 @@ routes:
     alias.default.svc.cluster.local:80: null
     db.default.svc.cluster.local:80:
       domains: [db.default.svc.cluster.local, db.default.svc.cluster.local., db, db.default, db.default.svc, '*.db.default.svc.cluster.local',
-        '*.db.default.svc.cluster.local.', '*.db', '*.db.default', '*.db.default.svc']
+        '*.db.default.svc.cluster.local.', '*.db', '*.db.default', '*.db.default.svc', 10.1.0.1, 10.1.0.2]
       routes:
       - action:
           clusters:

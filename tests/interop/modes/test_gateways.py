@@ -78,6 +78,7 @@ GUIDES = [
     *(Case(f"ciphers {name}", routes() + public_gateway(f"mode: SIMPLE, {settings}"), [Request(f"{SITE}/", {"body": "shop"})]) for name, settings in {
         "in groups": "maxProtocolVersion: TLSV1_2, cipherSuites: ['[ECDHE-ECDSA-AES128-GCM-SHA256|ECDHE-RSA-AES128-GCM-SHA256]']",
         "by selectors": "maxProtocolVersion: TLSV1_2, cipherSuites: ['ECDHE+AESGCM:!aNULL:!MD5']",
+        "that exclude each other": "cipherSuites: [ECDHE-RSA-AES128-SHA, '!SHA1']",
         "that are all unknown": "cipherSuites: [DHE-RSA-AES128-GCM-SHA256]",
     }.items()),
     *(Case(f"client certificates {mode}", public_gateway(f"mode: {mode}, {PRIVATE_CA}") + routes(), [

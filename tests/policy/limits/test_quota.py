@@ -127,7 +127,10 @@ class Proxy:
         # ``Exchange`` may be compiled, and then has no subclasses.
         request = exchange_at(0.0, customer=customer).request
         exchange = SimpleNamespace(
-            request=request, started=trio.current_time(), start_task=self._process.nursery.start_soon
+            request=request,
+            started=trio.current_time(),
+            start_task=self._process.nursery.start_soon,
+            set_state=[].append,
         )
         await self._history.rng.choice(self._filters)(exchange, application)
         self._requests -= 1

@@ -7,6 +7,7 @@ import pytest
 from meshd.certs.tls.contexts import TlsSettings, new_context
 from meshd.config.compiler.tls import with_cipher_suites
 from meshd.config.validation.fields import check_cipher_suites
+from meshd.protocol.snapshot import ciphers
 from meshd.protocol.snapshot.ciphers import CIPHER_SUITES
 from meshd.protocol.snapshot.listener import DownstreamTls
 
@@ -49,7 +50,7 @@ def test_what_the_warning_calls_ignored_is_not_negotiated(other):
     assert negotiable([f"[{other}|{AES}]"]) == [AES]
 
 
-@pytest.mark.parametrize("text", [ONLY_OPENSSL, "nonsense"])
+@pytest.mark.parametrize("text", [ONLY_OPENSSL, "nonsense", "AES128-SHA:!SHA1", "!ECDHE:ECDHE+AESGCM", "AES:-AES"])
 def test_a_list_without_a_supported_suite_leaves_tls_13(text):
     assert negotiable([text]) == []
     assert "refuse TLS 1.2" in messages([text])[-1]
@@ -62,6 +63,11 @@ def test_an_exclusion_alone_applies_to_the_default_suites():
 def test_an_exclusion_that_envoy_would_miss_gets_a_warning():
     (message,) = messages(["ALL:!aNULL:!CBC"])
     assert 'Envoy does not know "!CBC"' in message
+
+
+@pytest.mark.parametrize("selector", sorted(ciphers._SELECTORS.keys() - {"3DES", "FIPS"}))
+def test_a_selector_has_the_suites_that_openssl_gives_it(selector):
+    assert ciphers._selected_suites(selector) - {"DES-CBC3-SHA"} == CIPHER_SUITES.intersection(negotiable([selector]))
 
 
 def test_openssl_knows_the_names_of_the_supported_suites():

@@ -11,8 +11,7 @@ from meshd.config.model.patches.effects import Change, Effect, SettingsTranslato
 from meshd.config.model.patches.filters.rbac import read_connection_rules
 from meshd.config.model.patches.patch import Patch
 from meshd.config.model.patches.values import Message, Untranslatable
-from meshd.config.validation.fields import ECDH_CURVES
-from meshd.protocol.snapshot.ciphers import CIPHER_SUITES, split_suites
+from meshd.protocol.snapshot.ciphers import CIPHER_SUITES, ECDH_CURVES, split_suites
 from meshd.protocol.snapshot.envoy import MANAGER, TCP_PROXY
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.matches import Direction
