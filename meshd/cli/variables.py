@@ -17,7 +17,7 @@ OTHER_NAMES: Final = frozenset(
         # Images, scripts and the agent for Docker set these.
         *("MESHD_VERSION", "MESHD_CREDENTIAL", "MESHD_PROXY_PLAN"),
         # The tests and the build read these, and start meshd.
-        "MESHD_KEEP_NODE",
+        *("MESHD_KEEP_NODE", "MESHD_SEEDS"),
         *("MESHD_CORPUS", "MESHD_RELEASE", "MESHD_CONSUL", "MESHD_NOMAD", "MESHD_VAULT", "MESHD_KUBE_APISERVER"),
         *("MESHD_GATEWAY_API_CRDS", "MESHD_GATEWAY_API_SUITE", "MESHD_UPDATE_GOLDEN", "MESHD_RECORD"),
         *("MESHD_WHEEL_COMPILED", "MESHD_WHEEL_LIBRARY"),

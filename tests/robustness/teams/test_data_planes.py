@@ -59,7 +59,7 @@ def test_only_the_parts_of_team_a_fail(tmp_path, data_plane):
 
 @pytest.mark.slow
 @needs_linux
-@pytest.mark.parametrize("kind", ["routes", "listeners"])
+@pytest.mark.parametrize("kind", ["routes", "extension_configs"])
 def test_a_listener_is_closed_if_the_search_finds_no_part(tmp_path, tmp_path_factory, kind):
     envoy = tmp_path_factory.mktemp("bin") / "envoy"
     envoy.write_text(f'#!/bin/sh\n[ "$2" = validate ] || exec {envoy_path()} "$@"\n')
@@ -67,7 +67,7 @@ def test_a_listener_is_closed_if_the_search_finds_no_part(tmp_path, tmp_path_fac
     rejected = {
         "routes": resource("VirtualService", "a", {"hosts": ["a.test"], "gateways": ["door"], "http": RULES}),
         # Envoy limits the size of regular expressions.
-        "listeners": ingress_policy(
+        "extension_configs": ingress_policy(
             "AuthorizationPolicy", "a", f"rules: [{{to: [{{operation: {{paths: ['{TEMPLATE}']}}}}]}}]"
         ),
     }
