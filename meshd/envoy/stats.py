@@ -17,7 +17,7 @@ from zlib import crc32
 from meshd.envoy.cel import attributes_of, missing_attribute, needs_string_functions
 from meshd.envoy.endpoints import address_text
 from meshd.envoy.formats import reply_operator
-from meshd.envoy.values import Json, extension
+from meshd.envoy.values import Json, extension, status_filter
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.matches import Direction
@@ -95,16 +95,12 @@ def request_loggers(direction: Direction, expressions: Mapping[str, str]) -> lis
     Envoy has no gRPC status for a call without a response, so a second logger counts these with Istio's value.
     """
     tags = {"side": SIDES[direction], **TAGS, **expressions}
-    others = {"or_filter": {"filters": [_has_status("GE", 1), _is_grpc(invert=True)]}}
-    unanswered_calls = {"and_filter": {"filters": [_has_status("EQ", 0), _is_grpc(invert=False)]}}
+    others = {"or_filter": {"filters": [status_filter(1, "GE"), _is_grpc(invert=True)]}}
+    unanswered_calls = {"and_filter": {"filters": [status_filter(0), _is_grpc(invert=False)]}}
     return [
         _request_logger(tags, expressions) | {"filter": others},
         _request_logger(tags | {"grpc": _GRPC_UNKNOWN}, expressions) | {"filter": unanswered_calls},
     ]
-
-
-def _has_status(operator: str, status: int) -> Json:
-    return {"status_code_filter": {"comparison": {"op": operator, "value": {"default_value": status}}}}
 
 
 def _is_grpc(*, invert: bool) -> Json:

@@ -52,6 +52,11 @@ def any_match(rules: list[Json]) -> Json:
     return rules[0] if len(rules) == 1 else {"or_match": {"rules": rules}}
 
 
+def status_filter(status: int, operator: str = "EQ") -> Json:
+    """An ``AccessLogFilter`` that compares the status of a response."""
+    return {"status_code_filter": {"comparison": {"op": operator, "value": {"default_value": status}}}}
+
+
 def lua_string(text: str) -> str:
     """A literal for any text. Each byte is escaped."""
     return '"' + "".join(f"\\{byte:03}" for byte in text.encode()) + '"'

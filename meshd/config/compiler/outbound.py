@@ -551,8 +551,8 @@ def special_clusters(
 # For example, if the hosts of a rule change, another rule may get priority for the old ones.
 
 
-def _listens_on_endpoints(service: Service) -> bool:
-    return service.headless or service.source is Source.CLIENT
+def _depends_on_endpoints(service: Service) -> bool:
+    return service.is_called_by_workload_address
 
 
 def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> _Capture | None:
@@ -561,7 +561,7 @@ def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> 
     Only the listener of a service may change. Another one may hide the chains of services outside the excerpt.
     """
     listeners, tables = captured
-    changed = change.service_hosts(_listens_on_endpoints)
+    changed = change.service_hosts(_depends_on_endpoints)
     routed = change.routed_hosts(changed) if changed is not None and change.only_adds_services else None
     if not routed:
         return None if routed is None else captured

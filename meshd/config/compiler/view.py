@@ -156,9 +156,7 @@ def _workload_addresses(mesh: Mesh, flow: MeshDataflow) -> frozenset[str]:
 
 
 def _lacks_address(service: Service) -> bool:
-    return (service.headless or service.source is Source.CLIENT) and bool(
-        service.port_addresses or not service.addresses
-    )
+    return service.is_called_by_workload_address and bool(service.port_addresses or not service.addresses)
 
 
 def _depends_on_caller(rule: NamedResource[DestinationRule]) -> bool:

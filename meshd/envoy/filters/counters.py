@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from meshd.envoy.filters.attributes import state_key
-from meshd.envoy.values import Json, duration, extension, header_option, request_mutation_filter, typed
+from meshd.envoy.values import Json, duration, extension, header_option, request_mutation_filter, status_filter, typed
 from meshd.protocol.snapshot.filters import RateLimit, RateLimits
 from meshd.protocol.snapshot.listener import Listener
 
@@ -123,7 +123,7 @@ def counter_listener(name: str, routes_source: Json) -> Json:
     buckets = extension(_BUCKETS, LOCAL_RATE_LIMIT, stat_prefix="counter")
     mutations: list[Json] = [{"remove": _REFUND}, {"append": header_option(_REFUND, f"%REQ({_ONLY_TESTS})%")}]
     router = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router")
-    is_limited = {"status_code_filter": {"comparison": {"op": "EQ", "value": {"default_value": 429}}}}
+    is_limited = status_filter(429)
     manager = extension(
         "envoy.filters.network.http_connection_manager",
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",

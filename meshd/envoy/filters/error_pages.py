@@ -10,7 +10,7 @@ from meshd.envoy.filters.lists import denial_mapper
 from meshd.envoy.filters.predicates import has_response_header, header_input, skipped_if
 from meshd.envoy.filters.rbac import challenge_mappers
 from meshd.envoy.formats import escape_format
-from meshd.envoy.values import Json, extension, header_option, non_empty
+from meshd.envoy.values import Json, extension, header_option, non_empty, status_filter
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import Authorization, ErrorPage, FilterSpec, HeaderPolicies, HeaderRule
 
@@ -41,9 +41,9 @@ def local_reply_config(filters: Sequence[FilterSpec], report: ReportDifference, 
 
 
 def _mapper(page: ErrorPage, conditions: Sequence[Json]) -> Json:
-    statuses = [_has_status(status) for status in page.statuses]
+    statuses = [status_filter(status) for status in page.statuses]
     browser: Json = {"header_filter": {"header": {"name": "accept", "string_match": {"contains": "text/html"}}}}
-    if too_large := [_has_status(status) for status in page.statuses if status in (414, 431)]:
+    if too_large := [status_filter(status) for status in page.statuses if status in (414, 431)]:
         # Envoy keeps no headers of a request that is too large. Such requests mostly come from browsers.
         hidden = {"header_filter": {"header": {"name": "accept", "present_match": False}}}
         cases = [{"and_filter": {"filters": [hidden, each]}} for each in too_large]
@@ -85,9 +85,3 @@ def _pages(filters: Sequence[FilterSpec]) -> Iterator[tuple[HeaderRule, ErrorPag
     for spec in filters:
         if isinstance(spec, HeaderPolicies):
             yield from ((rule, rule.error_page) for rule in spec.rules if rule.error_page is not None)
-
-
-def _has_status(status: int) -> Json:
-    # Envoy requires a key, with which an administrator of Envoy could change the value.
-    value = {"default_value": status, "runtime_key": f"meshd.error_page.{status}"}
-    return {"status_code_filter": {"comparison": {"op": "EQ", "value": value}}}

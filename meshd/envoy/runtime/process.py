@@ -2,7 +2,8 @@
 
 A new configuration replaces the old one without a gap: first clusters and their endpoints, then listeners and routes,
 and finally the removal of old resources. Policies that protect more come before the routes, and all others after them, so
-a site is never open while it is added or removed.
+a site is never open while it is added or removed. Routes that the change removes are withdrawn even earlier, because the
+new policies may no longer cover them.
 """
 
 from __future__ import annotations

@@ -192,10 +192,15 @@ def compare(proxies, name, cases):
             assert TIMES.sub("N", with_envoy) == TIMES.sub("N", default)
 
 
-@pytest.mark.parametrize("name", [*CASES, *GATEWAY_CASES])
-def test_policies_with_a_scope(with_scopes, role, name):
-    if role == "gateway" or name in CASES:
-        compare(with_scopes, name, (CASES | GATEWAY_CASES)[name])
+@pytest.mark.parametrize("name", CASES)
+def test_policies_with_a_scope(with_scopes, name):
+    compare(with_scopes, name, CASES[name])
+
+
+@pytest.mark.parametrize("name", GATEWAY_CASES)
+@pytest.mark.parametrize("role", ["gateway"], indirect=True)
+def test_policies_that_only_a_gateway_has(with_scopes, name):
+    compare(with_scopes, name, GATEWAY_CASES[name])
 
 
 @pytest.mark.parametrize("name", CASES_FOR_ALL_REQUESTS)

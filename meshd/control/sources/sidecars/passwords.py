@@ -56,15 +56,24 @@ def _add_instance(older: Sequence[Protection], new: Protection) -> list[Protecti
 
     These users gain nothing by that, because a path that their own label lacks was public.
     """
-    users, paths = new.password.users, new.password.paths
-    related = [each for each in older if each.password.users == users or share_paths(each.password.paths, paths)]
-    oldest, *others = *related, new
-    all_paths = tuple(sorted({path for each in (oldest, *others) for path in each.password.paths}))
-    is_changing = any(each.is_changing or each.password.users != oldest.password.users for each in (oldest, *others))
-    merged = attrs.evolve(oldest, password=SitePassword(oldest.password.users, all_paths), is_changing=is_changing)
+    related = [each for each in older if _is_related(each.password, new.password)]
     if not related:
-        return [*older, merged]
-    return [merged if each is oldest else each for each in older if each not in others or each is oldest]
+        return [*older, new]
+    oldest, *absorbed = related
+    merged = _merge(oldest, [*absorbed, new])
+    remaining = (each for each in older if each not in absorbed)
+    return [merged if each is oldest else each for each in remaining]
+
+
+def _is_related(first: SitePassword, second: SitePassword) -> bool:
+    return first.users == second.users or share_paths(first.paths, second.paths)
+
+
+def _merge(oldest: Protection, newer: Sequence[Protection]) -> Protection:
+    users = oldest.password.users
+    paths = {path for each in (oldest, *newer) for path in each.password.paths}
+    is_changing = any(each.is_changing or each.password.users != users for each in (oldest, *newer))
+    return attrs.evolve(oldest, password=SitePassword(users, tuple(sorted(paths))), is_changing=is_changing)
 
 
 def keep_shared_entries(protections: Sequence[Protection], before: Iterable[Protection]) -> list[Protection]:
