@@ -137,7 +137,7 @@ def site(name, version, page="index.html"):
 
 def test_the_new_command_finishes_the_deployments_that_the_old_one_has_begun(tmp_path):
     earlier = built(LAST_COMMIT, "image")
-    export = commands_of("install/from-0.5.md", "meshd-export").replace("sudo ", "").replace("/usr/local", "local")
+    export = commands_of("install/upgrade.md", "meshd-export").replace("sudo ", "").replace("/usr/local", "local")
     deploy = "../local/bin/meshd rollout deploy web"
     # On a busy machine, latency says nothing about a version.
     spec = "{steps: [50], stepDuration: 2s, maxLatencyFactor: 1000}"
