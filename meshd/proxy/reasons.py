@@ -88,7 +88,11 @@ def closed_connection_reason(clusters: Iterable[Cluster], info: ConnectionInfo, 
             "the outbound port of this proxy is an HTTP proxy, and the client did not send HTTP: for other protocols,"
             " start the sidecar with --bind SERVICE:PORT=ADDRESS, and connect to this address"
         )
-    return _not_registered_reason(info.server_name or str(info.local), "")
+    if not info.server_name:
+        return _not_registered_reason(str(info.local), "")
+    other_ports = (cluster for cluster in clusters if cluster.port != info.destination_port)
+    reason = unreachable_port_reason(other_ports, info.server_name, info.destination_port, namespace, external=True)
+    return reason or _not_registered_reason(info.server_name, "")
 
 
 def _bind_reason(clusters: tuple[Cluster, ...], host: str, port: int, namespace: str) -> str:

@@ -31,6 +31,7 @@ def bound(host: str, port: int) -> ConnectionInfo:
         (bound("rediz", 6380), ("names a service that does not exist", "similar mesh services: redis.default")),
         (INFO, ("10.9.9.9:5432 is not a service of the mesh", "REGISTRY_ONLY", "add a ServiceEntry")),
         (attrs.evolve(INFO, server_name="api.example.com"), ("api.example.com is not a service",)),
+        (attrs.evolve(INFO, server_name=REDIS), ("has no port 5432; its ports are 6380",)),
         (
             attrs.evolve(INFO, chain="virtualOutbound-blackhole tcp"),
             ("did not send HTTP", "--bind SERVICE:PORT=ADDRESS"),

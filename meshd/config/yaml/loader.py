@@ -465,7 +465,15 @@ class Loader:
             return error(("kind",), f"unknown kind {name} in {group or 'v1'}{suggestion(name, known_kinds)}")
         if group not in _MESH_GROUPS and (meant := similar_names(group or version, _MESH_GROUPS, cutoff=0.9)):
             return error(("apiVersion",), f"unknown apiVersion; write {meant[0]}/VERSION, and check the kind")
+        return _skipped_kind_problem(group, name)
+
+
+def _skipped_kind_problem(group: str, name: str) -> Problem:
+    """Other tools have their own kinds. But the author of one in Istio's groups expects an effect on the mesh."""
+    if not group.endswith(".istio.io"):
         return info(("kind",), f"the kind {name} is not mesh configuration: meshd skips it", code=IRRELEVANT_KIND)
+    hint = "; write its fields below data.mesh in the ConfigMap istio" if name == "MeshConfig" else ""
+    return warning(("kind",), f"Istio has no kind {name} in {group}: it has no effect{hint}")
 
 
 def _api_versions_of(name: str) -> list[str]:

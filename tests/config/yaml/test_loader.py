@@ -179,6 +179,11 @@ def test_a_broken_document_still_has_its_name(loader: Loader) -> None:
             "apiVersion: v1\nkind: Servce",
             'error IST0106 Servce: kind: unknown kind Servce in v1; did you mean "Service"?',
         ),
+        (
+            "apiVersion: mesh.istio.io/v1alpha1\nkind: MeshConfig",
+            "warning IST0133 MeshConfig: kind: Istio has no kind MeshConfig in mesh.istio.io: it has no effect; write its",
+        ),
+        ("apiVersion: config.openservicemesh.io/v1alpha2\nkind: MeshConfig", "info MD0004 MeshConfig"),
         ("apiVersion: v1\nkind: ResourceQuota", "info MD0004 ResourceQuota: kind: the kind ResourceQuota is not"),
         ("apiVersion: apps/v1\nkind: ControllerRevision", "info MD0004 ControllerRevision: kind: the kind"),
         (
