@@ -60,11 +60,11 @@ Gateways and hosts:
 | any other directory in a Git repository | incomplete |
 | other files, directories and standard input | complete |
 
-With complete input, what is absent has its default. For example, mutual TLS is PERMISSIVE without a PeerAuthentication.
+With complete input, the defaults apply wherever a resource is absent. For example, mutual TLS is PERMISSIVE without a PeerAuthentication.
 
 With incomplete input, a finding about something absent is an Info, unless the files contradict the reference:
 
-- A known name differs by one typo: a wrong, missing or additional letter in a word of at least four, two swapped letters, or a separator. Another digit is no typo.
+- A known name differs by one typo: a wrong, missing or additional letter in a word of at least four, two swapped letters, or a separator. Names that differ in a digit, such as `v1` and `v2`, do not count.
 - The Service, Gateway or workload exists in another namespace, and this one has no chart, Application or operator's resource with its name. A reference to a namespace without any Service or Gateway may mean another repository.
 - The Service lacks the port, or its DestinationRule has other subsets.
 

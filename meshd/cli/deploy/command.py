@@ -50,7 +50,8 @@ def deploy(
         float,
         parsers.duration_option(
             "--timeout",
-            help="Keep the old version of a service without a verdict in this time. With 0, a quiet one goes on.",
+            help="Keep the old version if there is no verdict in this time. With 0, a version with too few requests "
+            "becomes stable without one.",
             show_default="0",
         ),
     ] = 0.0,
@@ -77,9 +78,10 @@ def deploy(
     """Release the version in a Docker Compose file beside the running one.
 
     Run it in the project, instead of `docker compose up`. It starts the new containers, waits for the verdict, and
-    drains and removes the losers. After an interruption, run it again. It never removes a volume.
+    drains and removes the version that no longer serves. After an interruption, run it again. It never removes a
+    volume.
 
-    Several services go out one after the other, in the order of depends_on, and otherwise as given.
+    Several services are released one after the other, in the order of depends_on, and otherwise as given.
 
     Exit code 0 means that the file's versions serve. 1: one has failed, or had no verdict in time. 65: a service was
     refused before any change. 69: Docker or the control plane cannot be reached.
