@@ -8,6 +8,7 @@ import pytest
 from meshd.analysis.explain.routing import first_filter_reply
 from meshd.capture.docker.containers import HOST, PASSWORD, Container, workload_of
 from meshd.control.sources.sidecars.claims import Claim, parse_sites, updated_claims
+from meshd.control.sources.sidecars.passwords import merge_labels
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
@@ -100,6 +101,17 @@ def test_the_old_password_works_until_its_last_instance_is_gone(old, new):
     assert "keeps its previous password" in line.details[0]
     assert required(sites, second) == {tuple(new.removeprefix("/admin ").split())}
     assert list(sites.check()) == []
+
+
+@pytest.mark.parametrize("newest", [f"/a /b {NEW}", f"/a /b /c bob:{HASH}", f"/b/x /c {OLD}", NEW])
+def test_no_user_gains_the_path_of_another_label(newest):
+    labels = (f"/a {OLD}", f"/b bob:{HASH}", newest)
+    protections = merge_labels((*parse_sites(["a.test"]), "shop", label) for label in labels)
+    paths = {each.password.users: set(each.password.paths) for each in protections}
+    assert paths.keys() == {(OLD,), (f"bob:{HASH}",)}
+    assert paths[OLD,] & {"/a", "/b", "/b/x"} == {"/a"}
+    assert paths[f"bob:{HASH}",] & {"/a", "/b"} == {"/b"}
+    assert ("/c" in set().union(*paths.values())) == ("/c" in newest)
 
 
 @pytest.mark.parametrize("order", [1, -1])

@@ -12,7 +12,14 @@ from itertools import combinations
 
 import attrs
 
-from meshd.config.documents.passwords import SitePassword, parse_password, password_resource, share_paths, takes_host
+from meshd.config.documents.passwords import (
+    SitePassword,
+    includes_path,
+    parse_password,
+    password_resource,
+    share_paths,
+    takes_host,
+)
 from meshd.config.documents.publish import Resource, Site
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import covers
@@ -52,28 +59,28 @@ def merge_labels(labels: Iterable[tuple[Site, str, str]]) -> list[Protection]:
 
 
 def _add_instance(older: Sequence[Protection], new: Protection) -> list[Protection]:
-    """Labels with the same users or a common path become one protection, with the users of the oldest.
+    """Add the label of a newer instance. Where it overlaps with older labels, their users stay.
 
-    These users gain nothing by that, because a path that their own label lacks was public.
+    One of these protections also gets the new paths. Its users gain nothing by that, because those paths were public.
     """
     related = [each for each in older if _is_related(each.password, new.password)]
     if not related:
         return [*older, new]
-    oldest, *absorbed = related
-    merged = _merge(oldest, [*absorbed, new])
-    remaining = (each for each in older if each not in absorbed)
-    return [merged if each is oldest else each for each in remaining]
+    extended = next((each for each in related if each.password.users == new.password.users), related[0])
+    taken = [path for each in related if each is not extended for path in each.password.paths]
+    free = [path for path in new.password.paths if not any(includes_path(each, path) for each in taken)]
+    updated = {each: _updated(each, new.password.users, free if each is extended else ()) for each in related}
+    return [updated.get(each, each) for each in older]
 
 
 def _is_related(first: SitePassword, second: SitePassword) -> bool:
     return first.users == second.users or share_paths(first.paths, second.paths)
 
 
-def _merge(oldest: Protection, newer: Sequence[Protection]) -> Protection:
-    users = oldest.password.users
-    paths = {path for each in (oldest, *newer) for path in each.password.paths}
-    is_changing = any(each.is_changing or each.password.users != users for each in (oldest, *newer))
-    return attrs.evolve(oldest, password=SitePassword(users, tuple(sorted(paths))), is_changing=is_changing)
+def _updated(protection: Protection, newer_users: tuple[str, ...], more_paths: Iterable[str]) -> Protection:
+    users, paths = protection.password.users, sorted({*protection.password.paths, *more_paths})
+    is_changing = protection.is_changing or users != newer_users
+    return attrs.evolve(protection, password=SitePassword(users, tuple(paths)), is_changing=is_changing)
 
 
 def keep_shared_entries(protections: Sequence[Protection], before: Iterable[Protection]) -> list[Protection]:
