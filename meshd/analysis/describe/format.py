@@ -318,7 +318,9 @@ def _format_instance(instance: InstanceTraffic, now: float) -> str:
     if instance.p50_ms:
         prefix = "wait " if instance.tcp else ""
         parts += [f"{prefix}p50 {_milliseconds(instance.p50_ms)}", f"{prefix}p99 {_milliseconds(instance.p99_ms)}"]
-    parts.append(format_count(instance.restarts, "restart"))
+    # Older proxies report neither their start nor their restarts.
+    if instance.started or instance.restarts:
+        parts.append(format_count(instance.restarts, "restart"))
     if instance.started:
         parts.append(f"up for {rounded_duration(max(1.0, now - instance.started))}")
     return f"{instance.address or instance.name}: {', '.join(parts)}"

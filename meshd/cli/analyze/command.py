@@ -123,7 +123,7 @@ class AnalysisFlags(NamedTuple):
         typer.Option(
             "--complete/--incomplete",
             help="Whether the files have all resources of the mesh. If not, a reference to an absent one is an Info.",
-            show_default="incomplete for a repository for Kubernetes, else complete",
+            show_default="incomplete for most Git repositories, charts and kustomizations",
         ),
     ] = None
     analyzer: Annotated[

@@ -61,17 +61,26 @@ def verdict_lines(
     refused = [each for each in findings if each.code in REFUSAL_CODES and each.level is not Level.INFO]
     closed = _resources(refused)
     different = [each for each in findings if each.code in DIFFERENCE_CODES and each.resource not in closed]
+    uncertain = [each for each in findings if _may_be_refused(each) and each.resource not in closed]
     with_errors = _resources(each for each in findings if each.level is Level.ERROR and not is_skipped(each))
     with_errors -= closed | _resources(different)
-    unchanged = set(resources) - closed - _resources(different) - with_errors
+    unchanged = set(resources) - closed - _resources(different) - _resources(uncertain) - with_errors
     yield style.paint("Verdict", BOLD)
     yield from wrap_text("  ", _unchanged_line(unchanged, len(closed.union(resources, _resources(different)))), style)
-    for heading, group in (("Differs", different), ("Would be closed", refused)):
+    groups = {"Differs": different, "Would be closed": refused, "Depends on other sources": uncertain}
+    for heading, group in groups.items():
         if group:
             yield f"  {heading}: {format_count(len(_resources(group)), 'resource')}"
             yield from _reason_lines(group, known_codes, style)
     if with_errors:
         yield from wrap_text("  ", f"Has errors: {printable_names(sorted(with_errors))}", style)
+    yield from _omission_lines(findings, resources, known_codes, style)
+
+
+def _omission_lines(
+    findings: Sequence[Finding], resources: Collection[str], known_codes: Mapping[str, Code], style: Style
+) -> Iterator[str]:
+    """The lines about the input that the analysis has left out."""
     duplicates = {each.resource for each in findings if each.code == DEFINED_TWICE} & set(resources)
     if duplicates:
         text = f"Defined twice: {format_count(len(duplicates), 'resource')}; only one definition of each is analyzed"
@@ -79,6 +88,11 @@ def verdict_lines(
     if skipped := [each for each in findings if is_skipped(each)]:
         yield f"  Not analyzed ({', '.join(sorted({each.code for each in skipped}))}): {skipped_text(skipped)}"
         yield from _reason_lines(skipped, known_codes, style)
+
+
+def _may_be_refused(finding: Finding) -> bool:
+    """Whether a resource refuses its traffic unless another source adds what this incomplete input lacks."""
+    return finding.code in REFUSAL_CODES and finding.level is Level.INFO and is_about_absence(finding)
 
 
 def coverage_lines(checked: int, unchecked: Mapping[str, int], style: Style) -> Iterator[str]:

@@ -78,7 +78,7 @@ function instances(rows, now) {
     tcp ? format.number(row.open_connections ?? 0) : format.shareOf(row, "rejected"),
     format.latency(row.p50_ms),
     format.latency(row.p99_ms),
-    format.number(row.restarts ?? 0),
+    row.started || row.restarts ? format.number(row.restarts ?? 0) : format.NO_DATA,
     row.started ? format.duration(now - row.started) : format.NO_DATA,
   ]));
 }

@@ -65,3 +65,12 @@ spec:
     assert "Runs unchanged: 0 of 1 " in output
     assert "meshd does not serve the class nginx: set ingressNginx: {className: nginx} in MeshConfig" in output
     assert "Runs unchanged: 2 of 2 " in run_analyze(tmp_path, "--mesh-config", tmp_path / ".mesh")[1]
+
+
+def test_a_policy_whose_provider_may_be_elsewhere_does_not_count_as_unchanged(tmp_path: Path) -> None:
+    policy = resource("AuthorizationPolicy", "login", "{action: CUSTOM, provider: {name: sso}, rules: [{}]}")
+    write(tmp_path, {"a.yaml": f"{SERVICE}---\n{ROUTE}---\n{policy}"})
+    for flag, heading in (("--incomplete", "Depends on other sources"), ("--complete", "Would be closed")):
+        unchanged, group, *_ = run_analyze(tmp_path, flag)[1].partition("Verdict\n")[2].splitlines()
+        assert unchanged.startswith("  Runs unchanged: 1 of 2 ")
+        assert group == f"  {heading}: 1 resource"
