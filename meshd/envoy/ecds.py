@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import groupby
 from typing import Any, Final
 
@@ -19,12 +19,14 @@ from meshd.envoy.context import EnvoySockets
 from meshd.envoy.resources import FILTERS, LISTENERS, Key, Resource, discovery_response, encode_resource
 from meshd.envoy.routes.hosts import CORRECTIONS
 from meshd.envoy.values import METADATA_NAMESPACE, Json, extension, typed
+from meshd.protocol.snapshot.envoy import EnvoyPatch
 
 _FILTER_CHAIN: Final = "envoy.extensions.filters.http.filter_chain.v3.FilterChainConfig"
+_ROUTE_SETTINGS: Final = "envoy.config.route.v3.FilterConfig"
 
 
 def with_separate_filters(
-    listeners: Resource, generations: Mapping[str, int], sockets: EnvoySockets
+    listeners: Resource, generations: Mapping[str, int], sockets: EnvoySockets, disabled: Collection[str]
 ) -> dict[Key, Resource]:
     """The listeners, and the resources with their filters.
 
@@ -32,6 +34,7 @@ def with_separate_filters(
         listeners: The response with all listeners.
         generations: The names of those that can have policies. Another number makes Envoy drain their HTTP connections.
         sockets: The source of the resources.
+        disabled: The filters that some routes disable. They stay in their listener.
     """
     resources: dict[Key, Resource] = {}
     decoded: list[Json] = json.loads(listeners.body)["resources"]
@@ -41,10 +44,25 @@ def with_separate_filters(
             continue
         for chain in _objects(listener.get("filter_chains")) + _objects([listener.get("default_filter_chain")]):
             for manager in _managers(chain):
-                resources |= _separate(manager, name, _identity(chain), sockets)
+                resources |= _separate(manager, name, _identity(chain), sockets, disabled)
                 _add_generation(chain, generations[name])
     resources[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in decoded))
     return resources
+
+
+def disabled_filters(patches: Iterable[EnvoyPatch]) -> frozenset[str]:
+    """The names of the filters that these patches disable for a route or a virtual host."""
+    values = (json.loads(patch.value) for patch in patches if _ROUTE_SETTINGS in patch.value)
+    return frozenset(name for value in values for name in _disabled_in(value))
+
+
+def _disabled_in(value: Any) -> Iterator[str]:
+    for parent in _objects(value if isinstance(value, list) else [value]):
+        for name, child in parent.items():
+            is_setting = isinstance(child, dict) and str(child.get("@type")).endswith(_ROUTE_SETTINGS)
+            if is_setting and child.get("disabled"):
+                yield name
+            yield from _disabled_in(child)
 
 
 def listener_of(name: str) -> str:
@@ -88,13 +106,16 @@ def _add_generation(chain: Json, generation: int) -> None:
         chain["metadata"] = {"filter_metadata": {METADATA_NAMESPACE: {"generation": generation}}}
 
 
-def _separate(manager: Json, listener: str, chain: object, sockets: EnvoySockets) -> dict[Key, Resource]:
+def _separate(
+    manager: Json, listener: str, chain: object, sockets: EnvoySockets, disabled: Collection[str]
+) -> dict[Key, Resource]:
     """Replace the filters of a connection manager by references, and return the resources for these."""
     filters = _objects(manager["http_filters"])
     names = [each.get("name") for each in filters]
     # The filters from this one on are the same for all policies.
     end = names.index(CORRECTIONS["name"]) if CORRECTIONS["name"] in names else len(filters) - 1
-    groups = [(is_movable, [*group]) for is_movable, group in groupby(filters[:end], _is_movable)]
+    runs = groupby(filters[:end], lambda each: _is_movable(each, disabled))
+    groups = [(is_movable, [*group]) for is_movable, group in runs]
     # Older connections must not get resources that were made for another division: a filter could be in neither part.
     division = [None if is_movable else [each.get("name") for each in group] for is_movable, group in groups]
     digest = hashlib.sha256(json.dumps([chain, division, names[end:]]).encode()).hexdigest()[:12]
@@ -113,8 +134,10 @@ def _separate(manager: Json, listener: str, chain: object, sockets: EnvoySockets
     return resources
 
 
-def _is_movable(http_filter: Json) -> bool:
+def _is_movable(http_filter: Json, disabled: Collection[str]) -> bool:
     """Inside of ``filter_chain``, a filter can be neither disabled, nor optional, nor another ``filter_chain``."""
+    if str(http_filter.get("name")) in disabled:
+        return False
     settings = http_filter.get("typed_config")
     is_plain = http_filter.keys() == {"name", "typed_config"} and isinstance(settings, dict)
     return is_plain and not str(http_filter["typed_config"].get("@type")).endswith(_FILTER_CHAIN)

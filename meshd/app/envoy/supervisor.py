@@ -52,7 +52,7 @@ from meshd.disk import files
 from meshd.envoy import stats
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoySockets
-from meshd.envoy.ecds import with_separate_filters
+from meshd.envoy.ecds import disabled_filters, with_separate_filters
 from meshd.envoy.filters.jwt import KEYS_PATH
 from meshd.envoy.listeners import addressed_listeners
 from meshd.envoy.resources import FILTERS, KINDS, LISTENERS, Key, Resource, Resources
@@ -292,9 +292,10 @@ class EnvoyDataPlane:
 
     def _with_separate_filters(self, resources: Resources) -> Resources:
         listeners, generations = resources.others[LISTENERS], self._old_streams.generations
-        if self._separate[0] != (listeners.version, generations):
-            separate = with_separate_filters(listeners, generations, self._sockets)
-            self._separate = (listeners.version, generations), separate
+        disabled = disabled_filters(self._patcher.patches)
+        inputs = listeners.version, generations, disabled
+        if self._separate[0] != inputs:
+            self._separate = inputs, with_separate_filters(listeners, generations, self._sockets, disabled)
         return attrs.evolve(resources, others={**resources.others, **self._separate[1]})
 
     def _report_differences(self) -> None:

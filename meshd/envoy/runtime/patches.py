@@ -69,6 +69,11 @@ class EnvoyPatcher:
         """Whether the first attempt to load a module has not ended."""
         return not self._modules <= self._downloads.keys()
 
+    @property
+    def patches(self) -> tuple[EnvoyPatch, ...]:
+        """Those of the last ``apply``. They can be older than the snapshot's while a module loads."""
+        return self._patches
+
     def apply(self, resources: Resources, snapshot: Snapshot) -> Resources:
         """The translation of a snapshot with its patches."""
         patches = self._with_loaded_modules(snapshot.envoy.patches if snapshot.envoy else ())
