@@ -101,7 +101,7 @@ async def test_garbage_that_crosses_the_next_request_fails_it(window, autojump_c
 def test_a_reset_that_looks_like_an_end_is_found(monkeypatch):
     monkeypatch.setattr(MemoryConnection, "abort", lambda connection, _error: connection.close())
     with pytest.raises(pytest.fail.Exception, match=r"(?s)Whole: .* a part with a clean end.* --seed \d+$"):
-        check_seeds(96, 200)
+        check_seeds(range(96, 296))
 
 
 @pytest.mark.slow
