@@ -1,0 +1,20 @@
+"""The text of ``meshd describe``."""
+
+import pytest
+
+from meshd.analysis.describe.format import Description, description_text
+from meshd.protocol.messages.operator import InstanceTraffic
+
+
+@pytest.mark.parametrize(
+    ("reported", "expected"),
+    [
+        ({}, "web-1: 0 requests/s"),
+        ({"started": 940}, "web-1: 0 requests/s, 0 restarts, up for 60 seconds"),
+        ({"restarts": 2}, "web-1: 0 requests/s, 2 restarts"),
+    ],
+)
+def test_an_instance_has_restarts_only_if_its_proxy_reports_them(reported, expected):
+    description = Description("Service", "web", instances=(InstanceTraffic("web-1", **reported),))
+    *_, heading, line = description_text(description, 120, now=1000)
+    assert (heading, line.strip()) == ("Traffic in the last minute", expected)
