@@ -103,6 +103,23 @@ def protected_path(action):
     return site + policy("Password", "wiki", paths("/new/*"), f'users: ["{ADMIN}"]')
 
 
+def protected_prefix(prefix, protected):
+    rules = f"[{{match: [{{uri: {{prefix: {prefix}}}}}], route: [{{destination: {{host: shop.example}}}}]}}]"
+    site = resource("VirtualService", "wiki", f"{{hosts: [wiki.example], gateways: [door], http: {rules}}}")
+    return site + policy("Password", "wiki", paths(protected), f'users: ["{ADMIN}"]')
+
+
+def protected_wildcard(exceptions):
+    site = resource("VirtualService", "all", f"{{hosts: ['*.example'], gateways: [door], http: {TO_SHOP}}}")
+    scope = f"to: [{{operation: {{hosts: ['*.example'], notHosts: [{exceptions}]}}}}]"
+    return site + policy("Password", "wiki", scope, f'users: ["{ADMIN}"]')
+
+
+CLOSED_WIKI = resource(
+    "VirtualService", "wiki", "{hosts: [wiki.example], gateways: [door], http: [{directResponse: {status: 404}}]}"
+)
+
+
 @pytest.mark.parametrize(
     ("closed", "removed"),
     [
@@ -112,8 +129,10 @@ def protected_path(action):
             protected_path("rewrite: {uri: /new/}, route: [{destination: {host: shop.example}}]"),
             protected_path("directResponse: {status: 404}"),
         ),
+        (protected_prefix("/", "/*"), protected_prefix("/new", "/new*")),
+        (protected_wildcard("a.example"), protected_wildcard("wiki.example") + CLOSED_WIKI),
     ],
-    ids=["one of two hosts", "renamed host", "rewrite"],
+    ids=["one of two hosts", "renamed host", "rewrite", "other path", "exception from a wildcard"],
 )
 def test_a_route_is_never_open_while_it_changes_with_its_password(tmp_path, closed, removed):
     with (
@@ -125,6 +144,19 @@ def test_a_route_is_never_open_while_it_changes_with_its_password(tmp_path, clos
             until(lambda status=status: gateway.request("/", {"host": "wiki.example"}).status == status)
     assert load.good == []
     assert {response.status for response in load.failed} == {401, 404}
+
+
+def test_a_path_of_both_tables_is_served_throughout_a_change(tmp_path):
+    with proxy(tmp_path, "gateway", "") as gateway:
+        wide, narrow = protected_prefix("/", "/a"), protected_prefix("/new", "/new/a")
+        gateway.configure(wide)
+        until(lambda: gateway.request("/a", {"host": "wiki.example"}).status == 401)
+        with Load(gateway.address, "/new/b?c=d", threads=3, pause=0, host="wiki.example") as load:
+            for text, status in [(narrow, 401), (wide, 200)] * 4:
+                gateway.configure(text)
+                until(lambda status=status: gateway.request("/new/a", {"host": "wiki.example"}).status == status)
+    assert load.good
+    assert load.failed == []
 
 
 def test_a_connection_of_a_changed_server_does_not_miss_a_new_policy(tmp_path):
