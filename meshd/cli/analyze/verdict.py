@@ -19,12 +19,16 @@ MAX_REASONS: Final = 4
 
 _NO_CLASS: Final = "MD0071"
 _NO_PROVIDER: Final = "MD0097"
-REFUSAL_CODES: Final = frozenset({_NO_PROVIDER, "MD0160", "MD0170", SUBSTITUTE_IN_FORCE})
+REFUSAL_CODES: Final = frozenset(
+    {_NO_PROVIDER, SUBSTITUTE_IN_FORCE}
+    | {"MD0060", "MD0076", "MD0160", "MD0170", "MD0173", "MD0174", "MD0210", "MD0254"}
+)
 """The codes of resources whose traffic the proxies refuse."""
 DIFFERENCE_CODES: Final = frozenset(
-    {FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, _NO_CLASS, "MD0161", "MD0162", "MD0163", "MD0166", "MD0169"}
+    {FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, _NO_CLASS}
+    | {"MD0161", "MD0162", "MD0163", "MD0166", "MD0168", "MD0169", "MD0171", "MD0172", "MD0181", "MD0253"}
 )
-"""The codes of resources that have less effect than they had with Istio or with their ingress controller."""
+"""The codes of resources that have another effect than with Istio, their ingress controller or meshd's own proxy."""
 
 _EXTENTS: Final = {
     Extent.COMPLETE: "The input counts as complete. If other sources add resources, use --incomplete.",

@@ -47,6 +47,20 @@ def test_its_codes_exist() -> None:
     assert CODES.keys() >= DIFFERENCE_CODES | REFUSAL_CODES
 
 
+def test_each_code_that_fails_closed_is_a_refusal() -> None:
+    phrases = ("fails closed", "deny every request", "denies every request", "deny the requests", "traffic is refused")
+    closing = {code for code, each in CODES.items() if any(phrase in each.meaning for phrase in phrases)}
+    assert closing - REFUSAL_CODES == set()
+
+
+def test_a_password_without_its_secret_would_be_closed(tmp_path: Path) -> None:
+    password = "{apiVersion: meshd.dev/v1, kind: Password, metadata: {name: a}, spec: {secret: users}}"
+    output = run_analyze(write(tmp_path, {"a.yaml": f"{SERVICE}---\n{ROUTE}---\n{password}"}), "--complete")[1]
+    unchanged, group, *_ = output.partition("Verdict\n")[2].splitlines()
+    assert unchanged.startswith("  Runs unchanged: 1 of 2 ")
+    assert group == "  Would be closed: 1 resource"
+
+
 def test_an_ingress_of_another_controller_does_not_count_as_unchanged(tmp_path: Path) -> None:
     ingress = """\
 apiVersion: networking.k8s.io/v1
