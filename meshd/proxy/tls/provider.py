@@ -325,6 +325,7 @@ class CertificateCheck:
         for problem in self._reported - problems:
             self._report_problem(problem._replace(text=""))
         for problem in problems - self._reported:
+            _log.warning("%s: %s", problem.resource, problem.text)
             self._report_problem(problem)
         self._reported = problems
 

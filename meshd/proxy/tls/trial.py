@@ -19,7 +19,9 @@ from meshd.protocol.snapshot.listener import DownstreamTls
 
 _RSA: Final = bytes.fromhex("2a864886f70d010101")
 _ELLIPTIC_CURVE: Final = bytes.fromhex("2a8648ce3d0201")
-_KEY_TYPES: Final = {_RSA: "RSA", _ELLIPTIC_CURVE: "ECDSA"}
+_ED25519: Final = bytes.fromhex("2b6570")
+_ED448: Final = bytes.fromhex("2b6571")
+_KEY_TYPES: Final = {_RSA: "RSA", _ELLIPTIC_CURVE: "ECDSA", _ED25519: "Ed25519", _ED448: "Ed448"}
 """By the encoded object identifier of a key's algorithm."""
 
 
@@ -40,11 +42,17 @@ def find_problem(tls: DownstreamTls | UpstreamTls, chains: Sequence[str], *, use
     if not tls.cipher_suites or tls.minimum_version == "TLSv1_3":
         return ""
     keys = _key_types(chains)
-    if not keys or not keys.isdisjoint(usable_keys):
+    if not keys or not usable_keys.isdisjoint(map(_suite_type, keys)):
         return ""
     key = min(keys)
     failure = "every TLS handshake fails" if maximum == "TLSv1_2" else "clients without TLS 1.3 cannot connect"
-    return f"{failure}, because no cipher suite fits the {key} certificate: add ECDHE-{key}-AES128-GCM-SHA256"
+    suite = f"ECDHE-{_suite_type(key)}-AES128-GCM-SHA256"
+    return f"{failure}, because no cipher suite fits the {key} certificate: add {suite}"
+
+
+def _suite_type(key: str) -> str:
+    """EdDSA keys use the suites for ECDSA (RFC 8422, section 2.1)."""
+    return "RSA" if key == "RSA" else "ECDSA"
 
 
 @lru_cache(maxsize=1024)

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+
 import attrs
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding
 from trio.testing import wait_all_tasks_blocked
 
 from meshd.protocol.snapshot.cluster import Cluster, TlsMode, UpstreamTls
@@ -60,6 +65,21 @@ async def test_a_problem_is_reported_until_it_is_corrected(nursery, settings, te
     problem, withdrawal = await reports(nursery, servers(good), bad, bad, servers(good))
     assert (text in problem, withdrawal) == (True, "")
     assert bool(await reports(nursery, bad, uses_envoy=True)) is also_with_envoy
+
+
+async def test_a_problem_is_logged_once(nursery, caplog):
+    bad = servers(DownstreamTls("site", validation="", cipher_suites=RSA))
+    await reports(nursery, bad, bad)
+    assert caplog.text.count("no cipher suite fits") == 1
+
+
+@pytest.mark.parametrize(("suites", "expected"), [(ECDSA, ""), (RSA, "Ed25519 certificate: add ECDHE-ECDSA-")])
+def test_an_ed25519_key_needs_a_suite_for_ecdsa(suites, expected):
+    key, name, now = Ed25519PrivateKey.generate(), x509.Name.from_rfc4514_string("CN=site"), datetime.now(UTC)
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now).sign(key, None)
+    tls = DownstreamTls("site", validation="", cipher_suites=suites)
+    problem = trial.find_problem(tls, [certificate.public_bytes(Encoding.PEM).decode()], uses_envoy=False)
+    assert (expected in problem, bool(problem)) == (True, bool(expected))
 
 
 async def test_servers_with_one_certificate_have_separate_problems(nursery):
