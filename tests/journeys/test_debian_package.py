@@ -78,6 +78,7 @@ systemctl daemon-reload
 systemctl restart meshd-control.service
 systemctl restart meshd-agent.service --no-block
 systemctl reload meshd-sidecar@reviews.service
+systemctl reload meshd-gateway.service
 systemctl restart meshd-gateway.service
 """
 

@@ -86,6 +86,11 @@ meshd ca show --pem | cmp root.pem - && echo the same root
 until [ $(meshd proxy-status -o json | grep -c '"release": "'$NEW) = 2 ]; do sleep 0.2; done
 meshd check >&2
 
+# An upgrade does not restart the gateway with a setting that it has never had.
+echo MESHD_GATEWAY_WORKERS=two >>/etc/meshd/gateway.env
+dpkg --force-unsafe-io --install second.deb 2>&1 | grep "meshd-gateway.service still runs the old version" >&2
+call | grep Hello >&2
+
 echo MESHD_GATEWAY_WORKERS=2 >>/etc/meshd/gateway.env
 dpkg --force-unsafe-io --install first.deb >&2
 for unit in $units; do until runs $unit $OLD; do sleep 0.2; done; done
