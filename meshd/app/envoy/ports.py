@@ -33,7 +33,9 @@ class HeldNetwork:
         if taken is not None and self._is_systemds(address):
             taken.close()
             raise OSError(
-                errno.EOPNOTSUPP, "systemd listens there, and Envoy cannot use its sockets; stop the socket unit"
+                errno.EOPNOTSUPP,
+                "systemd listens there, and Envoy cannot use its sockets; "
+                "turn the socket unit off (docs/install/systemd.md#a-gateway-with-envoy)",
             )
         # First bind without SO_REUSEPORT. Otherwise the kernel would not report that another program uses the address.
         sock = taken or open_listener(address, None)
