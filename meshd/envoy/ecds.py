@@ -16,6 +16,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from meshd.envoy.context import EnvoySockets
+from meshd.envoy.patches.merge import merge
 from meshd.envoy.resources import FILTERS, LISTENERS, Key, Resource, discovery_response, encode_resource
 from meshd.envoy.routes.hosts import CORRECTIONS
 from meshd.envoy.values import METADATA_NAMESPACE, Json, extension, typed
@@ -103,7 +104,7 @@ def _identity(chain: Json) -> object:
 
 def _add_generation(chain: Json, generation: int) -> None:
     if generation:
-        chain["metadata"] = {"filter_metadata": {METADATA_NAMESPACE: {"generation": generation}}}
+        merge(chain, {"metadata": {"filter_metadata": {METADATA_NAMESPACE: {"generation": generation}}}})
 
 
 def _separate(

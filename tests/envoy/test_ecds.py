@@ -35,3 +35,15 @@ def test_a_filter_that_a_route_disables_stays_in_its_listener(apply_to, value, e
     (listener,) = json.loads(resources[LISTENERS].body)["resources"]
     filters = listener["filter_chains"][0]["filters"][0]["typed_config"]["http_filters"]
     assert [each["name"] for each in filters if "typed_config" in each] == expected
+
+
+def test_a_new_generation_keeps_the_metadata_of_a_patch():
+    manager = extension("manager", "Manager", http_filters=[extension("router", "Filter")])
+    chain = {"filters": [manager], "metadata": {"filter_metadata": {"team": {"name": "shop"}}}}
+    listeners = discovery_response(
+        "listeners", [encode_resource("listeners", {"name": "web", "filter_chains": [chain]})]
+    )
+    result = with_separate_filters(listeners, {"web": 1}, EnvoySockets("/run"), ())
+    (listener,) = json.loads(result[LISTENERS].body)["resources"]
+    metadata = listener["filter_chains"][0]["metadata"]["filter_metadata"]
+    assert [*metadata.values()] == [{"name": "shop"}, {"generation": 1}]

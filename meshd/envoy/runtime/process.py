@@ -127,6 +127,7 @@ class EnvoyProcess:
                 lines, tail = [*lines, tail], b""
             for line in lines:
                 self._log_line(line.decode("utf-8", "replace"))
+        self._log_line(tail.decode("utf-8", "replace"))
 
     def _log_line(self, line: str) -> None:
         level, _, more = line.partition(" ")
@@ -325,9 +326,11 @@ class EnvoyManager:
             await self._wait_warm()
         if delayed:
             xds.show({key: all_resources[key] for key in delayed})
-        accepted &= await self._wait_accepted(xds, [*routes])
-        xds.show(used_filters)
-        accepted &= await self._wait_accepted(xds, [*filters])
+        has_routes = await self._wait_accepted(xds, [*routes])
+        if has_routes:
+            # Otherwise the old routes still need the policies that this change removes.
+            xds.show(used_filters)
+        accepted &= await self._wait_accepted(xds, [*filters]) and has_routes
         refusals = _refuse_at_removed_chains(xds, sent, frozenset(filters), wanted.resources.protections)
         sent.filters, sent.protections, sent.routes = frozenset(filters), wanted.resources.protections, routes
         await _wait_endpoints_and_secrets(xds, used_secrets)

@@ -11,7 +11,7 @@ import attrs
 import trio
 from trio.testing import MockClock
 
-from meshd.envoy.resources import CLUSTERS, LISTENERS, Key, Resources, discovery_response
+from meshd.envoy.resources import CLUSTERS, FILTERS, LISTENERS, Key, Resources, discovery_response
 from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.envoy.runtime.process import EnvoyConfiguration, EnvoyManager, EnvoyProcess, SentConfiguration
 from meshd.envoy.runtime.xds import XdsServer
@@ -108,6 +108,18 @@ async def test_a_change_ends_when_envoy_has_the_renewed_secret(autojump_clock, n
         secrets = {("secrets", "s"): discovery_response("secrets", [json.dumps({"name": name}).encode()])}
         await change(attrs.evolve(wanted(0, ["a"], "l1", "to-a"), secrets=secrets))
         assert ("secrets", [name]) in envoy.has
+
+
+async def test_a_policy_stays_while_envoy_rejects_the_removal_of_its_route(autojump_clock, nursery):
+    envoy, change = await start_following(nursery, (FILTERS, "f"))
+    for route, policy, expected in (("a", "password", "password"), ("bad", "none", "password"), ("b", "none", "none")):
+        configuration = wanted(0, ["a"], "l1", route)
+        configuration.resources.others[FILTERS, "f"] = discovery_response(
+            FILTERS, [json.dumps({"name": policy}).encode()]
+        )
+        assert await change(configuration) == (route != "bad")
+        await trio.sleep(1)
+        assert dict(envoy.has)[FILTERS] == [expected]
 
 
 def test_only_the_unstable_apis_of_patches_cause_a_warning():
