@@ -66,6 +66,8 @@ def parse_password(text: str, sites: Iterable[Site]) -> SitePassword:
     if any("{" in each or "}" in each for each in (*paths, *published)):
         raise ConfigError("a path has a pattern: write a path such as /admin, which includes all below it")
     for path in paths:
+        if not {".", ".."}.isdisjoint(path.split("/")):
+            raise ConfigError(f"no request has the path {path}: write it without . and ..")
         if not any(paths_overlap(path, each) for each in published):
             raise ConfigError(f"only the gateway checks it, but {path or 'the service'} is not published there")
     return SitePassword(users, paths)

@@ -128,6 +128,16 @@ def test_a_password_of_two_services_changes_with_the_second_one(order):
     assert list(sites.check()) == []
 
 
+def test_a_stopped_service_does_not_keep_a_replaced_password_valid_at_another():
+    api = ContainerService("default", "api", ("a.test/api",), password=OLD)
+    sites = PublishedSites(lambda *_: True, claims=updated_claims((), [api], (), 1.0))
+    required(sites, instance(1, "a.test", OLD, "web"), instance(1, "a.test/api", OLD, "api"))
+    sites.claims = updated_claims(sites.claims, [attrs.evolve(api, is_running=False)], (), 2.0)
+    assert required(sites, instance(2, "a.test", NEW, "web")) == {(OLD,), (NEW,)}
+    (line,) = sites.check()
+    assert "api.default" in line.details[0]
+
+
 def test_a_removed_user_and_the_password_of_another_host_do_not_wait():
     sites = PublishedSites(lambda *_: True)
     web = instance(1, "a.test", f"{OLD} {ENTRY.replace('ann', 'bob')}", "web")
@@ -165,7 +175,9 @@ def test_a_pattern_in_the_site_of_another_instance_closes_no_other_host():
     assert closed_urls(entries, "a.test/ b.test/{a} b.test/") == "a.test/ b.test/{a}"
 
 
-@pytest.mark.parametrize("label", ["", "/x", "ann:b10", f"{ENTRY} {ENTRY}", f"/y {ENTRY}", f"/x/{{a}} {ENTRY}"])
+@pytest.mark.parametrize(
+    "label", ["", "/x", "ann:b10", f"{ENTRY} {ENTRY}", f"/y {ENTRY}", f"/x/{{a}} {ENTRY}", f"/x/../x {ENTRY}"]
+)
 def test_an_invalid_label_is_refused(label):
     with pytest.raises(ConfigError, match=PASSWORD):
         workload_of(Container(id="a", name="a", labels={HOST: "a.test/x", PASSWORD: label}))

@@ -1,13 +1,13 @@
 """Combines the labels ``meshd.dev/password`` of all containers to Password resources. Pure.
 
 Where services with different users cover the same path, a request must satisfy all of them. A request has only one
-password, so a changed one takes effect when no label has the old one any more.
+password, so a changed one takes effect when no running instance has the old one any more.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 
 import attrs
@@ -83,15 +83,17 @@ def _updated(protection: Protection, newer_users: tuple[str, ...], more_paths: I
     return attrs.evolve(protection, password=SitePassword(users, tuple(paths)), is_changing=is_changing)
 
 
-def keep_shared_entries(protections: Sequence[Protection], before: Iterable[Protection]) -> list[Protection]:
+def keep_shared_entries(
+    protections: Sequence[Protection], before: Iterable[Protection], running: Container[str]
+) -> list[Protection]:
     """Let a user keep the previous password at a service, while another one still requires it for the same requests.
 
     The services of a site are released one after the other, and the user could not satisfy both in between.
+    Only the ``running`` services count, because a stopped one may never get its new label.
     """
     previous = grouped(((each.site, each.service), entry) for each in before for entry in each.password.users)
-    return [
-        _with_shared_entries(each, previous.get((each.site, each.service), ()), protections) for each in protections
-    ]
+    others = [each for each in protections if each.service in running]
+    return [_with_shared_entries(each, previous.get((each.site, each.service), ()), others) for each in protections]
 
 
 def _with_shared_entries(protection: Protection, previous: Iterable[str], others: Iterable[Protection]) -> Protection:

@@ -109,7 +109,7 @@ class PublishedSites:
         self._password_labels = self._find_password_labels(running)
         services = {site: owner.service for site in routes if (owner := self._owners.get(site.host + site.path))}
         protections = merge_labels(self._protected_sites(labels, services))
-        self._protections = keep_shared_entries(protections, self._protections)
+        self._protections = keep_shared_entries(protections, self._protections, {each.service for each in running})
         passwords = list(protection_resources(self._protections, services, NAME))
         www_hosts = self._find_www_hosts(labels)
         if (routes, passwords, www_hosts) != (self._routes, self._passwords, self._www_hosts):
