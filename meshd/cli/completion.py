@@ -56,7 +56,7 @@ SCRIPTS: Final[Mapping[str, str]] = {"bash": BASH, "zsh": ZSH, "fish": FISH}
 
 Completion = tuple[str, str]
 """One possible word, and its meaning."""
-_CHOICE: Final = re.compile(r"[a-z0-9_-]+(\|[a-z0-9_-]+)+")
+_CHOICE: Final = re.compile(r"[A-Z]?[a-z0-9_-]+(\|[A-Z]?[a-z0-9_-]+)+")
 
 
 def completion(
@@ -130,7 +130,7 @@ def _complete_command(name: str, before: Sequence[str], current: str) -> Iterato
     }
     pending_flag = flags.get(words[-1]) if words else None
     if pending_flag is not None and not pending_flag.is_flag:
-        yield from _complete_value(pending_flag.metavar or "")
+        yield from _complete_value(pending_flag)
     elif current.startswith("-"):
         shown = {flag: each for flag, each in flags.items() if flag.startswith("--") or current == flag}
         yield from ((flag, first_sentence(each.help)) for flag, each in sorted(shown.items()))
@@ -150,18 +150,36 @@ def _complete_argument(command: Any, flags: Mapping[str, Any], before: Sequence[
             position += 1
     arguments = [each for each in command.params if each.param_type_name == "argument"]
     if arguments and (position < len(arguments) or arguments[-1].nargs == -1):
-        yield from _complete_value(arguments[min(position, len(arguments) - 1)].metavar or "")
+        yield from _complete_value(arguments[min(position, len(arguments) - 1)])
 
 
-def _complete_value(metavar: str) -> Iterator[Completion]:
+def _complete_value(parameter: Any) -> Iterator[Completion]:
+    metavar = parameter.metavar or ""
     if _CHOICE.fullmatch(metavar):
         yield from ((each, "") for each in metavar.split("|"))
+    elif parameter.name == "kind":
+        yield from ((each, "") for each in _resource_kinds())
     elif metavar in _COMPLETERS:
         try:
+            _use_mesh_of_systemd()
             yield from ((each, "") for each in dict.fromkeys(_COMPLETERS[metavar]()))
         except MeshdError:
             # Without a control plane there is nothing to offer.
             return
+
+
+def _use_mesh_of_systemd() -> None:
+    """Look at the same mesh as the command that root is typing."""
+    from meshd.cli.sudo import find_systemd_user, switch_user
+
+    if os.geteuid() == 0 and (user := find_systemd_user(os.environ)) is not None:
+        switch_user(user)
+
+
+def _resource_kinds() -> Iterable[str]:
+    from meshd.config.extensions.registry import KINDS
+
+    return sorted({kind.name.lower() for kind in KINDS})
 
 
 def _kinds() -> Iterable[str]:
@@ -199,6 +217,10 @@ _COMPLETERS: Final[Mapping[str, Callable[[], Iterable[str]]]] = {
     "KIND": _kinds,
     "PROXY": _proxies,
     "[PROXY]...": _proxies,
+    "SERVICE": _services,
+    "[SERVICE]": _services,
+    "SERVICE[:PORT]": _services,
+    "[SERVICE|NAMESPACE]": _services,
     "SERVICE|WORKLOAD": _services,
     "SERVICE|PROXY...": _services,
     "[PROXY|ADMIN-ADDRESS]...": _local_proxies,

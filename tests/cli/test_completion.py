@@ -43,6 +43,9 @@ def test_commands_of_groups_and_their_flags() -> None:
         (("completion", ""), ["bash", "zsh", "fish"]),
         (("proxy-config", "--control", "https://a", "li"), ["listeners"]),
         (("version", "--short", ""), []),
+        (("check", "--failure-threshold", ""), ["Warning", "Error"]),
+        (("get", "virtual"), ["virtualservice"]),
+        (("edit", "virtual"), ["virtualservice"]),
     ],
 )
 def test_values_that_the_help_names(words: tuple[str, ...], values: list[str]) -> None:
@@ -56,9 +59,12 @@ def test_names_of_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
     assert names("proxy-config", "routes", "web.default", "") == []
 
 
-def test_forget_offers_the_services(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    "command", ["forget", "describe", "publish", "rollout status", "rollout abort", "propose policies"]
+)
+def test_commands_offer_the_services(monkeypatch: pytest.MonkeyPatch, command: str) -> None:
     monkeypatch.setattr("meshd.cli.proxy_status.rows.proxy_rows", lambda: ([{"service": "reviews"}], ("ratings",)))
-    assert names("forget", "r") == ["reviews", "ratings"]
+    assert names(*command.split(), "r") == ["reviews", "ratings"]
 
 
 def test_without_a_mesh_nothing_is_offered() -> None:

@@ -60,6 +60,7 @@ sort -u responses
 LIFE = """
 refused() { ! systemctl reload $1 && journalctl --sync && journalctl --unit $1 --priority err --output cat | grep -o "$2" | sort -u; }
 systemctl reload $units
+meshd completion bash -- describe hel | grep ^hello >&2
 echo MESHD_SIDECAR_LOG_LEVEL=verbose >>/etc/meshd/sidecar-hello.env
 refused meshd-sidecar@hello verbose
 echo MESHD_SIDECAR_UPSTREAM=:8081 >/etc/meshd/sidecar-hello.env
