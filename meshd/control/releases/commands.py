@@ -127,4 +127,5 @@ def _check_ready(version: str, ready: Collection[str]) -> None:
 
 
 def _ready_text(ready: Collection[str]) -> str:
-    return f"ready now: {first_names(map(version_name, sorted(ready)), 10) or 'none'}"
+    names = (each or f'{version_name(each)} (--version "")' for each in sorted(ready))
+    return f"ready now: {first_names(names, 10) or 'none'}"

@@ -209,7 +209,7 @@ def unit_machine(
     ``installed`` is the text of its program ``meshd``; the default is the version that is tested. ``store`` is the first
     configuration.
     """
-    for name in ("etc/meshd/store", "var/lib/meshd", "usr/local/bin", "root", "etc/systemd/system", "etc/sysusers.d"):
+    for name in ("etc/meshd/store", "var/lib/meshd", "usr/local/bin", "root", "etc/systemd/system"):
         (tmp_path / name).mkdir(parents=True)
     (tmp_path / "var/lib/meshd").chmod(0o700)  # As StateDirectoryMode= does.
     (tmp_path / "bin" / "sudo").write_text('#!/bin/sh\n[ "$1" = -H ] && shift 3\nexec "$@"\n')
