@@ -30,6 +30,7 @@ CONSOLE = "http://127.0.0.1:15014"
 APPLICATION = str(Path(__file__).with_name("shop_app.py"))
 USUAL_TIME, LOOK_TIME, PATIENCE = 40, 45, 120
 """Seconds of good calls before the first incident, of an incident before the look, and for a recovery."""
+NICENESS = -15
 SERVICES = {1: "web", 2: "orders", 3: "stock", 4: "stock", 5: "stock", 6: "pay", 7: "db", 8: "batch"}
 """By number: the application listens at 9000 + N, and the sidecar has the port offset 1000 * N."""
 BANK, RATES = "192.0.2.10", "192.0.2.11"
@@ -68,10 +69,10 @@ def get(port, url, host="shop.example.com"):
     return 0
 
 
-def until(condition):
+def until(condition, explain=lambda: "the shop does not work"):
     deadline = time.monotonic() + PATIENCE
     while not condition():
-        assert time.monotonic() < deadline, "the shop does not work"
+        assert time.monotonic() < deadline, explain()
         time.sleep(1)
 
 
@@ -385,7 +386,17 @@ def look():
     return {"check": lines, "console": console_text()}
 
 
+def raise_priority():
+    """Other programs on this machine would otherwise slow the shop down, which is a real incident."""
+    os.nice(NICENESS)
+    # Where Linux shares the CPU by sessions, the priority of a process counts only within its session.
+    os.setsid()
+    with suppress(FileNotFoundError):
+        Path("/proc/self/autogroup").write_text(str(NICENESS))
+
+
 def main(names, flags):
+    raise_priority()
     shop = Shop(flags)
     shop.open()
     with sending(8, lambda: get(8080, random.choice(("/product", "/checkout")))):
@@ -399,7 +410,7 @@ def main(names, flags):
                             seen.setdefault(line["text"].partition(":")[0], round(time.monotonic() - began))
                     time.sleep(2)
                 print(json.dumps({"name": name, "seen": seen, **look()}), flush=True)  # noqa: T201
-            until(lambda: all(line["state"] == "ok" for line in incident_lines()))
+            until(lambda: all(line["state"] == "ok" for line in incident_lines()), incident_lines)
     print(json.dumps({"name": "", "seen": {}, **look()}), flush=True)  # noqa: T201
 
 

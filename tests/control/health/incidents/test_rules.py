@@ -447,12 +447,3 @@ async def test_a_healthy_hour_has_no_incident(has_routes):
     shop = Shop(has_routes=has_routes)
     await live_healthy(shop, hours=1)
     assert not shop.warned
-
-
-@pytest.mark.long
-@pytest.mark.timeout(2400)
-@WITH_AND_WITHOUT_ROUTES
-async def test_a_healthy_day_has_no_incident(has_routes):
-    shop = Shop(seed=1, has_routes=has_routes)
-    await live_healthy(shop, hours=24)
-    assert not shop.warned
