@@ -16,7 +16,6 @@ from itertools import groupby
 from typing import Any, Final
 
 from meshd.envoy.context import EnvoySockets
-from meshd.envoy.patches.merge import merge
 from meshd.envoy.resources import FILTERS, LISTENERS, Key, Resource, discovery_response, encode_resource
 from meshd.envoy.routes.hosts import CORRECTIONS
 from meshd.envoy.values import METADATA_NAMESPACE, Json, extension, typed
@@ -103,8 +102,11 @@ def _identity(chain: Json) -> object:
 
 
 def _add_generation(chain: Json, generation: int) -> None:
-    if generation:
-        merge(chain, {"metadata": {"filter_metadata": {METADATA_NAMESPACE: {"generation": generation}}}})
+    if not generation:
+        return
+    for metadata in _objects([chain.setdefault("metadata", {})]):
+        for namespaces in _objects([metadata.setdefault("filter_metadata", {})]):
+            namespaces[METADATA_NAMESPACE] = {"generation": generation}
 
 
 def _separate(

@@ -326,11 +326,8 @@ class EnvoyManager:
             await self._wait_warm()
         if delayed:
             xds.show({key: all_resources[key] for key in delayed})
-        has_routes = await self._wait_accepted(xds, [*routes])
-        if has_routes:
-            # Otherwise the old routes still need the policies that this change removes.
-            xds.show(used_filters)
-        accepted &= await self._wait_accepted(xds, [*filters]) and has_routes
+        accepted &= await self._send_filters_last(xds, used_filters, [*routes])
+        accepted &= await self._wait_accepted(xds, [*filters])
         refusals = _refuse_at_removed_chains(xds, sent, frozenset(filters), wanted.resources.protections)
         sent.filters, sent.protections, sent.routes = frozenset(filters), wanted.resources.protections, routes
         await _wait_endpoints_and_secrets(xds, used_secrets)
@@ -371,6 +368,13 @@ class EnvoyManager:
         self.rejected.pop("routes", None)
         xds.show(filters)
         return await self._wait_accepted(xds, [*filters])
+
+    async def _send_filters_last(self, xds: XdsServer, filters: Mapping[Key, Resource], routes: list[Key]) -> bool:
+        """Remove policies only after the routes that need them. Returns whether Envoy has the new routes."""
+        has_routes = await self._wait_accepted(xds, routes)
+        if has_routes:
+            xds.show(filters)
+        return has_routes
 
     async def _wait_accepted(self, xds: XdsServer, keys: list[Key]) -> bool:
         """Wait until Envoy has received these resources, but not longer than a limit."""
