@@ -160,20 +160,15 @@ def _complete_value(parameter: Any) -> Iterator[Completion]:
     elif parameter.name == "kind":
         yield from ((each, "") for each in _resource_kinds())
     elif metavar in _COMPLETERS:
+        from meshd.cli.sudo import switch_to_systemd_user
+
         try:
-            _use_mesh_of_systemd()
+            # The command that root is typing will use the mesh of that user.
+            switch_to_systemd_user()
             yield from ((each, "") for each in dict.fromkeys(_COMPLETERS[metavar]()))
         except MeshdError:
             # Without a control plane there is nothing to offer.
             return
-
-
-def _use_mesh_of_systemd() -> None:
-    """Look at the same mesh as the command that root is typing."""
-    from meshd.cli.sudo import find_systemd_user, switch_user
-
-    if os.geteuid() == 0 and (user := find_systemd_user(os.environ)) is not None:
-        switch_user(user)
 
 
 def _resource_kinds() -> Iterable[str]:

@@ -141,6 +141,12 @@ def _raise_read_right() -> None:
         libc.capset(header, sets)
 
 
+def switch_to_systemd_user() -> None:
+    """Run as the user of the systemd units from now on, if this is root and it means their mesh."""
+    if os.geteuid() == 0 and (user := find_systemd_user(os.environ)) is not None:
+        switch_user(user)
+
+
 def switch_user(user: ServiceUser) -> None:
     """Run as this user from now on, with the right to open all files. Programs that this process starts have it, too.
 

@@ -16,14 +16,14 @@ from itertools import islice
 from typing import Final
 
 from meshd.envoy.resources import Resource, discovery_response, encode_resource
-from meshd.envoy.routes.hosts import domains_of
+from meshd.envoy.routes.hosts import domains_of, path_match
 from meshd.envoy.values import Json, non_empty, regex_matcher
 
 MAX_ROUTES: Final = 5000
 """A host whose combined routes would be more than this responds with 503 until the change is complete."""
 
 _BODY_LIMIT: Final = "max_direct_response_body_size_bytes"
-_EVERY_REQUEST: Final = {"prefix": "/"}
+_EVERY_REQUEST: Final = path_match(None)
 _UNAVAILABLE: Final = {"match": _EVERY_REQUEST, "direct_response": {"status": 503}}
 _CONDITIONS: Final = ("headers", "query_parameters", "dynamic_metadata")
 

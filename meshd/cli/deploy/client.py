@@ -20,7 +20,7 @@ from meshd.cli.clients.runner import run_async
 from meshd.cli.deploy.docker import Docker, DockerError
 from meshd.cli.deploy.mesh import ControlPlane, find_control
 from meshd.cli.deploy.project import Replica
-from meshd.cli.sudo import find_systemd_user, switch_user
+from meshd.cli.sudo import switch_to_systemd_user
 from meshd.config.model.hosts import resolve
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.protocol.messages.rollouts import RolloutRequest, RolloutRow, RolloutsResponse
@@ -80,8 +80,7 @@ def run_with_client(command: Callable[[RolloutClient], T], name: str, namespace:
             target = run_async(partial(find_target, docker, name, namespace, has_control=has_control))
     if target.control is not None and not url:
         return run_async(lambda: run_with_relay(command, docker, target))
-    if os.geteuid() == 0 and (user := find_systemd_user(os.environ)) is not None:
-        switch_user(user)
+    switch_to_systemd_user()
 
     def exchange(request: RolloutRequest | None) -> Sequence[RolloutRow]:
         return send_operator_request(url, RolloutsResponse, "rollouts", request).rollouts

@@ -6,13 +6,12 @@ It runs where the control plane's local credential is: in its container, or as t
 from __future__ import annotations
 
 import json
-import os
 import sys
 from typing import Any
 
 from meshd.cli.clients.control import send_operator_request
 from meshd.cli.deploy.messages import MeshState, Sidecar
-from meshd.cli.sudo import find_systemd_user, switch_user
+from meshd.cli.sudo import switch_to_systemd_user
 from meshd.errors import MeshdError, StartError
 from meshd.protocol.messages.proxy import RegistrationsResponse, write
 from meshd.protocol.messages.rollouts import RolloutsResponse
@@ -37,8 +36,7 @@ def relay(control: str, namespace: str, line: bytes) -> MeshState:
 
 def main() -> None:
     """The arguments are the value of ``--control``, and the namespace."""
-    if os.geteuid() == 0 and (user := find_systemd_user(os.environ)) is not None:
-        switch_user(user)
+    switch_to_systemd_user()
     control, namespace = sys.argv[1:]
     for line in sys.stdin.buffer:
         print(write(relay(control, namespace, line)).decode(), flush=True)
