@@ -21,7 +21,7 @@ class ProblemKind(StrEnum):
     RESOURCE = "resource"
     """A part of a resource does not work, and no other kind fits."""
     NOT_APPLIED = "not_applied"
-    """A part of a resource is rejected, so its traffic is refused."""
+    """A part of a resource is rejected. Usually its traffic is refused."""
     PREVIOUS_CODE = "previous_code"
     """The new version of an Adapter has not loaded, and the previous one still decides."""
     OWN_CERTIFICATE = "own_certificate"

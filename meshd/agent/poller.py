@@ -50,7 +50,7 @@ log = logging.getLogger(__name__)
 
 PARTS_PER_WRITE = 8
 LOADING_POLL_WAIT = 1.0
-"""Seconds that a poll waits while a filter loads, because only the next poll can confirm the version."""
+"""Seconds that a poll waits while a version is unconfirmed, because only the next poll can confirm the version."""
 
 
 UNUSED_PARTS_DIVISOR = 8
@@ -114,8 +114,8 @@ class Poller:
         self._settled = settled
         self.applied = ""
         self.confirmed = ""
-        """The version that the control plane counts as applied: the last one whose filters have loaded or failed."""
-        self.loading_filter: Callable[[], str] = str
+        """The version that the control plane counts as applied: the last one that had no ``unconfirmed_reason``."""
+        self.unconfirmed_reason: Callable[[], str] = str
         self.announced_bundle = ""
         """The control plane's version of the roots in the present poll, even if the download then fails."""
         self.from_disk = False
@@ -249,13 +249,13 @@ class Poller:
         taps, pages = tuple(reply.headers.get_all(TAP_HEADER)), tuple(reply.headers.get_all(PAGE_HEADER))
         return PollResult(changed, quick, recall_query, taps, pages)
 
-    def pending_filter(self) -> str:
+    def pending_change(self) -> str:
         """Why the applied version cannot be confirmed yet, or ""."""
-        return "" if self.confirmed == self.applied else self.loading_filter()
+        return "" if self.confirmed == self.applied else self.unconfirmed_reason()
 
     def status_headers(self) -> tuple[tuple[bytes, bytes], ...]:
         """Return headers with the present version and the supported snapshot format."""
-        loading = self.pending_filter()
+        loading = self.pending_change()
         if not loading:
             self.confirmed = self.applied
         status = PollStatus(self.confirmed, self.refused, self.refused_reason or loading[:MAX_REASON_LENGTH])

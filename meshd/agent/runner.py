@@ -264,9 +264,9 @@ class Agent:
             attrs.evolve(self._registration, address=address, ports=ports, sites=sites, password=password)
         )
 
-    def follow_filters(self, loading_filter: Callable[[], str]) -> None:
+    def confirm_after(self, unconfirmed_reason: Callable[[], str]) -> None:
         """Confirm a version only once this function returns ""."""
-        self._poller.loading_filter = loading_filter
+        self._poller.unconfirmed_reason = unconfirmed_reason
 
     def set_starting(self, *, is_starting: bool) -> None:
         """While a sidecar is starting, callers prefer other instances."""
@@ -469,7 +469,7 @@ class Agent:
                 await trio.sleep(limits.news_interval)
 
     async def _poll_once(self, channel: Channel, *, waits: bool) -> PollResult:
-        if self._poller.confirmed != self._poller.applied and not self._poller.pending_filter():
+        if self._poller.confirmed != self._poller.applied and not self._poller.pending_change():
             self._report_version()
         try:
             result = await self._poller.poll(channel, waits=waits and not self._control.origin.is_unconfirmed)
@@ -478,7 +478,7 @@ class Agent:
             with suppress(*EXPECTED_ERRORS):
                 await self._refresh_bundle(channel)
             raise
-        if result.changed and not self._poller.pending_filter():
+        if result.changed and not self._poller.pending_change():
             self._report_version()
         await self._refresh_bundle(channel)
         return result

@@ -10,9 +10,8 @@ exempted with a reason.
 * ``networks.py`` reaches instances in other networks through internal listeners.
 * ``patches/`` applies EnvoyFilters to the translated resources.
 * ``ecds.py`` then moves the HTTP filters out of their listeners, so that a change reaches open connections.
+* ``slots.py`` lets each route table select these filters, so that routes and policies change together.
 * ``references.py`` finds the secrets that the translated resources name. Envoy gets these.
-* ``withdrawn_routes.py`` makes the route tables for the middle of a change, because a removed host must be gone before
-  its policy.
 
 Envoy gets its resources as JSON from ``runtime/``, which also runs the Envoy process.
 """

@@ -19,11 +19,12 @@ from meshd.envoy import endpoints
 from meshd.envoy.context import EnvoyLimits, TranslationContext
 from meshd.envoy.filters.chain import http_filters, session_filters
 from meshd.envoy.filters.delegation import reads_source_workload
-from meshd.envoy.filters.error_pages import local_reply_config, remote_error_filters
+from meshd.envoy.filters.error_pages import local_reply_config, page_filters, page_mark_filters
 from meshd.envoy.filters.ext_authz import route_authorizer_filters
 from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX, called_clusters, request_filters
-from meshd.envoy.filters.predicates import has_response_header, header_input, skipped_if
+from meshd.envoy.filters.predicates import header_input, skipped_if
 from meshd.envoy.filters.rbac import ConnectionOrigin
+from meshd.envoy.filters.reasons import add_reasons, hide_forwarded_flags, hide_reasons
 from meshd.envoy.formats import escape_format
 from meshd.envoy.routes.actions import IDEMPOTENT
 from meshd.envoy.routes.hosts import CORRECTIONS
@@ -31,7 +32,6 @@ from meshd.envoy.tls import HTTP_FILTER_STATE, tunnel_filter
 from meshd.envoy.tracing import tracing
 from meshd.envoy.unsupported import check_manager
 from meshd.envoy.values import (
-    HEADER_MUTATION,
     Json,
     duration,
     extension,
@@ -158,34 +158,6 @@ def retry_after_reset() -> Json:
     return skipped_if({"or_matcher": {"predicate": exceptions}}, edit)
 
 
-def report_failures() -> Json:
-    """The HTTP filter with which a sidecar tells the caller that its application has not responded.
-
-    The caller then retries as it would without the sidecar, or shows its error page.
-    Only responses of the application have a service time. Those of the supervisor's filters already have their reason.
-    A reason that the application has forwarded is replaced at any status, or the caller would repeat an executed request.
-    """
-    reason = {"append": header_option("x-meshd-reason", "%RESPONSE_FLAGS%", "OVERWRITE_IF_EXISTS_OR_ADD")}
-    edit = extension("meshd.reason", HEADER_MUTATION, mutations={"response_mutations": [reason]})
-    has_service_time = has_response_header("x-envoy-upstream-service-time", ".+")
-    others = [{"not_matcher": has_response_header(":status", "429|50[234]")}, has_service_time]
-    ordinary = [
-        {"or_matcher": {"predicate": others}},
-        {"not_matcher": has_response_header("x-meshd-reason", ".*U[CFR].*")},
-    ]
-    from_supervisor = [{"not_matcher": has_service_time}, has_response_header("x-meshd-reason", r"\C*;\C*")]
-    exceptions = [{"and_matcher": {"predicate": ordinary}}, {"and_matcher": {"predicate": from_supervisor}}]
-    return skipped_if({"or_matcher": {"predicate": exceptions}}, edit)
-
-
-def hide_reasons() -> Json:
-    """The HTTP filter with which a gateway gives its clients only the flags of another proxy's explanation."""
-    flags = r"%CEL(re.extract(response.headers['x-meshd-reason'], '^([A-Z,-]*)', r'\1'))%"
-    mutation = {"append": header_option("x-meshd-reason", flags) | {"keep_empty_value": True}}
-    edit = extension("meshd.reason", HEADER_MUTATION, mutations={"response_mutations": [mutation]})
-    return skipped_if({"not_matcher": has_response_header("x-meshd-reason", r"\C*;\C*")}, edit)
-
-
 def add_websocket_key() -> Json:
     """The HTTP filter for the WebSockets that browsers open with HTTP/2. Servers with HTTP/1.1 refuse them without a key.
 
@@ -307,17 +279,18 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
         "rds": {"config_source": context.sockets.source("rds", routes), "route_config_name": routes},
         "http_filters": [
             *([restore_application_headers(chain.direction)] if chain.direction in KEPT_HEADERS else []),
+            *page_filters(manager.filters),
             *http_filters(manager.filters, tables, context.report, origin=chain.origin),
             *([] if chain.direction is Direction.INBOUND else route_authorizer_filters()),
             *_destination_filters(called_clusters(tables), context, chain.direction, by_name=manager.route_by_port),
             *session_filters(tables),
             private_connections(),
+            *page_mark_filters(manager.filters),
             CORRECTIONS,
             *([hide_reasons()] if chain.direction is Direction.GATEWAY else []),
-            *remote_error_filters(manager.filters),
             *([tunnel_filter()] if opens_tunnels else []),
             *([add_websocket_key()] if chain.direction is Direction.GATEWAY and "websocket" in upgrades else []),
-            *([report_failures()] if chain.direction is Direction.INBOUND else []),
+            *([hide_forwarded_flags()] if chain.direction is Direction.INBOUND else []),
             retry_after_reset(),
             ROUTER,
         ],
@@ -349,6 +322,7 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
             manager.filters, context.report, is_outbound=chain.direction is Direction.OUTBOUND
         ),
     )
+    add_reasons(settings, chain.direction)
     settings["access_log"] = [*context.request_logs.get(chain.direction, ())]
     return extension("envoy.filters.network.http_connection_manager", KIND, **settings)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 import attrs
@@ -13,7 +14,7 @@ from meshd.envoy.clusters import HTTP_OPTIONS, cluster, uses_eds
 from meshd.envoy.context import TranslationContext
 from meshd.envoy.endpoints import encode_load_assignment, load_assignment
 from meshd.envoy.filters.counters import counter_cluster, counter_listener, counter_routes, counters_of
-from meshd.envoy.filters.delegation import Delegated, delegated_filters
+from meshd.envoy.filters.delegation import Delegated, calls_supervisor, delegated_filters, name_route
 from meshd.envoy.filters.ext_authz import authorizer_clusters
 from meshd.envoy.filters.forward_proxy import dns_cache_settings, dynamic_forward_proxy_cluster
 from meshd.envoy.grpc import extra_clusters
@@ -35,6 +36,7 @@ from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.protocol.snapshot.route import Route
 
 T = TypeVar("T")
 Key = tuple[str, str]
@@ -44,6 +46,7 @@ CLUSTERS: Final[Key] = ("clusters", "")
 LISTENERS: Final[Key] = ("listeners", "")
 FILTERS: Final = "extension_configs"
 """The kind of the resources with HTTP filters (``ecds.py``)."""
+SECRETS: Final = "secrets"
 MAX_UNUSED_NETWORKS: Final = 16
 NAMES_PER_SWEEP: Final = 1024
 """After this number of new workload versions, the names of removed ones are forgotten. They need about 1 MB."""
@@ -52,7 +55,7 @@ KINDS: Final = {
     "listeners": "envoy.config.listener.v3.Listener",
     FILTERS: "envoy.config.core.v3.TypedExtensionConfig",
     "routes": "envoy.config.route.v3.RouteConfiguration",
-    "secrets": "envoy.extensions.transport_sockets.tls.v3.Secret",
+    SECRETS: "envoy.extensions.transport_sockets.tls.v3.Secret",
 }
 
 
@@ -79,6 +82,8 @@ class Resources:
     delegated: Mapping[str, Delegated] = attrs.field(factory=dict)
     """The policies that they let the supervisor decide, by their digests."""
     protections: Protections = attrs.field(factory=dict)
+    named_routes: Mapping[str, Route] = attrs.field(factory=dict)
+    """The routes of the requests that the supervisor decides about, by their digests."""
 
 
 def discovery_response(kind: str, resources: Iterable[bytes]) -> Resource:
@@ -176,10 +181,8 @@ class Translator:
             )
         others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in listeners))
         secrets |= secret_references(others[LISTENERS].body)
-        chains = _chains_by_table(snapshot) if context.peers.withdrawals else {}
-        for name, routes in _routings(snapshot, addresses, context).items():
-            configuration = with_refusals(routes.make(context), chains.get(routes.http.route_table, ()), context.peers)
-            others["routes", name] = discovery_response("routes", [encode_resource("routes", configuration)])
+        tables, named_routes = _route_tables(snapshot, addresses, context)
+        others |= tables
         self._previous = self._current
         if self._next_name >= self._next_sweep:
             self._sweep_names(snapshot)
@@ -190,6 +193,7 @@ class Translator:
             context.peers.without_generations(secrets),
             delegated_filters(snapshot.listeners),
             protections_of(snapshot.listeners),
+            named_routes,
         )
 
     def _update_networks(self, snapshot: Snapshot) -> None:
@@ -290,6 +294,23 @@ def _own_ports(snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]]) -> 
     for spec in snapshot.listeners:
         if spec.name in addresses and any(chain.http and chain.http.route_by_port for chain in spec.every_chain):
             yield own_port_cluster(*addresses[spec.name])
+
+
+def _route_tables(
+    snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
+) -> tuple[dict[Key, Resource], dict[str, Route]]:
+    """The route configurations, and ``Resources.named_routes``."""
+    tables: dict[Key, Resource] = {}
+    named_routes: dict[str, Route] = {}
+    chains_by_table = _chains_by_table(snapshot)
+    with_calls = {name for name, chains in chains_by_table.items() if any(map(calls_supervisor, chains))}
+    for name, routes in _routings(snapshot, addresses, context).items():
+        table = routes.http.route_table
+        configuration = routes.make(context, partial(name_route, named_routes) if table in with_calls else None)
+        if context.peers.withdrawals:
+            configuration = with_refusals(configuration, chains_by_table[table], context.peers)
+        tables["routes", name] = discovery_response("routes", [encode_resource("routes", configuration)])
+    return tables, named_routes
 
 
 def _chains_by_table(snapshot: Snapshot) -> dict[str, list[FilterChain]]:

@@ -37,6 +37,26 @@ def non_empty(**fields: Any) -> Json:
     return {name: value for name, value in fields.items() if value}
 
 
+def normalize_field(name: str) -> str:
+    """Equal for all spellings of a field's name."""
+    return name.replace("_", "").lower()
+
+
+def key_of(message: Json, name: str) -> str:
+    """The spelling of a field in a message. Envoy accepts ``typed_config`` and ``typedConfig``."""
+    if name in message:
+        return name
+    normalized = normalize_field(name)
+    return next((key for key in message if normalize_field(key) == normalized), name)
+
+
+def get(message: Any, *path: str) -> Any:
+    """The value at a path, with any spelling of the fields; None if there is none."""
+    for name in path:
+        message = message.get(key_of(message, name)) if isinstance(message, dict) else None
+    return message
+
+
 def request_mutation_filter(name: str, mutations: list[Json]) -> Json:
     """An HTTP filter that changes the headers of requests."""
     return extension(name, HEADER_MUTATION, mutations={"request_mutations": mutations})

@@ -7,7 +7,6 @@ keeps its conditions, so that no less specific route or filter chain gets its tr
 from __future__ import annotations
 
 import logging
-import re
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final, TypeVar
@@ -18,7 +17,9 @@ from meshd.errors import ConfigError, ProblemKind, RuntimeProblem
 from meshd.net.owners import Contained, Owner
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.listener import FilterChain, Listener
-from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matches import Direction, MatchKind, RouteMatch, StringMatch
+from meshd.protocol.snapshot.names import is_resource_name
+from meshd.protocol.snapshot.regex import literal_prefix
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
 
@@ -27,8 +28,6 @@ _log = logging.getLogger(__name__)
 NOT_APPLIED: Final = "not applied, so its traffic is refused"
 MAX_CONFLICTS: Final = 16
 """For one listener. Each needs a search, so after this number, all newer filter chains are left out."""
-_RESOURCE: Final = re.compile(r"[A-Za-z]+ [^\s/]+/[^\s/]+")
-"""``Kind namespace/name``. Other origins are parts of a snapshot."""
 
 T = TypeVar("T")
 Check = Callable[[T], object]
@@ -84,7 +83,7 @@ class Isolation:
         def replace(chain: FilterChain) -> FilterChain:
             if (error := attempt(chain)) is None:
                 return chain
-            if _RESOURCE.fullmatch(error.origin):
+            if is_resource_name(error.origin):
                 self.errors.append(ConfigError(error.message, origin=error.origin, path=error.path))
             else:
                 report(error if error.origin else ConfigError(error.message, origin=chain.name), chain)
@@ -147,10 +146,43 @@ def isolate_routes(host: VirtualHost, check: Check[VirtualHost]) -> tuple[Virtua
         path = f"rule {route.origin.rule}" if resource else ""
         errors.append(ConfigError(error.message, origin=resource or f"virtual host {host.name}", path=path))
         reason = f"the proxy cannot load this route: {errors[-1]}"
-        # If the condition is the invalid part, later routes must not get the requests that it would have matched.
-        has_invalid_match = _attempt(check, attrs.evolve(host, routes=(route.refusing(reason),))) is not None
-        routes.append(route.refusing(reason, everything=has_invalid_match))
+        refusals = (attrs.evolve(route.refusing(reason), match=match) for match in wider_matches(route.match))
+        valid = (each for each in refusals if _attempt(check, attrs.evolve(host, routes=(each,))) is None)
+        routes.append(next(valid, route.refusing(reason, everything=True)))
     return attrs.evolve(host, routes=tuple(routes)) if errors else host, tuple(errors)
+
+
+def wider_matches(match: RouteMatch) -> Iterator[RouteMatch]:
+    """A match, and then others with fewer conditions, for the case that the match is the invalid part of its route.
+
+    Each one covers all its requests, because later routes must not get them.
+    """
+    conditions = dict.fromkeys((match, _without_expressions(match), RouteMatch(match.path)))
+    yield from conditions
+    if match.path is None:
+        return
+    is_re2 = match.path.kind is MatchKind.REGEX and not match.path.decoded
+    if is_re2 and (prefix := literal_prefix(match.path.value)):
+        beginning = StringMatch(MatchKind.PREFIX, prefix)
+        yield from (attrs.evolve(each, path=beginning) for each in conditions)
+    yield from (attrs.evolve(each, path=None) for each in conditions)
+
+
+def _without_expressions(match: RouteMatch) -> RouteMatch:
+    """The path stays, even if it is a regular expression."""
+
+    def if_plain(condition: StringMatch | None) -> StringMatch | None:
+        return None if condition is None or condition.kind is MatchKind.REGEX else condition
+
+    return RouteMatch(
+        match.path,
+        method=if_plain(match.method),
+        authority=if_plain(match.authority),
+        scheme=if_plain(match.scheme),
+        headers=tuple(header for header in match.headers if if_plain(header.match)),
+        query=tuple(parameter for parameter in match.query if if_plain(parameter.match)),
+        claims=tuple(claim for claim in match.claims if if_plain(claim.match)),
+    )
 
 
 def _attempt(check: Check[T], part: T) -> ConfigError | None:

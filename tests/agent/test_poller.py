@@ -319,7 +319,7 @@ async def test_a_loading_filter_delays_only_the_confirmation(control: RunningCon
         return row.status, row.reason
 
     loading = "a filter is loading"
-    sidecar.agent.follow_filters(lambda: loading)
+    sidecar.agent.confirm_after(lambda: loading)
     # The last change returns to the confirmed version.
     for mark in ("two", "three", "one"):
         control.publish(reviews=snapshot(mark))

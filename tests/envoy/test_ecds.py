@@ -7,13 +7,39 @@ import json
 import pytest
 
 from meshd.envoy.context import EnvoySockets
-from meshd.envoy.ecds import disabled_filters, with_separate_filters
+from meshd.envoy.ecds import FilterSeparator, disabled_filters
 from meshd.envoy.resources import LISTENERS, discovery_response, encode_resource
 from meshd.envoy.values import extension, typed
 from meshd.protocol.snapshot.envoy import EnvoyPatch
 
 DISABLED = {"typed_per_filter_config": {"b": typed("envoy.config.route.v3.FilterConfig", disabled=True)}}
 CONFIGURED = {"typed_per_filter_config": {"b": typed("envoy.config.route.v3.FilterConfig", config={})}}
+FIRST = ["meshd.guard", "meshd.no_route"]
+A, B, ROUTER = (extension(name, "Filter") for name in ("a", "b", "router"))
+
+
+def chain(*filters, settings=(), **fields):
+    settings = dict(settings) or {"rds": {"route_config_name": "shared"}}
+    return {"filters": [extension("manager", "Manager", http_filters=[*filters, ROUTER], **settings)], **fields}
+
+
+def separate(*chains, disabled=(), generation=0, others=()):
+    """The separation, and the chains of its listener."""
+    listeners = [{"name": "web", "filter_chains": chains}, *others]
+    resources = {
+        LISTENERS: discovery_response("listeners", [encode_resource("listeners", each) for each in listeners]),
+        ("routes", "shared"): discovery_response("routes", [encode_resource("routes", {"name": "shared"})]),
+    }
+    separation = FilterSeparator(EnvoySockets("/run")).separate(resources, {"web": generation}, disabled)
+    return separation, json.loads(separation.others[LISTENERS].body)["resources"][0]["filter_chains"]
+
+
+def in_listener(filters):
+    return [each["name"] for each in filters if "typed_config" in each]
+
+
+def table_name(*chains, **options):
+    return separate(*chains, **options)[0].chains[0].table_name
 
 
 @pytest.mark.parametrize(
@@ -25,25 +51,44 @@ CONFIGURED = {"typed_per_filter_config": {"b": typed("envoy.config.route.v3.Filt
     ],
 )
 def test_a_filter_that_a_route_disables_stays_in_its_listener(apply_to, value, expected):
-    manager = extension("manager", "Manager", http_filters=[extension(name, "Filter") for name in ("a", "b", "router")])
-    listener = {"name": "web", "filter_chains": [{"filters": [manager]}]}
-    listeners = discovery_response("listeners", [encode_resource("listeners", listener)])
     disabled = disabled_filters([EnvoyPatch("EnvoyFilter a/b", "", apply_to, "MERGE", json.dumps(value))])
-
-    resources = with_separate_filters(listeners, {"web": 0}, EnvoySockets("/run"), disabled)
-
-    (listener,) = json.loads(resources[LISTENERS].body)["resources"]
-    filters = listener["filter_chains"][0]["filters"][0]["typed_config"]["http_filters"]
-    assert [each["name"] for each in filters if "typed_config" in each] == expected
+    _, (result,) = separate(chain(A, B), disabled=disabled)
+    assert in_listener(result["filters"][0]["typed_config"]["http_filters"]) == [*FIRST, *expected]
 
 
 def test_a_new_generation_keeps_the_metadata_of_a_patch():
-    manager = extension("manager", "Manager", http_filters=[extension("router", "Filter")])
-    chain = {"filters": [manager], "metadata": {"filter_metadata": {"team": {"name": "shop"}}}}
-    listeners = discovery_response(
-        "listeners", [encode_resource("listeners", {"name": "web", "filter_chains": [chain]})]
-    )
-    result = with_separate_filters(listeners, {"web": 1}, EnvoySockets("/run"), ())
-    (listener,) = json.loads(result[LISTENERS].body)["resources"]
-    metadata = listener["filter_chains"][0]["metadata"]["filter_metadata"]
-    assert [*metadata.values()] == [{"name": "shop"}, {"generation": 1}]
+    _, (result,) = separate(chain(metadata={"filter_metadata": {"team": {"name": "shop"}}}), generation=1)
+    assert [*result["metadata"]["filter_metadata"].values()] == [{"name": "shop"}, {"generation": 1}]
+
+
+def test_each_chain_has_its_own_table():
+    servers = [chain(A, name="same", filter_chain_match={"server_names": [host]}) for host in "ab"]
+    separation, _ = separate(*servers)
+    assert len({each.table_name for each in separation.chains}) == 2
+    assert ("routes", "shared") not in separation.others
+    outbound = {"name": "outbound", "filter_chains": [chain(A)]}
+    assert ("routes", "shared") in separate(*servers, others=[outbound])[0].others
+
+
+def test_open_connections_get_new_routes_only_if_their_listener_has_the_same_protection():
+    def with_tls(**settings):
+        return chain(A, transport_socket=extension("tls", "Tls", **settings))
+
+    assert table_name(chain(A)) == table_name(chain(A, B))
+    assert table_name(with_tls()) == table_name(with_tls(session_timeout="1s"))
+    assert table_name(with_tls()) != table_name(with_tls(require_client_certificate=True))
+    assert table_name(chain(B), disabled="b") != table_name(chain(extension("b", "Filter", rules=1)), disabled="b")
+
+
+def test_an_upgrade_with_its_own_filters_uses_the_slots():
+    settings = {"rds": {"route_config_name": "shared"}, "upgrade_configs": [{"filters": [A, B, ROUTER]}]}
+    _, (result,) = separate(chain(A, settings=settings))
+    manager = result["filters"][0]["typed_config"]
+    assert manager["upgrade_configs"][0]["filters"] == [*manager["http_filters"][:-1], B, ROUTER]
+
+
+def test_the_routes_of_a_patch_leave_the_listener():
+    host = {"name": "own", "domains": ["*"], "routes": [{"match": {"prefix": "/"}}]}
+    separation, (result,) = separate(chain(A, settings={"routeConfig": {"virtualHosts": [host]}}))
+    assert result["filters"][0]["typed_config"].keys() == {"@type", "http_filters", "rds"}
+    assert json.loads(separation.chains[0].table.fields) == {"virtualHosts": [host]}

@@ -1,4 +1,4 @@
-"""The programs in the pods of the tests: ``serve``, ``get URL``, and ``load URL...``. They run in the image of meshd."""
+"""The programs in the pods of the tests: ``serve``, ``get URL``, ``load URL...`` and ``count URL...``. They run in the image of meshd."""
 
 import http.client
 import json
@@ -8,6 +8,8 @@ import socket
 import sys
 import threading
 import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -86,6 +88,25 @@ def load(*urls):
     sys.stdout.write(f"sent {count}\n")
 
 
+def count(*urls):
+    """Repeat each request on its own connection until /dev/shm/stop exists. Print how often each version or status came."""
+    counts = {url: Counter() for url in urls}
+
+    def repeat(url):
+        parts, end = urlsplit(url), time.monotonic() + MAX_LOAD_TIME
+        connection = http.client.HTTPConnection(parts.netloc, timeout=30)
+        while not Path("/dev/shm/stop").exists() and time.monotonic() < end:
+            connection.request("GET", parts.path)
+            response = connection.getresponse()
+            body = response.read()
+            counts[url][json.loads(body)["version"] if response.status == 200 else response.status] += 1
+            time.sleep(PAUSE / 10)
+
+    with ThreadPoolExecutor(len(urls)) as threads:
+        list(threads.map(repeat, urls))
+    json.dump(counts, sys.stdout)
+
+
 def get(url):
     status, body = request(url)
     sys.stdout.write(f"{status} {body}\n")
@@ -93,4 +114,4 @@ def get(url):
 
 
 if __name__ == "__main__":
-    {"serve": serve, "get": get, "load": load}[sys.argv[1]](*sys.argv[2:])
+    {"serve": serve, "get": get, "load": load, "count": count}[sys.argv[1]](*sys.argv[2:])

@@ -39,9 +39,9 @@ chmod +x cgi-bin/order; trap exit TERM; httpd -f -p 8080 & wait
 """
 
 
-def install_mesh(node):
+def install_mesh(node, *more_values):
     node.run(blocks("install", "2. Install the mesh")[0])
-    values = f"image=meshd:{__version__},control.replicas=1,gateway.replicas=1"
+    values = ",".join((f"image=meshd:{__version__},control.replicas=1,gateway.replicas=1", *more_values))
     node.run(f"helm install meshd meshd-chart-{__version__}.tgz -n meshd-system --set {values}")
     node.until("kubectl -n meshd-system rollout status deployment,daemonset")
 

@@ -7,7 +7,7 @@ from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.protocol.snapshot.filters import Cors
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
-from meshd.protocol.snapshot.matches import Direction, MatchKind, RouteMatch, StringMatch
+from meshd.protocol.snapshot.matches import Direction, HeaderMatch, MatchKind, RouteMatch, StringMatch
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.isolation import Isolation, isolate_routes
 from tests.support.builders.resources import ingress_routes
@@ -27,6 +27,37 @@ def test_an_invalid_route_is_replaced(part):
     first, refusal = isolated.routes
     assert (first, refusal.action.status, len(errors)) == (valid, 503, 1)
     assert refusal.match == (invalid.match if part == "action" else RouteMatch())
+
+
+def regex(pattern):
+    return StringMatch(MatchKind.REGEX, pattern)
+
+
+TEAM, BAD_HEADER = HeaderMatch("x-team", StringMatch(MatchKind.EXACT, "a")), HeaderMatch("x-a", regex("bad"))
+
+
+@pytest.mark.parametrize(
+    ("match", "expected"),
+    [
+        (RouteMatch(regex("/a/.*"), headers=(TEAM, BAD_HEADER)), RouteMatch(regex("/a/.*"), headers=(TEAM,))),
+        (
+            RouteMatch(regex("/a/(bad|b)"), headers=(TEAM,)),
+            RouteMatch(StringMatch(MatchKind.PREFIX, "/a/b"), headers=(TEAM,)),
+        ),
+        (RouteMatch(regex("/ab?/bad")), RouteMatch(StringMatch(MatchKind.PREFIX, "/a"))),
+        (RouteMatch(regex("/bad|/other")), RouteMatch(StringMatch(MatchKind.PREFIX, "/"))),
+        (RouteMatch(regex("(?i)/a/bad")), RouteMatch(StringMatch(MatchKind.PREFIX, "/"))),
+        (RouteMatch(regex("/a/(bad"), headers=(TEAM,)), RouteMatch(headers=(TEAM,))),
+    ],
+)
+def test_the_refusal_for_an_invalid_match_keeps_its_other_conditions(match, expected):
+    def compile_host(host):
+        if "bad" in repr(host.routes[0].match):
+            raise ConfigError("invalid")
+
+    invalid = attrs.evolve(route(forward("b"), "/b"), match=match)
+    isolated, _ = isolate_routes(table(invalid).virtual_hosts[0], compile_host)
+    assert [(each.match, each.action.status) for each in isolated.routes] == [(expected, 503)]
 
 
 async def test_a_chain_with_an_invalid_filter_does_not_keep_its_old_version(nursery, autojump_clock):

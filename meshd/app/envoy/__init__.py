@@ -7,5 +7,6 @@ statistics and log lines.
 
 * ``keys.py`` gives Envoy the keys of token issuers.
 * ``rejections.py`` finds the parts of a configuration that Envoy itself rejects.
+* ``reports.py`` reports what it rejects.
 * ``preview.py`` runs the same translation for ``apply`` and ``analyze --envoy``.
 """

@@ -40,7 +40,7 @@ class OldStreams:
     """Follows the policies of one snapshot after another."""
 
     generations: Mapping[str, int] = attrs.field(factory=dict, init=False)
-    """For each listener that can have policies. See ``with_separate_filters``."""
+    """For each listener that can have policies. See ``FilterSeparator.separate``."""
     _protections: Protections = attrs.field(factory=dict, init=False)
     _changes: dict[str, _Change] = attrs.field(factory=dict, init=False)
     _plaintext_statistics: set[str] = attrs.field(factory=set, init=False)

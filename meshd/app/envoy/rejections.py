@@ -28,7 +28,8 @@ from meshd.envoy.values import Json, extension
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
+from meshd.protocol.snapshot.route import DirectResponse, Route, RouteMatch, RouteTable, VirtualHost
+from meshd.proxy.isolation import wider_matches
 
 MAX_REASON_LENGTH: Final = 200
 VALIDATE_TIMEOUT: Final = 60.0
@@ -74,7 +75,23 @@ class RejectionSearch:
         routes = [*dict.fromkeys(route for host in hosts for route in host.routes)]
         rejected_routes = await _bisect(routes, self._judge_routes)
         rejected_chains = [] if await judge_chains(()) else await _bisect([*owners], judge_chains)
-        return dict((*rejected_routes, *rejected_chains))
+        rejected_matches = await self._find_matches([route.match for route, _ in rejected_routes])
+        return dict((*rejected_routes, *rejected_matches.items(), *rejected_chains))
+
+    async def _find_matches(self, matches: Sequence[RouteMatch]) -> dict[RouteMatch, str]:
+        """The matches that Envoy would also reject in the refusals that replace these routes."""
+
+        async def judge(candidates: Sequence[RouteMatch]) -> str:
+            return await self._judge_routes([Route("", match, DirectResponse(503)) for match in candidates])
+
+        rejected = dict(await _bisect(matches, judge))
+        for match in [*rejected]:
+            for wider in wider_matches(match):
+                reason = rejected.get(wider) or await judge([wider])
+                if not reason:
+                    break
+                rejected[wider] = reason
+        return rejected
 
     async def _judge_routes(self, routes: Sequence[Route]) -> str:
         table = RouteTable("routes", (VirtualHost("all", ("*",), tuple(routes)),))

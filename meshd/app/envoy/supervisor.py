@@ -39,6 +39,7 @@ from meshd.app.envoy.old_streams import OldStreams
 from meshd.app.envoy.outages import CalledServices
 from meshd.app.envoy.pages import BOUNDS, EnvoyAdminPages, EnvoyMetrics
 from meshd.app.envoy.rejections import RejectionSearch, rejected_listeners
+from meshd.app.envoy.reports import RejectionReports
 from meshd.app.envoy.translation import Part, SecretTranslator, SnapshotTranslator, envoy_limits
 from meshd.app.process.resources import AUTO, workers_for
 from meshd.app.process.runtime import ProcessDependencies
@@ -52,10 +53,10 @@ from meshd.disk import files
 from meshd.envoy import stats
 from meshd.envoy.bootstrap import bootstrap
 from meshd.envoy.context import EnvoySockets
-from meshd.envoy.ecds import disabled_filters, with_separate_filters
+from meshd.envoy.ecds import FilterSeparator, disabled_filters
 from meshd.envoy.filters.jwt import KEYS_PATH
 from meshd.envoy.listeners import addressed_listeners
-from meshd.envoy.resources import FILTERS, KINDS, LISTENERS, Key, Resource, Resources
+from meshd.envoy.resources import FILTERS, KINDS, Resources
 from meshd.envoy.runtime import policies
 from meshd.envoy.runtime.admin import TRAFFIC_STATISTICS, EjectionReporter, EnvoyAdmin, wait_idle
 from meshd.envoy.runtime.binary import ENVOY_LEVELS, command, find
@@ -97,7 +98,7 @@ COUNT_INTERVAL = 5 * SECONDS
 COUNT_PAUSE_FACTOR = 20
 """The pause after a read is at least this many times as long as the read."""
 APPLY_TIMEOUT = 10 * SECONDS
-"""Seconds to wait until Envoy runs a new configuration."""
+"""Seconds to wait until Envoy runs a new configuration. Then the proxy polls again, but does not confirm it yet."""
 TRANSLATION_TIMEOUT = 60 * SECONDS
 """Seconds to wait for its translation before that."""
 SEARCH_RETRY_DELAY = 5 * SECONDS
@@ -107,6 +108,7 @@ MAX_COMMANDS: Final = 16
 MAX_REQUESTS: Final = 1_000_000
 """Maximum open requests. Envoy has one for each resource."""
 OFF = "off"
+WASM_LOADING: Final = "a Wasm module is loading"
 PREFIX: Final = "meshd-envoy-"
 """The beginning of the directory names. The process ID follows."""
 _RESTARTED: Final = ("meshd_envoy_restarted_total", "Envoy processes that exited unexpectedly and were replaced.")
@@ -141,17 +143,18 @@ class EnvoyDataPlane:
         log = settings.logging.access_log
         self._translator = SnapshotTranslator(self._sockets, self._limits, "" if log == OFF else log)
         self._policies = policies.PolicyServer(engine)
+        self._rejections = RejectionReports(engine.deps.report_problem)
         self._manager = EnvoyManager(
             self._admin,
             self._command,
-            self._record_rejection,
+            self._rejections.record,
             self._retry_without_patches,
-            self._policies.retire_unused,
+            self._finish_change,
         )
         self._patcher = EnvoyPatcher(
             Path(self._sockets.folder),
             lambda module: load(module, client_context(deps)),
-            engine.deps.on_problem,
+            engine.deps.report_problem,
         )
         self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.translator.known)
         self._ejections = EjectionReporter(self._admin, engine.deps.on_ejection)
@@ -170,7 +173,7 @@ class EnvoyDataPlane:
         """Held while a thread uses the translator."""
         self._translated = trio.Event()
         """Set when the thread has nothing more to do."""
-        self._separate: tuple[object, Mapping[Key, Resource]] = (None, {})
+        self._separator = FilterSeparator(self._sockets)
         self._secrets = SecretTranslator()
         self._old_streams = OldStreams()
         self._lost_messages = lost_messages.LostMessages()
@@ -187,7 +190,6 @@ class EnvoyDataPlane:
         self._needs_search = trio.Event()
         self._was_ready = False
         self._level = settings.logging.level
-        self._rejections: dict[str, str] = {}
         self._commands, self._queued_commands = trio.open_memory_channel[tuple[str, Query]](MAX_COMMANDS)
 
     def pack(self, snapshot: Snapshot) -> Resources | None:
@@ -237,10 +239,7 @@ class EnvoyDataPlane:
                 problem = "a bug in meshd"
                 with Contained(Owner.RESOURCE, "a configuration for Envoy"):
                     problem = await self._translate_newest()
-            if problem:
-                problem = f"Envoy keeps its old configuration and certificate: {problem}"
-                logger.error("%s", problem)
-            self._engine.deps.on_problem("Envoy", "translation", problem)
+            self._rejections.record_translation(problem)
             if not self._needs_translation.is_set():
                 self._translated.set()
 
@@ -262,7 +261,7 @@ class EnvoyDataPlane:
         self._snapshot = snapshot
         self._metrics.adopt(snapshot)
         self._called_services.adopt(snapshot)
-        self._policies.adopt(config, resources.delegated)
+        self._policies.adopt(config, resources.delegated, resources.named_routes)
         drain_timeout = self._engine.drain_timeout(stopping=False)
         self._old_streams.adopt(resources.protections, self._manager.next_serial, trio.current_time(), drain_timeout)
         self._unpatched, self._isolation = resources, self._translator.isolation
@@ -287,16 +286,20 @@ class EnvoyDataPlane:
             # The secrets have new names, which the listeners and clusters do not know yet.
             self._translate_again()
             return
-        self._manager.want(self._with_separate_filters(self._patcher.apply(resources, running)), secrets)
+        patched = self._patcher.apply(resources, running)
+        disabled = disabled_filters(self._patcher.patches)
+        separation = self._separator.separate(patched.others, self._old_streams.generations, disabled)
+        self._manager.want(attrs.evolve(patched, others=separation.others), secrets, separation.chains)
         self._report_differences()
 
-    def _with_separate_filters(self, resources: Resources) -> Resources:
-        listeners, generations = resources.others[LISTENERS], self._old_streams.generations
-        disabled = disabled_filters(self._patcher.patches)
-        inputs = listeners.version, generations, disabled
-        if self._separate[0] != inputs:
-            self._separate = inputs, with_separate_filters(listeners, generations, self._sockets, disabled)
-        return attrs.evolve(resources, others={**resources.others, **self._separate[1]})
+    def _finish_change(self) -> None:
+        self._policies.retire_unused()
+        self._rejections.record_acceptance()
+        self._report_secrets()
+
+    def _report_secrets(self) -> None:
+        assert self._snapshot is not None
+        self._rejections.record_secrets(self._manager.rejected_secrets(), self._snapshot.telemetry.node.namespace)
 
     def _report_differences(self) -> None:
         self._on_differences(
@@ -310,8 +313,8 @@ class EnvoyDataPlane:
         )
 
     def _retry_without_patches(self) -> None:
-        kind = next((each for each in KINDS if each in self._rejections), "")
-        if kind and self._patcher.reject(kind, self._rejections[kind]):
+        kind = next((each for each in KINDS if each in self._rejections.by_kind), "")
+        if kind and self._patcher.reject(kind, self._rejections.by_kind[kind]):
             self._send()
         elif kind:
             self._needs_search.set()
@@ -321,17 +324,21 @@ class EnvoyDataPlane:
         # A bug may have interrupted a search.
         is_unfinished = True
         while True:
-            if not (is_unfinished and self._rejections):
+            if not (is_unfinished and self._rejections.by_kind):
                 await self._needs_search.wait()
+            # The result of the last search may not have reached Envoy yet.
+            await self._wait_attempt()
             self._needs_search, is_unfinished = trio.Event(), False
+            if not self._rejections.by_kind:
+                continue
             assert self._snapshot is not None
             assert self._unpatched is not None
-            snapshot, sent = self._snapshot, self._isolation.apply(self._snapshot)
+            sent = self._isolation.apply(self._snapshot)
             search = RejectionSearch(
                 self._program.path, self._translator.context(sent), self._unpatched, sent.endpoints
             )
             try:
-                if await self._reject(await search.find()) or await self._reject(await self._still_rejected(snapshot)):
+                if await self._reject(await search.find()) or await self._reject(await self._still_rejected(sent)):
                     self._patcher.start_again()
                     self._translate_again()
             except (OSError, ConfigError) as error:
@@ -344,28 +351,24 @@ class EnvoyDataPlane:
         async with self._translating:
             return bool(reasons) and self._translator.reject(reasons)
 
-    async def _still_rejected(self, snapshot: Snapshot) -> Mapping[Part, str]:
-        """The listeners that Envoy still rejects after a search in this snapshot."""
+    async def _wait_attempt(self) -> None:
         await self._translated.wait()
         await self._manager.wait_done()
-        assert self._snapshot is not None
-        if attrs.evolve(self._snapshot, version="", endpoints=()) != attrs.evolve(snapshot, version="", endpoints=()):
+
+    async def _still_rejected(self, searched: Snapshot) -> Mapping[Part, str]:
+        """The listeners that Envoy still rejects after a search in this snapshot, with its replacements."""
+        await self._wait_attempt()
+        snapshot = self._snapshot
+        assert snapshot is not None
+        sent = self._isolation.apply(snapshot)
+        if attrs.evolve(sent, version="", endpoints=()) != attrs.evolve(searched, version="", endpoints=()):
             # The rejection of a newer snapshot starts its own search.
             return {}
         for kind in ("routes", FILTERS, "listeners"):
-            if kind in self._manager.rejected and (reasons := self._manager.reasons(kind)):
-                return rejected_listeners(snapshot, (kind, self._manager.rejected[kind]), reasons[-1])
+            key = self._manager.rejected.get(kind)
+            if key is not None and (reason := self._manager.xds.rejection(key)):
+                return rejected_listeners(snapshot, key, reason)
         return {}
-
-    def _record_rejection(self, kind: str, reason: str) -> None:
-        before = self._rejections.pop(kind, "")
-        if reason:
-            self._rejections[kind] = reason
-        if reason == before:
-            return
-        if reason:
-            logger.error("Envoy rejects the new %s and keeps the old configuration: %s", kind, reason)
-        self._engine.deps.on_problem("Envoy", kind, reason)
 
     async def wait_done(self) -> None:
         with trio.move_on_after(TRANSLATION_TIMEOUT):
@@ -477,6 +480,9 @@ class EnvoyDataPlane:
             await trio.sleep(WATCH_INTERVAL)
             await self._follow_old_streams()
             self._report_differences()
+            if self._manager.is_current and not self._manager.waiting:
+                # Envoy can request a secret later than the rest of a change.
+                self._report_secrets()
             self._engine.deps.on_problem("Envoy", "endpoints", self._manager.xds.endpoints.problem)
             if self._secrets.has_new_files(self._engine.deps.tls.secrets):
                 self._send()
@@ -488,6 +494,15 @@ class EnvoyDataPlane:
     def loading_filter(self) -> str:
         """See ``Engine.loading_filter``."""
         return self._engine.loading_filter()
+
+    def pending_change(self) -> str:
+        if not self._translated.is_set():
+            return "the configuration is not translated for Envoy yet"
+        if self._patcher.loading:
+            return WASM_LOADING
+        if not self._manager.is_current:
+            return self._rejections.summary or "Envoy has not accepted the configuration yet"
+        return self._rejections.translation_problem or self._manager.xds.endpoints.problem
 
     def expect_end(self) -> None:
         """The proxy is about to stop: an Envoy that ends now is not replaced."""
@@ -532,11 +547,10 @@ class EnvoyDataPlane:
 
     def _not_serving_reason(self) -> str:
         """An Envoy that rejected a configuration keeps the old one, if it has one."""
-        problems = (f"Envoy rejects the {kind}: {reason}" for kind, reason in self._rejections.items())
         if self._manager.waiting:
-            return next(problems, self._manager.waiting)
+            return self._rejections.summary or self._manager.waiting
         self._was_ready = self._was_ready or not self._patcher.loading
-        return "" if self._was_ready else "a Wasm module is loading"
+        return "" if self._was_ready else WASM_LOADING
 
     def set_level(self, level: str) -> None:
         self._level = level

@@ -42,7 +42,7 @@ from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, BothMeasures, Snapshot, Telemetry
-from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
+from meshd.protocol.snapshot.route import Route, RouteMatch, RouteTable, VirtualHost
 from meshd.proxy.isolation import Isolation
 from meshd.proxy.limits import ProxyLimits
 from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
@@ -65,7 +65,7 @@ class RejectedListener:
         return has_tables and self.listener in snapshot.listeners and self.patches == snapshot.envoy
 
 
-Part = Route | FilterChain | RejectedListener | tuple[Cluster, EndpointGroup | None]
+Part = Route | RouteMatch | FilterChain | RejectedListener | tuple[Cluster, EndpointGroup | None]
 """The endpoints of a DNS cluster are inside of its translation."""
 
 
@@ -158,7 +158,7 @@ class SnapshotTranslator:
                 raise ConfigError(rejected[part])
 
         def check_host(host: VirtualHost) -> None:
-            check_rejected(*host.routes)
+            check_rejected(*host.routes, *(route.match for route in host.routes))
             route_configuration(RouteTable("", (host,)), _ignore)
 
         def check_cluster(cluster: Cluster) -> None:

@@ -43,6 +43,10 @@ class DataPlane(Protocol):
         """See ``Engine.loading_filter``."""
         ...
 
+    def pending_change(self) -> str:
+        """Why it does not run the last adopted snapshot yet; "" if it does."""
+        ...
+
     def pack(self, snapshot: Snapshot) -> Any:
         """Encode a snapshot.
 

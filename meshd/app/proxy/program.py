@@ -474,6 +474,11 @@ class Proxy:
         handler = self._data_plane or self.engine
         return "" if handler is None else handler.loading_filter()
 
+    def unconfirmed_reason(self) -> str:
+        """Why the control plane must not count the last snapshot as applied yet, or ""."""
+        pending = "" if self._data_plane is None else self._data_plane.pending_change()
+        return pending or self.loading_filter()
+
     @property
     def may_load_filters(self) -> bool:
         """Whether callers might have to wait for filters. The proxy registers before it knows whether it has any."""

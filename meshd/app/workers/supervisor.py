@@ -362,14 +362,16 @@ class WorkerSupervisor:
     def loading_filter(self) -> str:
         if not self._engine.deps.adapters:
             return ""
+        reasons = (worker.loading for worker in self._workers if worker.pid)
+        return self.pending_change() or next(filter(None, reasons), "")
+
+    def pending_change(self) -> str:
         for worker in self._workers:
             if not worker.pid and worker.served:
                 # It has crashed, and its successor starts with the newest configuration.
                 continue
             if worker.applied_serial < self.wanted.serial:
                 return f"worker {worker.position.index + 1} is loading the configuration"
-            if worker.loading:
-                return worker.loading
         return ""
 
     def set_level(self, level: str) -> None:

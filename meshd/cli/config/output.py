@@ -131,6 +131,7 @@ def wait_for_proxies(control: str, version: str, timeout: float, changes: Sequen
         print_message(f"warning: this part of the store is not applied: {printable(error)}")
     if response.done:
         _check_filters_replaced(changes, response)
+        _check_parts_accepted(changes, response)
         proxies = "the only proxy runs" if response.proxies == 1 else f"all {response.proxies} proxies run"
         subject = proxies if response.proxies else "no proxy is connected to run"
         print_message(f"{subject} version {response.version}")
@@ -158,6 +159,22 @@ def _check_filters_replaced(changes: Sequence[ObjectChange], response: WaitRespo
         if change.object in outdated:
             print_message(f"{printable(change.object)} is stored, but its previous version still runs")
             raise typer.Exit(NOT_DONE)
+
+
+def _check_parts_accepted(changes: Sequence[ObjectChange], response: WaitResponse) -> None:
+    """A proxy confirms a version without the parts that it rejects. Those of other changes are only warnings."""
+    changed = {change.object for change in changes}
+    has_failed = False
+    for part in response.rejected:
+        text = printable(f"{part.proxy} REFUSED: {part.resource}: {part.problem}")
+        if part.fails_wait or part.resource in changed:
+            has_failed = True
+            print(text)
+        else:
+            print_message(f"warning: {text}")
+    if has_failed:
+        print_message(f"version {response.version} is stored, but a part of it does not run")
+        raise typer.Exit(NOT_DONE)
 
 
 def show_difference(changes: Sequence[ObjectChange]) -> bool:

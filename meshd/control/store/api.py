@@ -40,6 +40,7 @@ from meshd.protocol.messages.operator import (
     ObjectName,
     ObjectsRequest,
     ObjectsResponse,
+    RejectedPart,
     RollbackRequest,
     WaitingProxy,
     WaitRequest,
@@ -47,6 +48,7 @@ from meshd.protocol.messages.operator import (
 )
 from meshd.protocol.messages.problems import SUBJECTS
 from meshd.protocol.messages.proxy import PollStatus, read, write
+from meshd.protocol.snapshot.names import is_resource_name
 from meshd.units import SECONDS
 
 CHECK_INTERVAL: Final = 0.1 * SECONDS
@@ -122,6 +124,22 @@ class RolloutWaiter:
                     text = f"{row.key} at {node.full_name}: {row.problem}"
                     failures[row.key] = FailedFilter(row.key, text, row.kind == ProblemKind.PREVIOUS_CODE)
         return list(failures.values())
+
+    def rejected_parts(self, version: str) -> tuple[RejectedPart, ...]:
+        """Return each rejected resource with one of its proxies. ``version``: the change to judge, "" for the last one."""
+        recorded = self.history.recorded
+        index = recorded.find(version or recorded.version)
+        changed = set() if index is None else {name for _, name in recorded.changes[index].objects}
+        parts: dict[str, RejectedPart] = {}
+        for node in self.nodes:
+            for row in node.problems.rows:
+                if row.kind != ProblemKind.NOT_APPLIED:
+                    continue
+                may_be_changed = node.workload.registration.envoy and not is_resource_name(row.key)
+                fails_wait = row.key in changed or may_be_changed
+                if row.key not in parts or fails_wait:
+                    parts[row.key] = RejectedPart(node.full_name, row.key, row.problem, fails_wait)
+        return tuple(sorted(parts.values(), key=lambda part: not part.fails_wait)[:MAX_LISTED_WAITING])
 
     def _waiting(self) -> Iterator[WaitingProxy]:
         for node in self.nodes:
@@ -313,7 +331,8 @@ class ChangeApi:
         filters = self.rollout.failed_filters()
         listed = (*causes[:MAX_LISTED_ERRORS], *kept[:MAX_LISTED_ERRORS], *(failure.text for failure in filters))
         outdated = tuple(failure.resource for failure in filters if failure.is_outdated)
-        return attrs.evolve(response, errors=listed, outdated=outdated)
+        rejected = self.rollout.rejected_parts(request.version)
+        return attrs.evolve(response, errors=listed, outdated=outdated, rejected=rejected)
 
     async def _change_response(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:
         """Return the result of a change.

@@ -15,7 +15,7 @@ import attrs
 
 from meshd.envoy.filters import aliases, delegation, ext_authz, headers, jwt, lists, rate_limits, rbac
 from meshd.envoy.filters.challenges import challenge_filter
-from meshd.envoy.filters.compressor import report_zstd
+from meshd.envoy.filters.compressor import report_compression
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.substitutes import resources_of, with_substitutes
 from meshd.envoy.formats import header_mutations, request_mutations
@@ -238,7 +238,7 @@ def http_filters(
         if isinstance(spec, HeaderPolicies):
             headers.report_url_changes(spec, report)
             for rule in spec.rules:
-                report_zstd(rule, report)
+                report_compression(rule, report)
         elif isinstance(spec, RateLimits):
             rate_limits.report_ambiguous_headers(spec, report)
         elif isinstance(spec, ExternalAuthorization) and spec.unrouted and any(route.match.claims for route in routes):
@@ -309,7 +309,7 @@ def _translate(writers: Mapping[type, Writer], filters: Sequence[FilterSpec], or
             result += aliases.new_path_filters()
             has_new_path = True
         result += writers[type(step)](step, origin)
-        if isinstance(step, ExternalAuthorization | TokenRules):
+        if isinstance(step, ExternalAuthorization | TokenRules) or any(map(delegation.changes_route, specs)):
             # It may have selected another route.
             has_new_path = False
     return result

@@ -3,7 +3,8 @@
 The supervisor runs the filters of meshd's own proxy (``runtime/policies.py``). Envoy calls it with ``ext_proc``, because
 ``ext_authz`` can neither send every status nor show a response to a filter. TCP connections use ``ext_authz``.
 
-A call names its policies by their digest. So they change together with Envoy's other filters, and not before them.
+A call names its policies and its route by their digests. So the supervisor decides with the configuration that Envoy has
+for this request, even if it already has a newer one.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from meshd.envoy.context import POLICIES_CLUSTER
 from meshd.envoy.filters import ext_authz, rbac
 from meshd.envoy.filters.predicates import created_if, has_mark
 from meshd.envoy.filters.rbac import ConnectionOrigin
-from meshd.envoy.values import REPLY_NAMESPACE, Json, duration, extension
+from meshd.envoy.values import METADATA_NAMESPACE, REPLY_NAMESPACE, Json, duration, extension
 from meshd.policy.chain import position_of
 from meshd.policy.limits.filter import ENVOY_NAME as LIMITS_NAMESPACE
 from meshd.policy.lists.filter import kind_of
@@ -37,8 +38,9 @@ from meshd.protocol.snapshot.filters import (
     RateLimits,
     Scoped,
 )
-from meshd.protocol.snapshot.listener import Listener
+from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.mixer_rules import MixerRules
+from meshd.protocol.snapshot.route import Route, RouteMatch
 from meshd.protocol.snapshot.spellings import with_all_spellings
 from meshd.text import to_base64url
 from meshd.units import HOURS, MINUTES
@@ -53,11 +55,16 @@ CONNECTION_TIMEOUT: Final = 1 * MINUTES
 """The same for a TCP connection, which waits at most for a list to load."""
 
 POLICIES_HEADER: Final = "x-meshd-policies"
+ROUTE_HEADER: Final = "x-meshd-route"
 CHAIN_HEADER: Final = "x-meshd-chain"
 ADDRESSES_HEADER: Final = "x-meshd-addresses"
 IDENTITY_HEADER: Final = "x-meshd-identity"
 SERVER_NAME_HEADER: Final = "x-meshd-server-name"
 """The metadata of a call. The client's headers are inside of its message, so they cannot replace these."""
+ROUTE_DIGEST: Final = "digest"
+"""The key in the metadata of a route."""
+MAX_CACHED_DIGESTS: Final = 4096
+"""With more different routes, each translation computes their digests again."""
 _ADDRESSES: Final = (
     "%DOWNSTREAM_TLS_VERSION% %DOWNSTREAM_DIRECT_REMOTE_ADDRESS% %DOWNSTREAM_REMOTE_ADDRESS% %DOWNSTREAM_LOCAL_ADDRESS%"
 )
@@ -86,7 +93,24 @@ class Delegated:
 
 @lru_cache(maxsize=64)
 def _digest(delegated: Delegated) -> str:
-    return hashlib.sha256(repr(delegated).encode(errors="replace")).hexdigest()[:16]
+    return _value_digest(delegated)
+
+
+@lru_cache(maxsize=MAX_CACHED_DIGESTS)
+def _route_digest(route: Route) -> str:
+    return _value_digest(route)
+
+
+def _value_digest(value: object) -> str:
+    return hashlib.sha256(repr(value).encode(errors="replace")).hexdigest()[:16]
+
+
+def name_route(named: dict[str, Route], route: Route) -> str:
+    """Add the parts of a route that policies read to ``named``, and return their digest."""
+    for_policies = Route("", RouteMatch(route.match.path), route.action, route.filters)
+    digest = _route_digest(for_policies)
+    named[digest] = for_policies
+    return digest
 
 
 def is_delegated(spec: FilterSpec, *, http: bool) -> bool:
@@ -119,8 +143,23 @@ def in_order(filters: Iterable[FilterSpec], *, http: bool) -> list[FilterSpec | 
     result: list[FilterSpec | Delegated] = []
     for is_call, group in groupby(ordered, asks):
         specs = tuple(group)
-        result += [Delegated(specs, http)] if is_call else specs
+        result += _calls(specs, http=http) if is_call else specs
     return result
+
+
+def _calls(specs: Iterable[FilterSpec], *, http: bool) -> list[Delegated]:
+    """A call ends after a filter that can change the route, because only Envoy selects routes."""
+    groups: list[list[FilterSpec]] = [[]]
+    for spec in specs:
+        groups[-1].append(spec)
+        if changes_route(spec):
+            groups.append([])
+    return [Delegated(tuple(group), http) for group in groups if group]
+
+
+def changes_route(spec: FilterSpec) -> bool:
+    """Whether Envoy may select the route again after this filter of the supervisor."""
+    return isinstance(spec, MixerRules) and any(rule.request for rule in spec.rules)
 
 
 def _with_separate_shared_limits(filters: Iterable[FilterSpec]) -> Iterator[FilterSpec]:
@@ -143,6 +182,11 @@ def delegated_filters(listeners: Iterable[Listener]) -> dict[str, Delegated]:
                 steps += in_order(chain.http.filters, http=True)
             found.update(step for step in steps if isinstance(step, Delegated))
     return {delegated.digest: delegated for delegated in found}
+
+
+def calls_supervisor(chain: FilterChain) -> bool:
+    """Whether Envoy asks about some requests of a chain."""
+    return chain.http is not None and any(is_delegated(spec, http=True) for spec in chain.http.filters)
 
 
 def reads_source_workload(filters: Iterable[FilterSpec]) -> bool:
@@ -227,6 +271,8 @@ def _supervisor(delegated: Delegated, origin: ConnectionOrigin, *, protocol: str
         ADDRESSES_HEADER: f"{protocol} {_ADDRESSES}",
         SERVER_NAME_HEADER: "%REQUESTED_SERVER_NAME%",
     }
+    if origin.http:
+        metadata[ROUTE_HEADER] = f"%METADATA(ROUTE:{METADATA_NAMESPACE}:{ROUTE_DIGEST})%"
     if origin.verified:
         metadata[IDENTITY_HEADER] = "%DOWNSTREAM_PEER_URI_SAN%"
     return {

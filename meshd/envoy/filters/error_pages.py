@@ -2,18 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from meshd.envoy.filters.headers import log_conditions
 from meshd.envoy.filters.lists import denial_mapper
-from meshd.envoy.filters.predicates import has_response_header, header_input, skipped_if
+from meshd.envoy.filters.predicates import has_metadata, has_response_header, header_input, skipped_if
 from meshd.envoy.filters.rbac import challenge_mappers
+from meshd.envoy.filters.reasons import REASON
 from meshd.envoy.formats import escape_format
 from meshd.envoy.values import Json, extension, header_option, non_empty, status_filter
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import Authorization, ErrorPage, FilterSpec, HeaderPolicies, HeaderRule
 
+_NAME: Final = "meshd.error_pages"
+_ERROR_HEADERS: Final = (
+    REASON,
+    "retry-after",
+    "www-authenticate",
+    "x-envoy-ratelimited",
+    "x-envoy-overloaded",
+    "x-quota-limit",
+    "x-quota-remaining",
+    "x-quota-reset",
+    "x-ratelimit-limit",
+    "x-ratelimit-remaining",
+    "x-ratelimit-reset",
+)
+_BODY_HEADERS: Final = frozenset(("content-type", "content-length", "content-encoding", "etag"))
 _HTML: Final = "text/html; charset=utf-8"
 _WITHOUT_OWN_PAGE: Final = {
     "extension_filter": extension(
@@ -58,27 +74,64 @@ def _mapper(page: ErrorPage, conditions: Sequence[Json]) -> Json:
     }
 
 
-def remote_error_filters(filters: Sequence[FilterSpec]) -> list[Json]:
-    """The HTTP filter that shows the pages for the errors of other proxies, which have ``x-meshd-reason``."""
-    matchers: list[Json] = []
-    for rule, page in _pages(filters):
-        if rule.matches:
-            continue
-        conditions = [
-            has_response_header(":status", "|".join(map(str, page.statuses))),
-            has_response_header("x-meshd-reason", ".+"),
-            has_response_header("content-type", "text/plain.*"),
-        ]
-        kind = "envoy.extensions.http.custom_response.local_response_policy.v3.LocalResponsePolicy"
-        content_type = header_option("content-type", _HTML)
-        action = extension("page", kind, body={"inline_string": page.html}, response_headers_to_add=[content_type])
-        matchers.insert(0, {"predicate": {"and_matcher": {"predicate": conditions}}, "on_match": {"action": action}})
-    if not matchers:
+def page_mark_filters(filters: Sequence[FilterSpec]) -> list[Json]:
+    """The HTTP filter that marks the errors of other proxies for ``page_filters``. They have ``x-meshd-reason``.
+
+    It is near the router, because a HeaderPolicy may remove that header.
+    """
+    statuses = sorted({status for page in _remote_pages(filters) for status in page.statuses})
+    if not statuses:
         return []
+    conditions = [
+        {"single_predicate": {"input": header_input("accept"), "value_match": {"contains": "text/html"}}},
+        has_response_header(":status", "|".join(map(str, statuses))),
+        has_response_header(REASON, ".+"),
+        has_response_header("content-type", "text/plain.*"),
+    ]
+    mark = _save_headers(f"{_NAME}.mark", [":status"])
+    return [skipped_if({"or_matcher": {"predicate": [{"not_matcher": each} for each in conditions]}}, mark)]
+
+
+def page_filters(filters: Sequence[FilterSpec]) -> list[Json]:
+    """The HTTP filters that replace a marked response by its page.
+
+    Envoy creates a new response for that, and no further filter gets it. So these filters come before the policies, and
+    copy the headers whose names are known.
+    """
+    pages = _remote_pages(filters)
+    if not pages:
+        return []
+    names = _kept_headers(filters)
+    copies = [header_option(name, f"%DYNAMIC_METADATA({_NAME}:{name})%") for name in names]
+    headers = [header_option("content-type", _HTML), *copies]
+    matchers = []
+    for page in reversed(pages):
+        kind = "envoy.extensions.http.custom_response.local_response_policy.v3.LocalResponsePolicy"
+        action = extension("page", kind, body={"inline_string": page.html}, response_headers_to_add=headers)
+        statuses = {"string_match": {"safe_regex": {"regex": "|".join(map(str, page.statuses))}}}
+        matchers.append({"predicate": has_metadata(_NAME, ":status", statuses), "on_match": {"action": action}})
     kind = "envoy.extensions.filters.http.custom_response.v3.CustomResponse"
-    pages = extension("meshd.error_pages", kind, custom_response_matcher={"matcher_list": {"matchers": matchers}})
-    browser = {"single_predicate": {"input": header_input("accept"), "value_match": {"contains": "text/html"}}}
-    return [skipped_if({"not_matcher": browser}, pages)]
+    replacement = extension(_NAME, kind, custom_response_matcher={"matcher_list": {"matchers": matchers}})
+    is_no_error = {"not_matcher": has_response_header(":status", "[45]..")}
+    return [replacement, skipped_if(is_no_error, _save_headers(f"{_NAME}.headers", names))]
+
+
+def _remote_pages(filters: Sequence[FilterSpec]) -> list[ErrorPage]:
+    return [page for rule, page in _pages(filters) if not rule.matches]
+
+
+def _kept_headers(filters: Sequence[FilterSpec]) -> list[str]:
+    """Those of proxies' own errors, and those that the HeaderPolicies of this proxy write."""
+    names = set(_ERROR_HEADERS)
+    for spec in filters:
+        for rule in spec.rules if isinstance(spec, HeaderPolicies) else ():
+            names.update(name.lower() for name, _ in (*rule.response.set, *rule.response.add))
+    return sorted(names - _BODY_HEADERS)
+
+
+def _save_headers(name: str, headers: Iterable[str]) -> Json:
+    rules = [{"header": each, "on_header_present": {"metadata_namespace": _NAME, "key": each}} for each in headers]
+    return extension(name, "envoy.extensions.filters.http.header_to_metadata.v3.Config", response_rules=rules)
 
 
 def _pages(filters: Sequence[FilterSpec]) -> Iterator[tuple[HeaderRule, ErrorPage]]:

@@ -25,12 +25,15 @@ def has_response_header(name: str, pattern: str) -> Json:
 
 def has_mark(name: str) -> Json:
     """The predicate for requests with the mark of ``rbac.mark_filter``."""
+    return has_metadata(rbac.HTTP_FILTER, rbac.mark_key(name), {"present_match": True})
+
+
+def has_metadata(namespace: str, key: str, value: Json) -> Json:
+    """The predicate for requests whose dynamic metadata satisfies a ``ValueMatcher``."""
     kind = "envoy.extensions.matching.common_inputs.network.v3.DynamicMetadataInput"
-    mark = extension("mark", kind, filter=rbac.HTTP_FILTER, path=[{"key": rbac.mark_key(name)}])
-    is_set = extension(
-        "set", "envoy.extensions.matching.input_matchers.metadata.v3.Metadata", value={"present_match": True}
-    )
-    return {"single_predicate": {"input": mark, "custom_match": is_set}}
+    entry = extension("mark", kind, filter=namespace, path=[{"key": key}])
+    matcher = extension("set", "envoy.extensions.matching.input_matchers.metadata.v3.Metadata", value=value)
+    return {"single_predicate": {"input": entry, "custom_match": matcher}}
 
 
 def execute_action(name: str, http_filter: Json) -> Json:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from meshd.envoy.filters import reasons
 from meshd.envoy.filters.chain import PER_ROUTE_FILTERS
 from meshd.envoy.filters.ext_authz import ROUTE_AUTHORIZER, ROUTE_EDITS
 from meshd.envoy.routes.hosts import CORRECTIONS
@@ -22,7 +23,6 @@ HTTP: Final = "envoy.filters.http."
 _MARK: Final = "meshd.placeholder"
 _LOGIN: Final = "meshd.login"
 _WEBSOCKET: Final = "meshd.websocket"
-_REASON: Final = "meshd.reason"
 _RETRY: Final = "again"
 _COUNTER: Final = "meshd.counter"
 _RATE_LIMIT_START: Final = frozenset({"meshd.attributes", _COUNTER})
@@ -103,7 +103,7 @@ def remove_anchors(filters: list[Json]) -> None:
     """
     last = {
         CORRECTIONS["name"]: 1,
-        _REASON: 1,
+        reasons.FILTER: 1,
         ROUTE_EDITS: 1,
         ROUTE_AUTHORIZER: 2,
         _WEBSOCKET: 3,

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping
 from meshd.envoy.filters.counters import COUNTER_PREFIX
 from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.patches.attempt import MERGES, PatchAttempt, value_of
-from meshd.envoy.patches.merge import get, key_of, merge, merge_extension
+from meshd.envoy.patches.merge import merge, merge_extension
 from meshd.envoy.resources import encode_resource
-from meshd.envoy.values import Json
+from meshd.envoy.values import Json, get, key_of
 from meshd.protocol.snapshot.envoy import ClusterCondition, EnvoyPatch
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import parse_cluster_name, without_rollout

@@ -12,8 +12,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.envoy.patches.attempt import MERGES, value_of
-from meshd.envoy.patches.merge import get, key_of
-from meshd.envoy.values import Json, typed
+from meshd.envoy.values import Json, get, key_of, typed
 from meshd.protocol.snapshot.envoy import EnvoyPatch
 
 _TYPES: Final = {

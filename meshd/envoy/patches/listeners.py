@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
+from meshd.envoy.filters.reasons import add_reasons
 from meshd.envoy.http import follow_trusted_hops
 from meshd.envoy.listeners import HTTP10, SNIFFED
 from meshd.envoy.patches import anchors
 from meshd.envoy.patches.attempt import INSERTIONS, MERGES, PatchAttempt, edit_list, refusal_name, value_of
-from meshd.envoy.patches.merge import get, key_of, merge, merge_extension, messages, unpack_typed
+from meshd.envoy.patches.merge import merge, merge_extension, messages, unpack_typed
 from meshd.envoy.patches.places import ChainPlace, ListenerPlace
-from meshd.envoy.values import Json, extension
+from meshd.envoy.values import Json, extension, get, key_of
 from meshd.protocol.snapshot.envoy import MANAGER, TCP_PROXY, EnvoyPatch, current_name
 from meshd.protocol.snapshot.matches import Direction
 
@@ -52,6 +53,7 @@ def patch_listener(listener: Json, place: ListenerPlace, chains: Sequence[Placed
             continue
         _refuse_http10(chain, place.direction, attempt)
         if _patch_chain(chain, [each for each in patches if chain_place.matches(each.listener)], attempt):
+            _renew_reasons(chain, place.direction)
             _close_chain(chain, (each for each in closing if _closes_chain(each, chain_place)))
         elif chain is listener.get(_DEFAULT):
             del listener[_DEFAULT]
@@ -60,6 +62,13 @@ def patch_listener(listener: Json, place: ListenerPlace, chains: Sequence[Placed
     added = (value_of(each) for each in selected("FILTER_CHAIN") if each.operation == "ADD")
     messages(listener, "filter_chains").extend(added)
     return True
+
+
+def _renew_reasons(chain: Json, direction: Direction) -> None:
+    """Envoy uses only the first mapper that matches a reply, so those of patches need the header too."""
+    for manager in messages(chain, "filters"):
+        if current_name(manager.get("name")) == MANAGER:
+            add_reasons(_settings(manager), direction)
 
 
 def _gets_proxy_protocol(place: ListenerPlace, attempt: PatchAttempt) -> bool:

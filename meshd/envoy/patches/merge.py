@@ -9,17 +9,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from meshd.envoy.values import Json
+from meshd.envoy.values import Json, get, key_of, normalize_field
 
 TYPE: Final = "@type"
 
 
-def _normalize_name(name: str) -> str:
-    return name.replace("_", "").lower()
-
-
 def _name_set(text: str) -> frozenset[str]:
-    return frozenset(map(_normalize_name, text.split()))
+    return frozenset(map(normalize_field, text.split()))
 
 
 _MAPS: Final = _name_set(
@@ -55,21 +51,6 @@ _ALTERNATIVES: Final = tuple(
 )
 
 
-def key_of(message: Json, name: str) -> str:
-    """The spelling of a field in a message. Envoy accepts ``typed_config`` and ``typedConfig``."""
-    if name in message:
-        return name
-    normalized = _normalize_name(name)
-    return next((key for key in message if _normalize_name(key) == normalized), name)
-
-
-def get(message: Any, *path: str) -> Any:
-    """The value at a path, with any spelling of the fields; None if there is none."""
-    for name in path:
-        message = message.get(key_of(message, name)) if isinstance(message, dict) else None
-    return message
-
-
 def messages(message: Json, name: str) -> list[Json]:
     """A list of messages that the caller may change. Other values stay in it, so that Envoy reports them."""
     items = message.setdefault(key_of(message, name), [])
@@ -86,10 +67,10 @@ def merge(target: Json, patch: Json, *, replace_lists: bool = False) -> None:
     for name, value in patch.items():
         if value is None:
             continue
-        normalized = _normalize_name(name)
+        normalized = normalize_field(name)
         for group in _ALTERNATIVES:
             if normalized in group:
-                for other in [key for key in target if _normalize_name(key) in group - {normalized}]:
+                for other in [key for key in target if normalize_field(key) in group - {normalized}]:
                     del target[other]
         key = key_of(target, name)
         before = target.get(key)

@@ -16,11 +16,11 @@ from meshd.envoy.patches import listeners, routes
 from meshd.envoy.patches.attempt import PatchAttempt
 from meshd.envoy.patches.clusters import patch_clusters
 from meshd.envoy.patches.extensions import Download, WasmModule, complete_patches
-from meshd.envoy.patches.merge import get, messages
+from meshd.envoy.patches.merge import messages
 from meshd.envoy.patches.places import TablePlace, chain_place, listener_place, ports_in_name
 from meshd.envoy.patches.upgrades import restrict_chain_upgrades, restrict_route_upgrades
 from meshd.envoy.resources import FILTERS, LISTENERS, Resource, Resources, discovery_response, encode_resource
-from meshd.envoy.values import Json
+from meshd.envoy.values import Json, get
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.differences import Difference, ReportDifference

@@ -17,11 +17,11 @@ from meshd.envoy.patches.attempt import (
     refusal_name,
     value_of,
 )
-from meshd.envoy.patches.merge import get, has_destination, merge, messages
+from meshd.envoy.patches.merge import has_destination, merge, messages
 from meshd.envoy.patches.places import TablePlace, ports_in_name
 from meshd.envoy.routes.actions import GRPC_TIMEOUT, IDEMPOTENT, NO_TIMEOUT
 from meshd.envoy.routes.hosts import TLS_REDIRECT, domains_of, route_match, without_domains
-from meshd.envoy.values import Json
+from meshd.envoy.values import Json, get
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.envoy import TCP_PROXY, EnvoyPatch, RouteCondition, current_name
 from meshd.protocol.snapshot.matches import Direction

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from meshd.envoy.patches.merge import get, key_of, messages
-from meshd.envoy.values import Json
+from meshd.envoy.patches.merge import messages
+from meshd.envoy.values import Json, get, key_of
 from meshd.net.http.validation import may_upgrade
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Final
 
@@ -16,7 +16,9 @@ import attrs
 
 from meshd.envoy.filters.aliases import new_path_settings, route_metadata
 from meshd.envoy.filters.chain import SESSION_FILTER, route_filters, route_session
+from meshd.envoy.filters.delegation import ROUTE_DIGEST
 from meshd.envoy.filters.rbac_matchers import claim_principal
+from meshd.envoy.filters.reasons import reason_option
 from meshd.envoy.formats import escape_format, header_edits
 from meshd.envoy.routes.actions import (
     IDEMPOTENT,
@@ -245,6 +247,9 @@ def _claim_matcher(condition: HeaderMatch) -> Json:
 
 # Virtual hosts and their routes in Envoy's form.
 
+NameRoute = Callable[[Route], str]
+"""Returns the digest by which Envoy names a route to the supervisor (``filters/delegation.py``)."""
+
 NO_HASHING: Final[Mapping[str, Hashing]] = MappingProxyType({})
 TLS_REDIRECT: Final = Route(
     "",
@@ -273,6 +278,8 @@ class RouteContext:
     scheme: str = "http"
     """Their scheme."""
     virtual_host: str = ""
+    name_route: NameRoute | None = None
+    """Only if Envoy asks the supervisor about requests of the table."""
 
 
 def configuration(name: str, virtual_hosts: list[Json]) -> Json:
@@ -355,10 +362,17 @@ def _route(route: Route, context: RouteContext) -> Json:
                 result["direct_response"] = direct_response(action)
     except ConfigError as error:
         raise ConfigError(error.message, origin=route.origin.resource or f"route {route.name}") from error
+    if isinstance(action, DirectResponse) and action.reason:
+        result["response_headers_to_add"] = [
+            *result.get("response_headers_to_add", ()),
+            reason_option("-", action.reason),
+        ]
     filters = _filters(route, context)
     metadata: Json = {}
     if route.origin.resource:
         metadata = {"resource": route.origin.resource, "rule": route.origin.rule, "match": route.origin.match}
+    if context.name_route is not None:
+        metadata[ROUTE_DIGEST] = context.name_route(route)
     if isinstance(action, Forward):
         filters |= new_path_settings(result)
         metadata |= route_metadata(action)

@@ -29,9 +29,11 @@ from meshd.envoy.filters.forward_proxy import (
     loop_protection_host,
     use_dynamic_forward_proxy_clusters,
 )
+from meshd.envoy.filters.reasons import reason_option
 from meshd.envoy.routes.hosts import (
     NO_HASHING,
     WITHOUT_PORT,
+    NameRoute,
     RouteContext,
     add_header_condition,
     configuration,
@@ -96,6 +98,7 @@ def explicit_proxy(
     mesh_clusters: Container[str] = (),
     namespace: str = "",
     own_port: int = 0,
+    name_route: NameRoute | None = None,
 ) -> Json:
     """One ``RouteConfiguration`` for a listener with ``route_by_port``, named ``by port``.
 
@@ -108,6 +111,7 @@ def explicit_proxy(
         mesh_clusters: The names of the clusters with the mesh's mutual TLS.
         namespace: The namespace of the proxy, whose services also have short names.
         own_port: The port to which the proxy is bound.
+        name_route: See ``RouteContext``.
 
     Raises:
         ConfigError: Envoy does not support a setting that changes the result of requests.
@@ -133,7 +137,8 @@ def explicit_proxy(
         if first
         else other_ports.default
     )
-    return configuration(NAME, _virtual_hosts(hosts, targets, mesh_clusters, RouteContext(report, hashing), own_port))
+    context = RouteContext(report, hashing, name_route=name_route)
+    return configuration(NAME, _virtual_hosts(hosts, targets, mesh_clusters, context, own_port))
 
 
 def _host_finder(by_domain: Mapping[str, Found]) -> Callable[[str], Found | None]:
@@ -211,14 +216,18 @@ _PORT: Final = re.compile(r"(?:^|https?\.|\||:)(\d+)(?:$|[.|])")
 
 
 def route_configuration(
-    table: RouteTable, report: ReportDifference, *, hashing: Mapping[str, Hashing] = NO_HASHING
+    table: RouteTable,
+    report: ReportDifference,
+    *,
+    hashing: Mapping[str, Hashing] = NO_HASHING,
+    name_route: NameRoute | None = None,
 ) -> Json:
     """A route table, with its own name.
 
     Raises:
         ConfigError: Envoy does not support a setting that changes the result of requests.
     """
-    context = _route_context(table, report, hashing)
+    context = _route_context(table, report, hashing, name_route)
     taken: set[str] = set()
     hosts = []
     for host in table.virtual_hosts:
@@ -232,7 +241,12 @@ def route_configuration(
 
 
 def single_virtual_host_configuration(
-    table: RouteTable, virtual_host_name: str, report: ReportDifference, *, hashing: Mapping[str, Hashing] = NO_HASHING
+    table: RouteTable,
+    virtual_host_name: str,
+    report: ReportDifference,
+    *,
+    hashing: Mapping[str, Hashing] = NO_HASHING,
+    name_route: NameRoute | None = None,
 ) -> Json:
     """One virtual host for requests with any host (``HttpManager.virtual_host``), named ``TABLE/VIRTUAL HOST``.
 
@@ -242,12 +256,15 @@ def single_virtual_host_configuration(
     host = next((each for each in table.virtual_hosts if each.name == virtual_host_name), None)
     if host is None:
         raise ConfigError(f"route table {table.name} has no virtual host {virtual_host_name!r}")
-    context = _route_context(table, report, hashing)
+    context = _route_context(table, report, hashing, name_route)
     return configuration(f"{table.name}/{host.name}", [virtual_host(host, ["*"], context)])
 
 
-def _route_context(table: RouteTable, report: ReportDifference, hashing: Mapping[str, Hashing]) -> RouteContext:
-    return RouteContext(report, hashing, port_of(table), "https" if table.name.startswith("https.") else "http")
+def _route_context(
+    table: RouteTable, report: ReportDifference, hashing: Mapping[str, Hashing], name_route: NameRoute | None
+) -> RouteContext:
+    scheme = "https" if table.name.startswith("https.") else "http"
+    return RouteContext(report, hashing, port_of(table), scheme, name_route=name_route)
 
 
 def port_of(table: RouteTable) -> int:
@@ -272,7 +289,7 @@ class Routing:
     server: tuple[str, FilterChain] | None = None
     """The listener and the server whose hosts are served, if there are hosts of other servers."""
 
-    def make(self, context: TranslationContext) -> Json:
+    def make(self, context: TranslationContext, name_route: NameRoute | None = None) -> Json:
         """Envoy's ``RouteConfiguration``.
 
         Raises:
@@ -289,6 +306,7 @@ class Routing:
                 mesh_clusters={name for name, each in context.clusters.items() if has_mesh_tls(each)},
                 namespace=context.node.namespace,
                 own_port=self.port if context.limits.connect else 0,
+                name_route=name_route,
             )
             by_name_clusters = {
                 name: name + CLUSTER_SUFFIX for name in context.clusters if name + CLUSTER_SUFFIX in context.caches
@@ -304,10 +322,11 @@ class Routing:
             raise ConfigError(f"there is no route table {http.route_table!r}")
         elif http.virtual_host:
             result = single_virtual_host_configuration(
-                context.route_table(http), http.virtual_host, context.report, hashing=hashing
+                context.route_table(http), http.virtual_host, context.report, hashing=hashing, name_route=name_route
             )
         else:
-            result = route_configuration(context.tables[http.route_table], context.report, hashing=hashing)
+            table = context.tables[http.route_table]
+            result = route_configuration(table, context.report, hashing=hashing, name_route=name_route)
         if self.server is not None:
             listener, chain = self.server
             result["virtual_hosts"] = [*_hosts_of_server(result["virtual_hosts"], context.servers[listener], chain)]
@@ -339,5 +358,10 @@ def _hosts_of_server(virtual_hosts: list[Json], servers: ServerNames, chain: Fil
     yield from without_domains(virtual_hosts, of_other_servers)
     if of_other_servers:
         refusal = {"status": 421, "body": {"inline_string": "Misdirected Request"}}
-        route = {"name": "misdirected", "match": {"prefix": "/"}, "direct_response": refusal}
+        route = {
+            "name": "misdirected",
+            "match": {"prefix": "/"},
+            "direct_response": refusal,
+            "response_headers_to_add": [reason_option("NR")],
+        }
         yield {"name": "misdirected", "domains": sorted(of_other_servers), "routes": [route]}

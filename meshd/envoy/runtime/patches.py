@@ -23,7 +23,7 @@ from meshd.disk import files
 from meshd.envoy.patches.extensions import Download, WasmModule, modules_of
 from meshd.envoy.patches.resources import APPLY_TO, apply_patches
 from meshd.envoy.resources import Resources
-from meshd.errors import ConfigError, MeshdError
+from meshd.errors import ConfigError, MeshdError, ProblemKind, RuntimeProblem
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.envoy import EnvoyPatch, EnvoyPatches
@@ -47,7 +47,7 @@ class EnvoyPatcher:
 
     folder: Path
     load: Callable[[WasmModule], Awaitable[bytes]]
-    on_problem: Callable[[str, str, str], None]
+    report_problem: Callable[[RuntimeProblem], None]
     differences: set[Difference] = attrs.field(factory=set, init=False)
     """Those of the last result of ``apply``."""
     _modules: set[WasmModule] = attrs.field(factory=set, init=False)
@@ -154,7 +154,7 @@ class EnvoyPatcher:
                 effect = "the traffic that it selects is refused" if resource in protecting else "it has no effect"
                 problem = f"{effect}, because {problem}"
                 logger.warning("%s: %s", resource, problem)
-            self.on_problem(resource, "patches", problem)
+            self.report_problem(RuntimeProblem(ProblemKind.NOT_APPLIED, resource, problem, "patches"))
         self._problems = problems
 
     async def run(self, on_loaded: Callable[[], None]) -> None:

@@ -15,8 +15,10 @@ from typing import Final, cast
 import attrs
 import trio
 
-from meshd.envoy.filters.delegation import POLICIES_HEADER, Delegated, reads_source_workload
+from meshd.envoy.filters.delegation import POLICIES_HEADER, ROUTE_HEADER, Delegated, reads_source_workload
 from meshd.envoy.runtime import messages
+from meshd.envoy.runtime.binary import DRAIN_TIME
+from meshd.envoy.runtime.body_readers import NO_BODIES, BodyReaders, with_adapter_marks
 from meshd.envoy.runtime.clients import Clients
 from meshd.envoy.values import REPLY_NAMESPACE
 from meshd.errors import MeshdError, strip_traceback
@@ -27,19 +29,18 @@ from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.policy.chain import build_connection_filters, build_filters
 from meshd.policy.limits.filter import ENVOY_NAME as LIMITS_NAMESPACE
-from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference
-from meshd.protocol.snapshot.filters import Adapter, Password
+from meshd.protocol.snapshot.differences import Difference
+from meshd.protocol.snapshot.filters import Password
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.root import Snapshot
-from meshd.protocol.snapshot.route import Forward, Rewrite, Route
+from meshd.protocol.snapshot.route import Route
 from meshd.proxy.compiler import filter_context
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.engine import Engine
 from meshd.proxy.http.chain import compile_chain
 from meshd.proxy.http.replies import local_response
 from meshd.proxy.http.request import ProxyExchange
-from meshd.proxy.http.router import RouteEntry
 from meshd.proxy.http.subrequests import SubrequestStream
 from meshd.proxy.upstream.clusters import Upstreams, endpoints_of
 from meshd.request.exchange import Exchange, Next, ReadsResponse, Reply, Response, WaitingConnectionFilter
@@ -51,8 +52,8 @@ from meshd.telemetry.metrics.replies import reply_reason
 _PROCESS: Final = messages.PROCESS_METHOD.encode()
 METHODS: Final = frozenset((_PROCESS, messages.CHECK_METHOD.encode()))
 _POLICIES_HEADER: Final = POLICIES_HEADER.encode()
+_ROUTE_HEADER: Final = ROUTE_HEADER.encode()
 _GRPC: Final = re.compile(rb"application/grpc($|[+;])")
-_NO_BODIES: Final = "Envoy sends no bodies to Python filters"
 _UNKNOWN_CALLER: Final = Reply(
     503,
     b"UNAVAILABLE",
@@ -84,7 +85,6 @@ class _Call:
 
     call: ServerCall
     request: RequestHead
-    route: Route | None
     on_body: Callable[[], None]
     has_passed: bool = False
     response_headers: Headers | None = None
@@ -99,7 +99,7 @@ class _Call:
 
     def refuse_body(self) -> _BodyUnavailable:
         self.on_body()
-        return _BodyUnavailable(_NO_BODIES)
+        return _BodyUnavailable(NO_BODIES)
 
 
 class PolicyServer:
@@ -113,20 +113,26 @@ class PolicyServer:
         self._adopted: CompiledSnapshot | None = None
         self._config: CompiledSnapshot | None = None
         """Its copy for the filters."""
-        self._previous: CompiledSnapshot | None = None
-        """While Envoy applies a change, the configuration whose routes it may still use."""
+        self._wanted_routes: Mapping[str, Route] = {}
+        self._routes: dict[str, Route] = {}
+        """By their digests. It also has those that Envoy may still use."""
+        self._retired_routes: dict[str, float] = {}
+        """When each of these can be removed."""
         # The engine has all clusters, and would also resolve their names.
         self._upstreams = Upstreams(engine.deps)
         self._ending, self._ended = trio.Event(), trio.Event()
         self._callers = Callers(())
         self._clients = Clients()
-        self._body_readers: set[Delegated] = set()
+        self._body_readers = BodyReaders(engine.deps.adapters)
 
-    def adopt(self, config: CompiledSnapshot, wanted: Mapping[str, Delegated]) -> None:
-        """Envoy is about to get these policies, and the routes of this configuration. Its present policies remain."""
+    def adopt(self, config: CompiledSnapshot, wanted: Mapping[str, Delegated], routes: Mapping[str, Route]) -> None:
+        """Envoy is about to get these policies and routes, by their digests. Its present ones remain."""
         self._callers = Callers(config.snapshot.endpoints)
         self._wanted = wanted
-        self._body_readers &= set(wanted.values())
+        self._wanted_routes = routes
+        self._routes |= routes
+        self._retired_routes = {digest: end for digest, end in self._retired_routes.items() if digest not in routes}
+        self._body_readers.keep_only(spec for delegated in wanted.values() for spec in delegated.filters)
         for digest, delegated in wanted.items():
             if digest not in self._versions or self._versions[digest] in self._retired:
                 self._versions[digest] = self._compile(delegated)
@@ -134,7 +140,6 @@ class PolicyServer:
                 self._read_secret(delegated, self._versions[digest].hashes, password.secret)
         called = _with_called_clusters(config.snapshot, (version.delegated for version in self._versions.values()))
         self._upstreams.adopt(called, endpoints_of(called))
-        self._previous = self._previous or self._config
         self._adopted, self._config = config, copy.copy(config)
         self._config.hold_body = _hold_body
         self._config.upstreams, self._config.start_task = self._upstreams.present, self._upstreams.start_task
@@ -164,7 +169,7 @@ class PolicyServer:
             filter_context(self._engine.deps, claim),
             secret=partial(self._read_secret, delegated, hashes),
         )
-        for_requests = build_filters(delegated.filters, context) if delegated.http else ()
+        for_requests = with_adapter_marks(build_filters(delegated.filters, context)) if delegated.http else ()
         for_connections = () if delegated.http else build_connection_filters(delegated.filters, context)
         return _Version(
             delegated,
@@ -184,13 +189,21 @@ class PolicyServer:
 
     def retire_unused(self) -> None:
         """Envoy runs the last adopted policies. The others end as the filters of a replaced snapshot do."""
-        self._previous = None
+        delay = self._engine.drain_timeout(stopping=False)
+        self._retire_routes()
         for digest, version in self._versions.items():
             if digest not in self._wanted and version not in self._retired:
                 self._retired.add(version)
                 version.claim.release(draining=True)
-                delay = self._engine.drain_timeout(stopping=False)
                 self._engine.deps.timers.after(delay, partial(self._remove, version))
+
+    def _retire_routes(self) -> None:
+        """A draining connection keeps its table, for as long as Envoy lets it drain."""
+        now = trio.current_time()
+        for digest in self._routes.keys() - self._wanted_routes.keys():
+            if self._retired_routes.setdefault(digest, now + DRAIN_TIME) < now:
+                del self._routes[digest]
+                del self._retired_routes[digest]
 
     def _remove(self, version: _Version) -> None:
         version.claim.release()
@@ -199,14 +212,8 @@ class PolicyServer:
             del self._versions[version.delegated.digest]
 
     def differences(self) -> Iterator[Difference]:
-        """The filters that have asked for a body. Only their code shows this, and not the configuration."""
-        for delegated in self._body_readers:
-            names = [adapter.resource for adapter in delegated.of_type(Adapter)]
-            hint = f"read only headers, or {WITHOUT_ENVOY}"
-            if len(names) == 1:
-                yield Difference(f"{_NO_BODIES}, so it fails when it reads one", hint, names[0], refuses=True)
-            else:
-                yield Difference(f"{_NO_BODIES}, but one of these reads them: {', '.join(names)}", hint, refuses=True)
+        """The filters that have asked for a body."""
+        return self._body_readers.differences()
 
     async def handle(self, stream: ServerStream) -> None:
         """Respond to a call of one of the ``METHODS``. A ``GrpcServer`` would add a second cancel scope to each request."""
@@ -250,8 +257,7 @@ class PolicyServer:
             return
         version = self._find_version(call)
         exchange = self._begin_exchange(call, message)
-        on_body = partial(self._body_readers.add, version.delegated)
-        state = _Call(call, exchange.request.copy(), exchange.route, on_body)
+        state = _Call(call, exchange.request.copy(), partial(self._body_readers.add, version.delegated, exchange))
         exchange.set_state(state)
         stream.on_abort = exchange.client_gone
         try:
@@ -281,13 +287,18 @@ class PolicyServer:
         exchange.remote_host = client.remote_host
         exchange.request_id = head.headers.get(b"x-request-id") or b""
         exchange.grpc = head.method == b"POST" and _GRPC.match(head.headers.get(b"content-type") or b"") is not None
-        exchange.find_route()
-        # Envoy itself adds the headers of the route to a reply.
-        exchange.entry = None
-        if self._previous is not None and not _rewrites(exchange.route):
-            # A scope also covers the rewritten path.
-            exchange.route = _rewriting_route(self._previous, exchange) or exchange.route
+        # The exchange has no entry, because Envoy itself adds the headers of the route to a reply.
+        exchange.route = self._find_route(call)
         return exchange
+
+    def _find_route(self, call: ServerCall) -> Route | None:
+        """None if the request has no route, or one that a patch has added."""
+        digest = (call.request.headers.get(_ROUTE_HEADER) or b"-").decode()
+        if digest == "-":
+            return None
+        if digest not in self._routes:
+            raise CallFailed(Code.UNAVAILABLE, "the routes of this connection have been replaced")
+        return self._routes[digest]
 
     def _identify_caller(self, exchange: Exchange) -> Response | None:
         """Refuse a caller whose workload is unknown, because a rule for its labels would not match."""
@@ -298,18 +309,6 @@ class PolicyServer:
                 return local_response(exchange, _UNKNOWN_CALLER)
         headers.remove(peers.HEADER)
         return None
-
-
-def _rewrites(route: Route | None) -> bool:
-    return route is not None and isinstance(route.action, Forward) and route.action.rewrite != Rewrite()
-
-
-def _rewriting_route(config: CompiledSnapshot, exchange: Exchange) -> Route | None:
-    """The route of a request in another configuration, if it has a rewrite."""
-    listener = config.listeners.get(exchange.connection.listener)
-    chain = None if listener is None else listener.chains.get(exchange.connection.chain)
-    found = None if chain is None or chain.manager is None else chain.manager.select(exchange.request)
-    return found.route if isinstance(found, RouteEntry) and _rewrites(found.route) else None
 
 
 def _with_called_clusters(snapshot: Snapshot, all_delegated: Iterable[Delegated]) -> Snapshot:
@@ -333,7 +332,7 @@ async def _continue(exchange: Exchange) -> Response:
         state.request,
         exchange.request,
         _logged_metadata(exchange),
-        reroute=exchange.reroute or exchange.route is not state.route,
+        reroute=exchange.reroute,
         wants_response=wants_response,
     )
     state.has_passed = True

@@ -1,18 +1,18 @@
 """The Envoy process: starts and restarts it, reads its log, and updates its configuration in order.
 
-A new configuration replaces the old one without a gap: first clusters and their endpoints, then listeners and routes,
-and finally the removal of old resources. Policies that protect more come before the routes, and all others after them, so
-a site is never open while it is added or removed. Routes that the change removes are withdrawn even earlier, because the
-new policies may no longer cover them.
+A new configuration replaces the old one without a gap: first clusters and their endpoints, then filters, then listeners
+and routes, and finally the removal of old resources. This order only prevents errors. Access does not depend on it,
+because a route table selects its filters (``slots.py``).
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import re
 import subprocess
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
 import attrs
@@ -20,13 +20,12 @@ import trio
 
 from meshd.certs.x509.keygen import child_environment
 from meshd.children import RestartBackoff, describe_exit, die_with_parent, wait_exit
-from meshd.envoy.ecds import listener_of, refusing_filters
 from meshd.envoy.networks import NETWORK_PREFIX
-from meshd.envoy.protections import Protections, added_protections, stricter_listeners
-from meshd.envoy.resources import CLUSTERS, FILTERS, LISTENERS, Key, Resource, Resources, discovery_response
+from meshd.envoy.protections import Protections, stricter_listeners
+from meshd.envoy.resources import CLUSTERS, LISTENERS, SECRETS, Key, Resource, Resources, discovery_response
 from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.envoy.runtime.xds import XdsServer
-from meshd.envoy.withdrawn_routes import without_withdrawn_routes
+from meshd.envoy.slots import Placement, SeparatedChain, place, refusing_table
 from meshd.errors import StartError, describe_os_error
 from meshd.net.http.abc import ServerStream
 from meshd.net.owners import Contained, Owner, record_restart
@@ -38,10 +37,9 @@ logger = logging.getLogger(__name__)
 MAX_LINE_SIZE = 64 * KIB
 """Maximum bytes of a log line. Longer lines are split."""
 MAX_ERROR_LINES = 20
-"""Number of error lines to keep.
-
-They contain the reason of a rejected configuration, or of the end of Envoy.
-"""
+"""Number of error lines to keep. They contain the reason of the end of Envoy."""
+_REJECTION: Final = re.compile(r"discovery:(\w+) rejected")
+"""The log line about a rejected response, with the kind of its resources."""
 UNANSWERED_PREFIXES = ("REST update for ", "REST config: initial fetch timeout for /v3/discovery:secrets")
 """The beginnings of lines about unanswered requests for configuration.
 
@@ -60,10 +58,7 @@ LEVELS = {
     "critical": logging.ERROR,
 }
 APPLY_TIMEOUT = 10 * SECONDS
-"""Seconds for Envoy to apply a part of a configuration.
-
-It may wait for a certificate that does not exist yet.
-"""
+"""Seconds for Envoy to apply a part of a configuration. Then the change begins again, with the newest configuration."""
 MIN_POLL_INTERVAL = 0.002 * SECONDS
 MAX_POLL_INTERVAL = 0.1 * SECONDS
 """Seconds between checks whether it is ready; doubled each time."""
@@ -71,14 +66,14 @@ EXIT_TIMEOUT = 2 * SECONDS
 """Seconds for Envoy to write its last log lines and end. Then it is killed."""
 WARMING_STATISTICS: Final = "^(cluster_manager[.]warming_clusters|listener_manager[.]total_listeners_warming)$"
 STARTED_STATISTICS: Final = "^listener_manager[.]workers_started$"
-NO_REASON: Final = "it gives no reason"
 STARTING: Final = "Envoy is starting"
 
 
 class EnvoyProcess:
-    """One run of Envoy, with the last errors of its log."""
+    """One run of Envoy, with the last errors of its log. ``on_rejection`` gets a kind of resources and a log line."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_rejection: Callable[[str, str], None] = lambda _kind, _line: None) -> None:
+        self._on_rejection = on_rejection
         self.pid = 0
         self.ended = trio.Event()
         self.errors: deque[str] = deque(maxlen=MAX_ERROR_LINES)
@@ -142,6 +137,8 @@ class EnvoyProcess:
             number = logging.DEBUG
         if number >= logging.WARNING:
             self.errors.append(message)
+            if rejection := _REJECTION.search(message):
+                self._on_rejection(rejection[1], message)
         logger.log(number, "Envoy: %s", message, extra={"component": name} if name else {})
 
 
@@ -152,10 +149,11 @@ class EnvoyConfiguration:
     serial: int
     resources: Resources
     secrets: Mapping[Key, Resource]
+    chains: tuple[SeparatedChain, ...] = ()
 
     @property
     def all_resources(self) -> dict[Key, Resource]:
-        """All resources that Envoy may request."""
+        """All resources that Envoy may request, except those of ``chains``."""
         return {
             CLUSTERS: discovery_response("clusters", self.resources.clusters.values()),
             **self.resources.others,
@@ -170,12 +168,12 @@ class SentConfiguration:
     clusters: Mapping[str, bytes] = attrs.field(factory=dict)
     listeners: str = ""
     """Their version."""
-    filters: frozenset[Key] = frozenset()
     protections: Protections = attrs.field(factory=dict)
-    """Those in these filters."""
-    routes: Mapping[Key, Resource] = attrs.field(factory=dict)
-    removed_filters: frozenset[Key] = frozenset()
-    """Those of removed filter chains, whose connections may still be open."""
+    """Those in these listeners."""
+    placements: Mapping[str, Placement] = attrs.field(factory=dict)
+    """By the names of their tables. That of a removed chain stays while its connections drain."""
+    is_warming: bool = False
+    """Whether some of its clusters or listeners may not be usable yet."""
 
 
 @attrs.define(eq=False)
@@ -196,8 +194,8 @@ class EnvoyManager:
     """The current Envoy. Each one has its own configuration server."""
     waiting: str = attrs.field(default=STARTING, init=False)
     """Why Envoy does not serve, "" when it does."""
-    rejected: dict[str, str] = attrs.field(factory=dict, init=False)
-    """For each kind, the name of the resource that Envoy has rejected in the last change."""
+    rejected: dict[str, Key] = attrs.field(factory=dict, init=False)
+    """For each kind, a resource that Envoy has rejected in the last change."""
     accepted_serial: int = attrs.field(default=-1, init=False)
     """The ``serial`` of the last configuration that an Envoy has accepted."""
     ending: bool = attrs.field(default=False, init=False)
@@ -212,9 +210,19 @@ class EnvoyManager:
         """The ``serial`` that the next desired configuration gets."""
         return 0 if self._wanted is None else self._wanted.serial + 1
 
-    def want(self, resources: Resources, secrets: Mapping[Key, Resource]) -> None:
+    @property
+    def is_current(self) -> bool:
+        """Whether Envoy has accepted the desired configuration."""
+        return self._wanted is not None and self.accepted_serial == self._wanted.serial
+
+    def rejected_secrets(self) -> dict[str, str]:
+        """The reasons by Envoy's names of the secrets. They do not hold up the rest of a configuration."""
+        keys = () if self._wanted is None else self._wanted.secrets
+        return {key[1]: reason for key in keys if (reason := self.xds.rejection(key))}
+
+    def want(self, resources: Resources, secrets: Mapping[Key, Resource], chains: tuple[SeparatedChain, ...]) -> None:
         """Set the desired configuration."""
-        self._wanted = EnvoyConfiguration(self.next_serial, resources, secrets)
+        self._wanted = EnvoyConfiguration(self.next_serial, resources, secrets, chains)
         self._changed.set()
         self._changed = trio.Event()
 
@@ -223,7 +231,7 @@ class EnvoyManager:
         await self.xds.handle(stream)
 
     async def wait_done(self) -> None:
-        """Wait until Envoy runs the desired configuration."""
+        """Wait for the end of an attempt to apply the desired configuration."""
         serial = self._wanted.serial if self._wanted is not None else -1
         while self._applied_serial < serial:
             await self._progress.wait()
@@ -257,7 +265,10 @@ class EnvoyManager:
 
     async def _run_once(self) -> str:
         """Run one Envoy until it ends. Returns how it ended."""
-        self.xds, self.process, self._applied_serial, self.waiting = XdsServer(), EnvoyProcess(), -1, STARTING
+        self.xds = XdsServer()
+        self.process = EnvoyProcess(self.xds.record_rejection)
+        self._applied_serial = -1
+        self.waiting = STARTING
         exit_reason = ""
         # A bug in this nursery ends the Envoy, which may have missed a policy.
         async with trio.open_nursery() as process_nursery:
@@ -304,39 +315,43 @@ class EnvoyManager:
             self._progress = trio.Event()
 
     async def change(self, xds: XdsServer, sent: SentConfiguration, wanted: EnvoyConfiguration) -> bool:
-        """Replace the configuration. Returns whether Envoy has accepted it."""
+        """Replace the configuration. Returns whether Envoy has accepted and uses all of it."""
         self.rejected = {}
-        all_resources = wanted.all_resources
+        resources = wanted.all_resources
         delayed = _delayed_endpoints(wanted, sent.clusters)
-        immediate = {key: each for key, each in all_resources.items() if key not in delayed}
-        used_secrets = list(filter(xds.is_requested, wanted.secrets))
+        immediate = {key: each for key, each in resources.items() if key not in delayed and key != CLUSTERS}
         accepted = await self._send_clusters(xds, sent, wanted.resources.clusters, immediate)
-        filters = {key: each for key, each in all_resources.items() if key[0] == FILTERS}
-        used_filters = {key: each for key, each in filters.items() if key in sent.filters}
-        routes = {key: each for key, each in all_resources.items() if key[0] == "routes"}
-        is_stricter = bool(added_protections(sent.protections, wanted.resources.protections))
-        if is_stricter and not await self._send_filters_first(xds, used_filters, sent.routes, routes):
+        if not accepted and not self.rejected:
+            # Envoy is only slow. A route must not come before its cluster.
             return False
-        xds.show({key: each for key, each in immediate.items() if key != CLUSTERS and key not in used_filters})
+        placements = _place_chains(xds, sent, wanted)
+        if not await self._send_filters(xds, placements):
+            # The new tables would get the 503 of a lock.
+            return False
+        tables = {placement.table_key: placement.table for placement in placements}
+        xds.show(immediate | tables)
         if not await self._wait_accepted(xds, [LISTENERS]):
             # Envoy does not request the routes of rejected listeners.
             return False
-        if sent.listeners != all_resources[LISTENERS].version:
-            sent.listeners = all_resources[LISTENERS].version
-            await self._wait_warm()
-        if delayed:
-            xds.show({key: all_resources[key] for key in delayed})
-        accepted &= await self._send_filters_last(xds, used_filters, [*routes])
-        accepted &= await self._wait_accepted(xds, [*filters])
-        refusals = _refuse_at_removed_chains(xds, sent, frozenset(filters), wanted.resources.protections)
-        sent.filters, sent.protections, sent.routes = frozenset(filters), wanted.resources.protections, routes
-        await _wait_endpoints_and_secrets(xds, used_secrets)
-        if accepted:
-            # Otherwise the remaining resources could still lead to removed ones.
-            sent.clusters = dict(wanted.resources.clusters)
-            xds.show(all_resources)
-            xds.keep_only({**all_resources, **refusals})
-        return accepted
+        if sent.listeners != resources[LISTENERS].version:
+            sent.listeners = resources[LISTENERS].version
+            await self._wait_warm(sent)
+        xds.show({key: resources[key] for key in delayed})
+        refusals = _refuse_at_removed_chains(xds, sent, tables, wanted.resources.protections)
+        resources |= tables
+        accepted &= await self._wait_accepted(xds, [key for key in resources if key[0] == "routes"])
+        accepted &= await self._wait_accepted(xds, [key for placement in placements for key in placement.filters])
+        accepted &= await _wait_answered(xds, [*wanted.secrets, *refusals])
+        if not accepted or sent.is_warming:
+            # The remaining resources could still lead to removed ones.
+            return False
+        sent.clusters = dict(wanted.resources.clusters)
+        for placement in placements:
+            resources |= placement.filters
+            resources |= placement.free_slots
+        xds.show(resources)
+        xds.keep_only(resources | refusals)
+        return True
 
     async def _send_clusters(
         self, xds: XdsServer, sent: SentConfiguration, wanted: Mapping[str, bytes], resources: Mapping[Key, Resource]
@@ -344,7 +359,7 @@ class EnvoyManager:
         """Add the new clusters to the old ones, with their endpoints and secrets. Returns whether Envoy accepts them."""
         before = sent.clusters
         sent.clusters = clusters = {**before, **wanted}
-        needed = {key: each for key, each in resources.items() if key[0] in {"endpoints", "secrets"}}
+        needed = {key: each for key, each in resources.items() if key[0] in {"endpoints", SECRETS}}
         changed = [name for name, each in clusters.items() if before.get(name) != each]
         xds.show(needed | {CLUSTERS: discovery_response("clusters", clusters.values())})
         accepted = await self._wait_accepted(xds, [CLUSTERS])
@@ -353,49 +368,39 @@ class EnvoyManager:
             sent.clusters = before
         if changed:
             xds.endpoints.repeat(name for name in changed if name in before)
-            await self._wait_warm()
+        if changed or sent.is_warming:
+            await self._wait_warm(sent)
         return accepted
 
-    async def _send_filters_first(
-        self, xds: XdsServer, filters: Mapping[Key, Resource], old: Mapping[Key, Resource], new: Mapping[Key, Resource]
-    ) -> bool:
-        """Send new policies before the new routes, but after the removal of old ones. Returns whether Envoy has them."""
-        changed = [key for key in old.keys() & new.keys() if old[key].version != new[key].version]
-        tables = {key: await trio.to_thread.run_sync(without_withdrawn_routes, old[key], new[key]) for key in changed}
-        xds.show(tables)
-        # A rejected table must not keep a policy away. The new table gets the same rejection.
-        await self._wait_accepted(xds, [*tables])
-        self.rejected.pop("routes", None)
+    async def _send_filters(self, xds: XdsServer, placements: Iterable[Placement]) -> bool:
+        """Fill the slots. Returns whether Envoy has the filters of the chains that it already runs."""
+        filters: dict[Key, Resource] = {}
+        for placement in placements:
+            # A new chain requests both slots. In another one, the second slot may still have the filters in use.
+            filters |= {key: each for key, each in placement.free_slots.items() if not xds.is_requested(key)}
+            filters |= placement.filters
         xds.show(filters)
-        return await self._wait_accepted(xds, [*filters])
+        return await self._wait_accepted(xds, [key for key in filters if xds.is_requested(key)])
 
-    async def _send_filters_last(self, xds: XdsServer, filters: Mapping[Key, Resource], routes: list[Key]) -> bool:
-        """Remove policies only after the routes that need them. Returns whether Envoy has the new routes."""
-        has_routes = await self._wait_accepted(xds, routes)
-        if has_routes:
-            xds.show(filters)
-        return has_routes
-
-    async def _wait_accepted(self, xds: XdsServer, keys: list[Key]) -> bool:
-        """Wait until Envoy has received these resources, but not longer than a limit."""
+    async def _wait_accepted(self, xds: XdsServer, keys: Collection[Key]) -> bool:
+        """Wait until Envoy has received these resources of one kind, but not longer than a limit."""
         with trio.move_on_after(APPLY_TIMEOUT):
             for key in keys:
-                accepted = await xds.wait_acknowledged(key)
-                while not accepted and key[0] in {"routes", FILTERS} and not self.reasons(key[0]):
-                    # A new listener also requests these again, so only the log shows a rejection.
-                    await trio.sleep(MAX_POLL_INTERVAL)
-                    accepted = await xds.wait_acknowledged(key)
-                self._refused(key[0], "" if accepted else [NO_REASON, *self.reasons(key[0])][-1])
-                if not accepted:
-                    self.rejected[key[0]] = key[1]
+                if not await xds.wait_acknowledged(key):
+                    self.rejected[key[0]] = key
+                    self._refused(key[0], xds.rejection(key))
                     return False
+            for kind in {kind for kind, _ in keys}:
+                self._refused(kind, "")
             return True
         return False
 
-    async def _wait_warm(self) -> None:
-        """Wait until the new resources are usable, but not longer than a limit."""
+    async def _wait_warm(self, sent: SentConfiguration) -> None:
+        """Wait until the new resources are usable. After a limit, the change continues, so that its policies arrive."""
+        sent.is_warming = True
         with trio.move_on_after(APPLY_TIMEOUT):
             await self._wait_for_stats(WARMING_STATISTICS, 0)
+            sent.is_warming = False
 
     async def _wait_for_stats(self, pattern: str, wanted: int) -> None:
         delay = MIN_POLL_INTERVAL
@@ -406,28 +411,40 @@ class EnvoyManager:
             await trio.sleep(delay)
             delay = min(2 * delay, MAX_POLL_INTERVAL)
 
-    def reasons(self, kind: str) -> list[str]:
-        """Envoy's log lines about rejected resources of a kind, the newest last."""
-        return [each for each in self.process.errors if f"discovery:{kind} rejected" in each]
+
+def _place_chains(xds: XdsServer, sent: SentConfiguration, wanted: EnvoyConfiguration) -> list[Placement]:
+    placements = {}
+    for chain in wanted.chains:
+        before = sent.placements.get(chain.table_name)
+        placements[chain.table_name] = place(chain, before, xds.acknowledged_version, wanted.serial)
+    in_use = {name: each for name, each in sent.placements.items() if xds.is_requested(each.table_key)}
+    sent.placements = in_use | placements
+    return [*placements.values()]
 
 
 def _refuse_at_removed_chains(
-    xds: XdsServer, sent: SentConfiguration, filters: frozenset[Key], protections: Protections
+    xds: XdsServer, sent: SentConfiguration, tables: Collection[Key], protections: Protections
 ) -> dict[Key, Resource]:
     """A connection of a removed chain gets no more policies. So its next request fails if its listener has a new one."""
-    sent.removed_filters = frozenset(filter(xds.is_requested, sent.removed_filters)).union(sent.filters) - filters
-    stricter = stricter_listeners(sent.protections, protections) if sent.removed_filters else ()
-    refusals = {key: refusing_filters(key[1]) for key in sent.removed_filters if listener_of(key[1]) in stricter}
+    removed = [placement for placement in sent.placements.values() if placement.table_key not in tables]
+    stricter = stricter_listeners(sent.protections, protections) if removed else ()
+    sent.protections = protections
+    refusals = {}
+    for placement in removed:
+        if placement.chain.listener in stricter:
+            refusals[placement.table_key] = refusing_table(placement.chain.table_name)
     xds.show(refusals)
     return refusals
 
 
-async def _wait_endpoints_and_secrets(xds: XdsServer, secrets: list[Key]) -> None:
-    """Without this, ``meshd wait`` could return while Envoy still uses the old ones."""
+async def _wait_answered(xds: XdsServer, keys: Iterable[Key]) -> bool:
+    """Returns whether Envoy has answered for the endpoints, and for those of these resources that it uses."""
     with trio.move_on_after(APPLY_TIMEOUT):
         await xds.endpoints.wait_acknowledged()
-        for key in secrets:
+        for key in filter(xds.is_requested, keys):
             await xds.wait_acknowledged(key)
+        return True
+    return False
 
 
 def _delayed_endpoints(wanted: EnvoyConfiguration, sent_clusters: Mapping[str, bytes]) -> set[Key]:

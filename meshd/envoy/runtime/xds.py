@@ -21,7 +21,7 @@ import trio
 
 from meshd.children import restart_delay
 from meshd.envoy.context import POLL_TIMEOUT
-from meshd.envoy.resources import CLUSTERS, LISTENERS, Key, Resource
+from meshd.envoy.resources import CLUSTERS, LISTENERS, SECRETS, Key, Resource
 from meshd.errors import MeshdError, ProtocolError
 from meshd.net.grpc.calls import GrpcServer, ServerCall
 from meshd.net.http.abc import ServerStream, read_all
@@ -46,6 +46,7 @@ FIRST_RETRY_DELAY = 0.1 * SECONDS
 """Seconds until a rejected resource is sent again; doubled each time."""
 SINGLE_SUBSCRIBER_TYPES = (CLUSTERS, LISTENERS)
 """Resource types with exactly one subscriber during Envoy's lifetime."""
+NO_REASON: Final = "it gives no reason"
 
 
 @attrs.define(eq=False)
@@ -199,7 +200,11 @@ class _ResourceState:
     accepted: str = ""
     """The same, once Envoy has confirmed it."""
     refusals: int = 0
+    reason: str = ""
+    """The rejection that Envoy has logged while ``sent`` was unanswered."""
     open_requests: int = 0
+    expects_request: bool = False
+    """Envoy has got a response, and asks again after a short pause."""
 
     def notify(self) -> None:
         self.changed.set()
@@ -230,22 +235,46 @@ class XdsServer:
             del self._shown[key]
         for key in self._states.keys() - wanted.keys():
             # A draining listener keeps its routes and secrets, and shares them with a later one of the same name.
-            if not self._states[key].open_requests:
+            if not self.is_requested(key):
                 del self._states[key]
 
     def is_requested(self, key: Key) -> bool:
-        """Whether Envoy is waiting for the next version of a resource."""
-        return key in self._states and self._states[key].open_requests > 0
+        """Whether Envoy follows the versions of a resource."""
+        state = self._states.get(key)
+        return state is not None and (state.open_requests > 0 or state.expects_request)
+
+    def acknowledged_version(self, key: Key) -> str:
+        """The version that Envoy has accepted; "" if it has since been sent another one."""
+        state = self._states.get(key)
+        return "" if state is None else state.accepted
+
+    def record_rejection(self, kind: str, reason: str) -> None:
+        """Take a line of Envoy's log. It names no resource, so it may belong to each unanswered one of its kind."""
+        for key, state in self._states.items():
+            if key[0] == kind and state.sent != state.accepted:
+                state.reason = reason
+                state.notify()
+
+    def rejection(self, key: Key) -> str:
+        """Why Envoy has rejected the current version; "" if it has not."""
+        state, shown = self._states.get(key), self._shown.get(key)
+        if state is None or shown is None or state.sent != shown.version:
+            return ""
+        if key[0] == SECRETS and state.accepted:
+            return state.reason
+        if state.accepted or not state.refusals:
+            return ""
+        # A new subscriber of another resource also sends no version, so only the log shows a rejection.
+        return state.reason or (NO_REASON if key in SINGLE_SUBSCRIBER_TYPES else "")
 
     async def wait_acknowledged(self, key: Key) -> bool:
         """Wait until Envoy has accepted or rejected the current version. Returns whether it accepted it."""
         state = self._state(key)
         while True:
-            wanted = self._shown[key].version
-            if state.accepted == wanted:
-                return True
-            if state.sent == wanted and state.refusals:
+            if self.rejection(key):
                 return False
+            if state.accepted == self._shown[key].version:
+                return True
             await state.changed.wait()
 
     def _state(self, key: Key) -> _ResourceState:
@@ -276,13 +305,19 @@ class XdsServer:
         """The current version, as soon as it differs from Envoy's."""
         state = self._state(key)
         state.open_requests += 1
+        state.expects_request = False
         try:
-            return await self._wait_version(key, state, version)
+            resource = await self._wait_version(key, state, version)
         finally:
             state.open_requests -= 1
+        state.expects_request = True
+        return resource
 
     async def _wait_version(self, key: Key, state: _ResourceState, version: str) -> Resource:
         if state.sent and version == state.sent:
+            # Envoy acknowledges a rejected secret when it gets it again, and still does not use it.
+            if key[0] != SECRETS or not (state.refusals or state.accepted):
+                state.reason = ""
             state.accepted, state.refusals = version, 0
             state.notify()
         elif state.sent and (shown := self._shown.get(key)) and shown.version == state.sent:
@@ -297,10 +332,12 @@ class XdsServer:
             if resource is not None and state.accepted != version:
                 # Only Envoy knows what it has. The configuration has returned to this version.
                 state.accepted, state.sent, state.refusals = version, version, 0
+                state.reason = ""
                 state.notify()
             await state.changed.wait()
         if state.sent != resource.version:
             state.sent, state.accepted, state.refusals = resource.version, "", 0
+            state.reason = ""
         return resource
 
     async def _wait_other(self, key: Key, state: _ResourceState) -> None:

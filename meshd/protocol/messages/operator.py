@@ -361,6 +361,17 @@ class WaitingProxy:
 
 
 @attrs.frozen
+class RejectedPart:
+    """A part of the configuration that a proxy does not run, although it runs the rest of the version."""
+
+    proxy: str
+    resource: str
+    problem: str
+    fails_wait: bool = False
+    """Whether the version has changed the resource, or Envoy rejects a part whose resource is unknown."""
+
+
+@attrs.frozen
 class WaitResponse:
     """The progress. ``version``: the applied version. ``more``: the number of waiting proxies that are not listed."""
 
@@ -373,6 +384,7 @@ class WaitResponse:
     """The first errors for which a part of the store is not in this version."""
     outdated: tuple[str, ...] | None = None
     """The Adapters whose previous code still runs at a proxy. Older control planes do not say this."""
+    rejected: tuple[RejectedPart, ...] = ()
 
     @property
     def is_final(self) -> bool:

@@ -8,13 +8,18 @@ Latin-1, because a path or a header may contain any byte. The characters of a pa
 from __future__ import annotations
 
 from collections.abc import Callable
+from os.path import commonprefix
 from typing import Any
 
 from meshd.errors import ConfigError, MeshdError
+from meshd.units import MIB
 
 _LARGE_PROGRAM = 2_000
 """The number of instructions of a large pattern. RE2's set matcher reports "no match" if its automaton does not fit into
 its memory; smaller programs stay far below this limit (8 MiB)."""
+_MAX_PREFIX_LENGTH = 64
+_PREFIX_MEMORY = 256 * MIB
+"""RE2 starts the automaton of a large pattern only with such a budget, of which it needs a small part here."""
 _UNSUPPORTED = ("(?=", "(?!", "(?<=", "(?<!", "(?P", "\\g", "\\k", *(f"\\{group}" for group in range(1, 10)))
 """How look-around and back-references begin in PCRE."""
 
@@ -47,6 +52,22 @@ def full_match(pattern: str) -> Callable[[bytes], object]:
 def search(pattern: str) -> Callable[[bytes], object]:
     """The same as ``full_match``, for a match anywhere in the text."""
     return _compile(pattern, captures=False).search  # type: ignore[no-any-return]
+
+
+def literal_prefix(pattern: str) -> str:
+    """A text with which every full match begins; "" if there is none, or if the pattern is invalid."""
+    import re2
+
+    options = _options(captures=False)
+    options.max_mem = _PREFIX_MEMORY
+    try:
+        _compile(pattern, captures=False)
+        lowest, highest = re2.compile(pattern.encode(), options).possiblematchrange(_MAX_PREFIX_LENGTH)
+    except (ConfigError, re2.error):
+        return ""
+    common: bytes = commonprefix([lowest, highest])  # noqa: RUF071 - these are no paths
+    # The last character may be incomplete.
+    return common.decode("utf-8", "replace").partition("\N{REPLACEMENT CHARACTER}")[0]
 
 
 def captures(pattern: str) -> Callable[[bytes], tuple[bytes, ...] | None]:

@@ -165,7 +165,9 @@ def paths(*patterns: str) -> str:
 
 
 @contextmanager
-def proxy(home: Path, role: str, text: str, *, envoy: bool = True, routes=(), files=()) -> Iterator[Proxy]:
+def proxy(
+    home: Path, role: str, text: str, *, envoy: bool = True, routes=(), files=(), threads=1, python=()
+) -> Iterator[Proxy]:
     """A gateway or sidecar without a control plane, in front of an ``Application``. ``files``: its filters and lists."""
     home.mkdir(exist_ok=True)
     for name, content in dict(files).items():
@@ -184,8 +186,8 @@ def proxy(home: Path, role: str, text: str, *, envoy: bool = True, routes=(), fi
         (home / "config.yaml").write_text(base + _for_role(role, text))
         flags += ["--config", str(home / "config.yaml"), "--access-log", str(home / "access.log"), *ONLY_ADMIN]
         flags += ["--adapters", str(home), "--lists", str(home)]
-        flags += ["--envoy", envoy_path(), "--workers", "1"] if envoy else []
-        with running(home, role, *flags, forked=True) as program:
+        flags += ["--envoy", envoy_path(), "--workers", str(threads)] if envoy else []
+        with running(home, role, *flags, python=python, forked=True) as program:
             ready = program.wait_for(r"INFO ready .*")[0]
             address, admin = re.search(r"(?:_80|virtualInbound)=(127\S+).* admin=(\S+)", ready).groups()
             yield Proxy(program, address, admin, home, role, base)

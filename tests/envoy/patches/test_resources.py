@@ -16,9 +16,9 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.envoy.context import EnvoyLimits, EnvoySockets
 from meshd.envoy.patches.extensions import Download, WasmModule
-from meshd.envoy.patches.merge import get
 from meshd.envoy.patches.resources import apply_patches
 from meshd.envoy.resources import LISTENERS
+from meshd.envoy.values import get
 from meshd.net.address import Address
 from meshd.protocol.snapshot.addresses import allocate
 from meshd.protocol.snapshot.root import Snapshot

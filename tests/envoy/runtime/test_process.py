@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any, cast
 
 import attrs
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -15,6 +16,7 @@ from meshd.envoy.resources import CLUSTERS, FILTERS, LISTENERS, Key, Resources, 
 from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.envoy.runtime.process import EnvoyConfiguration, EnvoyManager, EnvoyProcess, SentConfiguration
 from meshd.envoy.runtime.xds import XdsServer
+from meshd.envoy.slots import SeparatedChain, Table
 
 
 class Envoy:
@@ -24,9 +26,11 @@ class Envoy:
         self.xds = XdsServer()
         self.has: list[tuple[str, list[str]]] = []
         """What it has taken, in order."""
+        self.stalled = ""
+        """The kind of resources that it does not answer for."""
 
     async def stats(self, _pattern: str) -> dict[str, int]:
-        return {"warming": 0}
+        return {"warming": int(self.stalled == "warming")}
 
     async def follow(self, key: Key) -> None:
         version = ""
@@ -34,9 +38,13 @@ class Envoy:
             found = await self.xds.next_version(key, version)
             names = [each["name"] for each in json.loads(found.body)["resources"]]
             await trio.sleep(0.01)
-            if "bad" not in names:
+            while self.stalled == key[0]:  # noqa: ASYNC110 - virtual time
+                await trio.sleep(1)
+            if b'"bad"' not in found.body:
                 version = found.version
                 self.has.append((key[0], names))
+            elif key != LISTENERS:
+                self.xds.record_rejection(key[0], "it is bad")
 
 
 def wanted(serial: int, clusters: Iterable[str], listener: str, route: str) -> EnvoyConfiguration:
@@ -110,16 +118,46 @@ async def test_a_change_ends_when_envoy_has_the_renewed_secret(autojump_clock, n
         assert ("secrets", [name]) in envoy.has
 
 
-async def test_a_policy_stays_while_envoy_rejects_the_removal_of_its_route(autojump_clock, nursery):
-    envoy, change = await start_following(nursery, (FILTERS, "f"))
-    for route, policy, expected in (("a", "password", "password"), ("bad", "none", "password"), ("b", "none", "none")):
-        configuration = wanted(0, ["a"], "l1", route)
-        configuration.resources.others[FILTERS, "f"] = discovery_response(
-            FILTERS, [json.dumps({"name": policy}).encode()]
-        )
-        assert await change(configuration) == (route != "bad")
-        await trio.sleep(1)
-        assert dict(envoy.has)[FILTERS] == [expected]
+def with_chain(serial, route, policy):
+    """The fake Envoy reads only names, so each is that of its resource."""
+    configuration = wanted(serial, ["a"], "l1", "other")
+    table = Table(json.dumps({"route": route}).encode(), {})
+    return attrs.evolve(configuration, chains=(SeparatedChain("t", table, "l1", {"f": [{"name": policy}]}),))
+
+
+async def test_filters_come_before_their_table_and_the_old_ones_go_last(autojump_clock, nursery):
+    envoy, change = await start_following(nursery, ("routes", "t"), (FILTERS, "fa;"), (FILTERS, "fb;"))
+    assert await change(with_chain(0, "admin", "password"))
+    await trio.sleep(1)
+    envoy.has.clear()
+    assert await change(with_chain(1, "public", "none"))
+    await trio.sleep(1)
+    assert envoy.has == [(FILTERS, ["fb;"]), ("routes", ["t"]), (FILTERS, ["fa;"])]
+
+
+async def test_a_table_waits_while_envoy_rejects_its_filters(autojump_clock, nursery):
+    envoy, change = await start_following(nursery, ("routes", "t"), (FILTERS, "fa;"), (FILTERS, "fb;"))
+    assert await change(with_chain(0, "public", "none"))
+    await trio.sleep(1)
+    envoy.has.clear()
+    assert not await change(with_chain(1, "admin", "bad"))
+    await trio.sleep(1)
+    assert envoy.has == []
+
+
+@pytest.mark.parametrize("slow", ["clusters", "listeners", "routes", "secrets", "warming"])
+async def test_a_change_is_not_accepted_because_time_has_passed(autojump_clock, nursery, slow):
+    def configuration(serial):
+        secrets = {("secrets", "s"): discovery_response("secrets", [json.dumps({"name": f"s{serial}"}).encode()])}
+        return attrs.evolve(wanted(serial, [f"c{serial}"], f"l{serial}", f"r{serial}"), secrets=secrets)
+
+    envoy, change = await start_following(nursery, ("secrets", "s"))
+    assert await change(configuration(0))
+    envoy.stalled = slow
+    assert not await change(configuration(1))
+    assert not await change(configuration(1))
+    envoy.stalled = ""
+    assert await change(configuration(1))
 
 
 def test_only_the_unstable_apis_of_patches_cause_a_warning():
@@ -127,3 +165,33 @@ def test_only_the_unstable_apis_of_patches_cause_a_warning():
     for name in ("v3.CustomResponse", "v3.Other"):
         process._log_line(f"warning misc {name} is marked as work-in-progress")
     assert list(process.errors) == ["v3.Other is marked as work-in-progress"]
+
+
+async def test_an_earlier_line_of_the_log_rejects_no_later_version(autojump_clock, nursery):
+    xds, key = XdsServer(), ("routes", "r")
+    process = EnvoyProcess(xds.record_rejection)
+    xds.show({key: discovery_response("routes", [b"1"])})
+    await xds.next_version(key, "")
+    process._log_line("warning config REST config for /v3/discovery:routes rejected: too long")
+    await xds.next_version(key, "")
+    assert xds.rejection(key).endswith("too long")
+    xds.show({key: discovery_response("routes", [b"2"])})
+    # The second request is that of a new subscriber.
+    for _ in range(2):
+        await xds.next_version(key, "")
+    assert xds.rejection(key) == ""
+
+
+async def test_a_secret_stays_rejected_although_envoy_acknowledges_its_repetition(autojump_clock, nursery):
+    xds, key = XdsServer(), ("secrets", "s")
+    xds.show({key: discovery_response("secrets", [b"1"])})
+    await xds.next_version(key, "")
+    xds.record_rejection("secrets", "no key")
+    invalid = await xds.next_version(key, "")
+    nursery.start_soon(xds.next_version, key, invalid.version)
+    await trio.sleep(1)
+    assert xds.rejection(key) == "no key"
+    xds.show({key: (valid := discovery_response("secrets", [b"2"]))})
+    await trio.sleep(1)
+    nursery.start_soon(xds.next_version, key, valid.version)
+    assert await xds.wait_acknowledged(key)

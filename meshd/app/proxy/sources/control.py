@@ -91,7 +91,7 @@ class ControlFeed:
         proxy.agent_status = lambda: self.agent.status
         proxy.on_filters_loaded = partial(self.agent.set_starting, is_starting=False)
         self.agent.set_starting(is_starting=proxy.may_load_filters)
-        self.agent.follow_filters(proxy.loading_filter)
+        self.agent.confirm_after(proxy.unconfirmed_reason)
         self.agent.recall = proxy.recall
         self.agent.fetch_page = proxy.fetch_page
         self.agent.on_registered = proxy.expect_configuration

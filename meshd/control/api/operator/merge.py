@@ -72,6 +72,7 @@ def merge_waits(responses: Sequence[WaitResponse]) -> WaitResponse:
         sum(each.more for each in responses) + len(waiting[MAX_LISTED_WAITING:]),
         responses[0].errors,
         tuple(sorted(outdated)),
+        tuple(dict.fromkeys(part for response in responses for part in response.rejected)),
     )
 
 

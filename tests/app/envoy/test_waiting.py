@@ -1,0 +1,134 @@
+"""``meshd wait`` and ``meshd check`` say what Envoy has accepted, and not what it was sent."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from contextlib import contextmanager
+from functools import partial
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ed448
+
+from tests.app.envoy.modes import carriers
+from tests.support.builders.pki import make_ca
+from tests.support.builders.resources import gateway, ingress_policy, ingress_routes
+from tests.support.servers.envoy import envoy_path
+from tests.support.system.http import fetch
+from tests.support.system.ports import free_port
+from tests.support.system.programs import ONLY_ADMIN, finished, needs_linux, running, running_control, until
+
+pytestmark = [needs_linux, pytest.mark.slow, pytest.mark.timeout(300)]
+
+TOO_LARGE = "".join(f"[a-{last}]{{1000}}" for last in "yz" * 20)
+
+
+def site(status, *rules):
+    return ingress_routes("*", *rules, f"{{directResponse: {{status: {status}}}}}")
+
+
+class Mesh:
+    def __init__(self, home, program):
+        self.home, self.program = home, program
+        self.address = program.wait_for(r"INFO ready .*_80=(\S+)")[1]
+        self.meshd = partial(finished, home, forked=True)
+
+    def apply(self, text, *flags):
+        (self.home / "change.yaml").write_text(text)
+        return self.meshd("apply", "-f", "change.yaml", "--wait", *flags)
+
+    def status(self, path="/"):
+        return fetch(f"http://{self.address}{path}").status
+
+    def problems(self):
+        return " ".join(self.meshd("check")[1].split())
+
+
+@contextmanager
+def mesh(home):
+    flags = (
+        "--port",
+        "80=127.0.0.1:0",
+        *ONLY_ADMIN,
+        "--adapters",
+        str(home),
+        "--envoy",
+        envoy_path(),
+        "--workers",
+        "1",
+    )
+    with running_control(home):
+        (home / "change.yaml").write_text(site(200))
+        assert finished(home, "apply", "-f", "change.yaml")[0] == 0
+        with running(home, "gateway", *flags, forked=True) as program:
+            yield Mesh(home, program)
+
+
+def test_wait_fails_for_as_long_as_envoy_lacks_the_change(tmp_path):
+    with mesh(tmp_path) as running_mesh:
+        (envoy,) = carriers(running_mesh.program)
+        os.kill(envoy, signal.SIGSTOP)
+        try:
+            # The proxy itself waits for 10 s.
+            code, text = running_mesh.apply(site(201), "--timeout", "13")
+        finally:
+            os.kill(envoy, signal.SIGCONT)
+        assert code == 1
+        assert "STALE: Envoy has not accepted the configuration yet" in text
+        assert running_mesh.meshd("wait")[0] == 0
+        assert running_mesh.status() == 201
+
+
+def test_a_rejected_route_fails_only_its_requests_and_its_change(tmp_path):
+    rejected = f"{{match: [{{uri: {{regex: '/bad/{TOO_LARGE}'}}}}], directResponse: {{status: 200}}}}"
+    with mesh(tmp_path) as running_mesh:
+        for code, text in (running_mesh.apply(site(201, rejected)), running_mesh.meshd("wait")):
+            assert code == 1
+            assert "REFUSED: VirtualService default/door: not applied" in text
+        assert (running_mesh.status("/bad/a"), running_mesh.status("/good")) == (503, 201)
+        code, text = running_mesh.apply(ingress_policy("AccessList", "other", "action: DENY, entries: [192.0.2.1]"))
+        assert (code, "warning:" in text, "VirtualService default/door" in text) == (0, True, True)
+        assert running_mesh.apply(site(202))[0] == 0
+        assert running_mesh.status("/bad/a") == 202
+
+
+def test_a_rejected_secret_is_reported_until_it_is_repaired(tmp_path):
+    authority = make_ca()
+
+    def secret(key=None):
+        issued = authority.issue(dns=("site.example",), key=key)
+        data = {"tls.crt": issued.chain_pem, "tls.key": issued.key_pem}
+        metadata = {"name": "site", "namespace": "istio-system"}
+        return json.dumps({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": data}) + "\n---\n"
+
+    server = f"{{port: {{number: {free_port()}, name: a, protocol: HTTPS}}, hosts: ['*'], bind: 127.0.0.1,"
+    server += " tls: {mode: SIMPLE, credentialName: site}}"
+    report = "Secret istio-system/site: Envoy rejects it"
+    with mesh(tmp_path) as running_mesh:
+        assert running_mesh.apply(secret() + gateway(server, namespace="istio-system"))[0] == 0
+        code, text = running_mesh.apply(secret(ed448.Ed448PrivateKey.generate()))
+        assert (code, report in text) == (1, True), text
+        assert running_mesh.apply(site(201))[0] == 0
+        assert "Envoy rejects it" in running_mesh.problems()
+        assert running_mesh.apply(secret())[0] == 0
+        assert "Envoy rejects" not in running_mesh.problems()
+
+
+def test_a_filter_that_reads_a_body_is_reported_until_it_is_repaired(tmp_path):
+    def adapter(name):
+        return ingress_policy("Adapter", name, f"file: {name}.py, timeout: 10s")
+
+    harmless = "def adapter(request):\n    pass\n"
+    for name in "ac":
+        (tmp_path / f"{name}.py").write_text(harmless)
+    (tmp_path / "b.py").write_text("async def adapter(request):\n    await request.body()\n")
+    with mesh(tmp_path) as running_mesh:
+        assert running_mesh.apply(adapter("a") + adapter("b"))[0] == 0
+        assert fetch(f"http://{running_mesh.address}/", "POST", "order").status == 500
+        until(lambda: "Adapter istio-system/b" in running_mesh.problems())
+        assert running_mesh.apply(adapter("c") + site(201))[0] == 0
+        problems = running_mesh.problems()
+        assert ("Adapter istio-system/b" in problems, "Adapter istio-system/a" in problems) == (True, False)
+        (tmp_path / "b.py").write_text(harmless)
+        until(lambda: "no bodies" not in running_mesh.problems())
