@@ -20,11 +20,14 @@ from typing import Any
 import attrs
 
 from meshd.envoy.context import EnvoySockets
+from meshd.envoy.listeners import ACCEPTED_CLIENTS
 from meshd.envoy.resources import LISTENERS, Key, Resource, discovery_response, encode_resource
 from meshd.envoy.routes.fallback import NO_ROUTE, with_fallback_routes
 from meshd.envoy.routes.hosts import CORRECTIONS
+from meshd.envoy.sans import SERIAL
 from meshd.envoy.slots import FILTER_CHAIN, GUARD, ROUTE_SETTINGS, SLOTS, SeparatedChain, Table, slot_name
 from meshd.envoy.values import METADATA_NAMESPACE, Json, get, key_of, typed
+from meshd.envoy.withdrawals import CLIENT_STATE_FILTER
 from meshd.protocol.snapshot.envoy import EnvoyPatch
 
 
@@ -180,9 +183,7 @@ def _identities(chains: list[Json]) -> list[str]:
         match = chain.get("filter_chain_match")
         if isinstance(match, dict) and match.get("server_names"):
             match = match | {"server_names": True}
-        # A connection without a client certificate must not get the routes that were added with its requirement.
-        requires_certificate = get(chain, "transport_socket", "typed_config", "require_client_certificate")
-        identities.append(json.dumps([chain.get("name"), match, bool(requires_certificate)]))
+        identities.append(json.dumps([chain.get("name"), match, _connection_checks(chain)]))
     counts = Counter(identities)
     for index, chain in enumerate(chains):
         if counts[identities[index]] > 1:
@@ -190,12 +191,28 @@ def _identities(chains: list[Json]) -> list[str]:
     return identities
 
 
+def _connection_checks(chain: Json) -> list[object]:
+    """Envoy checks a connection only once. So it must not get the routes that were added together with another check.
+
+    Bans and revocations are no such change: their filters are left out, and routes refuse the former clients.
+    """
+    accepted_clients = get(chain, "metadata", "filter_metadata", METADATA_NAMESPACE, ACCEPTED_CLIENTS)
+    requires_certificate = get(chain, "transport_socket", "typed_config", "require_client_certificate")
+    filters = [each for each in _objects(chain.get("filters"))[:-1] if not _follows_revocations(each)]
+    return [accepted_clients, bool(requires_certificate), filters]
+
+
+def _follows_revocations(network_filter: Json) -> bool:
+    return network_filter.get("name") == CLIENT_STATE_FILTER or SERIAL in json.dumps(network_filter)
+
+
 def _add_generation(chain: Json, generation: int) -> None:
     if not generation:
         return
     for metadata in _objects([chain.setdefault("metadata", {})]):
         for namespaces in _objects([metadata.setdefault("filter_metadata", {})]):
-            namespaces[METADATA_NAMESPACE] = {"generation": generation}
+            for own in _objects([namespaces.setdefault(METADATA_NAMESPACE, {})]):
+                own["generation"] = generation
 
 
 def _move_filters(

@@ -8,6 +8,7 @@ address is the proxy itself.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import product
 from typing import Final
@@ -30,7 +31,7 @@ from meshd.envoy.sans import revoked_certificate_filters
 from meshd.envoy.stats import COUNTER
 from meshd.envoy.tls import downstream_socket, has_mesh_tls, opaque_alpn
 from meshd.envoy.unsupported import check_listener
-from meshd.envoy.values import MAX_PORT, Json, any_match, duration, extension, non_empty
+from meshd.envoy.values import MAX_PORT, METADATA_NAMESPACE, Json, any_match, duration, extension, non_empty
 from meshd.envoy.withdrawals import client_state_filters
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.addresses import canonical_ip, virtual_addresses
@@ -48,7 +49,7 @@ from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, FilterSpec
 from meshd.protocol.snapshot.legacy import with_service_listeners
-from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, Listener, TcpProxy
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
@@ -255,6 +256,8 @@ def tcp_filters(
 WILDCARD_HOST: Final = "0.0.0.0"  # noqa: S104 - only a value in the configuration
 FILTERS: Final = "envoy.extensions.filters.listener"
 SNI: Final = "connection.sni"
+ACCEPTED_CLIENTS: Final = "accepted_clients"
+"""The key in the metadata of a chain with TLS. ``ecds.py`` reads it."""
 
 
 def listener(spec: Listener, host: str, port: int, context: TranslationContext) -> Json:
@@ -362,7 +365,15 @@ def _chain(
     if chain.tls is not None:
         result["transport_socket"] = downstream_socket(chain.tls, context.sockets, context.peers)
         result["transport_socket_connect_timeout"] = duration(context.limits.handshake_timeout)
+        result["metadata"] = {"filter_metadata": {METADATA_NAMESPACE: {ACCEPTED_CLIENTS: _accepted_clients(chain.tls)}}}
     return result
+
+
+def _accepted_clients(tls: DownstreamTls) -> str:
+    """A digest of the settings that decide which clients can connect."""
+    roots = tls.validation, tls.revocations, tls.trust_domains, tls.trust_anyone
+    certificates = tls.require_client_certificate, tls.subject_alt_names, tls.certificate_hashes, tls.key_hashes
+    return hashlib.sha256(repr((roots, certificates)).encode(errors="replace")).hexdigest()[:12]
 
 
 def _admission(

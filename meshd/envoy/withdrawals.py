@@ -17,6 +17,7 @@ from meshd.envoy.values import Json, extension
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.text import exclusion_regex
 
+CLIENT_STATE_FILTER: Final = "meshd.client"
 MAX_SERIALS: Final = 500
 MAX_ISSUERS_LENGTH: Final = 1000
 """They keep an expression below ``MAX_REGEX_SIZE``. With more, all earlier connections with a certificate are refused."""
@@ -48,7 +49,7 @@ def client_state_filters(chain: FilterChain, peers: AcceptedIdentities) -> list[
         for key, text in values.items()
     ]
     kind = "envoy.extensions.filters.network.set_filter_state.v3.Config"
-    return [extension("meshd.client", kind, on_downstream_tls_handshake=entries)]
+    return [extension(CLIENT_STATE_FILTER, kind, on_downstream_tls_handshake=entries)]
 
 
 def with_refusals(configuration: Json, chains: Iterable[FilterChain], peers: AcceptedIdentities) -> Json:

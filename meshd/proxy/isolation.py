@@ -7,6 +7,7 @@ keeps its conditions, so that no less specific route or filter chain gets its tr
 from __future__ import annotations
 
 import logging
+import re
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final, TypeVar
@@ -18,7 +19,6 @@ from meshd.net.owners import Contained, Owner
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction, MatchKind, RouteMatch, StringMatch
-from meshd.protocol.snapshot.names import is_resource_name
 from meshd.protocol.snapshot.regex import literal_prefix
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Route, RouteTable, VirtualHost
@@ -28,6 +28,8 @@ _log = logging.getLogger(__name__)
 NOT_APPLIED: Final = "not applied, so its traffic is refused"
 MAX_CONFLICTS: Final = 16
 """For one listener. Each needs a search, so after this number, all newer filter chains are left out."""
+_RESOURCE: Final = re.compile(r"[A-Za-z]+ [^\s/]+/[^\s/]+")
+"""``Kind namespace/name``. Other origins are parts of a snapshot."""
 
 T = TypeVar("T")
 Check = Callable[[T], object]
@@ -83,7 +85,7 @@ class Isolation:
         def replace(chain: FilterChain) -> FilterChain:
             if (error := attempt(chain)) is None:
                 return chain
-            if is_resource_name(error.origin):
+            if _RESOURCE.fullmatch(error.origin):
                 self.errors.append(ConfigError(error.message, origin=error.origin, path=error.path))
             else:
                 report(error if error.origin else ConfigError(error.message, origin=chain.name), chain)

@@ -9,6 +9,7 @@ import pytest
 from meshd.envoy.context import EnvoySockets
 from meshd.envoy.ecds import FilterSeparator, disabled_filters
 from meshd.envoy.resources import LISTENERS, discovery_response, encode_resource
+from meshd.envoy.sans import AcceptedIdentities, revoked_certificate_filters
 from meshd.envoy.values import extension, typed
 from meshd.protocol.snapshot.envoy import EnvoyPatch
 
@@ -77,6 +78,11 @@ def test_open_connections_get_new_routes_only_if_their_listener_has_the_same_pro
     assert table_name(chain(A)) == table_name(chain(A, B))
     assert table_name(with_tls()) == table_name(with_tls(session_timeout="1s"))
     assert table_name(with_tls()) != table_name(with_tls(require_client_certificate=True))
+    checked = chain(A)
+    checked["filters"].insert(0, extension("rbac", "Rbac"))
+    assert table_name(checked) != table_name(chain(A))
+    checked["filters"][:1] = revoked_certificate_filters(AcceptedIdentities(serials=frozenset([7])))
+    assert table_name(checked) == table_name(chain(A))
     assert table_name(chain(B), disabled="b") != table_name(chain(extension("b", "Filter", rules=1)), disabled="b")
 
 

@@ -54,21 +54,29 @@ class RejectionReports:
         self.translation_problem = problem
         self._report_problem(RuntimeProblem(ProblemKind.RESOURCE, "Envoy", problem, "translation"))
 
-    def record_secrets(self, reasons: Mapping[str, str], namespace: str) -> None:
-        """Take all rejected secrets, by Envoy's names. ``namespace`` is that of the proxy."""
+    def record_secrets(self, rejected: Mapping[str, str], invalid: Mapping[str, str], namespace: str) -> None:
+        """Take all secrets that Envoy cannot use, by their names.
+
+        Args:
+            rejected: Envoy's log line for each one that it rejects.
+            invalid: The problem of each one that has no translation.
+            namespace: That of the proxy.
+        """
+        causes = {name: f"it is not valid: {problem}" for name, problem in invalid.items()}
+        for name, line in rejected.items():
+            causes[name] = f"Envoy rejects it: {line.partition(' rejected: ')[2][-MAX_REASON_LENGTH:]}"
         before = self._secrets
-        self._secrets = frozenset(_secret_problem(name, reason, namespace) for name, reason in reasons.items())
+        self._secrets = frozenset(_secret_problem(name, cause, namespace) for name, cause in causes.items())
         for problem in before - self._secrets:
             self._report_problem(problem._replace(text=""))
         for problem in self._secrets - before:
             self._report_problem(problem)
 
 
-def _secret_problem(name: str, log_line: str, namespace: str) -> RuntimeProblem:
+def _secret_problem(name: str, cause: str, namespace: str) -> RuntimeProblem:
     # The name of roots also has their purpose and their generation.
     source = single_secrets(name.partition("|")[0])[0]
     parts = split_secret_name(source, namespace)
     resource = f"Secret {'/'.join(parts)}" if parts else f"secret {source}"
-    reason = log_line.partition(" rejected: ")[2][-MAX_REASON_LENGTH:]
-    text = f"Envoy rejects it, and uses its earlier content or refuses the connections that need it: {reason}"
+    text = f"its connections fail, or use its earlier content, because {cause}"
     return RuntimeProblem(ProblemKind.NOT_APPLIED, resource, text, part=name)

@@ -287,6 +287,9 @@ class EnvoyDataPlane:
             self._translate_again()
             return
         patched = self._patcher.apply(resources, running)
+        if self._patcher.holds_back:
+            # The end of the download sends the change.
+            return
         disabled = disabled_filters(self._patcher.patches)
         separation = self._separator.separate(patched.others, self._old_streams.generations, disabled)
         self._manager.want(attrs.evolve(patched, others=separation.others), secrets, separation.chains)
@@ -299,7 +302,8 @@ class EnvoyDataPlane:
 
     def _report_secrets(self) -> None:
         assert self._snapshot is not None
-        self._rejections.record_secrets(self._manager.rejected_secrets(), self._snapshot.telemetry.node.namespace)
+        namespace = self._snapshot.telemetry.node.namespace
+        self._rejections.record_secrets(self._manager.rejected_secrets(), self._secrets.invalid, namespace)
 
     def _report_differences(self) -> None:
         self._on_differences(
@@ -313,7 +317,7 @@ class EnvoyDataPlane:
         )
 
     def _retry_without_patches(self) -> None:
-        kind = next((each for each in KINDS if each in self._rejections.by_kind), "")
+        kind = next((each for each in KINDS if each in self._manager.rejected), "")
         if kind and self._patcher.reject(kind, self._rejections.by_kind[kind]):
             self._send()
         elif kind:

@@ -40,7 +40,7 @@ from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.envoy import EnvoyPatches
 from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener
-from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matches import Direction, single_secrets
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, BothMeasures, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import Route, RouteMatch, RouteTable, VirtualHost
 from meshd.proxy.isolation import Isolation
@@ -250,6 +250,8 @@ class SecretTranslator:
     _unsupported: list[Difference] = attrs.field(factory=list, init=False)
     _withdrawn_at: dict[str, float] = attrs.field(factory=dict, init=False)
     _system_trust: Callable[[], TrustMaterial] = attrs.field(factory=lambda: cache(system_trust), init=False)
+    invalid: dict[str, str] = attrs.field(factory=dict, init=False)
+    """The problem of each secret with roots for servers that exists, and has no translation."""
     withdrawals: Mapping[str, Withdrawal] = attrs.field(factory=dict, init=False)
     """See ``AcceptedIdentities.withdrawals``. After a change, listeners and clusters need a new translation."""
 
@@ -283,6 +285,7 @@ class SecretTranslator:
         resources: dict[Key, Resource] = {}
         before, self._certificates = self._certificates, {}
         self._files, self._unsupported = {}, []
+        self.invalid = {}
         self._follow_trust(names, materials, now)
         peers = AcceptedIdentities(withdrawals=self.withdrawals)
         for name in names:
@@ -344,6 +347,10 @@ class SecretTranslator:
             return None
         except IdentityError as error:
             logger.warning("a secret is not valid: %s", error, extra={"secret": name})
+            source = trust_source(name)
+            # The secrets of a gateway's servers, and those that are missing, have other reports.
+            if source is not None and source.is_for_servers and any(map(materials.get, single_secrets(source.roots))):
+                self.invalid[name] = str(error)
             return None
         if envoy_secret is None:
             return None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import attrs
 
@@ -15,6 +15,7 @@ from meshd.config.model.proxy import ProxyAttributes, peer_of
 from meshd.control.health.outages import OUTAGES
 from meshd.control.registry.pods import PodLabels
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.errors import ProblemKind
 from meshd.grouping import grouped
 from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import RESTART_PERIOD
@@ -26,6 +27,7 @@ from meshd.protocol.messages.reports import (
     Ejections,
     FailedLinks,
     ProblemReport,
+    ReportedProblem,
     one_line,
 )
 from meshd.protocol.snapshot.sizes import REASON, Oversized
@@ -107,6 +109,8 @@ class Node:
     """The ejected endpoints in its last report."""
     problems: ProblemReport = ProblemReport()
     """The resources that it cannot apply completely, from its last report."""
+    rejected_since: Mapping[ReportedProblem, float] = attrs.field(factory=dict, kw_only=True)
+    """trio's clock: when it has first reported each of the parts in ``problems`` that it rejects."""
     differences: DifferenceReport = attrs.field(default=DifferenceReport(), kw_only=True)
     """The resources that have another effect because it runs Envoy, from its last report."""
     recording_problem: str = attrs.field(default="", kw_only=True)
@@ -159,6 +163,12 @@ class Node:
             matches_workload_name(each, *names, service_account=workload.service_account, by_pod=by_pod)
             for each in {name, dashed}
         ) or bool(workload.registration.ports and container.startswith(f"{dashed}."))
+
+    def record_problems(self, problems: ProblemReport, now: float) -> None:
+        """Take the problems of a report (trio's clock)."""
+        self.problems = problems
+        rejected = [row for row in problems.rows if row.kind == ProblemKind.NOT_APPLIED]
+        self.rejected_since = {row: self.rejected_since.get(row, now) for row in rejected}
 
     def compare_version(self, version: str, now: float) -> None:
         """Record whether it runs ``version``, which is its newest configuration now (trio's clock)."""

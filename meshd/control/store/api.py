@@ -48,7 +48,6 @@ from meshd.protocol.messages.operator import (
 )
 from meshd.protocol.messages.problems import SUBJECTS
 from meshd.protocol.messages.proxy import PollStatus, read, write
-from meshd.protocol.snapshot.names import is_resource_name
 from meshd.units import SECONDS
 
 CHECK_INTERVAL: Final = 0.1 * SECONDS
@@ -129,14 +128,16 @@ class RolloutWaiter:
         """Return each rejected resource with one of its proxies. ``version``: the change to judge, "" for the last one."""
         recorded = self.history.recorded
         index = recorded.find(version or recorded.version)
-        changed = set() if index is None else {name for _, name in recorded.changes[index].objects}
+        if index is None:
+            return ()
+        change = recorded.changes[index]
+        changed = {name for _, name in change.objects}
+        published_at = self.history.published_at(change.version)
         parts: dict[str, RejectedPart] = {}
         for node in self.nodes:
-            for row in node.problems.rows:
-                if row.kind != ProblemKind.NOT_APPLIED:
-                    continue
-                may_be_changed = node.workload.registration.envoy and not is_resource_name(row.key)
-                fails_wait = row.key in changed or may_be_changed
+            for row, since in node.rejected_since.items():
+                # A proxy often knows only its listener or cluster, and not the resource that it rejects.
+                fails_wait = row.key in changed or since >= published_at
                 if row.key not in parts or fails_wait:
                     parts[row.key] = RejectedPart(node.full_name, row.key, row.problem, fails_wait)
         return tuple(sorted(parts.values(), key=lambda part: not part.fails_wait)[:MAX_LISTED_WAITING])

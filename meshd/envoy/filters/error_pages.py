@@ -18,6 +18,9 @@ from meshd.protocol.snapshot.filters import Authorization, ErrorPage, FilterSpec
 _NAME: Final = "meshd.error_pages"
 _ERROR_HEADERS: Final = (
     REASON,
+    "access-control-allow-credentials",
+    "access-control-allow-origin",
+    "access-control-expose-headers",
     "retry-after",
     "www-authenticate",
     "x-envoy-ratelimited",
@@ -83,7 +86,6 @@ def page_mark_filters(filters: Sequence[FilterSpec]) -> list[Json]:
     if not statuses:
         return []
     conditions = [
-        {"single_predicate": {"input": header_input("accept"), "value_match": {"contains": "text/html"}}},
         has_response_header(":status", "|".join(map(str, statuses))),
         has_response_header(REASON, ".+"),
         has_response_header("content-type", "text/plain.*"),
@@ -113,7 +115,10 @@ def page_filters(filters: Sequence[FilterSpec]) -> list[Json]:
     kind = "envoy.extensions.filters.http.custom_response.v3.CustomResponse"
     replacement = extension(_NAME, kind, custom_response_matcher={"matcher_list": {"matchers": matchers}})
     is_no_error = {"not_matcher": has_response_header(":status", "[45]..")}
-    return [replacement, skipped_if(is_no_error, _save_headers(f"{_NAME}.headers", names))]
+    saving = skipped_if(is_no_error, _save_headers(f"{_NAME}.headers", names))
+    # The mark cannot test this, because a policy's own reply reaches it without its request.
+    browser = {"single_predicate": {"input": header_input("accept"), "value_match": {"contains": "text/html"}}}
+    return [skipped_if({"not_matcher": browser}, each) for each in (replacement, saving)]
 
 
 def _remote_pages(filters: Sequence[FilterSpec]) -> list[ErrorPage]:

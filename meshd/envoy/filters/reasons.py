@@ -16,12 +16,12 @@ from meshd.text import mask_unprintable
 
 REASON: Final = "x-meshd-reason"
 FILTER: Final = "meshd.reason"
-_FLAGS: Final = "x-meshd-flags"
+_COPY: Final = "x-meshd-copy"
 MAX_REASON_LENGTH: Final = 300
 """As in meshd's own proxy."""
 
-_IS_FROM_ENVOY: Final = f"!('{REPLY_NAMESPACE}' in metadata.filter_metadata)"
-"""The supervisor's filters write the header themselves."""
+_NEEDS_REASON: Final = f"!('{REASON}' in response.headers) && !('{REPLY_NAMESPACE}' in metadata.filter_metadata)"
+"""Some routes have their own text, and the supervisor's filters decide themselves whether to give one."""
 _IS_LIMITED: Final = "response.code_details == 'local_rate_limited'"
 """This filter sets its flag only after its reply."""
 
@@ -32,18 +32,18 @@ def add_reasons(manager: Json, direction: Direction) -> None:
     Envoy applies only the first mapper that matches. So each one gets a copy with the header, for Envoy's own replies.
     """
     if direction is Direction.GATEWAY:
-        expression = f"{_IS_FROM_ENVOY} && (response.flags != 0 || {_IS_LIMITED})"
-        values = [f"%CEL({_IS_LIMITED} ? 'RL' : '')%", "%RESPONSE_FLAGS%"]
+        expression = f"{_NEEDS_REASON} && (response.flags != 0 || {_IS_LIMITED})"
+        values = ["%RESPONSE_FLAGS%", f"%CEL({_IS_LIMITED} ? 'RL' : '')%"]
     else:
-        expression = _IS_FROM_ENVOY
-        values = [f"%CEL({_IS_LIMITED} ? 'RL; local_rate_limited' : '')%", "%RESPONSE_FLAGS%; %RESPONSE_CODE_DETAILS%"]
+        expression = _NEEDS_REASON
+        values = ["%RESPONSE_FLAGS%; %RESPONSE_CODE_DETAILS%", f"%CEL({_IS_LIMITED} ? 'RL; local_rate_limited' : '')%"]
     kind = "envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter"
     condition = {"extension_filter": extension(FILTER, kind, expression=expression)}
-    # The first value that is not empty applies.
-    headers = [header_option(REASON, value, "ADD_IF_ABSENT") for value in values]
+    # The last value that is not empty applies.
+    headers = [header_option(REASON, value) for value in values]
     config = manager.setdefault(key_of(manager, "local_reply_config"), {})
     mappers = config.get("mappers", ())
-    originals = [mapper for mapper in mappers if headers[0] not in (get(mapper, "headers_to_add") or ())]
+    originals = [mapper for mapper in mappers if headers[-1] not in (get(mapper, "headers_to_add") or ())]
     copies = [_with_headers(mapper, condition, headers) for mapper in (*originals, {})]
     config["mappers"] = [*copies, *originals]
 
@@ -68,11 +68,12 @@ def hide_forwarded_flags() -> Json:
 
     They concern a call of the application. With them, the caller would repeat an executed request.
     """
-    reason = header_option(REASON, f"-; the application has forwarded: %RESP({REASON})%")
+    # Envoy's CEL cannot join texts. Unlike a dot, \C also matches bytes that are not UTF-8.
+    forwarded = rf"re.extract(response.headers['{REASON}'], r'^(\C*)$', r'-; the application has forwarded: \1')"
+    # An empty value leaves the header as it is.
+    reason = header_option(REASON, f"%CEL(response.code_details == 'via_upstream' ? {forwarded} : '')%")
     edit = extension(FILTER, HEADER_MUTATION, mutations={"response_mutations": [{"append": reason}]})
-    # Only the responses of the application have a service time.
-    conditions = [has_response_header(REASON, r"[^-]\C*"), has_response_header("x-envoy-upstream-service-time", ".+")]
-    return skipped_if({"not_matcher": {"and_matcher": {"predicate": conditions}}}, edit)
+    return skipped_if({"not_matcher": has_response_header(REASON, r"[^-]\C*")}, edit)
 
 
 def hide_reasons() -> Json:
@@ -80,10 +81,10 @@ def hide_reasons() -> Json:
     flags = rf"%CEL(re.extract(response.headers['{REASON}'], '^([A-Z,]*)', r'\1'))%"
     # Envoy adds no header with an empty value, so a reason without flags disappears.
     mutations = [
-        {"append": header_option(_FLAGS, flags)},
+        {"append": header_option(_COPY, flags)},
         {"remove": REASON},
-        {"append": header_option(REASON, f"%RESP({_FLAGS})%")},
-        {"remove": _FLAGS},
+        {"append": header_option(REASON, f"%RESP({_COPY})%")},
+        {"remove": _COPY},
     ]
     edit = extension(FILTER, HEADER_MUTATION, mutations={"response_mutations": mutations})
     return skipped_if({"not_matcher": has_response_header(REASON, r"-|\C*;\C*")}, edit)

@@ -22,7 +22,7 @@ from meshd.children import restart_delay
 from meshd.disk import files
 from meshd.envoy.patches.extensions import Download, WasmModule, modules_of
 from meshd.envoy.patches.resources import APPLY_TO, apply_patches
-from meshd.envoy.resources import Resources
+from meshd.envoy.resources import Key, Resources
 from meshd.errors import ConfigError, MeshdError, ProblemKind, RuntimeProblem
 from meshd.net.owners import Contained, Owner, run_owned
 from meshd.protocol.snapshot.differences import Difference
@@ -50,6 +50,10 @@ class EnvoyPatcher:
     report_problem: Callable[[RuntimeProblem], None]
     differences: set[Difference] = attrs.field(factory=set, init=False)
     """Those of the last result of ``apply``."""
+    holds_back: bool = attrs.field(default=False, init=False)
+    """Whether that result must wait, because its new routes or policies may rely on a module that is still loading."""
+    _released_versions: Mapping[Key, str] = attrs.field(factory=dict, init=False)
+    """Those of the listeners and routes, without patches, in the last result that did not have to wait."""
     _modules: set[WasmModule] = attrs.field(factory=set, init=False)
     _downloads: dict[WasmModule, Download] = attrs.field(factory=dict, init=False)
     _changed: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -76,7 +80,9 @@ class EnvoyPatcher:
 
     def apply(self, resources: Resources, snapshot: Snapshot) -> Resources:
         """The translation of a snapshot with its patches."""
-        patches = self._with_loaded_modules(snapshot.envoy.patches if snapshot.envoy else ())
+        wanted = snapshot.envoy.patches if snapshot.envoy else ()
+        patches = self._with_loaded_modules(wanted)
+        self._decide_holding(resources, lacks_protection=any(each.protects for each in set(wanted) - set(patches)))
         parts = (snapshot.listeners, tuple(resources.clusters), tuple(resources.others))
         if (patches, parts) != (self._patches, self._parts):
             self._newest = {each.resource for each in set(patches) - set(self._patches)}
@@ -96,6 +102,12 @@ class EnvoyPatcher:
             else:
                 self._report_problems(patched.problems)
                 return patched.resources
+
+    def _decide_holding(self, resources: Resources, *, lacks_protection: bool) -> None:
+        versions = {key: each.version for key, each in resources.others.items() if key[0] != "endpoints"}
+        self.holds_back = lacks_protection and versions != self._released_versions
+        if not self.holds_back:
+            self._released_versions = versions
 
     def _with_loaded_modules(self, patches: tuple[EnvoyPatch, ...]) -> tuple[EnvoyPatch, ...]:
         """A changed resource keeps its old patches during the first attempt to load its new module."""

@@ -64,7 +64,8 @@ MAX_POLL_INTERVAL = 0.1 * SECONDS
 """Seconds between checks whether it is ready; doubled each time."""
 EXIT_TIMEOUT = 2 * SECONDS
 """Seconds for Envoy to write its last log lines and end. Then it is killed."""
-WARMING_STATISTICS: Final = "^(cluster_manager[.]warming_clusters|listener_manager[.]total_listeners_warming)$"
+WARMING_CLUSTERS: Final = "^cluster_manager[.]warming_clusters$"
+WARMING_LISTENERS: Final = "^listener_manager[.]total_listeners_warming$"
 STARTED_STATISTICS: Final = "^listener_manager[.]workers_started$"
 STARTING: Final = "Envoy is starting"
 
@@ -167,13 +168,11 @@ class SentConfiguration:
 
     clusters: Mapping[str, bytes] = attrs.field(factory=dict)
     listeners: str = ""
-    """Their version."""
+    """Their version, once they serve."""
     protections: Protections = attrs.field(factory=dict)
     """Those in these listeners."""
     placements: Mapping[str, Placement] = attrs.field(factory=dict)
     """By the names of their tables. That of a removed chain stays while its connections drain."""
-    is_warming: bool = False
-    """Whether some of its clusters or listeners may not be usable yet."""
 
 
 @attrs.define(eq=False)
@@ -334,15 +333,16 @@ class EnvoyManager:
             # Envoy does not request the routes of rejected listeners.
             return False
         if sent.listeners != resources[LISTENERS].version:
-            sent.listeners = resources[LISTENERS].version
-            await self._wait_warm(sent)
+            is_warm = await self._wait_warm(WARMING_LISTENERS)
+            sent.listeners = resources[LISTENERS].version if is_warm else ""
+            accepted &= is_warm
         xds.show({key: resources[key] for key in delayed})
         refusals = _refuse_at_removed_chains(xds, sent, tables, wanted.resources.protections)
         resources |= tables
         accepted &= await self._wait_accepted(xds, [key for key in resources if key[0] == "routes"])
         accepted &= await self._wait_accepted(xds, [key for placement in placements for key in placement.filters])
         accepted &= await _wait_answered(xds, [*wanted.secrets, *refusals])
-        if not accepted or sent.is_warming:
+        if not accepted:
             # The remaining resources could still lead to removed ones.
             return False
         sent.clusters = dict(wanted.resources.clusters)
@@ -368,16 +368,19 @@ class EnvoyManager:
             sent.clusters = before
         if changed:
             xds.endpoints.repeat(name for name in changed if name in before)
-        if changed or sent.is_warming:
-            await self._wait_warm(sent)
+            # A cluster can wait for a name server that never responds, and must not hold up the others.
+            await self._wait_warm(WARMING_CLUSTERS)
         return accepted
 
     async def _send_filters(self, xds: XdsServer, placements: Iterable[Placement]) -> bool:
         """Fill the slots. Returns whether Envoy has the filters of the chains that it already runs."""
         filters: dict[Key, Resource] = {}
         for placement in placements:
-            # A new chain requests both slots. In another one, the second slot may still have the filters in use.
-            filters |= {key: each for key, each in placement.free_slots.items() if not xds.is_requested(key)}
+            # The other slot may still have the filters in use, so it changes only if it is new or was rejected.
+            for key, empty in placement.free_slots.items():
+                content = xds.replacement(key, empty) if xds.is_requested(key) else empty
+                if content is not None:
+                    filters[key] = content
             filters |= placement.filters
         xds.show(filters)
         return await self._wait_accepted(xds, [key for key in filters if xds.is_requested(key)])
@@ -395,12 +398,12 @@ class EnvoyManager:
             return True
         return False
 
-    async def _wait_warm(self, sent: SentConfiguration) -> None:
-        """Wait until the new resources are usable. After a limit, the change continues, so that its policies arrive."""
-        sent.is_warming = True
+    async def _wait_warm(self, pattern: str) -> bool:
+        """Wait until the new resources are usable, but not longer than a limit. Returns whether they are."""
         with trio.move_on_after(APPLY_TIMEOUT):
-            await self._wait_for_stats(WARMING_STATISTICS, 0)
-            sent.is_warming = False
+            await self._wait_for_stats(pattern, 0)
+            return True
+        return False
 
     async def _wait_for_stats(self, pattern: str, wanted: int) -> None:
         delay = MIN_POLL_INTERVAL

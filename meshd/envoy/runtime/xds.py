@@ -21,7 +21,7 @@ import trio
 
 from meshd.children import restart_delay
 from meshd.envoy.context import POLL_TIMEOUT
-from meshd.envoy.resources import CLUSTERS, LISTENERS, SECRETS, Key, Resource
+from meshd.envoy.resources import CLUSTERS, FILTERS, LISTENERS, SECRETS, Key, Resource
 from meshd.errors import MeshdError, ProtocolError
 from meshd.net.grpc.calls import GrpcServer, ServerCall
 from meshd.net.http.abc import ServerStream, read_all
@@ -46,6 +46,9 @@ FIRST_RETRY_DELAY = 0.1 * SECONDS
 """Seconds until a rejected resource is sent again; doubled each time."""
 SINGLE_SUBSCRIBER_TYPES = (CLUSTERS, LISTENERS)
 """Resource types with exactly one subscriber during Envoy's lifetime."""
+REMEMBERED_KINDS: Final = (FILTERS, SECRETS)
+"""Envoy stores such a resource even if it rejects it. It then acknowledges a repetition without using it, and rejects
+each new listener that needs the resource."""
 NO_REASON: Final = "it gives no reason"
 
 
@@ -200,11 +203,33 @@ class _ResourceState:
     accepted: str = ""
     """The same, once Envoy has confirmed it."""
     refusals: int = 0
+    was_refused: bool = False
+    """Whether Envoy has asked for ``sent`` again before it confirmed it."""
     reason: str = ""
     """The rejection that Envoy has logged while ``sent`` was unanswered."""
+    sent_resource: Resource | None = None
+    usable: Resource | None = None
+    """The last response that Envoy has confirmed at once."""
     open_requests: int = 0
     expects_request: bool = False
     """Envoy has got a response, and asks again after a short pause."""
+
+    def record_response(self, resource: Resource) -> None:
+        if self.sent != resource.version:
+            self.sent, self.sent_resource = resource.version, resource
+            self.accepted = self.reason = ""
+            self.refusals = 0
+            self.was_refused = False
+
+    def record_confirmation(self, kind: str) -> None:
+        self.accepted = self.sent
+        self.refusals = 0
+        if kind not in REMEMBERED_KINDS:
+            self.was_refused = False
+        if not self.was_refused:
+            self.reason = ""
+            self.usable = self.sent_resource
+        self.notify()
 
     def notify(self) -> None:
         self.changed.set()
@@ -246,26 +271,29 @@ class XdsServer:
     def acknowledged_version(self, key: Key) -> str:
         """The version that Envoy has accepted; "" if it has since been sent another one."""
         state = self._states.get(key)
-        return "" if state is None else state.accepted
+        return "" if state is None or state.was_refused else state.accepted
 
     def record_rejection(self, kind: str, reason: str) -> None:
         """Take a line of Envoy's log. It names no resource, so it may belong to each unanswered one of its kind."""
         for key, state in self._states.items():
-            if key[0] == kind and state.sent != state.accepted:
+            if key[0] == kind and (state.sent != state.accepted or (state.was_refused and not state.reason)):
                 state.reason = reason
                 state.notify()
 
     def rejection(self, key: Key) -> str:
         """Why Envoy has rejected the current version; "" if it has not."""
         state, shown = self._states.get(key), self._shown.get(key)
-        if state is None or shown is None or state.sent != shown.version:
-            return ""
-        if key[0] == SECRETS and state.accepted:
-            return state.reason
-        if state.accepted or not state.refusals:
+        if state is None or shown is None or state.sent != shown.version or not state.was_refused:
             return ""
         # A new subscriber of another resource also sends no version, so only the log shows a rejection.
         return state.reason or (NO_REASON if key in SINGLE_SUBSCRIBER_TYPES else "")
+
+    def replacement(self, key: Key, default: Resource) -> Resource | None:
+        """If Envoy has refused the last response, the one that it still uses, or else the default."""
+        state = self._states.get(key)
+        if state is None or not state.was_refused:
+            return None
+        return state.usable or default
 
     async def wait_acknowledged(self, key: Key) -> bool:
         """Wait until Envoy has accepted or rejected the current version. Returns whether it accepted it."""
@@ -296,6 +324,7 @@ class XdsServer:
         if stream.aborted:
             return
         if resource is None:
+            self._state(key).expects_request = True
             await stream.respond(ResponseHead(304, Headers(), length=0), end=True)
             return
         headers = Headers.of([(b"content-type", b"application/json")])
@@ -315,29 +344,24 @@ class XdsServer:
 
     async def _wait_version(self, key: Key, state: _ResourceState, version: str) -> Resource:
         if state.sent and version == state.sent:
-            # Envoy acknowledges a rejected secret when it gets it again, and still does not use it.
-            if key[0] != SECRETS or not (state.refusals or state.accepted):
-                state.reason = ""
-            state.accepted, state.refusals = version, 0
-            state.notify()
+            state.record_confirmation(key[0])
         elif state.sent and (shown := self._shown.get(key)) and shown.version == state.sent:
             # A new subscriber also needs it, for example after a cluster was created again. The pauses between
             # repetitions grow.
             state.refusals += 1
+            state.was_refused |= not state.accepted
             state.notify()
             await self._wait_other(key, state)
         # Envoy keeps the valid parts of a rejected response, so it needs its old version again, too.
-        partly_applied = key in SINGLE_SUBSCRIBER_TYPES and state.sent not in {"", version}
+        keeps_rejected = key in SINGLE_SUBSCRIBER_TYPES or key[0] in REMEMBERED_KINDS
+        partly_applied = keeps_rejected and state.sent not in {"", version}
         while (resource := self._shown.get(key)) is None or (resource.version == version and not partly_applied):
             if resource is not None and state.accepted != version:
                 # Only Envoy knows what it has. The configuration has returned to this version.
-                state.accepted, state.sent, state.refusals = version, version, 0
-                state.reason = ""
-                state.notify()
+                state.record_response(resource)
+                state.record_confirmation(key[0])
             await state.changed.wait()
-        if state.sent != resource.version:
-            state.sent, state.accepted, state.refusals = resource.version, "", 0
-            state.reason = ""
+        state.record_response(resource)
         return resource
 
     async def _wait_other(self, key: Key, state: _ResourceState) -> None:

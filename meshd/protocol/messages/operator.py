@@ -368,7 +368,7 @@ class RejectedPart:
     resource: str
     problem: str
     fails_wait: bool = False
-    """Whether the version has changed the resource, or Envoy rejects a part whose resource is unknown."""
+    """Whether the version has changed the resource, or the proxy has rejected the part only since that version."""
 
 
 @attrs.frozen

@@ -6,7 +6,6 @@ know these, so ``cluster_text`` translates them.
 
 from __future__ import annotations
 
-import re
 from typing import Final, NamedTuple
 
 PASSTHROUGH: Final = "PassthroughCluster"
@@ -164,8 +163,3 @@ def cluster_text(name: str) -> str:
 def is_editable_header(name: str) -> bool:
     """Request line and host are not normal headers: Envoy rejects changes of them."""
     return not name.startswith(":") and name.lower() != "host"
-
-
-def is_resource_name(origin: str) -> bool:
-    """Whether an origin has the form ``Kind namespace/name``. Other origins are parts of a snapshot, or files."""
-    return re.fullmatch(r"[A-Z][A-Za-z]* [^\s/]+/[^\s/]+", origin) is not None

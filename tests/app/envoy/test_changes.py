@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import ssl
+import threading
 import time
 from contextlib import closing, suppress
 from http.client import HTTPConnection
@@ -15,10 +16,11 @@ import trustme
 
 from meshd.app.envoy.old_streams import MAX_IDLE_WAIT
 from tests.app.envoy.modes import ADMIN, SIGNER, Application, begin, paths, policy, proxy
+from tests.support.builders import wasm
 from tests.support.builders.resources import resource
-from tests.support.system.http import Load, get
+from tests.support.system.http import Handler, Load, ThreadedServer, get
 from tests.support.system.ports import free_port
-from tests.support.system.programs import needs_linux, until
+from tests.support.system.programs import PATIENCE, needs_linux, until
 
 pytestmark = [needs_linux, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -218,3 +220,68 @@ def test_filters_of_patches_keep_their_positions(tmp_path):
         gateway.configure(envoy_filter + DENIAL.replace("/a", "/b"))
         until(lambda: gateway.request("/b").status == 403)
         assert gateway.request("/b", connection=connection).status == 403
+
+
+def test_a_former_client_does_not_get_the_routes_that_came_with_stricter_tls(tmp_path):
+    authority, port = trustme.CA(), free_port()
+    authority.issue_cert("a.example").private_key_and_cert_chain_pem.write_to_path(tmp_path / "site.pem")
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+
+    def site(client, status):
+        files = f"serverCertificate: {tmp_path}/site.pem, privateKey: {tmp_path}/site.pem, caCertificates: {tmp_path}/ca.pem"
+        tls = f"{{mode: MUTUAL, {files}, subjectAltNames: [{client}]}}"
+        server = f"{{port: {{number: {port}, name: a, protocol: HTTPS}}, hosts: [a.example], tls: {tls}}}"
+        routes = f"{{hosts: ['*'], gateways: [https], http: [{{directResponse: {{status: {status}}}}}]}}"
+        servers = resource("Gateway", "https", f"{{selector: {{istio: ingressgateway}}, servers: [{server}]}}")
+        return servers + resource("VirtualService", "site", routes)
+
+    def connect(client):
+        context = ssl.create_default_context(cadata=authority.cert_pem.bytes().decode())
+        authority.issue_cert(client).configure_cert(context)
+        connection = HTTPConnection("a.example")
+        connection.sock = context.wrap_socket(create_connection(("127.0.0.1", port)), server_hostname="a.example")
+        return closing(connection)
+
+    def status(connection):
+        with begin(connection, "/", {"host": "a.example"}) as response:
+            return response.status
+
+    def fresh_status(client):
+        with suppress(OSError), connect(client) as connection:
+            return status(connection)
+
+    with proxy(tmp_path, "gateway", site("former.example", 404)) as gateway, connect("former.example") as connection:
+        assert status(connection) == 404
+        gateway.configure(site("present.example", 200))
+        until(lambda: fresh_status("present.example") == 200)
+        assert status(connection) == 404
+
+
+def test_a_new_route_waits_for_the_new_module_of_its_plugin(tmp_path):
+    requested, may_respond = threading.Event(), threading.Event()
+
+    class Modules(Handler):
+        def do_GET(self):
+            if self.path == "/2":
+                requested.set()
+                may_respond.wait(PATIENCE)
+            self.reply(200, wasm.plugin())
+
+    def version(number):
+        rules = f"[{{directResponse: {{status: {200 + number}}}}}]"
+        site = resource("VirtualService", "a", f"{{hosts: [a.example], gateways: [door], http: {rules}}}")
+        spec = {"url": f"{modules.url}/{number}", "phase": "AUTHN", "pluginConfig": {"v": number}}
+        return site + resource("WasmPlugin", "a", spec, api="extensions.istio.io/v1alpha1", namespace="istio-system")
+
+    def seen():
+        response = gateway.request("/", {"host": "a.example"})
+        return response.status, dict(response.headers)["x-plugin"]
+
+    with ThreadedServer(Modules) as modules, proxy(tmp_path, "gateway", version(1)) as gateway:
+        gateway.configure(version(2))
+        try:
+            assert requested.wait(PATIENCE)
+            assert {seen() for _ in range(100)} == {(201, '{"v":1}')}
+        finally:
+            may_respond.set()
+        until(lambda: seen() == (202, '{"v":2}'))

@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.slow, needs_linux]
 class Forwarding(BaseHTTPRequestHandler):
     def do_POST(self):
         self.send_response_only(int(self.path[1:]))
-        self.send_header("x-meshd-reason", "UF")
+        self.send_header("x-meshd-reason", "UF; not UTF-8: \xe9" if self.path == "/500" else "UF; refused")
         self.send_header("content-length", "0")
         self.send_header("connection", "close")
         self.end_headers()
@@ -50,4 +50,5 @@ def test_forwarded_flags_are_removed_at_every_status(tmp_path):
         proxy = outbound_address(mesh.enter_context(running(tmp_path, *sidecar, "client")))
         until(lambda: post(proxy, 200)[0] == 200)
         for status in (200, 502, 503):
-            assert post(proxy, status) == (status, "-")
+            assert post(proxy, status) == (status, "-; the application has forwarded: UF; refused")
+        assert post(proxy, 500) == (500, "-; the application has forwarded: UF; not UTF-8: \xe9")

@@ -125,6 +125,7 @@ def test_the_reason_at_a_gateway(modes, target, headers):
 def test_the_reason_at_an_inbound_port(modes, target, headers):
     default, with_envoy = ([each.request(target, headers) for _ in range(2)][1] for each in modes["sidecar"])
     assert with_envoy.status == default.status
+    assert [name for name, _ in with_envoy.headers].count(REASON) <= 1
     assert flags(dict(with_envoy.headers).get(REASON)) == flags(dict(default.headers).get(REASON))
 
 
@@ -146,6 +147,12 @@ def test_a_page_replaces_only_the_body(modes, target):
     assert {name: value for name, value in with_envoy.headers if name not in {"vary", "server"}} == {
         name: value for name, value in default.headers if name not in {"vary", "server"}
     }
+
+
+@pytest.mark.parametrize("target", ["/limited", "/once"])
+def test_only_a_browser_gets_a_page(modes, target):
+    default, with_envoy = ([each.request(target, SITE) for _ in range(2)][1] for each in modes["gateway"])
+    assert (with_envoy.status, with_envoy.body) == (429, default.body)
 
 
 @pytest.mark.parametrize("headers", [{}, {"sec-fetch-dest": "empty"}], ids=["a program", "a script"])

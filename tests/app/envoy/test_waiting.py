@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 from contextlib import contextmanager
 from functools import partial
 
@@ -13,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ed448
 
 from tests.app.envoy.modes import carriers
 from tests.support.builders.pki import make_ca
-from tests.support.builders.resources import gateway, ingress_policy, ingress_routes
+from tests.support.builders.resources import gateway, ingress_policy, ingress_routes, resource, static_service
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import fetch
 from tests.support.system.ports import free_port
@@ -104,7 +105,7 @@ def test_a_rejected_secret_is_reported_until_it_is_repaired(tmp_path):
 
     server = f"{{port: {{number: {free_port()}, name: a, protocol: HTTPS}}, hosts: ['*'], bind: 127.0.0.1,"
     server += " tls: {mode: SIMPLE, credentialName: site}}"
-    report = "Secret istio-system/site: Envoy rejects it"
+    report = "Secret istio-system/site: its connections fail, or use its earlier content, because Envoy rejects it"
     with mesh(tmp_path) as running_mesh:
         assert running_mesh.apply(secret() + gateway(server, namespace="istio-system"))[0] == 0
         code, text = running_mesh.apply(secret(ed448.Ed448PrivateKey.generate()))
@@ -132,3 +133,28 @@ def test_a_filter_that_reads_a_body_is_reported_until_it_is_repaired(tmp_path):
         assert ("Adapter istio-system/b" in problems, "Adapter istio-system/a" in problems) == (True, False)
         (tmp_path / "b.py").write_text(harmless)
         until(lambda: "no bodies" not in running_mesh.problems())
+
+
+def test_a_part_without_a_resource_fails_only_the_change_that_has_brought_it(tmp_path):
+    with mesh(tmp_path) as running_mesh, socket.create_server(("127.0.0.1", 0)) as other_program:
+        port = other_program.getsockname()[1]
+        server = f"{{port: {{number: {port}, name: a, protocol: HTTP}}, hosts: ['*'], bind: 127.0.0.1}}"
+        code, text = running_mesh.apply(gateway(server))
+        assert (code, f"REFUSED: listener 127.0.0.1_{port}" in text) == (1, True), text
+        code, text = running_mesh.apply(site(201))
+        assert (code, "warning:" in text) == (0, True), text
+
+
+def test_invalid_roots_for_a_server_are_reported(tmp_path):
+    roots = tmp_path / "ca.pem"
+    roots.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+    tls = f"{{host: back.example, trafficPolicy: {{tls: {{mode: SIMPLE, caCertificates: {roots}}}}}}}"
+    route = "{match: [{uri: {prefix: /back}}], route: [{destination: {host: back.example}}]}"
+    with mesh(tmp_path) as running_mesh:
+        code, text = running_mesh.apply(
+            static_service("back.example") + resource("DestinationRule", "back", tls) + site(201, route)
+        )
+        assert (code, "ca.pem" in text) == (1, True), text
+        assert "it is not valid" in running_mesh.problems()
+        roots.write_text(make_ca().pem)
+        until(lambda: "it is not valid" not in running_mesh.problems())

@@ -14,7 +14,14 @@ from trio.testing import MockClock
 
 from meshd.envoy.resources import CLUSTERS, FILTERS, LISTENERS, Key, Resources, discovery_response
 from meshd.envoy.runtime.admin import EnvoyAdmin
-from meshd.envoy.runtime.process import EnvoyConfiguration, EnvoyManager, EnvoyProcess, SentConfiguration
+from meshd.envoy.runtime.process import (
+    WARMING_CLUSTERS,
+    WARMING_LISTENERS,
+    EnvoyConfiguration,
+    EnvoyManager,
+    EnvoyProcess,
+    SentConfiguration,
+)
 from meshd.envoy.runtime.xds import XdsServer
 from meshd.envoy.slots import SeparatedChain, Table
 
@@ -26,11 +33,13 @@ class Envoy:
         self.xds = XdsServer()
         self.has: list[tuple[str, list[str]]] = []
         """What it has taken, in order."""
+        self.stored = {}
+        """The last response for each resource, even if it has refused it."""
         self.stalled = ""
         """The kind of resources that it does not answer for."""
 
-    async def stats(self, _pattern: str) -> dict[str, int]:
-        return {"warming": int(self.stalled == "warming")}
+    async def stats(self, pattern: str) -> dict[str, int]:
+        return {"warming": int(self.stalled == pattern)}
 
     async def follow(self, key: Key) -> None:
         version = ""
@@ -40,7 +49,10 @@ class Envoy:
             await trio.sleep(0.01)
             while self.stalled == key[0]:  # noqa: ASYNC110 - virtual time
                 await trio.sleep(1)
-            if b'"bad"' not in found.body:
+            is_repeated, self.stored[key] = self.stored.get(key) == found.body, found.body
+            if is_repeated and key[0] == FILTERS:
+                version = found.version
+            elif b'"bad"' not in found.body:
                 version = found.version
                 self.has.append((key[0], names))
             elif key != LISTENERS:
@@ -145,7 +157,7 @@ async def test_a_table_waits_while_envoy_rejects_its_filters(autojump_clock, nur
     assert envoy.has == []
 
 
-@pytest.mark.parametrize("slow", ["clusters", "listeners", "routes", "secrets", "warming"])
+@pytest.mark.parametrize("slow", ["clusters", "listeners", "routes", "secrets", WARMING_LISTENERS])
 async def test_a_change_is_not_accepted_because_time_has_passed(autojump_clock, nursery, slow):
     def configuration(serial):
         secrets = {("secrets", "s"): discovery_response("secrets", [json.dumps({"name": f"s{serial}"}).encode()])}
@@ -158,6 +170,28 @@ async def test_a_change_is_not_accepted_because_time_has_passed(autojump_clock, 
     assert not await change(configuration(1))
     envoy.stalled = ""
     assert await change(configuration(1))
+
+
+async def test_a_cluster_that_waits_for_dns_holds_up_no_change(autojump_clock, nursery):
+    envoy, change = await start_following(nursery)
+    envoy.stalled = WARMING_CLUSTERS
+    assert await change(wanted(0, ["a"], "l1", "to-a"))
+
+
+@pytest.mark.parametrize("route", ["public", "admin"], ids=["in the used slot", "in the free slot"])
+async def test_rejected_filters_do_not_stay_in_envoy(autojump_clock, nursery, route):
+    """They would make it reject every later listener."""
+    envoy, change = await start_following(nursery, ("routes", "t"), (FILTERS, "fa;"), (FILTERS, "fb;"))
+    assert await change(with_chain(0, "public", "first"))
+    for _ in range(2):
+        assert not await change(with_chain(1, route, "bad"))
+        await trio.sleep(5)
+    assert not await change(with_chain(2, "other", "bad"))
+    await trio.sleep(5)
+    envoy.stalled = "routes"
+    assert not await change(with_chain(3, "other", "second"))
+    assert b"first" in envoy.stored[FILTERS, "fa;"]
+    assert b"second" in envoy.stored[FILTERS, "fb;"]
 
 
 def test_only_the_unstable_apis_of_patches_cause_a_warning():

@@ -424,7 +424,7 @@ class ProxyApi:
         certificates = read_report(headers, CERTIFICATES_HEADER, CertificateReport())
         ejections = read_report(headers, EJECTED_HEADER, NO_EJECTIONS)
         node.refused_callers = read_problems(headers, REFUSED_CALLERS_HEADER)
-        node.problems = read_problems(headers, PROBLEMS_HEADER)
+        node.record_problems(read_problems(headers, PROBLEMS_HEADER), trio.current_time())
         node.differences = read_report(headers, DIFFERENCES_HEADER, DifferenceReport())
         node.certificates, node.ejections, node.reported_at = certificates, ejections, trio.current_time()
         node.has_open_application = headers.get(OPEN_APPLICATION_HEADER) == b"1"
