@@ -30,7 +30,7 @@ class Withdrawal:
     """The peers that a secret with an operator's roots no longer accepts, but that may still be connected."""
 
     generation: int = 0
-    """How often the secret has withdrawn trust."""
+    """How often the secret has got a new name, because it has withdrawn trust or Envoy has rejected it."""
     serials: frozenset[int] = frozenset()
     remaining_issuers: frozenset[str] | None = None
     """If a CA was removed, the names (RFC 4514) of the others."""

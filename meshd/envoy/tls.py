@@ -302,7 +302,7 @@ def downstream_socket(
     """
     common = _common_tls_context(tls.minimum_version, tls.maximum_version, tls.cipher_suites, tls.alpn, tls.ecdh_curves)
     common["tls_certificate_sds_secret_configs"] = [
-        _sds_reference(each, sockets) for each in (tls.certificate, *tls.certificates)
+        _sds_reference(peers.secret_name(each), sockets) for each in (tls.certificate, *tls.certificates)
     ]
     result: Json = {"common_tls_context": common}
     if tls.trust_anyone:
@@ -398,7 +398,7 @@ def web_client_socket(
     common = _common_tls_context(tls.minimum_version, "TLSv1_3", tls.cipher_suites, (), tls.ecdh_curves)
     certificate, roots = certificate_of_client(tls), peers.secret_name(roots_of_servers(tls))
     if certificate:
-        common["tls_certificate_sds_secret_configs"] = [_sds_reference(certificate, sockets)]
+        common["tls_certificate_sds_secret_configs"] = [_sds_reference(peers.secret_name(certificate), sockets)]
     name = tls.sni or ("" if service.startswith("*") else service)
     result = non_empty(common_tls_context=common, sni=name)
     if not roots:

@@ -74,7 +74,7 @@ class RejectionReports:
 
 
 def _secret_problem(name: str, cause: str, namespace: str) -> RuntimeProblem:
-    # The name of roots also has their purpose and their generation.
+    # The name of roots also has their purpose.
     source = single_secrets(name.partition("|")[0])[0]
     parts = split_secret_name(source, namespace)
     resource = f"Secret {'/'.join(parts)}" if parts else f"secret {source}"

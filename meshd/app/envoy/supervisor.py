@@ -282,6 +282,9 @@ class EnvoyDataPlane:
             domains=names_of_mesh(running),
             now=trio.current_time(),
         )
+        self._rejections.record_secrets(
+            self._secrets.rejections, self._secrets.invalid, snapshot.telemetry.node.namespace
+        )
         if self._withdrawals != self._secrets.withdrawals:
             # The secrets have new names, which the listeners and clusters do not know yet.
             self._translate_again()
@@ -298,12 +301,18 @@ class EnvoyDataPlane:
     def _finish_change(self) -> None:
         self._policies.retire_unused()
         self._rejections.record_acceptance()
-        self._report_secrets()
+        self._replace_secrets()
 
-    def _report_secrets(self) -> None:
-        assert self._snapshot is not None
-        namespace = self._snapshot.telemetry.node.namespace
-        self._rejections.record_secrets(self._manager.rejected_secrets(), self._secrets.invalid, namespace)
+    def _replace_secrets(self) -> bool:
+        """Returns whether Envoy has rejected one, which may also be the cause of other rejections."""
+        rejected = self._manager.rejected_secrets()
+        # A new name is still on its way to the listeners and clusters, or a module is loading.
+        if not rejected or self._withdrawals != self._secrets.withdrawals or self._patcher.holds_back:
+            return bool(rejected)
+        self._secrets.reject(rejected)
+        self._patcher.start_again()
+        self._send()
+        return True
 
     def _report_differences(self) -> None:
         self._on_differences(
@@ -362,6 +371,8 @@ class EnvoyDataPlane:
     async def _still_rejected(self, searched: Snapshot) -> Mapping[Part, str]:
         """The listeners that Envoy still rejects after a search in this snapshot, with its replacements."""
         await self._wait_attempt()
+        if self._replace_secrets():
+            return {}
         snapshot = self._snapshot
         assert snapshot is not None
         sent = self._isolation.apply(snapshot)
@@ -484,9 +495,8 @@ class EnvoyDataPlane:
             await trio.sleep(WATCH_INTERVAL)
             await self._follow_old_streams()
             self._report_differences()
-            if self._manager.is_current and not self._manager.waiting:
-                # Envoy can request a secret later than the rest of a change.
-                self._report_secrets()
+            # Envoy can request a secret later than the rest of a change.
+            self._replace_secrets()
             self._engine.deps.on_problem("Envoy", "endpoints", self._manager.xds.endpoints.problem)
             if self._secrets.has_new_files(self._engine.deps.tls.secrets):
                 self._send()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import socket
@@ -27,6 +28,7 @@ from meshd.envoy.resources import (
 )
 from meshd.envoy.routes.tables import route_configuration
 from meshd.envoy.runtime.binary import DRAIN_TIME
+from meshd.envoy.runtime.process import RejectedSecret
 from meshd.envoy.sans import AcceptedIdentities, Withdrawal
 from meshd.envoy.stats import connection_loggers, expression_tags, request_loggers
 from meshd.envoy.tls import accepted_identities, secret, trust_source
@@ -240,6 +242,15 @@ class SnapshotTranslator:
         return self._peers
 
 
+@attrs.frozen
+class _Replacement:
+    """Takes the place of a secret for as long as it has the content that Envoy has rejected."""
+
+    rejected: RejectedSecret
+    envoy_name: str
+    """The name in both of its resources."""
+
+
 @attrs.define(eq=False)
 class SecretTranslator:
     """Translates the secrets of one snapshot after another. Unchanged certificates are not translated again."""
@@ -250,6 +261,7 @@ class SecretTranslator:
     _unsupported: list[Difference] = attrs.field(factory=list, init=False)
     _withdrawn_at: dict[str, float] = attrs.field(factory=dict, init=False)
     _system_trust: Callable[[], TrustMaterial] = attrs.field(factory=lambda: cache(system_trust), init=False)
+    _replacements: dict[str, _Replacement] = attrs.field(factory=dict, init=False)
     invalid: dict[str, str] = attrs.field(factory=dict, init=False)
     """The problem of each secret with roots for servers that exists, and has no translation."""
     withdrawals: Mapping[str, Withdrawal] = attrs.field(factory=dict, init=False)
@@ -265,6 +277,34 @@ class SecretTranslator:
                     f"streams and TCP connections only after {DRAIN_TIME:g} s"
                 )
                 yield Difference(problem, "wait, or stop and start the proxy")
+
+    @property
+    def rejections(self) -> dict[str, str]:
+        """Envoy's log line for each secret that is replaced."""
+        return {name: replacement.rejected.reason for name, replacement in self._replacements.items()}
+
+    def reject(self, secrets: Mapping[Key, RejectedSecret]) -> None:
+        """Replace these secrets in the next translations.
+
+        Envoy stores a rejected secret, and would reject each new listener or cluster that names it. So it gets the
+        earlier content again. Without one, the secret gets a new name, and is missing until it is repaired.
+        """
+        for (_, envoy_name), rejected in secrets.items():
+            (name,) = AcceptedIdentities(withdrawals=self.withdrawals).without_generations([envoy_name])
+            self._replacements[name] = _Replacement(rejected, envoy_name)
+            if rejected.earlier is None:
+                last = self.withdrawals.get(name, Withdrawal())
+                self.withdrawals = {**self.withdrawals, name: attrs.evolve(last, generation=last.generation + 1)}
+                self._certificates.pop(name, None)
+
+    def _unless_rejected(self, name: str, envoy_name: str, resource: Resource | None) -> Resource | None:
+        replacement = self._replacements.get(name)
+        if replacement is None:
+            return resource
+        if resource is not None and _content(resource) == _content(replacement.rejected.resource):
+            return replacement.rejected.earlier if envoy_name == replacement.envoy_name else None
+        del self._replacements[name]
+        return resource
 
     def has_new_files(self, materials: Mapping[str, SecretMaterial]) -> bool:
         """Whether a certificate, roots or lists in files have changed since the last translation."""
@@ -286,6 +326,7 @@ class SecretTranslator:
         before, self._certificates = self._certificates, {}
         self._files, self._unsupported = {}, []
         self.invalid = {}
+        self._replacements = {name: each for name, each in self._replacements.items() if name in names}
         self._follow_trust(names, materials, now)
         peers = AcceptedIdentities(withdrawals=self.withdrawals)
         for name in names:
@@ -300,6 +341,7 @@ class SecretTranslator:
                 resource = self._translate_secret(name, peers.secret_name(name), identity, materials, domains)
             if material is not None:
                 self._certificates[name] = material, resource
+            resource = self._unless_rejected(name, peers.secret_name(name), resource)
             # Envoy rejects a response without the secret. It waits for a missing one, but not for long.
             if resource is not None:
                 resources["secrets", peers.secret_name(name)] = resource
@@ -355,6 +397,13 @@ class SecretTranslator:
         if envoy_secret is None:
             return None
         return discovery_response("secrets", [encode_resource("secrets", envoy_secret | {"name": envoy_name})])
+
+
+def _content(secret_response: Resource) -> Json:
+    """A secret without its name."""
+    content: Json = json.loads(secret_response.body)["resources"][0]
+    del content["name"]
+    return content
 
 
 def _issuer_names(trust: TrustMaterial, removed: frozenset[bytes]) -> frozenset[str]:

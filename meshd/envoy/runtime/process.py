@@ -162,6 +162,16 @@ class EnvoyConfiguration:
         }
 
 
+@attrs.frozen
+class RejectedSecret:
+    """A secret that Envoy cannot load."""
+
+    resource: Resource
+    reason: str
+    earlier: Resource | None
+    """The version that Envoy still uses."""
+
+
 @attrs.define
 class SentConfiguration:
     """The resources that Envoy has received."""
@@ -214,10 +224,13 @@ class EnvoyManager:
         """Whether Envoy has accepted the desired configuration."""
         return self._wanted is not None and self.accepted_serial == self._wanted.serial
 
-    def rejected_secrets(self) -> dict[str, str]:
-        """The reasons by Envoy's names of the secrets. They do not hold up the rest of a configuration."""
-        keys = () if self._wanted is None else self._wanted.secrets
-        return {key[1]: reason for key in keys if (reason := self.xds.rejection(key))}
+    def rejected_secrets(self) -> dict[Key, RejectedSecret]:
+        """Those of the desired configuration. They do not hold up its other parts."""
+        rejected = {}
+        for key, resource in self._wanted.secrets.items() if self._wanted is not None else ():
+            if self.xds.is_shown(key, resource) and (reason := self.xds.rejection(key)):
+                rejected[key] = RejectedSecret(resource, reason, self.xds.last_usable(key))
+        return rejected
 
     def want(self, resources: Resources, secrets: Mapping[Key, Resource], chains: tuple[SeparatedChain, ...]) -> None:
         """Set the desired configuration."""
@@ -378,9 +391,10 @@ class EnvoyManager:
         for placement in placements:
             # The other slot may still have the filters in use, so it changes only if it is new or was rejected.
             for key, empty in placement.free_slots.items():
-                content = xds.replacement(key, empty) if xds.is_requested(key) else empty
-                if content is not None:
-                    filters[key] = content
+                if not xds.is_requested(key):
+                    filters[key] = empty
+                elif xds.was_refused(key):
+                    filters[key] = xds.last_usable(key) or empty
             filters |= placement.filters
         xds.show(filters)
         return await self._wait_accepted(xds, [key for key in filters if xds.is_requested(key)])

@@ -263,6 +263,10 @@ class XdsServer:
             if not self.is_requested(key):
                 del self._states[key]
 
+    def is_shown(self, key: Key, resource: Resource) -> bool:
+        """Whether Envoy gets this version."""
+        return key in self._shown and self._shown[key].version == resource.version
+
     def is_requested(self, key: Key) -> bool:
         """Whether Envoy follows the versions of a resource."""
         state = self._states.get(key)
@@ -288,12 +292,13 @@ class XdsServer:
         # A new subscriber of another resource also sends no version, so only the log shows a rejection.
         return state.reason or (NO_REASON if key in SINGLE_SUBSCRIBER_TYPES else "")
 
-    def replacement(self, key: Key, default: Resource) -> Resource | None:
-        """If Envoy has refused the last response, the one that it still uses, or else the default."""
-        state = self._states.get(key)
-        if state is None or not state.was_refused:
-            return None
-        return state.usable or default
+    def was_refused(self, key: Key) -> bool:
+        """Whether Envoy has refused the last response, even if it has not logged a reason."""
+        return key in self._states and self._states[key].was_refused
+
+    def last_usable(self, key: Key) -> Resource | None:
+        """The version that Envoy still uses after a rejection."""
+        return self._states[key].usable if key in self._states else None
 
     async def wait_acknowledged(self, key: Key) -> bool:
         """Wait until Envoy has accepted or rejected the current version. Returns whether it accepted it."""

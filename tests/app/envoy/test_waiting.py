@@ -6,7 +6,8 @@ import json
 import os
 import signal
 import socket
-from contextlib import contextmanager
+import ssl
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import pytest
@@ -94,25 +95,41 @@ def test_a_rejected_route_fails_only_its_requests_and_its_change(tmp_path):
         assert running_mesh.status("/bad/a") == 202
 
 
-def test_a_rejected_secret_is_reported_until_it_is_repaired(tmp_path):
-    authority = make_ca()
+@pytest.mark.parametrize("has_worked", [True, False])
+def test_a_rejected_secret_affects_only_its_host_and_is_reported_until_it_is_repaired(tmp_path, has_worked):
+    authority, port = make_ca(), free_port()
 
-    def secret(key=None):
-        issued = authority.issue(dns=("site.example",), key=key)
+    def secret(name, key=None):
+        issued = authority.issue(dns=(f"{name}.example",), key=key)
         data = {"tls.crt": issued.chain_pem, "tls.key": issued.key_pem}
-        metadata = {"name": "site", "namespace": "istio-system"}
+        metadata = {"name": name, "namespace": "istio-system"}
         return json.dumps({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": data}) + "\n---\n"
 
-    server = f"{{port: {{number: {free_port()}, name: a, protocol: HTTPS}}, hosts: ['*'], bind: 127.0.0.1,"
-    server += " tls: {mode: SIMPLE, credentialName: site}}"
-    report = "Secret istio-system/site: its connections fail, or use its earlier content, because Envoy rejects it"
+    def servers(other_host):
+        def server(name):
+            hosts = f"hosts: [{name}.example, {other_host}.{name}.example], bind: 127.0.0.1"
+            return f"{{port: {{number: {port}, name: {name}, protocol: HTTPS}}, {hosts}, tls: {{mode: SIMPLE, credentialName: {name}}}}}"
+
+        return gateway(f"{server('a')}, {server('b')}", namespace="istio-system")
+
+    def serves(name):
+        context = ssl.create_default_context(cadata=authority.pem)
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port), 30) as plain:
+            context.wrap_socket(plain, server_hostname=f"{name}.example").close()
+            return True
+        return False
+
+    report = "Secret istio-system/a: its connections fail, or use its earlier content, because Envoy rejects it"
     with mesh(tmp_path) as running_mesh:
-        assert running_mesh.apply(secret() + gateway(server, namespace="istio-system"))[0] == 0
-        code, text = running_mesh.apply(secret(ed448.Ed448PrivateKey.generate()))
-        assert (code, report in text) == (1, True), text
-        assert running_mesh.apply(site(201))[0] == 0
+        if has_worked:
+            assert running_mesh.apply(secret("a") + secret("b") + servers("one"))[0] == 0
+        code, text = running_mesh.apply(secret("a", ed448.Ed448PrivateKey.generate()) + secret("b") + servers("two"))
+        assert (code, report in text, "listener" in text) == (1, True, False), text
+        assert running_mesh.apply(servers("three"))[0] == 0
+        assert (serves("a"), serves("b")) == (has_worked, True)
         assert "Envoy rejects it" in running_mesh.problems()
-        assert running_mesh.apply(secret())[0] == 0
+        assert running_mesh.apply(secret("a"))[0] == 0
+        assert (serves("a"), serves("b")) == (True, True)
         assert "Envoy rejects" not in running_mesh.problems()
 
 
