@@ -43,11 +43,11 @@
   input: 56716d1a521e9105
   lines: ['1 x 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: connection termination'' [UC,URX] upstream_reset_before_response_started{connection_termination tries=3 a#1 a#2 a#3']
   places: {a: '127.0.0.1:37799'}
-80 to 20, and the 80 are ill:
-  input: b7ef392b07a1d2ed
+80 to 20, and half of the 80 are ill:
+  input: ce9362b3ea96a58c
   lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:36327', b: '127.0.0.1:44841'}
-  shares: {a: 0, b: 400}
+  places: {a: '127.0.0.1:44021', b: '127.0.0.1:43181', c: '127.0.0.1:40209', d: '127.0.0.1:40371'}
+  shares: {a: 295, b: 0, c: 53, d: 52}
 HEAD:
   input: a0ee929a26db7849
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
@@ -72,10 +72,14 @@ Maglev:
   input: bcb6262c8eb72f5f
   lines: ['1 x 0: 200 [-] via_upstream tries=1 d#1; 1 x 10: 200 [-] via_upstream tries=1 b#1; 1 x 11: 200 [-] via_upstream tries=1 c#1; 1 x 12: 200 [-] via_upstream tries=1 e#1; 1 x 13: 200 [-] via_upstream tries=1 c#1; 1 x 14: 200 [-] via_upstream tries=1 b#1; 1 x 15: 200 [-] via_upstream tries=1 c#1; 1 x 16: 200 [-] via_upstream tries=1 b#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 c#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 e#1; 1 x 22: 200 [-] via_upstream tries=1 d#1; 1 x 23: 200 [-] via_upstream tries=1 b#1; 1 x 2: 200 [-] via_upstream tries=1 d#1; 1 x 3: 200 [-] via_upstream tries=1 b#1; 1 x 4: 200 [-] via_upstream tries=1 c#1; 1 x 5: 200 [-] via_upstream tries=1 c#1; 1 x 6: 200 [-] via_upstream tries=1 d#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 b#1; 1 x 9: 200 [-] via_upstream tries=1 b#1']
   places: {a: '127.0.0.1:36189', b: '127.0.0.1:37617', c: '127.0.0.1:35337', d: '127.0.0.1:46029', e: '127.0.0.1:35465'}
-'Maglev: keys of ejected hosts':
-  input: d9f881eabc5eb774
-  lines: ['1 x 0: 500 [-] via_upstream tries=1 b#1; 1 x 10: 200 [-] via_upstream tries=1 d#1; 1 x 11: 200 [-] via_upstream tries=1 e#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 d#1; 1 x 14: 200 [-] via_upstream tries=1 d#1; 1 x 15: 200 [-] via_upstream tries=1 e#1; 1 x 16: 200 [-] via_upstream tries=1 d#1; 1 x 17: 200 [-] via_upstream tries=1 d#1; 1 x 18: 200 [-] via_upstream tries=1 d#1; 1 x 19: 200 [-] via_upstream tries=1 d#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 500 [-] via_upstream tries=1 c#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 d#1; 1 x 5: 200 [-] via_upstream tries=1 e#1; 1 x 6: 200 [-] via_upstream tries=1 a#1; 1 x 7: 200 [-] via_upstream tries=1 d#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 e#1', '1 x 0: 200 [-] via_upstream tries=1 d#1; 1 x 10: 200 [-] via_upstream tries=1 d#1; 1 x 11: 200 [-] via_upstream tries=1 e#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 d#1; 1 x 14: 200 [-] via_upstream tries=1 d#1; 1 x 15: 200 [-] via_upstream tries=1 e#1; 1 x 16: 200 [-] via_upstream tries=1 d#1; 1 x 17: 200 [-] via_upstream tries=1 d#1; 1 x 18: 200 [-] via_upstream tries=1 d#1; 1 x 19: 200 [-] via_upstream tries=1 d#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 a#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 d#1; 1 x 5: 200 [-] via_upstream tries=1 e#1; 1 x 6: 200 [-] via_upstream tries=1 a#1; 1 x 7: 200 [-] via_upstream tries=1 d#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 e#1']
-  places: {a: '127.0.0.1:45047', b: '127.0.0.1:39429', c: '127.0.0.1:44569', d: '127.0.0.1:34373', e: '127.0.0.1:37527'}
+'Maglev: keys in two places':
+  input: 491f1aac9688aaf7
+  lines: ['1 x 0: 200 [-] via_upstream tries=1 d#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 b#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 d#1; 1 x 14: 200 [-] via_upstream tries=1 d#1; 1 x 15: 200 [-] via_upstream tries=1 b#1; 1 x 16: 200 [-] via_upstream tries=1 d#1; 1 x 17: 200 [-] via_upstream tries=1 d#1; 1 x 18: 200 [-] via_upstream tries=1 d#1; 1 x 19: 200 [-] via_upstream tries=1 d#1; 1 x 1: 200 [-] via_upstream tries=1 b#1; 1 x 20: 200 [-] via_upstream tries=1 d#1; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 d#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 d#1; 1 x 3: 200 [-] via_upstream tries=1 d#1; 1 x 4: 200 [-] via_upstream tries=1 d#1; 1 x 5: 200 [-] via_upstream tries=1 a#1; 1 x 6: 200 [-] via_upstream tries=1 b#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 c#1']
+  places: {a: '127.0.0.1:35493', b: '127.0.0.1:38833', c: '127.0.0.1:40219', d: '127.0.0.1:38193', e: '127.0.0.1:44593'}
+'Maglev: keys when half of the near hosts are ill':
+  input: 2f62838fa23c0a03
+  lines: [prelude, '1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 c#1; 1 x 13: 200 [-] via_upstream tries=1 a#1; 1 x 14: 200 [-] via_upstream tries=1 a#1; 1 x 15: 200 [-] via_upstream tries=1 a#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 a#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 24: 200 [-] via_upstream tries=1 a#1; 1 x 25: 200 [-] via_upstream tries=1 a#1; 1 x 26: 200 [-] via_upstream tries=1 a#1; 1 x 27: 200 [-] via_upstream tries=1 a#1; 1 x 28: 200 [-] via_upstream tries=1 a#1; 1 x 29: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 a#1; 1 x 30: 200 [-] via_upstream tries=1 a#1; 1 x 31: 200 [-] via_upstream tries=1 d#1; 1 x 32: 200 [-] via_upstream tries=1 a#1; 1 x 33: 200 [-] via_upstream tries=1 a#1; 1 x 34: 200 [-] via_upstream tries=1 a#1; 1 x 35: 200 [-] via_upstream tries=1 a#1; 1 x 36: 200 [-] via_upstream tries=1 a#1; 1 x 37: 200 [-] via_upstream tries=1 a#1; 1 x 38: 200 [-] via_upstream tries=1 c#1; 1 x 39: 200 [-] via_upstream tries=1 c#1; 1 x 3: 200 [-] via_upstream tries=1 c#1; 1 x 4: 200 [-] via_upstream tries=1 a#1; 1 x 5: 200 [-] via_upstream tries=1 a#1; 1 x 6: 200 [-] via_upstream tries=1 a#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 a#1']
+  places: {a: '127.0.0.1:38363', b: '127.0.0.1:35555', c: '127.0.0.1:36593', d: '127.0.0.1:33859', e: '127.0.0.1:38853'}
 PUT:
   input: d4b458f8b3105149
   lines: ['1 x 200 [-] via_upstream tries=2 a#1 a#2']
@@ -265,11 +269,6 @@ a host comes back:
   input: 22f592afbe09fd3b
   lines: ['7 x 200 [-] via_upstream tries=1 b#1; 3 x 500 [-] via_upstream tries=1 a#1', '10 x 200 [-] via_upstream tries=1 b#1', '5 x 200 [-] via_upstream tries=1 a#1; 5 x 200 [-] via_upstream tries=1 b#1']
   places: {a: '127.0.0.1:36475', b: '127.0.0.1:37947'}
-a host that is slow gets less:
-  input: d84ed853a92ab7c5
-  lines: ['some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:44601', b: '127.0.0.1:44049'}
-  shares: {a: 207, b: 193}
 a key's host fails, and another is asked:
   input: aad62ab4e8fe1794
   lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 e#1; 1 x 11: 200 [-] via_upstream tries=1 e#1; 1 x 12: 200 [-] via_upstream tries=1 a#1; 1 x 13: 200 [-] via_upstream tries=1 d#1; 1 x 14: 200 [-] via_upstream tries=2 c#1 e#2; 1 x 15: 200 [-] via_upstream tries=1 e#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=2 c#1 a#2; 1 x 18: 200 [-] via_upstream tries=2 c#1 e#2; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 e#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=3 b#1 c#2 e#3; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=2 b#1 a#2; 1 x 2: 200 [-] via_upstream tries=2 c#1 d#2; 1 x 3: 200 [-] via_upstream tries=2 c#1 d#2; 1 x 4: 200 [-] via_upstream tries=2 b#1 e#2; 1 x 5: 200 [-] via_upstream tries=1 e#1; 1 x 6: 200 [-] via_upstream tries=3 c#1 b#2 d#3; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=2 c#1 a#2']
@@ -430,11 +429,11 @@ errors of calls that were under way:
   input: 37408acf8f8536e8
   lines: ['6 x 200 [-] via_upstream tries=1 b#1; 6 x 500 [-] via_upstream tries=1 a#1', '6 x 200 [-] via_upstream tries=1 b#1']
   places: {a: '127.0.0.1:34759', b: '127.0.0.1:36533'}
-few near ones are well, with a least:
-  input: 29085663f20eec24
+failover to a region:
+  input: 36d2b8d8a950c422
   lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:41649', b: '127.0.0.1:46027', c: '127.0.0.1:40667', d: '127.0.0.1:41637', e: '127.0.0.1:37815'}
-  shares: {a: 0, b: 0, c: 137, d: 138, e: 125}
+  places: {a: '127.0.0.1:35975', b: '127.0.0.1:41041', c: '127.0.0.1:41717'}
+  shares: {a: 0, c: 400}
 gRPC statuses at the end do not:
   input: 975c79837a7086ae
   lines: ['6 x 200/0 [-] via_upstream tries=1 b#1; 6 x 200/14 [-] via_upstream tries=1 a#1']
@@ -483,6 +482,11 @@ half are healthy, which is enough:
   input: 06c657b10eb47c50
   lines: ['7 x 200 [-] via_upstream tries=1 b#1; 3 x 500 [-] via_upstream tries=1 a#1', '10 x 200 [-] via_upstream tries=1 b#1']
   places: {a: '127.0.0.1:41287', b: '127.0.0.1:43973'}
+half of the near ones are ill:
+  input: f245fb16b6fab7ba
+  lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
+  places: {a: '127.0.0.1:39595', b: '127.0.0.1:36737', c: '127.0.0.1:41131', d: '127.0.0.1:36587'}
+  shares: {a: 283, b: 0, c: 58, d: 59}
 hosts that have failed may be asked again:
   input: fce8b949f2b9d46e
   lines: ['some x 503 [URX] via_upstream tries=4 host1#1 host2#2 host1#3 host2#4']
@@ -495,18 +499,14 @@ internal:
   input: e1d42b858256f7e3
   lines: ['1 x 200/13 [URX] via_upstream tries=3 a#1 a#2 a#3']
   places: {a: '127.0.0.1:37253'}
-keys by HTTP/2:
-  input: 57e1e62ce661fb77
-  lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 d#1; 1 x 11: 200 [-] via_upstream tries=1 b#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 b#1; 1 x 14: 200 [-] via_upstream tries=1 c#1; 1 x 15: 200 [-] via_upstream tries=1 b#1; 1 x 16: 200 [-] via_upstream tries=1 e#1; 1 x 17: 200 [-] via_upstream tries=1 c#1; 1 x 18: 200 [-] via_upstream tries=1 e#1; 1 x 19: 200 [-] via_upstream tries=1 e#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 b#1; 1 x 22: 200 [-] via_upstream tries=1 e#1; 1 x 23: 200 [-] via_upstream tries=1 c#1; 1 x 2: 200 [-] via_upstream tries=1 b#1; 1 x 3: 200 [-] via_upstream tries=1 c#1; 1 x 4: 200 [-] via_upstream tries=1 a#1; 1 x 5: 200 [-] via_upstream tries=1 b#1; 1 x 6: 200 [-] via_upstream tries=1 c#1; 1 x 7: 200 [-] via_upstream tries=1 b#1; 1 x 8: 200 [-] via_upstream tries=1 e#1; 1 x 9: 200 [-] via_upstream tries=1 b#1']
-  places: {a: '127.0.0.1:45767', b: '127.0.0.1:44283', c: '127.0.0.1:33381', d: '127.0.0.1:39613', e: '127.0.0.1:38803'}
-keys in two places:
-  input: 2a390d0bc52d879c
-  lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 d#1; 1 x 13: 200 [-] via_upstream tries=1 a#1; 1 x 14: 200 [-] via_upstream tries=1 c#1; 1 x 15: 200 [-] via_upstream tries=1 d#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 b#1; 1 x 20: 200 [-] via_upstream tries=1 d#1; 1 x 21: 200 [-] via_upstream tries=1 a#1; 1 x 22: 200 [-] via_upstream tries=1 d#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 d#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 d#1; 1 x 5: 200 [-] via_upstream tries=1 d#1; 1 x 6: 200 [-] via_upstream tries=1 c#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 b#1; 1 x 9: 200 [-] via_upstream tries=1 d#1']
-  places: {a: '127.0.0.1:45999', b: '127.0.0.1:41419', c: '127.0.0.1:33191', d: '127.0.0.1:45735', e: '127.0.0.1:42357'}
-keys when half of the near hosts are ill:
-  input: 244d2222a75aa954
-  lines: [prelude, '1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 c#1; 1 x 13: 200 [-] via_upstream tries=1 a#1; 1 x 14: 200 [-] via_upstream tries=1 a#1; 1 x 15: 200 [-] via_upstream tries=1 a#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 a#1; 1 x 21: 200 [-] via_upstream tries=1 c#1; 1 x 22: 200 [-] via_upstream tries=1 a#1; 1 x 23: 200 [-] via_upstream tries=1 a#1; 1 x 24: 200 [-] via_upstream tries=1 a#1; 1 x 25: 200 [-] via_upstream tries=1 a#1; 1 x 26: 200 [-] via_upstream tries=1 a#1; 1 x 27: 200 [-] via_upstream tries=1 a#1; 1 x 28: 200 [-] via_upstream tries=1 a#1; 1 x 29: 200 [-] via_upstream tries=1 a#1; 1 x 2: 200 [-] via_upstream tries=1 a#1; 1 x 30: 200 [-] via_upstream tries=1 a#1; 1 x 31: 200 [-] via_upstream tries=1 c#1; 1 x 32: 200 [-] via_upstream tries=1 a#1; 1 x 33: 200 [-] via_upstream tries=1 a#1; 1 x 34: 200 [-] via_upstream tries=1 a#1; 1 x 35: 200 [-] via_upstream tries=1 a#1; 1 x 36: 200 [-] via_upstream tries=1 a#1; 1 x 37: 200 [-] via_upstream tries=1 a#1; 1 x 38: 200 [-] via_upstream tries=1 d#1; 1 x 39: 200 [-] via_upstream tries=1 c#1; 1 x 3: 200 [-] via_upstream tries=1 c#1; 1 x 4: 200 [-] via_upstream tries=1 a#1; 1 x 5: 200 [-] via_upstream tries=1 a#1; 1 x 6: 200 [-] via_upstream tries=1 a#1; 1 x 7: 200 [-] via_upstream tries=1 a#1; 1 x 8: 200 [-] via_upstream tries=1 a#1; 1 x 9: 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:39361', b: '127.0.0.1:44771', c: '127.0.0.1:44719', d: '127.0.0.1:37723', e: '127.0.0.1:39661'}
+keys stay near:
+  input: 830fa968d5718592
+  lines: ['1 x 0: 200 [-] via_upstream tries=1 a#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 a#1; 1 x 13: 200 [-] via_upstream tries=1 b#1; 1 x 14: 200 [-] via_upstream tries=1 b#1; 1 x 15: 200 [-] via_upstream tries=1 e#1; 1 x 16: 200 [-] via_upstream tries=1 a#1; 1 x 17: 200 [-] via_upstream tries=1 e#1; 1 x 18: 200 [-] via_upstream tries=1 b#1; 1 x 19: 200 [-] via_upstream tries=1 a#1; 1 x 1: 200 [-] via_upstream tries=1 e#1; 1 x 20: 200 [-] via_upstream tries=1 b#1; 1 x 21: 200 [-] via_upstream tries=1 e#1; 1 x 22: 200 [-] via_upstream tries=1 a#1; 1 x 23: 200 [-] via_upstream tries=1 b#1; 1 x 2: 200 [-] via_upstream tries=1 b#1; 1 x 3: 200 [-] via_upstream tries=1 e#1; 1 x 4: 200 [-] via_upstream tries=1 b#1; 1 x 5: 200 [-] via_upstream tries=1 e#1; 1 x 6: 200 [-] via_upstream tries=1 e#1; 1 x 7: 200 [-] via_upstream tries=1 e#1; 1 x 8: 200 [-] via_upstream tries=1 b#1; 1 x 9: 200 [-] via_upstream tries=1 a#1']
+  places: {a: '127.0.0.1:41601', b: '127.0.0.1:46773', c: '127.0.0.1:44787', d: '127.0.0.1:36429', e: '127.0.0.1:37689'}
+keys when few are well:
+  input: 11d463e4973da7fa
+  lines: ['1 x 0: 500 [-] via_upstream tries=1 c#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 500 [-] via_upstream tries=1 c#1; 1 x 12: 200 [-] via_upstream tries=1 a#1; 1 x 13: 500 [-] via_upstream tries=1 b#1; 1 x 14: 500 [-] via_upstream tries=1 c#1; 1 x 15: 200 [-] via_upstream tries=1 a#1; 1 x 16: 500 [-] via_upstream tries=1 d#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 500 [-] via_upstream tries=1 d#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 e#1; 1 x 21: 500 [-] via_upstream tries=1 c#1; 1 x 22: 500 [-] via_upstream tries=1 d#1; 1 x 23: 200 [-] via_upstream tries=1 e#1; 1 x 24: 200 [-] via_upstream tries=1 e#1; 1 x 25: 500 [-] via_upstream tries=1 d#1; 1 x 26: 500 [-] via_upstream tries=1 c#1; 1 x 27: 500 [-] via_upstream tries=1 b#1; 1 x 28: 200 [-] via_upstream tries=1 a#1; 1 x 29: 200 [-] via_upstream tries=1 e#1; 1 x 2: 500 [-] via_upstream tries=1 b#1; 1 x 30: 500 [-] via_upstream tries=1 c#1; 1 x 31: 200 [-] via_upstream tries=1 a#1; 1 x 32: 200 [-] via_upstream tries=1 a#1; 1 x 33: 200 [-] via_upstream tries=1 e#1; 1 x 34: 200 [-] via_upstream tries=1 e#1; 1 x 35: 200 [-] via_upstream tries=1 e#1; 1 x 36: 500 [-] via_upstream tries=1 c#1; 1 x 37: 200 [-] via_upstream tries=1 a#1; 1 x 38: 500 [-] via_upstream tries=1 c#1; 1 x 39: 500 [-] via_upstream tries=1 d#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 e#1; 1 x 5: 500 [-] via_upstream tries=1 d#1; 1 x 6: 200 [-] via_upstream tries=1 e#1; 1 x 7: 500 [-] via_upstream tries=1 b#1; 1 x 8: 500 [-] via_upstream tries=1 d#1; 1 x 9: 500 [-] via_upstream tries=1 b#1', '1 x 0: 500 [-] via_upstream tries=1 c#1; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 500 [-] via_upstream tries=1 c#1; 1 x 12: 200 [-] via_upstream tries=1 a#1; 1 x 13: 500 [-] via_upstream tries=1 b#1; 1 x 14: 500 [-] via_upstream tries=1 c#1; 1 x 15: 200 [-] via_upstream tries=1 a#1; 1 x 16: 500 [-] via_upstream tries=1 d#1; 1 x 17: 200 [-] via_upstream tries=1 a#1; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 500 [-] via_upstream tries=1 d#1; 1 x 1: 200 [-] via_upstream tries=1 a#1; 1 x 20: 200 [-] via_upstream tries=1 e#1; 1 x 21: 500 [-] via_upstream tries=1 c#1; 1 x 22: 500 [-] via_upstream tries=1 d#1; 1 x 23: 200 [-] via_upstream tries=1 e#1; 1 x 2: 500 [-] via_upstream tries=1 b#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 200 [-] via_upstream tries=1 e#1; 1 x 5: 200 [-] via_upstream tries=1 a#1; 1 x 6: 200 [-] via_upstream tries=1 e#1; 1 x 7: 500 [-] via_upstream tries=1 b#1; 1 x 8: 500 [-] via_upstream tries=1 d#1; 1 x 9: 500 [-] via_upstream tries=1 b#1']
+  places: {a: '127.0.0.1:33131', b: '127.0.0.1:38257', c: '127.0.0.1:44003', d: '127.0.0.1:38203', e: '127.0.0.1:45459'}
 limits and one connection:
   input: 31c89b010952d3ab
   lines: ['3 x 200 [-] via_upstream tries=1 a#1; 2 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: overflow'' [UO] upstream_reset_before_response_started{overflow tries=1']
@@ -532,6 +532,11 @@ nobody stays by a cookie yet:
   input: 277c7641d86e16d8
   lines: ['1 x 200 set-cookie=stay="Cg8xMjcuMC4wLjE6NDAyNjc="; Path=/; HttpOnly [-] via_upstream tries=1 a#1']
   places: {a: '127.0.0.1:40267'}
+nobody wants to hear of a place:
+  input: 89bb1d54d5cdaa78
+  lines: ['some x 200 [-] via_upstream tries=1 any#1']
+  places: {a: '127.0.0.1:37083', b: '127.0.0.1:36549'}
+  shares: {a: 200, b: 200}
 one call may wait:
   input: cd6fad88162120c4
   lines: ['2 x 200 x-envoy-overloaded=None content-type=None [-] via_upstream tries=1 a#1; 2 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: overflow'' x-envoy-overloaded=true content-type=text/plain [UO] upstream_reset_before_response_started{overflow tries=1']
@@ -652,11 +657,10 @@ three errors in a row:
   input: 974958aeb9f68722
   lines: ['17 x 200 [-] via_upstream tries=1 b#1; 3 x 500 [-] via_upstream tries=1 a#1']
   places: {a: '127.0.0.1:43831', b: '127.0.0.1:37163'}
-three places, each half ill, and a least:
-  input: f94776029439658b
-  lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a1: '127.0.0.1:36069', a2: '127.0.0.1:33791', b1: '127.0.0.1:43467', b2: '127.0.0.1:37539', c1: '127.0.0.1:44407', c2: '127.0.0.1:44963'}
-  shares: {a1: 280, a2: 0, b1: 120, b2: 0}
+tries go through three places:
+  input: 876ba42575161c31
+  lines: ['3 x 503 [URX] via_upstream tries=7 a#1 a#2 b#3 b#4 c#5 c#6 a#7']
+  places: {a: '127.0.0.1:37237', b: '127.0.0.1:44729', c: '127.0.0.1:36881'}
 tries stay with the service that was chosen:
   input: 83630b1470bdabd2
   lines: ['some x 503 [URX] via_upstream tries=2 host1#1 host1#2']
@@ -665,29 +669,24 @@ tries without an answer in time:
   input: 9d3be1680af60afb
   lines: ['1 x 504 ''upstream request timeout'' [URX,UT] upstream_per_try_timeout tries=2 a#1 a#2']
   places: {a: '127.0.0.1:40247'}
-two alike:
-  input: d5065facf7119a9d
-  lines: ['some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:45831', b: '127.0.0.1:45523'}
-  shares: {a: 209, b: 191}
 two copies:
   input: f6c873e3b8057b9a
   lines: ['1 x 200 [-] via_upstream tries=1 a#1 copy#1 new#1']
   places: {a: '127.0.0.1:34335', copy: '127.0.0.1:33873', new: '127.0.0.1:37255'}
+two places, a quarter well, and a least:
+  input: 151b7799598400b4
+  lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1; some x 500 [-] via_upstream tries=1 any#1']
+  places: {a1: '127.0.0.1:45353', a2: '127.0.0.1:36885', a3: '127.0.0.1:46865', a4: '127.0.0.1:39757', b1: '127.0.0.1:39245', b2: '127.0.0.1:39751', b3: '127.0.0.1:35913', b4: '127.0.0.1:45945'}
+  shares: {a1: 49, a2: 49, a3: 49, a4: 49, b1: 51, b2: 51, b3: 51, b4: 51}
 two streams a connection:
   input: 5376e5e35ea97b7c
   lines: ['4 x 200 [-] via_upstream tries=1 a#1', 2 connections to a]
   places: {a: '127.0.0.1:33247'}
-weights of hosts in places that weigh:
-  input: 6163c870c106a544
+weights by least requests:
+  input: 25c23daa51e3d228
   lines: ['some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:34595', b: '127.0.0.1:37239', c: '127.0.0.1:46619', d: '127.0.0.1:38227'}
-  shares: {a: 180, b: 60, c: 80, d: 80}
-weights, and one is ejected:
-  input: 7ad2298d3aeb146b
-  lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:33143', b: '127.0.0.1:37431', c: '127.0.0.1:45741'}
-  shares: {a: 0, b: 300, c: 100}
+  places: {a: '127.0.0.1:42697', b: '127.0.0.1:36137'}
+  shares: {a: 300, b: 100}
 weights, and other hosts:
   input: 181f0d135af711f5
   lines: ['some x 503 [URX] via_upstream tries=2 host1#1 host2#2']
@@ -704,6 +703,11 @@ when a place is free, the next may go:
   input: 2a44721d81fc9cb0
   lines: ['4 x 200 [-] via_upstream tries=1 b#1; 2 x 500 [-] via_upstream tries=1 a#1; 6 x 500 [-] via_upstream tries=1 b#1', '10 x 200 [-] via_upstream tries=1 a#1; 2 x 500 [-] via_upstream tries=1 b#1']
   places: {a: '127.0.0.1:33945', b: '127.0.0.1:37231'}
+where hosts are means nothing without detection:
+  input: e8d5d4bcb3c55b96
+  lines: ['some x 200 [-] via_upstream tries=1 any#1']
+  places: {a: '127.0.0.1:33089', b: '127.0.0.1:41439', c: '127.0.0.1:40711', d: '127.0.0.1:41501'}
+  shares: {a: 100, b: 100, c: 100, d: 100}
 who answers:
   input: 29fe52719399a286
   lines: ['1 x 200 server=istio-envoy [-] via_upstream tries=1 a#1']
@@ -712,8 +716,3 @@ with other codes resets are errors still:
   input: 2558b4aa27921c52
   lines: ['17 x 200 [-] via_upstream tries=1 b#1; 3 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: connection termination'' [UC] upstream_reset_before_response_started{connection_termination tries=1 a#1']
   places: {a: '127.0.0.1:41939', b: '127.0.0.1:41503'}
-'zone and region are ill: another region':
-  input: ab1496fe406aeaa3
-  lines: [prelude, 'some x 200 [-] via_upstream tries=1 any#1']
-  places: {a: '127.0.0.1:37563', b: '127.0.0.1:37131', c: '127.0.0.1:38959', d: '127.0.0.1:37205'}
-  shares: {a: 0, b: 0, c: 0, d: 400}
