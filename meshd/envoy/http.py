@@ -274,6 +274,8 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
     tables = _tables(manager, context)
     opens_tunnels = manager.route_by_port and context.limits.connect
     upgrades = [*manager.upgrades, *(["CONNECT"] if opens_tunnels else [])]
+    is_inbound = chain.direction is Direction.INBOUND
+    route_edits, route_authorizer = route_authorizer_filters()
     settings: Json = {
         "stat_prefix": chain.name,
         "rds": {"config_source": context.sockets.source("rds", routes), "route_config_name": routes},
@@ -281,16 +283,18 @@ def http_manager(manager: HttpManager, routes: str, chain: FilterChainContext, c
             *([restore_application_headers(chain.direction)] if chain.direction in KEPT_HEADERS else []),
             *page_filters(manager.filters),
             *http_filters(manager.filters, tables, context.report, origin=chain.origin),
-            *([] if chain.direction is Direction.INBOUND else route_authorizer_filters()),
             *_destination_filters(called_clusters(tables), context, chain.direction, by_name=manager.route_by_port),
             *session_filters(tables),
-            private_connections(),
             *page_mark_filters(manager.filters),
+            # Patches leave the rest in this order (``patches/anchors.py``), so open connections get a first patch too.
+            *([] if is_inbound else [route_edits]),
             CORRECTIONS,
             *([hide_reasons()] if chain.direction is Direction.GATEWAY else []),
-            *([tunnel_filter()] if opens_tunnels else []),
+            *([hide_forwarded_flags()] if is_inbound else []),
+            *([] if is_inbound else [route_authorizer]),
             *([add_websocket_key()] if chain.direction is Direction.GATEWAY and "websocket" in upgrades else []),
-            *([hide_forwarded_flags()] if chain.direction is Direction.INBOUND else []),
+            private_connections(),
+            *([tunnel_filter()] if opens_tunnels else []),
             retry_after_reset(),
             ROUTER,
         ],

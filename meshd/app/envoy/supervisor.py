@@ -140,15 +140,14 @@ class EnvoyDataPlane:
         self._sockets = _new_sockets(deps)
         assert isinstance(deps.network, SocketNetwork)
         self._admin = EnvoyAdmin(self._sockets.admin, deps.network, deps.timers)
-        log = settings.logging.access_log
-        self._translator = SnapshotTranslator(self._sockets, self._limits, "" if log == OFF else log)
+        self._translator = SnapshotTranslator(self._sockets, self._limits, _access_log(settings))
         self._policies = policies.PolicyServer(engine)
         self._rejections = RejectionReports(engine.deps.report_problem)
         self._manager = EnvoyManager(
             self._admin,
             self._command,
             self._rejections.record,
-            self._retry_without_patches,
+            self._follow_rejection,
             self._finish_change,
         )
         self._patcher = EnvoyPatcher(
@@ -188,6 +187,7 @@ class EnvoyDataPlane:
         self._on_differences = on_differences
         self._snapshot_differences: frozenset[Difference] = frozenset()
         self._needs_search = trio.Event()
+        self._valid_without_patches: Snapshot | None = None
         self._was_ready = False
         self._level = settings.logging.level
         self._commands, self._queued_commands = trio.open_memory_channel[tuple[str, Query]](MAX_COMMANDS)
@@ -299,7 +299,9 @@ class EnvoyDataPlane:
         self._report_differences()
 
     def _finish_change(self) -> None:
-        self._policies.retire_unused()
+        if not self._patcher.holds_back:
+            self._policies.retire_unused()
+            self._patcher.record_acceptance()
         self._rejections.record_acceptance()
         self._replace_secrets()
 
@@ -325,12 +327,19 @@ class EnvoyDataPlane:
             )
         )
 
-    def _retry_without_patches(self) -> None:
-        kind = next((each for each in KINDS if each in self._manager.rejected), "")
-        if kind and self._patcher.reject(kind, self._rejections.by_kind[kind]):
-            self._send()
-        elif kind:
+    def _follow_rejection(self) -> None:
+        assert self._snapshot is not None
+        is_searched = _structure(self._isolation.apply(self._snapshot)) == self._valid_without_patches
+        if not self._retry_without_patches(only_suspects=not is_searched):
             self._needs_search.set()
+
+    def _retry_without_patches(self, *, only_suspects: bool) -> bool:
+        """Returns whether there is another attempt."""
+        kind = next((each for each in KINDS if each in self._manager.rejected), "")
+        if not kind or not self._patcher.reject(kind, self._rejections.by_kind[kind], only_suspects=only_suspects):
+            return False
+        self._send()
+        return True
 
     async def _replace_rejected(self) -> None:
         """Replace the parts that Envoy rejects even without patches, so that it accepts the others."""
@@ -369,15 +378,23 @@ class EnvoyDataPlane:
         await self._manager.wait_done()
 
     async def _still_rejected(self, searched: Snapshot) -> Mapping[Part, str]:
-        """The listeners that Envoy still rejects after a search in this snapshot, with its replacements."""
+        """After a search that has found nothing, try the patches. Returns the listeners to close if that is over too."""
+        self._valid_without_patches = _structure(searched)
         await self._wait_attempt()
         if self._replace_secrets():
             return {}
         snapshot = self._snapshot
         assert snapshot is not None
-        sent = self._isolation.apply(snapshot)
-        if attrs.evolve(sent, version="", endpoints=()) != attrs.evolve(searched, version="", endpoints=()):
+        if _structure(self._isolation.apply(snapshot)) != self._valid_without_patches:
             # The rejection of a newer snapshot starts its own search.
+            return {}
+        rejected = self._manager.rejected.values()
+        if rejected and not any(map(self._manager.xds.rejection, rejected)):
+            # Envoy has accepted a repetition, so the patches were not the cause.
+            self._patcher.start_again()
+            self._send()
+            return {}
+        if self._retry_without_patches(only_suspects=False):
             return {}
         for kind in ("routes", FILTERS, "listeners"):
             key = self._manager.rejected.get(kind)
@@ -594,6 +611,16 @@ class EnvoyDataPlane:
 
     def pages(self) -> dict[str, Action]:
         return self._pages.pages()
+
+
+def _access_log(settings: ProxySettings) -> str:
+    destination = settings.logging.access_log
+    return "" if destination == OFF else destination
+
+
+def _structure(snapshot: Snapshot) -> Snapshot:
+    """A snapshot without the parts that change all the time."""
+    return attrs.evolve(snapshot, version="", endpoints=())
 
 
 def _new_sockets(deps: ProcessDependencies) -> EnvoySockets:

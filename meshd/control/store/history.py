@@ -269,7 +269,7 @@ class VersionHistory:
         return self._next is None and not self._busy
 
     def published_at(self, version: str) -> float:
-        """Return when this control plane began to publish a version (trio's clock); infinity if it is not known."""
+        """Return when this control plane began to publish a version (trio's clock); infinity for one from before its start."""
         return self._published_at.get(version, math.inf)
 
     def update(self, documents: Sequence[Document], digests: Digests) -> None:
@@ -317,9 +317,10 @@ class VersionHistory:
             self._busy = False
         is_new = before.changes and before.version != self.version
         self.on_version(self.version, self.recorded.changes[0] if is_new else None)
-        if self.version != known:
+        if is_new:
             self._published_at.pop(self.version, None)
             put_newest(self._published_at, self.version, published_at, MAX_TIMED_VERSIONS)
+        if self.version != known:
             self.changed.set()
             self.changed = trio.Event()
 

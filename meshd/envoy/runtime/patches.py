@@ -2,7 +2,8 @@
 
 Envoy keeps its old configuration if it rejects a new one, and the old one may lack a filter that protects. So the
 configuration is sent again without one resource after the other, until Envoy accepts it. Each attempt refuses the
-traffic that the missing resources protect.
+traffic that the missing resources protect. So a resource that has worked is left out only if the configuration is valid
+without any patches.
 """
 
 from __future__ import annotations
@@ -61,6 +62,9 @@ class EnvoyPatcher:
     _patches: tuple[EnvoyPatch, ...] = attrs.field(default=(), init=False)
     _parts: tuple[object, ...] = attrs.field(default=(), init=False)
     _problems: Mapping[str, str] = attrs.field(factory=dict, init=False)
+    _reported: Mapping[str, str] = attrs.field(factory=dict, init=False)
+    _is_on_trial: bool = attrs.field(default=False, init=False)
+    """Envoy tries rejected resources again, so their reports stay until it has answered."""
     # The search: the resources that are left out, those of the search before, the resources that changed last, and the
     # remaining attempts for one kind of Envoy's resources.
     _rejected: Mapping[str, str] = attrs.field(factory=dict, init=False)
@@ -88,6 +92,7 @@ class EnvoyPatcher:
             self._newest = {each.resource for each in set(patches) - set(self._patches)}
             self._rejected_before, self._rejected, self._attempts = self._rejected, {}, {}
             self._patches, self._parts = patches, parts
+            self._is_on_trial = True
         self.differences = set()
         if not patches:
             self._report_problems({})
@@ -125,15 +130,29 @@ class EnvoyPatcher:
             self._changed.set()
         return tuple(result)
 
-    def reject(self, kind: str, reason: str) -> bool:
-        """Envoy has rejected the last result of ``apply``. Returns whether the next one is another attempt."""
+    def reject(self, kind: str, reason: str, *, only_suspects: bool = False) -> bool:
+        """Envoy has rejected the last result of ``apply``. Returns whether the next one is another attempt.
+
+        With ``only_suspects``, an attempt leaves out only resources that have changed or were rejected before.
+        """
         if kind not in self._attempts:
             one_line = " ".join(reason.replace("\\'", "'").split())
             self._attempts = {kind: self._plan(kind, _RESPONSE_DETAILS.sub("", one_line))}
         if not self._attempts[kind]:
             return False
+        suspects = self._newest.union(self._rejected_before, self._rejected)
+        if only_suspects and not suspects.issuperset(self._attempts[kind][0]):
+            return False
         self._rejected = self._attempts[kind].pop(0)
         return True
+
+    def record_acceptance(self) -> None:
+        """Envoy has accepted the last result of ``apply``."""
+        self._is_on_trial = False
+        # A later rejection has another cause.
+        self._newest, self._attempts = set(), {}
+        self._rejected_before = {}
+        self._report_problems(self._problems)
 
     def start_again(self) -> None:
         """The cause of a rejection was not a patch, so the next ``apply`` tries all patches."""
@@ -157,17 +176,18 @@ class EnvoyPatcher:
         return [each for index, each in enumerate(attempts) if each != self._rejected and each not in attempts[:index]]
 
     def _report_problems(self, problems: Mapping[str, str]) -> None:
+        self._problems, before = problems, self._reported
+        self._reported = {**before, **problems} if self._is_on_trial else problems
         protecting = {each.resource for each in self._patches if each.protects}
-        for resource in sorted(problems.keys() | self._problems.keys()):
-            problem = problems.get(resource, "")
-            if problem == self._problems.get(resource, ""):
+        for resource in sorted(self._reported.keys() | before.keys()):
+            problem = self._reported.get(resource, "")
+            if problem == before.get(resource, ""):
                 continue
             if problem:
                 effect = "the traffic that it selects is refused" if resource in protecting else "it has no effect"
                 problem = f"{effect}, because {problem}"
                 logger.warning("%s: %s", resource, problem)
             self.report_problem(RuntimeProblem(ProblemKind.NOT_APPLIED, resource, problem, "patches"))
-        self._problems = problems
 
     async def run(self, on_loaded: Callable[[], None]) -> None:
         """Load the modules until cancelled. ``on_loaded`` is called when ``apply`` has a new result."""

@@ -24,7 +24,7 @@ from meshd.envoy.networks import NETWORK_PREFIX
 from meshd.envoy.protections import Protections, stricter_listeners
 from meshd.envoy.resources import CLUSTERS, LISTENERS, SECRETS, Key, Resource, Resources, discovery_response
 from meshd.envoy.runtime.admin import EnvoyAdmin
-from meshd.envoy.runtime.xds import XdsServer
+from meshd.envoy.runtime.xds import NO_REASON, XdsServer
 from meshd.envoy.slots import Placement, SeparatedChain, place, refusing_table
 from meshd.errors import StartError, describe_os_error
 from meshd.net.http.abc import ServerStream
@@ -402,11 +402,13 @@ class EnvoyManager:
     async def _wait_accepted(self, xds: XdsServer, keys: Collection[Key]) -> bool:
         """Wait until Envoy has received these resources of one kind, but not longer than a limit."""
         with trio.move_on_after(APPLY_TIMEOUT):
-            for key in keys:
-                if not await xds.wait_acknowledged(key):
-                    self.rejected[key[0]] = key
-                    self._refused(key[0], xds.rejection(key))
-                    return False
+            # The next attempt must know all rejections, because a rejected resource can stay in Envoy.
+            rejected = [key for key in keys if not await xds.wait_acknowledged(key)]
+            if rejected:
+                key = rejected[0]
+                self.rejected[key[0]] = key
+                self._refused(key[0], xds.rejection(key) or NO_REASON)
+                return False
             for kind in {kind for kind, _ in keys}:
                 self._refused(kind, "")
             return True

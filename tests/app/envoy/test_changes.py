@@ -17,6 +17,8 @@ import trustme
 from meshd.app.envoy.old_streams import MAX_IDLE_WAIT
 from tests.app.envoy.modes import ADMIN, SIGNER, Application, begin, paths, policy, proxy
 from tests.support.builders import wasm
+from tests.support.builders.envoy import http_filter, patch
+from tests.support.builders.envoy_filters import TYPES, envoy_filter
 from tests.support.builders.resources import resource
 from tests.support.system.http import Handler, Load, ThreadedServer, get
 from tests.support.system.ports import free_port
@@ -201,7 +203,7 @@ def test_a_connection_of_a_changed_server_does_not_miss_a_new_policy(tmp_path):
 
 
 def test_filters_of_patches_keep_their_positions(tmp_path):
-    def patch(name, before, more=""):
+    def insertion(name, before, more=""):
         script = f"function envoy_on_response(h) h:headers():add('x-order', '{name}') end"
         lua = f"{{'@type': type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua, inlineCode: \"{script}\"}}"
         match = f"{{listener: {{filterChain: {{filter: {{name: envoy.filters.network.http_connection_manager, subFilter: {{name: {before}}}}}}}}}}}"
@@ -209,9 +211,9 @@ def test_filters_of_patches_keep_their_positions(tmp_path):
         return f"{{applyTo: HTTP_FILTER, match: {match}, patch: {{operation: INSERT_BEFORE, value: {value}}}}}"
 
     patches = (
-        patch("first", "envoy.filters.http.rbac"),
-        patch("unused", "envoy.filters.http.rbac", ", disabled: true"),
-        patch("last", "envoy.filters.http.router"),
+        insertion("first", "envoy.filters.http.rbac"),
+        insertion("unused", "envoy.filters.http.rbac", ", disabled: true"),
+        insertion("last", "envoy.filters.http.router"),
     )
     envoy_filter = policy("EnvoyFilter", "order", f"configPatches: [{', '.join(patches)}]")
     with proxy(tmp_path, "gateway", envoy_filter + DENIAL) as gateway, closing(gateway.connect()) as connection:
@@ -285,3 +287,50 @@ def test_a_new_route_waits_for_the_new_module_of_its_plugin(tmp_path):
         finally:
             may_respond.set()
         until(lambda: seen() == (202, '{"v":2}'))
+
+
+def lua_filter(name, script):
+    settings = {"@type": f"{TYPES}.http.lua.v3.Lua", "inline_code": f"function envoy_on_request(h) {script} end"}
+    return envoy_filter(http_filter({"name": name, "typed_config": settings}), name=name, namespace="istio-system")
+
+
+@pytest.mark.parametrize("role", ["gateway", "sidecar"])
+def test_an_open_connection_gets_the_first_patch(tmp_path, role):
+    with proxy(tmp_path, role, "") as running, closing(running.connect()) as connection:
+        assert running.request("/", connection=connection).status == 200
+        running.configure(lua_filter("closed", "h:respond({[':status'] = '403'}, '')"))
+        until(lambda: running.request("/").status == 403)
+        assert running.request("/", connection=connection).status == 403
+
+
+def test_a_rejected_route_turns_no_valid_patch_off(tmp_path):
+    removal = patch("VIRTUAL_HOST", "MERGE", {"request_headers_to_remove": ["x-user"]}, "GATEWAY")
+    patches = envoy_filter(removal, name="removal", namespace="istio-system") + lua_filter("harmless", "")
+    rule = f"{{directResponse: {{status: 200}}, headers: {{response: {{set: {{x-a: {'a' * 17_000}}}}}}}}}"
+    rejected = resource("VirtualService", "a", f"{{hosts: [a.example], gateways: [door], http: [{rule}]}}")
+    with proxy(tmp_path, "gateway", patches) as gateway:
+        gateway.configure(patches + rejected)
+        until(lambda: gateway.request("/", {"host": "a.example"}).status == 503)
+        assert not re.search("WARNING EnvoyFilter", gateway.program.text)
+
+
+def test_a_port_returns_together_with_a_rejected_filter(tmp_path):
+    port = free_port()
+
+    def configuration(number, script):
+        servers = f"{{port: {{number: {port if script else 80}, name: a, protocol: HTTP}}, hosts: [a.example]}}"
+        rules = f"[{{directResponse: {{status: {200 + number}}}}}]"
+        text = resource("VirtualService", "a", f"{{hosts: [a.example], gateways: [door, more], http: {rules}}}")
+        text += resource("Gateway", "more", f"{{selector: {{istio: ingressgateway}}, servers: [{servers}]}}")
+        return (
+            text
+            + lua_filter("valid", "if false then h:respond({[':status'] = '403'}, '') end")
+            + lua_filter("other", script)
+        )
+
+    with proxy(tmp_path, "gateway", configuration(0, "local a")) as gateway:
+        for number in range(10, 22):
+            gateway.configure(configuration(number, f"({number}" if number % 2 else ""))
+            until(lambda status=200 + number: gateway.request("/", {"host": "a.example"}).status == status)
+        gateway.program.wait_for("WARNING EnvoyFilter istio-system/other")
+        assert "Envoy rejects the new listeners" not in gateway.program.text

@@ -65,7 +65,7 @@ class State:
         return self.rewrite if self.rewrite and self.protection != "AuthorizationPolicy" else "/admin"
 
 
-def random_state(rng, before, rejections):
+def random_state(rng, before):
     """Half of the changes replace only the policy or only the route, which takes another way in meshd."""
     state = State(
         before.serial + 1,
@@ -73,7 +73,7 @@ def random_state(rng, before, rejections):
         rng.choice(["", "", "/v1", "/v2"]),
         rng.random() < 0.25,
         rng.choice([*PROTECTIONS]),
-        rng.choice(rejections) if rng.random() < 0.12 else "",
+        rng.choice(["header", "match", "listener"]) if rng.random() < 0.12 else "",
     )
     if state.rejected:
         return state
@@ -222,8 +222,6 @@ class Clients:
 
 def play(home, role, seed, changes, *, with_wasm=False, **options):
     rng, clients = random.Random(seed), Clients([State()])
-    # A proxy's first patch replaces its chains, whose connections then get the documented 503 for a new policy.
-    rejectable = ["header", "match", *(["listener"] if with_wasm or role == "sidecar" else [])]
     with ExitStack() as stack:
         base = ""
         for name in ("secret", "public"):
@@ -236,7 +234,7 @@ def play(home, role, seed, changes, *, with_wasm=False, **options):
         probe = stack.enter_context(closing(running.connect()))
         stack.enter_context(clients.running(running))
         while len(clients.states) <= changes:
-            state = random_state(rng, clients.states[-1], rejectable)
+            state = random_state(rng, clients.states[-1])
             if configuration(role, state) == configuration(role, clients.states[-1]):
                 continue
             clients.states.append(state)
