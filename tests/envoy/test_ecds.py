@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import json
 
+import attrs
 import pytest
 
-from meshd.envoy.context import EnvoySockets
+from meshd.envoy.context import EnvoySockets, TranslationContext
 from meshd.envoy.ecds import FilterSeparator, disabled_filters
+from meshd.envoy.listeners import listener
 from meshd.envoy.resources import LISTENERS, discovery_response, encode_resource
 from meshd.envoy.sans import AcceptedIdentities, revoked_certificate_filters
 from meshd.envoy.values import extension, typed
 from meshd.protocol.snapshot.envoy import EnvoyPatch
+from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener
+from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.route import RouteTable
 
 DISABLED = {"typed_per_filter_config": {"b": typed("envoy.config.route.v3.FilterConfig", disabled=True)}}
 CONFIGURED = {"typed_per_filter_config": {"b": typed("envoy.config.route.v3.FilterConfig", config={})}}
@@ -98,3 +103,24 @@ def test_the_routes_of_a_patch_leave_the_listener():
     separation, (result,) = separate(chain(A, settings={"routeConfig": {"virtualHosts": [host]}}))
     assert result["filters"][0]["typed_config"].keys() == {"@type", "http_filters", "rds"}
     assert json.loads(separation.chains[0].table.fields) == {"virtualHosts": [host]}
+
+
+@pytest.mark.parametrize(
+    ("change", "keeps_table"),
+    [
+        ({"certificate": "other"}, True),
+        ({"minimum_version": "TLSv1_3"}, True),
+        ({"validation": "other"}, False),
+        ({"subject_alt_names": ("a.example",)}, False),
+        ({"certificate_hashes": ("ab" * 32,)}, False),
+    ],
+)
+def test_the_settings_for_client_certificates_are_a_part_of_a_chain(change, keeps_table):
+    def name_with(tls):
+        server = FilterChain("server", tls=tls, http=HttpManager("shared"))
+        context = TranslationContext(EnvoySockets("/run"), print, tables={"shared": RouteTable("shared", ())})
+        spec = Listener("web", direction=Direction.GATEWAY, port=443, chains=(server,))
+        return table_name(*listener(spec, "", 443, context)["filter_chains"])
+
+    tls = DownstreamTls("site", "roots")
+    assert (name_with(tls) == name_with(attrs.evolve(tls, **change))) is keeps_table
