@@ -57,6 +57,10 @@ class Line:
     hint: str = attrs.field(default="", metadata={"key": "mend"})
     check: str = ""
     """A ``Check``; "" for a line that only the command has."""
+    service: str = ""
+    """For an incident: the host of its service, or the ID of a gateway or of a workload without a service."""
+    unobserved: bool = False
+    """With the state ``ok``: nothing shows a fault, but nothing shows that it works either."""
 
 
 @attrs.frozen

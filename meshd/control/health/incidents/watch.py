@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import attrs
@@ -11,6 +11,7 @@ import trio
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import SLOT, CallReports, Report, build_graph_edges
 from meshd.control.graph.routes import RouteReports
+from meshd.control.health.incidents.entries import Entry, incident_entries
 from meshd.control.health.incidents.history import CallGraph, History, service_of
 from meshd.control.health.incidents.lines import incident_lines
 from meshd.control.health.incidents.rules import Assessment, assess
@@ -45,9 +46,13 @@ class IncidentWatch:
     def __attrs_post_init__(self) -> None:
         self._reports.readers.append(self._read)
 
+    def entries(self) -> Sequence[Entry]:
+        """Return the incidents that continue, and then those that have ended within the last hour."""
+        return incident_entries(self._assessment.incidents, self._activity.by_service(), self._wall_clock())
+
     def lines(self) -> Iterator[Line]:
         """Yield the lines for the verdict."""
-        return incident_lines(self._assessment.incidents, self._activity.by_service(), self._wall_clock())
+        return incident_lines(self.entries())
 
     def _read(self, report: Report) -> None:
         self._screening.add(report)
