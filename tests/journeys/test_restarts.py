@@ -1,4 +1,4 @@
-"""A scenario for each row of docs/concepts/restarts.md. It creates the state, and the last part then disturbs the mesh."""
+"""A scenario for each row of docs/reference/state.md. It creates the state, and the last part then disturbs the mesh."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from tests.support.builders.resources import (
 )
 from tests.support.builders.tokens import Signer
 from tests.support.disturbances.memory import RETURN_TIME, add_replica
-from tests.support.disturbances.plan import PAGE, LastPart, listed_files
+from tests.support.disturbances.plan import LastPart, listed_files, restart_section
 from tests.support.mesh.control_client import root_rotation
 from tests.support.system.paths import ROOT
 
@@ -45,7 +45,7 @@ OK = "HTTP/1.1 200 OK"
 
 
 def test_each_row_has_a_scenario() -> None:
-    rows = re.findall(r"^\| (?!state \|)([^|]+) \|", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
+    rows = re.findall(r"^\| (?!state \|)([^|]+) \|", restart_section(), re.MULTILINE)
     paths = (*ROOT.glob("tests/journeys/test_*.py"), *ROOT.glob("tests/robustness/changes/test_*.py"))
     texts = (path.read_text(encoding="utf-8") for path in paths)
     marks = (
@@ -250,7 +250,7 @@ async def test_a_stopped_sidecar_is_not_bypassed(mesh: Mesh, last_part: LastPart
 
 
 @slow
-@state("lost node agents")
+@state("disconnected node agents")
 @pytest.mark.undisturbed("restore", "replica", reason="these begin without the list, as the page says")
 async def test_a_lost_node_agent_stays_listed(mesh: Mesh, last_part: LastPart) -> None:
     await mesh.control.stop()

@@ -1,4 +1,4 @@
-"""The scenarios for docs/concepts/restarts.md that need real processes."""
+"""The scenarios for docs/reference/state.md that need real processes."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from tests.support.mesh.engine import EPOCH
 from tests.support.mesh.proxies import LOGIN_CLUSTER, Proxy, start_proxy
 
 MIN_FETCH_INTERVAL, REFRESH_INTERVAL, MAX_AGE = 10, 20 * 60, 7 * 86400
-"""The times that docs/reference/remote-state.md promises."""
+"""The times that docs/reference/state.md promises."""
 OLD, NEW = Signer(kid="old"), Signer(kid="new")
 PREFLIGHT = {"origin": "http://b.test", "access-control-request-method": "GET"}
 TOKEN_REQUIRED = security(

@@ -1,7 +1,7 @@
 """Declares each file of the state directory: its type, who shares it, its backup, and what it means if it is unreadable.
 
 Replication, backups and ``meshd check`` follow this table. ``tests/control/state/test_table.py`` damages the file of
-each row, and checks that its reader does what the row says. docs/concepts/restarts.md has the same facts for users.
+each row, and checks that its reader does what the row says. docs/reference/state.md has the same facts for users.
 """
 
 from __future__ import annotations

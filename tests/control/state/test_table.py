@@ -103,7 +103,7 @@ def test_the_table_is_consistent(tmp_path):
             (row.sharing, row.backup)
         }
         assert bool(row.loss) == (row in KEPT_FILES), row.pattern
-        assert row.name in listed_files(), "add it to restarts.md"
+        assert row.name in listed_files(), "add it to docs/reference/state.md"
 
 
 @rows(KEPT_FILES)

@@ -58,8 +58,8 @@ OTHER_TESTS = {
 
 
 def test_each_row_has_tests():
-    page = (ROOT / "docs/reference/remote-state.md").read_text(encoding="utf-8")
-    lines = page.partition("## All copies")[2].partition("\n## ")[0].splitlines()
+    page = (ROOT / "docs/reference/state.md").read_text(encoding="utf-8")
+    lines = page.partition("### All copies")[2].partition("\n#")[0].splitlines()
     rows = [line.split("|")[1].strip() for line in lines if line.startswith("| ")][1:]
     assert sorted(rows) == sorted({*OTHER_TESTS, *(copy.row for copy in COPIES)})
     for tests in OTHER_TESTS.values():

@@ -12,15 +12,20 @@ import attrs
 
 from tests.support.system.paths import DOCS
 
-PAGE = DOCS / "concepts/restarts.md"
+PAGE = DOCS / "reference/state.md"
 
 NAMES = ("control_stop", "control_kill", "each_proxy", "without_control", "everything", "reload", "restore", "replica")
 """The takeover is last, because it leaves another kind of mesh."""
 
 
+def restart_section() -> str:
+    """The part of the page that lists all runtime state."""
+    return PAGE.read_text(encoding="utf-8").partition("\n## What survives a restart\n")[2].partition("\n## ")[0]
+
+
 def listed_files(sharing: str = "") -> set[str]:
     """The names in a state directory that the page has: all, or those of the rows with this last column."""
-    lines = PAGE.read_text(encoding="utf-8").splitlines()
+    lines = restart_section().splitlines()
     text = "\n".join(
         line.split("|")[2] if sharing else line for line in lines if not sharing or line.endswith(f"| {sharing} |")
     )
