@@ -1,4 +1,4 @@
-"""Finds the pod of a registered proxy, and decides which labels the proxy has. Pure.
+"""Finds the pod of a registered proxy, decides which labels the proxy has, and says why a pod does not run. Pure.
 
 The arguments of a container never change, but the labels of its pod do. So the pod decides, and the registered labels
 count only until the pod is known. Source: Istio's ``SetWorkloadLabels``.
@@ -15,15 +15,16 @@ from typing import Final
 import attrs
 
 from meshd.config.documents.source import ListedClusters
-from meshd.config.kinds.fields import Labels
+from meshd.config.kinds.fields import Labels, look_up, look_up_text
 from meshd.config.model.discovery.kubernetes import service_account_of
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK, NODE
 from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.injection.selection import STATUS
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.incremental.persistent import SortedMap, difference, update_groups
-from meshd.protocol.messages.builds import POD_CRASHES, epoch_seconds
+from meshd.protocol.messages.builds import POD_CRASHES, POD_LAST_CRASH, POD_PROBLEM, epoch_seconds
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
+from meshd.text import mask_unprintable
 
 INJECTED_LABELS: Final = frozenset({NODE, WORKLOAD_NAME, CLUSTER, NETWORK})
 """The labels that the injection gives to a proxy, but not to its pod."""
@@ -33,6 +34,55 @@ MAX_HOSTNAME_LENGTH: Final = 63
 
 Key = tuple[str, str, str]
 """A namespace, a service account, and an address or a hostname."""
+
+
+@attrs.frozen
+class PodProblem:
+    """What Kubernetes says about a pod that does not run, or about a crash."""
+
+    reason: str
+    """Such as ``ImagePullBackOff``, ``CrashLoopBackOff``, ``OOMKilled``, ``Unschedulable`` or ``Evicted``."""
+    message: str = ""
+    container: str = ""
+    """"" if the problem concerns the whole pod."""
+    exit_code: int | None = None
+    end_reason: str = ""
+    """With ``CrashLoopBackOff``, why the container has last ended."""
+
+    def __str__(self) -> str:
+        text = self.reason
+        if self.end_reason:
+            text += f" after {self.end_reason}"
+        if self.exit_code is not None:
+            text += f" with exit code {self.exit_code}"
+        if self.container:
+            text += f" in the container {self.container}"
+        if self.message:
+            text += f" ({self.message})"
+        return mask_unprintable(" ".join(text.split()))
+
+
+def problem_of(pod: Document) -> PodProblem | None:
+    """Return why a pod does not run now; None if it runs, is starting, or is being deleted."""
+    return _read_problem(pod.status.get(POD_PROBLEM))
+
+
+def last_crash_of(pod: Document) -> PodProblem | None:
+    """Return how the application of a pod has ended before its last restart; None if it has not restarted."""
+    return _read_problem(pod.status.get(POD_LAST_CRASH))
+
+
+def _read_problem(fields: object) -> PodProblem | None:
+    reason, exit_code = look_up_text(fields, "reason"), look_up(fields, "exitCode")
+    if not reason:
+        return None
+    return PodProblem(
+        reason,
+        message=look_up_text(fields, "message"),
+        container=look_up_text(fields, "container"),
+        exit_code=exit_code if isinstance(exit_code, int) else None,
+        end_reason=look_up_text(fields, "endReason"),
+    )
 
 
 @attrs.frozen
@@ -67,6 +117,8 @@ class PodIndex:
     """The name of the control plane's cluster."""
     by_address: SortedMap[Key, tuple[Document, ...]] = attrs.field(factory=SortedMap)
     by_hostname: SortedMap[Key, tuple[Document, ...]] = attrs.field(factory=SortedMap)
+    with_problems: SortedMap[str, tuple[Document, ...]] = attrs.field(factory=SortedMap)
+    """By namespace, the pods for which ``problem_of`` has a result. They need neither an address nor a proxy."""
 
     def updated(self, documents: Sequence[Document], home: str) -> PodIndex:
         """The index after a change to these resources. The mappings stay the same objects if no pod has changed."""
@@ -80,7 +132,8 @@ class PodIndex:
         by_hostname = update_groups(
             self.by_hostname, _index_entries(removed, _hostnames), _index_entries(added, _hostnames)
         )
-        return PodIndex(documents, home, by_address, by_hostname)
+        with_problems = update_groups(self.with_problems, _problem_entries(removed), _problem_entries(added))
+        return PodIndex(documents, home, by_address, by_hostname, with_problems)
 
     def has_same_pods(self, other: PodIndex) -> bool:
         """Whether ``updated`` has found no change between the two."""
@@ -91,7 +144,7 @@ class PodIndex:
         registration = workload.registration
         if before is not None and before.address != registration.address:
             before = None
-        pod = self._find(workload)
+        pod = self.pod_of(workload)
         if pod is None:
             # A proxy may still serve after its pod was deleted, and must keep its policies.
             return before
@@ -103,7 +156,7 @@ class PodIndex:
 
     def restarts_of(self, workload: Workload) -> tuple[int, float]:
         """How often the application in a proxy's pod has restarted, and when it last did, in seconds since the epoch."""
-        pod = self._find(workload)
+        pod = self.pod_of(workload)
         crashes = pod.status.get(POD_CRASHES) if pod is not None else None
         if not isinstance(crashes, Mapping) or not isinstance(crashes.get("count"), int):
             return 0, 0.0
@@ -136,7 +189,8 @@ class PodIndex:
         # With ``setHostnameAsFQDN``, the hostname also has a domain.
         return self._at(workload, index, hostname) or self._at(workload, index, hostname.partition(".")[0])
 
-    def _find(self, workload: Workload) -> Document | None:
+    def pod_of(self, workload: Workload) -> Document | None:
+        """The pod in which a proxy runs."""
         registration = workload.registration
         named = self._named(workload)
         pods = self._at(workload, self.by_address, registration.address)
@@ -165,6 +219,10 @@ def _index_entries(
     for pod in pods:
         account = service_account_of(pod.resource.get("spec"))
         yield from (((pod.namespace, account, host), pod) for host in hosts_of(pod))
+
+
+def _problem_entries(pods: Iterable[Document]) -> Iterator[tuple[str, Document]]:
+    return ((pod.namespace, pod) for pod in pods if problem_of(pod) is not None)
 
 
 def _addresses(pod: Document) -> Iterator[str]:

@@ -16,6 +16,7 @@ from meshd.config.documents.source import ListedClusters, read_entries
 from meshd.config.model.discovery.localities import CLUSTER, NODE
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import ObjectLoader
+from meshd.control.registry.pods import PodIndex, last_crash_of, problem_of
 from meshd.control.registry.proxies import NodeFile, Nodes
 from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey
@@ -241,3 +242,52 @@ async def test_forbidden_pods_are_not_listed(nursery: trio.Nursery, autojump_clo
     await source.start()
     await trio.sleep(60)
     assert (source.sets[-1].cluster, source.sets[-1].listed) == ("", not forbidden)
+
+
+def pod_with(status: dict[str, Any], **metadata: str) -> Document:
+    value = {"metadata": {"name": "db-0", "namespace": "default", **metadata}, "spec": {}, "status": status}
+    (entry,) = read_entries(
+        ObjectLoader(), json.dumps({"apiVersion": "v1", "kind": "Pod", **trim_object("Pod", value)}), ""
+    )
+    assert entry.document is not None
+    return entry.document
+
+
+def in_state(state: dict[str, Any], listed: str = "containerStatuses", **fields: Any) -> dict[str, Any]:
+    return {listed: [{"name": "app", "state": state, **fields}]}
+
+
+KILLED = {"terminated": {"reason": "OOMKilled", "exitCode": 137}}
+NO_IMAGE = {"waiting": {"reason": "ImagePullBackOff", "message": "Back-off pulling\nimage db:9"}}
+NO_NODE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1 nodes"}
+DISRUPTED = {"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet", "message": "low on memory"}
+
+
+@pytest.mark.parametrize(
+    ("status", "expected"),
+    [
+        (in_state(NO_IMAGE), "ImagePullBackOff in the container app (Back-off pulling image db:9)"),
+        (in_state(KILLED, "initContainerStatuses"), "OOMKilled with exit code 137 in the container app"),
+        (
+            in_state({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 10s"}}, lastState=KILLED),
+            "CrashLoopBackOff after OOMKilled with exit code 137 in the container app",
+        ),
+        ({"conditions": [NO_NODE]}, "Unschedulable (0/1 nodes)"),
+        ({"conditions": [DISRUPTED], **in_state(KILLED)}, "Evicted (low on memory)"),
+        (in_state({"waiting": {"reason": "ContainerCreating"}}), None),
+        (in_state({"terminated": {"reason": "Completed", "exitCode": 0}}, "initContainerStatuses"), None),
+        (in_state({"terminated": {"reason": "Unknown", "exitCode": 255}}), None),
+        (in_state({"running": {}}, lastState=KILLED, restartCount=1), None),
+    ],
+)
+def test_knows_why_a_pod_without_a_proxy_does_not_run(status, expected) -> None:
+    index = PodIndex().updated([pod_with(status)], "")
+    problems = [str(problem_of(each)) for each in index.with_problems.get("default", ())]
+    assert problems == ([expected] if expected else [])
+    assert not index.updated([pod_with(status, deletionTimestamp="2027-01-15T08:00:00Z")], "").with_problems
+
+
+def test_knows_how_a_running_pod_has_crashed() -> None:
+    crash = last_crash_of(pod_with(in_state({"running": {}}, lastState=KILLED, restartCount=1)))
+    assert crash is not None
+    assert (crash.reason, crash.exit_code) == ("OOMKilled", 137)

@@ -28,6 +28,8 @@ from meshd.protocol.messages.builds import (
     POD_CONTENT,
     POD_CRASHES,
     POD_HELD,
+    POD_LAST_CRASH,
+    POD_PROBLEM,
     POD_REPLICA_SET,
     POD_RESTARTS,
     RESTARTED_AT,
@@ -41,6 +43,11 @@ ANNOTATIONS: Final = ("istio.io/", "meshd.dev/", RESTARTED_AT)
 """The prefixes of annotations that are used."""
 NODE_CAPTURE_FLAG: Final = "--node-capture"
 """The only argument that is kept: `meshd check` reports pods that wait for a missing ``meshd-node``."""
+MAX_MESSAGE_LENGTH: Final = 400
+"""Of a message about a pod. An application may write 4 KB into its termination message."""
+_STARTING_REASONS: Final = frozenset({None, "ContainerCreating", "PodInitializing"})
+_UNKNOWN_ENDS: Final = frozenset({None, "Unknown", "ContainerStatusUnknown"})
+"""The kubelet knows no reason for the end of a container in a reboot of the node."""
 
 USER_METADATA: Final = ("name", "namespace", "labels", "annotations")
 """User-written fields of the metadata. Kubernetes writes all others."""
@@ -86,19 +93,67 @@ def _trim_pod(value: Mapping[str, Any]) -> dict[str, Any]:
         | listed,
         "status": _select_fields(status, ("phase", "podIP"))
         | {"conditions": ready}
-        | _crash_field(status)
+        | _crash_fields(status)
+        | ({} if metadata.get("deletionTimestamp") else _problem_field(status))
         | _release_fields(metadata, spec, status),
     }
 
 
-def _crash_field(status: Mapping[str, Any]) -> dict[str, Any]:
+def _crash_fields(status: Mapping[str, Any]) -> dict[str, Any]:
     """The sidecar reports its own restarts, but cannot see those of other containers."""
     containers = [container for container in status.get("containerStatuses") or () if container.get("name") != PROXY]
     crashed = [container for container in containers if _crashes(container)]
     if not crashed:
         return {}
-    last = max(str(container["lastState"]["terminated"].get("finishedAt") or "") for container in crashed)
-    return {POD_CRASHES: {"count": sum(map(_crashes, crashed)), "last": last}}
+    latest = max(crashed, key=lambda container: str(_last_end(container).get("finishedAt") or ""))
+    end = _last_end(latest)
+    return {
+        POD_CRASHES: {"count": sum(map(_crashes, crashed)), "last": str(end.get("finishedAt") or "")},
+        POD_LAST_CRASH: _describe_end(latest, end),
+    }
+
+
+def _problem_field(status: Mapping[str, Any]) -> dict[str, Any]:
+    """Return why a pod does not run. A container that is only starting, or fails its probe, has no such reason."""
+    for condition in status.get("conditions") or ():
+        state = condition.get("type"), condition.get("status")
+        if state == ("DisruptionTarget", "True"):
+            return {POD_PROBLEM: _describe(condition) | {"reason": "Evicted"}}
+        if state == ("PodScheduled", "False") and condition.get("reason"):
+            return {POD_PROBLEM: _describe(condition)}
+    if status.get("reason"):
+        return {POD_PROBLEM: _describe(status)}
+    # The other containers wait for the init containers.
+    for container in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
+        if problem := _container_problem(container):
+            return {POD_PROBLEM: problem}
+    return {}
+
+
+def _container_problem(container: Mapping[str, Any]) -> dict[str, Any]:
+    state = container.get("state") or {}
+    end, waiting = state.get("terminated") or {}, state.get("waiting") or {}
+    if end.get("exitCode") and end.get("reason") not in _UNKNOWN_ENDS:
+        return _describe_end(container, end)
+    if waiting.get("reason") in _STARTING_REASONS:
+        return {}
+    if waiting["reason"] == "CrashLoopBackOff":
+        # Its own message has only the delay until the next start.
+        end = _last_end(container)
+        return _describe_end(container, end) | {"reason": waiting["reason"], "endReason": str(end.get("reason") or "")}
+    return _describe(waiting) | {"container": str(container.get("name"))}
+
+
+def _describe(state: Mapping[str, Any]) -> dict[str, Any]:
+    return {"reason": str(state.get("reason") or ""), "message": str(state.get("message") or "")[:MAX_MESSAGE_LENGTH]}
+
+
+def _describe_end(container: Mapping[str, Any], end: Mapping[str, Any]) -> dict[str, Any]:
+    return _describe(end) | {"container": str(container.get("name"))} | _select_fields(end, ("exitCode",))
+
+
+def _last_end(container: Mapping[str, Any]) -> Mapping[str, Any]:
+    return (container.get("lastState") or {}).get("terminated") or {}
 
 
 def _release_fields(metadata: Mapping[str, Any], spec: Mapping[str, Any], status: Mapping[str, Any]) -> dict[str, Any]:
@@ -124,9 +179,8 @@ def _release_fields(metadata: Mapping[str, Any], spec: Mapping[str, Any], status
 
 
 def _crashes(container: Mapping[str, Any]) -> int:
-    """The kubelet also counts the restart after a reboot of the node, for which it knows no reason."""
-    last_end = (container.get("lastState") or {}).get("terminated") or {}
-    if last_end.get("reason") in {None, "Unknown", "ContainerStatusUnknown"}:
+    """The kubelet also counts the restart after a reboot of the node."""
+    if _last_end(container).get("reason") in _UNKNOWN_ENDS:
         return 0
     return int(container.get("restartCount") or 0)
 
