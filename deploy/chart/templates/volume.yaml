@@ -1,4 +1,4 @@
-{{- /* Older releases kept the CA on a volume (docs/install/from-0.2.md). */}}
+{{- /* Older releases kept the CA on a volume (docs/reference/older-releases.md). */}}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "meshd-control" }}
 {{- $owner := dig "metadata" "annotations" "meta.helm.sh/release-name" "" $claim }}
 {{- if and (eq $owner .Release.Name) (not (dig "metadata" "deletionTimestamp" "" $claim)) }}
