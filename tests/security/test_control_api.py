@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -27,8 +26,9 @@ from tests.support.builders.pki import load_ca, make_ca, make_crl
 from tests.support.builders.tls import der, issue
 from tests.support.fakes.process import memory_dependencies
 from tests.support.mesh.control_client import REGISTRATION, Client, identity_of, start_control
+from tests.support.system.paths import DOCS
 
-REFERENCE = Path(__file__).parents[2] / "docs/reference/control-api.md"
+PAGES = (DOCS / "reference/control-api.md", DOCS / "develop/private-api.md")
 OPERATORS = {"viewer", "editor", "admin"}
 CALLERS = {"stranger", "workload", "proxy", "node agent", *OPERATORS}
 PERMISSIONS = {
@@ -61,8 +61,10 @@ TESTED_ELSEWHERE = {"POST /v1/certificates", "POST /v1/node/join", "POST /v1/pee
 
 
 def documented_permissions() -> dict[str, str]:
-    table = REFERENCE.read_text().partition("| request | purpose | permission |")[2].partition("\n\n")[0]
-    rows = [line.strip("| ").split(" | ") for line in table.splitlines()[2:]]
+    tables = [
+        page.read_text().partition("| request | purpose | permission |")[2].partition("\n\n")[0] for page in PAGES
+    ]
+    rows = [line.strip("| ").split(" | ") for table in tables for line in table.splitlines()[2:]]
     return {request: row[-1] for row in rows for request in re.findall(r"`([^`]+)`", row[0])}
 
 

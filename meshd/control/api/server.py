@@ -4,7 +4,7 @@ One table maps paths to functions. All input is limited in size before it is par
 its certificate, its token, or the local credential, and never from other content of the request. Every error has the
 same form: ``{"code", "message", "mend"}``.
 
-For the protocol see ``docs/reference/control-api.md``.
+For the protocol see ``docs/reference/control-api.md`` and ``docs/develop/private-api.md``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The messages between the control plane and a node agent: join requests, workload entries, and certificates for workloads. Pure.
 
-The rules are those of ``proxy.py``; ``docs/reference/control-api.md`` describes the messages. A
+The rules are those of ``proxy.py``; ``docs/develop/private-api.md`` describes the messages. A
 release without these messages has no node agents, so they need no format number.
 """
 

@@ -1,6 +1,6 @@
 """The messages between the control plane and the agent of a proxy. Pure.
 
-Every message is a JSON object (``docs/reference/control-api.md``). Rules:
+Every message is a JSON object (``docs/develop/private-api.md``). Rules:
 
 - The reader of a request refuses an unknown member, so that no setting is silently ignored. Members whose name ends
   with ``?`` are an exception: the sender allows the reader to ignore them. The first release refuses these, too.

@@ -60,8 +60,7 @@ from tests.support.mesh.control_client import (
     request,
     start_control,
 )
-
-DOCUMENTATION = Path(__file__).parents[3] / "docs" / "reference" / "control-api.md"
+from tests.support.system.paths import DOCS
 
 
 @pytest.fixture
@@ -660,14 +659,18 @@ async def test_a_control_plane_without_explanations(control: RunningControl) -> 
     assert (await ask_operators(control, "/debug/explain", method=b"POST", body=b"abc"))[0] == 404
 
 
+def api_documentation() -> str:
+    return "\n".join((DOCS / page).read_text() for page in ("reference/control-api.md", "develop/private-api.md"))
+
+
 async def test_the_documentation_names_every_request(control: RunningControl) -> None:
-    text = DOCUMENTATION.read_text()
+    text = api_documentation()
     for method, path in [*control.api._by_path, *control.api._by_prefix]:
         assert f"`{method.decode()} {path}" in text, path
 
 
 def test_the_documentation_has_the_limits_in_force() -> None:
-    text = DOCUMENTATION.read_text()
+    text = api_documentation()
     api, serving, nodes, issue, agent = ApiLimits(), ServingLimits(), NodeLimits(), IssueRates(), AgentLimits()
     rows = {
         "connections; of them without": f"{serving.max_connections:,}; {serving.max_anonymous:,}",
