@@ -36,6 +36,9 @@ _NO_PROXY: Final = "no proxy handles this request"
 
 REASON_HEADER: Final = b"x-meshd-reason"
 """Marks a response that a proxy sent itself, and says why: the flag, and inside the mesh an explanation."""
+PROBE_HEADER: Final = b"meshd-probe"
+"""Marks the requests of ``meshd rollout deploy`` (``is_probe``). Gateways would remove a name with ``x-meshd-``."""
+_LOOPBACK: Final = b"127.0.0.1"
 REPLACED_HEADERS: Final = frozenset((b"x-forwarded-for", b"x-forwarded-proto", b"x-request-id"))
 """A gateway sets these headers in every request."""
 
@@ -132,6 +135,20 @@ class RemovedHeaders:
 
     target: bytes
     headers: Headers
+
+
+def is_probe(exchange: Exchange) -> bool:
+    """Whether meshd itself has sent a request. Loops over all requests test for ``PROBE_HEADER`` first, to save the call.
+
+    A probe begins in the container of a proxy. A gateway adds the address of any other client, which so remains a visitor.
+    """
+    headers = exchange.request.headers
+    if not headers.has(PROBE_HEADER):
+        return False
+    forwarded_for = headers.get(b"x-forwarded-for")
+    if forwarded_for is None and exchange.connection.direction is Direction.GATEWAY:
+        forwarded_for = exchange.connection.peer.host.encode()
+    return forwarded_for is None or forwarded_for == _LOOPBACK
 
 
 def record_removed_headers(exchange: Exchange, received: Headers) -> None:

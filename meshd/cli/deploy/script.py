@@ -96,7 +96,8 @@ def fetch(probe: dict[str, Any], redirect: Redirect | None = None) -> str:
     try:
         with closing(HTTPConnection(probe["address"])) as connection:
             connection.sock = connect(probe)
-            connection.request("GET", probe["path"], headers={"Host": probe["host"], "User-Agent": agent})
+            headers = {"Host": probe["host"], "User-Agent": agent, "Meshd-Probe": "1"}
+            connection.request("GET", probe["path"], headers=headers)
             response = connection.getresponse()
             while response.read(CHUNK_SIZE):
                 pass

@@ -484,7 +484,7 @@ class CallReports:
         rows = [(row, counters_of(row, now - begin)) for row in signals.seen]
         for each in signals.outcomes:
             # The calls with other outcomes have ended, so ``seen`` has them. No server reports a hanging one.
-            if each.outcome == outcomes.HANGING:
+            if each.outcome == outcomes.HANGING and not each.route.endswith(outcomes.PROBED):
                 row = TrafficRow(LOST, "http", version=self._label_of(each.service, each.version), service=each.service)
                 rows.append((row, {HANGING: each.count}))
         for row, counters in rows:

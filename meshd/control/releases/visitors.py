@@ -11,8 +11,9 @@ from typing import Final
 import attrs
 
 from meshd.config.model.discovery.services import STICKY_LABEL
-from meshd.control.releases.evidence import FOLDER, MIN_PERIOD_REQUESTS, MIN_ROUTE_CALLS, Evidence
+from meshd.control.releases.evidence import FOLDER, MIN_PERIOD_REQUESTS, MIN_ROUTE_CALLS, Evidence, Samples
 from meshd.control.releases.verdict import Comparison, Limits, Sample, Verdict, compare_outcomes
+from meshd.protocol.messages.outcomes import PROBED
 
 MAX_SHORTFALL: Final = 3
 """A version that gets less than its share by this factor lacks visitors, and not only luck."""
@@ -59,7 +60,8 @@ def lacks_visitors(own: Sample, other: Sample, percent: int) -> bool:
 
 def both_reject_more(evidence: Evidence, usual: Sample, min_calls: int) -> bool:
     """Whether each version has this many 4xx responses above twice the usual share, as for sessions of the other."""
-    calls, usual_share = evidence.reported_calls, usual.scaled(1.0).rejected
+    visited = (route.calls for name, route in evidence.routes.items() if not name.endswith((FOLDER, PROBED)))
+    calls, usual_share = sum(visited, Samples()), usual.scaled(1.0).rejected
     samples = (calls.stable, calls.canary)
     return all(sample.rejected - 2 * usual_share * sample.requests >= min_calls for sample in samples)
 

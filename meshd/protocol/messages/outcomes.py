@@ -26,6 +26,9 @@ STILL_HANGING: Final = "still hanging"
 ONE_VISITOR: Final = "one visitor"
 """Replaces the route of outcomes that a single visitor may have caused (``telemetry/calls/visitors.py``)."""
 
+PROBED: Final = " (probe)"
+"""Follows the route of meshd's own probes. They can judge a new version, but count for nothing else."""
+
 HANG_TIME: Final = 10.0
 """Seconds. Few users wait longer for a page."""
 

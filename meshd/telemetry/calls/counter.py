@@ -29,7 +29,7 @@ from meshd.protocol.messages.outcomes import REFUSALS
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import host_of
-from meshd.request.exchange import ConnectionInfo, Exchange
+from meshd.request.exchange import PROBE_HEADER, ConnectionInfo, Exchange, is_probe
 from meshd.telemetry.calls.paths import fold_path, fold_value
 from meshd.telemetry.calls.service import called_service, other_host
 from meshd.telemetry.metrics.labels import intended_cluster
@@ -206,6 +206,8 @@ class CallCounter:
         stores, claims = self._stores, names.claims
         for exchange in exchanges:
             request, connection = exchange.request, exchange.connection
+            if PROBE_HEADER in request.headers.names and is_probe(exchange):
+                continue
             key: tuple[object, ...] = (
                 request.target, connection.principal, exchange.status, request.method, exchange.cluster,
                 connection.server_name, request.authority, exchange.answered_by or exchange.detail,
@@ -256,7 +258,7 @@ def _times(buckets: Mapping[int, int]) -> tuple[tuple[float, ...], tuple[int, ..
 
 
 def kind_of(node: Peer, served: Mapping[str, str], exchange: Exchange, names: ComparedNames) -> CallKind | None:
-    """The kind of a call; None if another proxy counts it, or the connection in its tunnel does.
+    """The kind of a call; None for a probe, and if another proxy or the connection in its tunnel counts it.
 
     Args:
         node: The workload of this proxy.
@@ -265,7 +267,7 @@ def kind_of(node: Peer, served: Mapping[str, str], exchange: Exchange, names: Co
         names: What to record of requests.
     """
     request, connection = exchange.request, exchange.connection
-    if is_opened_tunnel(request.method, exchange):
+    if is_opened_tunnel(request.method, exchange) or is_probe(exchange):
         return None
     cluster = exchange.cluster or intended_cluster(exchange)
     host = host_of(request.authority).decode("latin-1")

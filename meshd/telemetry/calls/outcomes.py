@@ -3,6 +3,8 @@
 While a service has a release, its calls are counted by version, route and outcome. Calls that a route sends to a
 subset of its own are left out, because they could not have gone to the other version. Of all other calls, only the
 hanging ones are counted, so each costs one search in a dictionary.
+
+meshd's own probes count only in a release, and on routes of their own.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from meshd.protocol.messages.outcomes import (
     HANGING,
     NO_GRPC_STATUS,
     ONE_VISITOR,
+    PROBED,
     REDIRECTED,
     REFUSED,
     REJECTED,
@@ -35,7 +38,7 @@ from meshd.protocol.messages.outcomes import (
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.names import EITHER_VERSION, without_rollout
 from meshd.protocol.snapshot.route import Forward
-from meshd.request.exchange import REASON_HEADER, Exchange
+from meshd.request.exchange import REASON_HEADER, Exchange, is_probe
 from meshd.request.tries import DroppedWebSocket, FirstFailure, MovedSession
 from meshd.telemetry.calls.paths import fold_path
 from meshd.telemetry.calls.service import called_service
@@ -123,6 +126,8 @@ class OutcomeCounter:
         self._visitors: dict[str, Visitors] = {}
         """Only for services with visitors who stay with a version."""
         self._idle_reports: dict[str, int] = {}
+        self._probed: dict[tuple[str, str], str] = {}
+        """For a service and a route of probes, the version that has last served one."""
 
     def observe(self, context: ObserverContext) -> Reader:
         """The observer for one configuration, see ``telemetry/observers.py``."""
@@ -175,6 +180,9 @@ class OutcomeCounter:
         self, destination: Destination, exchange: Exchange, version: str, outcome: str, bound: float = _NO_DURATION
     ) -> None:
         service, route = destination.service, self._route_of(destination, exchange)
+        if route.endswith(PROBED):
+            self._add_probe(_Row(service, version, route, outcome), bound)
+            return
         if service not in self._visitors and _stays_with_version(destination, exchange):
             self._visitors[service] = Visitors()
         visitors = self._visitors.get(service)
@@ -192,6 +200,14 @@ class OutcomeCounter:
                 route = route if outcome == GOOD else ONE_VISITOR
         self._add(_Row(service, version, route, outcome), bound)
 
+    def _add_probe(self, row: _Row, bound: float) -> None:
+        """The path of a probe is a guess, so a 4xx status or a redirect counts only if the other version serves it."""
+        key = row.service, row.route
+        if row.outcome == GOOD:
+            put_or_reset(self._probed, key, row.version, MAX_CACHED)
+        if row.outcome in (GOOD, FAILED, HANGING) or self._probed.get(key, row.version) != row.version:
+            self._add(row, bound)
+
     def count_open(self, context: ObserverContext, now: float) -> None:
         """Count the streams that work and the requests that hang, each once. ``now`` is trio's time."""
         counted, self._open = self._open, {}
@@ -200,18 +216,20 @@ class OutcomeCounter:
         destinations = Destinations(context)
         for exchange in context.backlog.running:
             destination = destinations[exchange.cluster]
+            is_traffic = not is_probe(exchange)
             if exchange in counted:
                 self._open[exchange] = counted[exchange]
             elif destination.service and (outcome := _open_outcome(exchange, destination, now)):
                 self._open[exchange] = outcome
                 version = _version_of(exchange.upstream_peer, destination)
                 if not destination.is_released or version is None:
-                    self._add(_Row(destination.service, version or "", "", outcome))
+                    if is_traffic:
+                        self._add(_Row(destination.service, version or "", "", outcome))
                 elif outcome == GOOD and exchange.get_state(FirstFailure) is not None:
                     self._count_attempts(destination, exchange)
                 else:
                     self._add_compared(destination, exchange, version, outcome)
-            if self._open.get(exchange) == HANGING and not exchange.status:
+            if self._open.get(exchange) == HANGING and not exchange.status and is_traffic:
                 self._add(_Row(destination.service, "", "", STILL_HANGING))
 
     def take(self) -> tuple[RecordedCalls, ...]:
@@ -228,17 +246,21 @@ class OutcomeCounter:
         """Return the row that has counted a call."""
         if row not in self._rows:
             if row.route not in ("", ONE_VISITOR) and len(self._rows) >= MAX_ROWS:
-                row = row._replace(route=ANY_PATH)
+                row = row._replace(route=ANY_PATH + PROBED if row.route.endswith(PROBED) else ANY_PATH)
             self._rows.setdefault(row, Counter())
         self._rows[row][bound] += 1
         return row
 
     def _route_of(self, destination: Destination, exchange: Exchange) -> str:
+        route = self._folded_route(destination, exchange)
+        return route + PROBED if is_probe(exchange) else route
+
+    def _folded_route(self, destination: Destination, exchange: Exchange) -> str:
         method = exchange.request.method
         if not method:
             return f"TCP {destination.port}"
         path = exchange.request.target.partition(b"?")[0]
-        if len(method) + len(path) >= MAX_NAME_LENGTH:
+        if len(method) + len(path) + len(PROBED) >= MAX_NAME_LENGTH:
             return ANY_PATH
         route = self._routes.get((method, path))
         if route is None:

@@ -29,7 +29,7 @@ from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import BothMeasures, Telemetry
-from meshd.request.exchange import Exchange
+from meshd.request.exchange import PROBE_HEADER, Exchange, is_probe
 from meshd.request.filter_state import FilterStateClaim
 from meshd.telemetry.metrics.labels import (
     REQUEST_LABELS,
@@ -226,6 +226,8 @@ class RequestMetrics:
         times, received, sent = list[float](), list[int](), list[int]()
         try:
             for exchange in exchanges:
+                if PROBE_HEADER in exchange.request.headers.names and is_probe(exchange):
+                    continue
                 connection, flags = exchange.connection, exchange.flags
                 key = (
                     exchange.cluster or intended_cluster(exchange),

@@ -15,7 +15,7 @@ import attrs
 from meshd.caches import put_or_reset
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import Measures, Tag
-from meshd.request.exchange import Exchange
+from meshd.request.exchange import Exchange, is_probe
 from meshd.telemetry.attributes import FinishedExchange, vocabulary
 from meshd.telemetry.cel.compiler import NoValue, Run, Vocabulary, as_text, compile_cel
 from meshd.telemetry.cel.parser import CelError
@@ -162,7 +162,8 @@ class OverriddenRequests:
         """Count finished requests."""
         epoch = self._wall_clock() - now
         for exchange in exchanges:
-            self._count(exchange, FinishedExchange(exchange, exchange.ended, epoch + exchange.ended))
+            if not is_probe(exchange):
+                self._count(exchange, FinishedExchange(exchange, exchange.ended, epoch + exchange.ended))
 
     def _count(self, exchange: Exchange, ended: FinishedExchange) -> None:
         labels, values = self._labels(exchange), self._side.values(ended)
