@@ -40,6 +40,9 @@ Addresses have the format `[HOST]:PORT`. Without a host, a listener uses every i
 | SIGUSR1 | open the log files again, after logrotate has renamed them |
 """
 
+SHARED_FLAGS = {"run": "sidecar"}
+"""The commands whose page links to that of another command for the flags that both have."""
+
 
 def pages() -> dict[str, str]:
     """The list of commands, and a page for each one."""
@@ -87,12 +90,30 @@ def description(command: Any, name: str, prefix: str) -> str:
     """One command: its purpose and its flags."""
     arguments = [each for each in command.params if each.param_type_name == "argument"]
     usage = " ".join([name, "[OPTIONS]", *(each.metavar or each.name.upper() for each in arguments)])
-    options = [each for each in command.params if each.param_type_name == "option" and not each.hidden]
+    options = flags_of(command)
     path, rows = name.removeprefix("meshd "), ""
+    text = f"\n    {usage}\n\n{inspect.cleandoc(command.help or '')}\n"
+    if path in SHARED_FLAGS:
+        options, link = without_shared_flags(options, SHARED_FLAGS[path], prefix)
+        text += link
     for heading, group in (group_options(path, options) if path in SECTIONS else {"": options}).items():
         rows += (f"| **{heading}** | |\n" if heading else "") + "".join(row(each, prefix) for each in group)
-    text = f"\n    {usage}\n\n{inspect.cleandoc(command.help or '')}\n"
     return text + (f"\n| flag | meaning |\n|---|---|\n{rows}" if rows else "")
+
+
+def without_shared_flags(options: list[Any], other: str, prefix: str) -> tuple[list[Any], str]:
+    """The flags that the page of another command does not describe, and the link to that page."""
+    shared = {row(option, prefix) for option in flags_of(command_tree().commands[other])}
+    own = [option for option in options if row(option, prefix) not in shared]
+    missing = shared - {row(option, prefix) for option in options}
+    assert not missing, f"the link would promise flags that only `meshd {other}` has: {missing}"
+    link = f"\nSee [the flags of `meshd {other}`]({other}.md). For this command, their variables begin with `{prefix}_`.\n"
+    return own, link
+
+
+def flags_of(command: Any) -> list[Any]:
+    """The flags that ``--help`` shows."""
+    return [each for each in command.params if each.param_type_name == "option" and not each.hidden]
 
 
 def row(option: Any, prefix: str) -> str:
