@@ -43,9 +43,10 @@ def demo(
         ),
     ] = DemoSettings().visits,
 ) -> None:
-    """Run the Bookinfo application in a mesh: a control plane, a gateway, and seven services with sidecars.
+    """Run the Bookinfo application in a mesh: a control plane, a gateway, and four services.
 
-    Each of them is a separate process on 127.0.0.1. Ctrl-C stops all of them.
+    Some services run in several versions, each with its own sidecar. All are separate processes on 127.0.0.1.
+    Ctrl-C stops all of them.
     """
     settings = DemoSettings(directory=dir, port=port or DemoSettings().port, keep=keep, check=check, visits=visits)
     from meshd.app.demo.launcher import run

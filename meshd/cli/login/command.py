@@ -35,10 +35,10 @@ def login(
 ) -> None:
     """Log in to a control plane on another machine.
 
-    `meshd operator add` creates the credential on the control plane's machine. After the login, `proxy-status`,
-    `explain`, `analyze`, `forget` and the commands that change the configuration, such as `apply`, use that control
-    plane. Your local control plane and the flag --control take precedence. `token` and `cert ban` use it only with
-    --control.
+    `meshd operator add` creates the credential on the control plane's machine. After the login, commands such as
+    `proxy-status`, `explain`, `apply`, `token` and `cert ban` use that control plane. The flag --control and your own
+    control plane on this machine take precedence. For `token` and `cert ban`, so does the state directory of a
+    stopped one.
 
     On the control plane's machine, you need no login if systemd runs it: use `sudo`.
     """
