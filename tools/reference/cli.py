@@ -107,7 +107,9 @@ def without_shared_flags(options: list[Any], other: str, prefix: str) -> tuple[l
     own = [option for option in options if row(option, prefix) not in shared]
     missing = shared - {row(option, prefix) for option in options}
     assert not missing, f"the link would promise flags that only `meshd {other}` has: {missing}"
-    link = f"\nSee [the flags of `meshd {other}`]({other}.md). For this command, their variables begin with `{prefix}_`.\n"
+    link = (
+        f"\nSee [the flags of `meshd {other}`]({other}.md). For this command, their variables begin with `{prefix}_`.\n"
+    )
     return own, link
 
 

@@ -27,7 +27,8 @@ from meshd.config.model.hosts import service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.replacement import selects_labels
-from meshd.config.yaml.document import Document, Key
+from meshd.config.yaml.document import PUBLISHED_ANNOTATION, Document, Key
+from meshd.text import first_names
 
 Result = TypeVar("Result")
 
@@ -243,8 +244,20 @@ def finding_of(document: Document, problem: Problem) -> Finding:
     finding = attrs.evolve(problem_finding(problem, document), path="")
     if not document.generator:
         return finding
-    note = f"meshd generates this resource from {document.generator}, so change that or your own resources instead"
+    source = document.generator
+    if sites := _published_sites(document):
+        source += f" for {first_names(sites)}"
+    note = f"meshd generates this resource from {source}, so change that or your own resources instead"
     return attrs.evolve(finding, message=f"{finding.message} ({note})")
+
+
+def _published_sites(document: Document) -> list[str]:
+    """The sites of a generated resource, whose name can be a hash."""
+    # An entry of a VirtualService ends with its destination, and a Password has only the site.
+    entries = document.annotations.get(PUBLISHED_ANNOTATION, "").split()
+    if document.kind != "VirtualService":
+        return entries
+    return [entry.rpartition("=")[0] for entry in entries] or list(document.resource.hosts)
 
 
 def findings_of(document: Document, problems: Iterable[Problem]) -> Iterator[Finding]:

@@ -291,7 +291,7 @@ class Planner:
     def _check_unedited(self, row: ObjectRow, is_unedited: bool) -> None:
         if not (is_unedited or self.force):
             raise MeshdError(
-                f"{title(row)} was changed outside `meshd publish`: continue with "
+                f"{self.stored.describe(row)} was changed outside `meshd publish`: continue with "
                 f"`meshd edit {row.kind} {row.name} -n {row.namespace}`, or discard the changes with --force"
             )
 
@@ -322,7 +322,7 @@ class Planner:
         for row in self.stored.with_other_protocol(site) if site.server.port and not self.force else ():
             if row != own:
                 hint = f"name a free port, as in {site.host}:PORT{site.path}"
-                raise MeshdError(f"{title(row)} uses port {site.port} for another protocol: {hint}")
+                raise MeshdError(f"{self.stored.describe(row)} uses port {site.port} for another protocol: {hint}")
 
     def _check_others(self, site: Site, host: str) -> None:
         own = [self._row(each) for each in _names(site)]
@@ -336,7 +336,7 @@ class Planner:
             others = [] if is_shared else [row for row in others if self.stored.may_use_port(row, site.port)]
         if others and not self.force:
             raise MeshdError(
-                f"{host} already belongs to {' and '.join(map(title, others))}: change or delete that, "
+                f"{host} already belongs to {' and '.join(map(self.stored.describe, others))}: change or delete that, "
                 "or use --force if it is for another gateway"
             )
 
@@ -351,7 +351,7 @@ class Planner:
             is_covered = row.kind != "Gateway" and any(covers(each, site.host) for each in hosts)
             if is_covered and (hosts != {"*"} or self.stored.may_use_port(row, site.port)):
                 raise MeshdError(
-                    f"{title(row)} serves {site.host} by a wildcard, and would lose all its other paths: first publish "
+                    f"{self.stored.describe(row)} serves {site.host} by a wildcard, and would lose all its other paths: first publish "
                     f"{site.host} without a path, or use --force"
                 )
 
@@ -383,6 +383,10 @@ class Planner:
         self._check_other_passwords(password, site)
         resource = password_resource(password, site, (), name=NAME, namespace=self.root_namespace)
         assert resource is not None
+        for row, owner in self.stored.passwords(site.host):
+            if (owner.path, row.namespace) == (site.path, self.root_namespace):
+                # Earlier releases chose other names. With a second Password, clients would need both.
+                resource["metadata"]["name"] = row.name
         return _annotate(resource, location(site))
 
     def _check_other_passwords(self, password: SitePassword, site: Site) -> None:

@@ -26,6 +26,7 @@ from meshd.config.documents.publish import (
 from meshd.config.yaml.document import HOST_LABEL_FILE, PUBLISHED_ANNOTATION, SHARED_GATEWAY_ANNOTATION
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import ObjectRow
+from meshd.text import first_names
 
 ROUTING_KINDS: Final = ("VirtualService", "Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "Ingress")
 
@@ -98,6 +99,19 @@ class StoredSites:
                 used = {_protocol(server) for server in spec.get("servers") or () if _port(server) == site.port}
                 if not used <= protocols:
                     yield row
+
+    def describe(self, row: ObjectRow) -> str:
+        """A resource for a message. A generated one is named by its hosts, because its name can be a hash."""
+        routes = [row] if is_generated(row) else []
+        if row.kind == "Gateway":
+            name = f"{row.namespace}/{row.name}"
+            own = (
+                each for each in self.rows if is_generated(each) and not _annotation(each, SHARED_GATEWAY_ANNOTATION)
+            )
+            routes = [each for each in own if name in gateway_names(each)]
+        hosts = {site.host for each in routes for site, _ in rule_sites(spec_of(each))}
+        hosts.update(site.host for each, site in self.passwords() if each == row)
+        return f"the {row.kind} of {first_names(sorted(hosts))}" if hosts else title(row)
 
     def passwords(self, host: str = "") -> Iterator[tuple[ObjectRow, Site]]:
         """The passwords of ``meshd publish`` for one host, or for all, each with its site."""

@@ -6,19 +6,22 @@ Labels and ``meshd publish`` share one rule: a password covers its paths and all
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Collection, Iterable
 from itertools import product
 from typing import Final
 
 import attrs
 
-from meshd.config.documents.publish import INGRESS_SELECTOR, Resource, Site, parse_site
+from meshd.config.documents.publish import INGRESS_SELECTOR, Resource, Site, fits_name, parse_site
 from meshd.config.model.hosts import covers, is_wildcard
 from meshd.errors import ConfigError
 from meshd.htpasswd import entry_problem, read_hashes
 
 _BRACES: Final = str.maketrans({"{": "%7B", "}": "%7D"})
 """A scope would read them as a pattern. An instance without the password can publish such a path."""
+_MAX_SHOWN_LENGTH: Final = 60
+"""How much of a host and its path a name shows. A name also becomes a part of a filename."""
 
 
 @attrs.frozen
@@ -89,9 +92,22 @@ def password_resource(
     spec: Resource = {"selector": {"matchLabels": dict(INGRESS_SELECTOR)}, "users": list(password.users)}
     if operation:
         spec["to"] = [{"operation": operation}]
-    digest = hashlib.sha256(f"{site.host}{site.path}".encode()).hexdigest()[:32]
-    metadata = {"name": f"{name}-{digest}", "namespace": namespace}
+    metadata = {"name": f"{name}-{_name_part(site)}", "namespace": namespace}
     return {"apiVersion": "meshd.dev/v1", "kind": "Password", "metadata": metadata, "spec": spec}
+
+
+def _name_part(site: Site) -> str:
+    """Messages name a Password, so its name shows the site.
+
+    No two sites may get the same name, or one project could replace the password of another. So a site that cannot be
+    spelled out gets another first word, and a digest that is too long for a collision.
+    """
+    if not site.path and fits_name(site.host):
+        return f"for-{site.host}"
+    location = f"{site.host}{site.path}"
+    words = re.findall(r"[a-z0-9]+", location.lower()[:_MAX_SHOWN_LENGTH])
+    digest = hashlib.sha256(location.encode()).hexdigest()[:32]
+    return "-".join(["at", *words, digest])
 
 
 def _authority(site: Site) -> str:

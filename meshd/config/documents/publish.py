@@ -421,9 +421,14 @@ def _service_entry(servers: Sequence[Destination]) -> Resource:
     return _resource("ServiceEntry", name, "", spec)
 
 
+def fits_name(host: str) -> bool:
+    """Whether a host can be a part of a resource's name as it is."""
+    return bool(_PLAIN_NAME.fullmatch(host)) and len(host) <= MAX_PLAIN_NAME_LENGTH
+
+
 def _name_part(host: str) -> str:
     """The host itself if it can be a part of a name, and otherwise its hash."""
-    return host if _PLAIN_NAME.fullmatch(host) and len(host) <= MAX_PLAIN_NAME_LENGTH else _short_hash(host)
+    return host if fits_name(host) else _short_hash(host)
 
 
 def _dotless_name_part(host: str) -> str:

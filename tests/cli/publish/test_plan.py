@@ -335,3 +335,37 @@ def test_two_hosts_can_share_a_certificate(tmp_path: Path) -> None:
         store.publish("shop", host, files=CertificateFiles("/p.crt", "/p.key"))
     (tmp_path / "sites.yaml").write_text(store.text())
     assert "IST0138" not in {finding.code for finding in analyse(Request(paths=(tmp_path,))).findings}
+
+
+def test_a_password_is_named_after_its_site() -> None:
+    store = Store()
+    assert store.publish("shop", "a.com", "").writes[0]["metadata"]["name"] == "published-for-a.com"
+    name = store.publish("api", "b.com/api", "/api").writes[0]["metadata"]["name"]
+    assert name.startswith("published-at-b-com-api-")
+
+
+def test_a_new_password_replaces_one_that_an_earlier_release_has_named() -> None:
+    store = Store()
+    store.publish("shop", "a.com", "")
+    stored = store.resources.pop(("Password", "published-for-a.com"))
+    stored["metadata"]["name"] = "published-8fa6"
+    store.resources["Password", "published-8fa6"] = stored
+    store.publish("shop", "a.com", "/admin")
+    (spec,) = store.specs("Password")
+    assert spec["to"][0]["operation"]["paths"] == ["/admin/*"]
+    store.unpublish("a.com")
+    assert not store.resources
+
+
+def test_errors_name_a_site_by_its_host() -> None:
+    store = Store()
+    store.publish("shop", "*.b.com")
+    with pytest.raises(MeshdError, match=r"^the VirtualService of \*\.b\.com serves a\.b\.com"):
+        store.publish("api", "a.b.com/api")
+    store.publish("shop", "http://localhost:9000")
+    with pytest.raises(MeshdError, match=r"^the Gateway of localhost uses port 9000"):
+        store.publish("shop", "https://a.localhost:9000")
+    store.publish("shop", "c.com", "")
+    store.specs("Password")[0]["realm"] = "edited"
+    with pytest.raises(MeshdError, match=r"^the Password of c\.com was changed"):
+        store.unpublish("c.com")

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import re
+from itertools import product
+
 import attrs
 import pytest
 
 from meshd.analysis.explain.routing import first_filter_reply
 from meshd.capture.docker.containers import HOST, PASSWORD, Container, workload_of
+from meshd.config.documents.passwords import SitePassword, password_resource
+from meshd.config.documents.publish import Site
 from meshd.control.sources.sidecars.claims import Claim, parse_sites, updated_claims
 from meshd.control.sources.sidecars.passwords import merge_labels
 from meshd.control.sources.sidecars.sites import PublishedSites
@@ -202,3 +207,15 @@ def test_the_password_of_a_wildcard_has_exceptions_only_without_https(scheme, ex
     entries = PublishedSites(lambda *_: True, has_acme=True).entries(workloads)
     (password,) = (each.document.resource for each in entries if each.document.kind == "Password")
     assert password.to[0].operation.notHosts == exceptions
+
+
+def test_each_site_gets_a_valid_name_of_its_own():
+    hosts = ("a.com", "a-com", "*.a.com", "*", "2-for-a.com", "10.0.0.1", "::1", ".".join(["a" * 60] * 4))
+    paths = ("", "/a/b", "/a-b", "/A/b", f"/{'x' * 300}")
+    resources = [
+        password_resource(SitePassword((f"anna:{HASH}",)), Site(host, path), (), name=prefix, namespace="istio-system")
+        for host, path, prefix in product(hosts, paths, ("docker", "docker-2"))
+    ]
+    names = [each["metadata"]["name"] for each in resources]
+    assert len(set(names)) == len(names)
+    assert all(re.fullmatch(r"[a-z0-9]([a-z0-9.-]{0,200}[a-z0-9])", name) for name in names)

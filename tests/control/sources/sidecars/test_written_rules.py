@@ -59,7 +59,7 @@ def test_a_written_rule_comes_first_without_a_warning(generated, match, host, na
 
 
 def test_the_maintenance_page_of_the_manual_comes_before_its_other_recipes(generated):
-    pages = {"gateway/labelled-sites.md": ("503", "old-cart"), "traffic/websites.md": ("retryOn",)}
+    pages = {"gateway/labelled-sites.md": ("503", "old-cart", "strip-prefix"), "traffic/websites.md": ("retryOn",)}
     text = "---\n".join(example(page, word) for page, words in pages.items() for word in words)
     text = re.sub(r"shop\.(localhost|example\.com)", "shop.test", text).replace("namespace: shop", "namespace: default")
     entries = (*generated, *read_entries(Loader(), text, "own.yaml"))
@@ -77,4 +77,4 @@ def test_a_rule_that_forwards_a_published_path_elsewhere_is_reported(generated):
 def test_a_finding_on_a_generated_resource_names_its_source(generated):
     found = problems(generated, [gateway()])
     assert found
-    assert all("meshd generates this resource from" in each.message for each in found)
+    assert all(re.search("meshd generates this resource from .* for shop.test,", each.message) for each in found)
