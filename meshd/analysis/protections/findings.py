@@ -32,7 +32,7 @@ from meshd.errors import ConfigError
 
 @analyzer(
     "meshd.Protection",
-    "each protection is in force, and no way leads around it",
+    "each security policy is in force, and no way leads around it",
     *PROTECTION_CODES,
     SERVICE_PORT,
     NEVER_ENABLED,

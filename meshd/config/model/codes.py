@@ -164,7 +164,7 @@ CONFIG_CODES: Final = (
         "KeptWithoutFile",
         Level.ERROR,
         "A resource is missing from its file, but stays in effect: a file with an error could hold it, the file was "
-        "overwritten with something other than resources, its directory is lost, or the files keep changing.",
+        "overwritten with something other than resources, its directory is gone, or the files keep changing.",
         "Repair the file or directory that the message names, or remove the resource with `meshd delete`.",
     ),
     Code(

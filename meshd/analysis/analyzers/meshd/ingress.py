@@ -75,7 +75,7 @@ UNUSED_ANNOTATION: Final = Code(
     "AnnotationWithoutEffect",
     Level.WARNING,
     "An annotation of an Ingress of ingress-nginx has no effect: its name is unknown, it needs another annotation, "
-    "it is on a canary, or it only tunes nginx. The level is Info unless it is or resembles a protection.",
+    "it is on a canary, or it only tunes nginx. The level is Info unless it is or resembles a security setting.",
     "Correct its name, add what the message names, or remove it.",
 )
 _NGINX_PREFIXES: Final = ("ingress.kubernetes.io", "nginx.ingress.kubernetes.io")

@@ -25,8 +25,8 @@ REWRITE_BYPASSES: Final = Code(
     "MD0215",
     "RewriteBypassesProtection",
     Level.WARNING,
-    "Because of a rewrite, a protected page also has a path that the protection does not cover.",
-    "Add that path to the protection.",
+    "Because of a rewrite, a protected page also has a path that the policy does not cover.",
+    "Add that path to the policy.",
 )
 REWRITE_ENDS_EXEMPTION: Final = Code(
     "MD0216",
@@ -39,21 +39,21 @@ COVERS_NO_TRAFFIC: Final = Code(
     "MD0260",
     "ProtectionCoversNoTraffic",
     Level.WARNING,
-    "A protection selects proxies, but none of their traffic matches it, or one of its hosts or rules.",
+    "A security policy selects proxies, but none of their traffic matches it, or one of its hosts or rules.",
     "Correct the hosts, ports or callers of its scope. `meshd describe` shows the hosts and ports of a workload.",
 )
 NEEDS_HTTP: Final = Code(
     "MD0261",
     "ProtectionNeedsHttp",
     Level.WARNING,
-    "A protection checks only HTTP requests, but its workload or host is reached with TCP, TLS or TLS passthrough.",
+    "A security policy checks only HTTP requests, but its workload or host is reached with TCP, TLS or TLS passthrough.",
     "Declare the port as HTTP, terminate TLS at the gateway, or restrict the callers with an AuthorizationPolicy.",
 )
 UNPROTECTED_WAY: Final = Code(
     "MD0262",
     "UnprotectedWay",
     Level.WARNING,
-    "A protection is in force, but another host name, gateway or workload serves the same requests without one of its "
+    "A security policy is in force, but another host name, gateway or workload serves the same requests without one of its "
     "kind.",
     "Widen the scope or the selector. If the difference is intended, suppress the finding with an annotation.",
 )

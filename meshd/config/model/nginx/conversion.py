@@ -146,7 +146,7 @@ class HostGroup:
                 is_passthrough = passthrough_destination(host) is not None
                 if settings.passthrough and is_passthrough and any(map(_protects, host.ingresses)):
                     settings.annotations.report_unsupported(
-                        "ssl-passthrough", "for a host with a protection", RefusalScope.HOSTS
+                        "ssl-passthrough", "for a host with a security setting", RefusalScope.HOSTS
                     )
                 elif tls_entries(settings) and not is_passthrough and not self._certificate(host.name, host):
                     replacement = "a secretName, or set ingressNginx.defaultCertificate"

@@ -484,7 +484,9 @@ class HostRules:
             backend = Backend(tls=tls if url.tls else None)
         else:
             # A DNS lookup would let the client choose the server.
-            detail = f"with a variable host, unless {host.name} forwards its path without a rewrite or a protection"
+            detail = (
+                f"with a variable host, unless {host.name} forwards its path without a rewrite or a security setting"
+            )
             settings.annotations.report_unsupported("auth-url", detail, RefusalScope.PATHS)
             return None
         backend = attrs.evolve(backend, max_response_head=settings.backend.max_response_head)
