@@ -44,6 +44,8 @@ SESSION_COOKIE_LABEL: Final = "istio.io/persistent-session"
 SESSION_HEADER_LABEL: Final = "istio.io/persistent-session-header"
 STICKY_LABEL: Final = "meshd.dev/sticky"
 """Label of a service, or of the containers of a generated one: sessions that also work without cookies."""
+LONG_POLLS: Final = "meshd.dev/long-polls"
+"""Annotation of a service: the paths, separated by commas, at which events decide how long a request takes."""
 
 TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+\-.^_`|~]{1,256}")
 """The valid names of cookies and headers."""
@@ -52,6 +54,11 @@ TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+\-.^_`|~]{1,256}")
 def is_sticky(labels: Mapping[str, str]) -> bool:
     """Whether ``STICKY_LABEL`` asks for sticky sessions."""
     return labels.get(STICKY_LABEL, "false").lower() not in {"false", "no", "off", "0"}
+
+
+def long_poll_paths(text: str) -> tuple[str, ...]:
+    """The paths in a value of ``LONG_POLLS``."""
+    return tuple(text.replace(",", " ").split())
 
 
 def session_from_labels(document: Document) -> Session | None:
@@ -274,6 +281,8 @@ class Service:
     """How a Rollout divides its traffic."""
     has_added_port: bool = False
     """Whether it has the annotation ``ADDED_PORT``."""
+    long_polls: tuple[str, ...] = ()
+    """The paths in its annotation ``LONG_POLLS``."""
 
     def addresses_in(self, cluster: str) -> tuple[str, ...]:
         """The addresses that a cluster has assigned."""
@@ -371,6 +380,7 @@ def from_kubernetes(
         same_node=spec.internalTrafficPolicy == "Local" and not alias and spec.clusterIP != HEADLESS,
         session=session_from_labels(document),
         has_added_port=ADDED_PORT in document.annotations,
+        long_polls=long_poll_paths(document.annotations.get(LONG_POLLS, "")),
         cluster_addresses=tuple((each.cluster, _cluster_ips(each.resource)) for each in (document, *document.elsewhere))
         if document.cluster or document.elsewhere
         else (),
@@ -449,6 +459,7 @@ def from_service_entry(
             dynamic=spec.resolution is Resolution.DYNAMIC_DNS,
             session=session_from_labels(document),
             has_added_port=ADDED_PORT in document.annotations,
+            long_polls=long_poll_paths(document.annotations.get(LONG_POLLS, "")),
         )
         for host in spec.hosts
     )
