@@ -17,6 +17,7 @@ from meshd.config.model.discovery.services import Port, Service
 from meshd.config.model.discovery.workloads import Backend, Backends, app_port, selects
 from meshd.config.model.proxy import SERVICE_LABEL, ProxyAttributes
 from meshd.incremental.persistent import SortedMap, changed_keys, difference, update_groups
+from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 _Registry = tuple[tuple[Service, ...], Mapping[tuple[str, str], Backends]]
 _ServiceGroups = SortedMap[tuple[str, ...], tuple[Service, ...]]
@@ -86,7 +87,7 @@ class ProxyServiceIndex:
                 ports[served] = isinstance(port.target, str) and not scope.app_ports
         if scope.address:
             for backend in dict(self._backends[service.host, service.namespace]).get(port.number, ()):
-                if _is_own_backend(backend, scope):
+                if _is_own_backend(backend, service, scope):
                     ports[backend.app_port] = False
         return ports
 
@@ -118,15 +119,19 @@ class ProxyServiceIndex:
         return ProxyServiceIndex(*after, self._index.updated((self._services, self._backends), after))
 
 
-def _is_own_backend(backend: Backend, scope: ProxyAttributes) -> bool:
-    """Whether an endpoint is the workload of a proxy.
+def _is_own_backend(backend: Backend, service: Service, scope: ProxyAttributes) -> bool:
+    """Whether an endpoint of a service is the workload of a proxy.
 
-    Sidecars on one machine can have the same application port, as with ``--upstream auto``. Their services differ.
+    Sidecars on one machine have the same address, and can have the same application port. So a registered endpoint
+    must also have the proxy's values of the labels for which the service has selected it.
     """
     if backend.host != scope.address or (scope.app_ports and backend.app_port not in scope.app_ports):
         return False
-    service, own_service = backend.labels.get(SERVICE_LABEL), dict(scope.labels).get(SERVICE_LABEL)
-    return service is None or own_service is None or service == own_service
+    if not backend.registered:
+        return True
+    own_labels = {WORKLOAD_NAME: scope.name, **dict(scope.labels)}
+    names = (SERVICE_LABEL, *(name for name, _ in service.selector))
+    return all(backend.labels.get(name) == own_labels.get(name) for name in names)
 
 
 def _index_by_key(services: Iterable[Service]) -> list[tuple[tuple[str, ...], Service]]:

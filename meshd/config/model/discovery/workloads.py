@@ -101,6 +101,8 @@ class Backend:
     """Whether it gets requests only if its service or subset has no other endpoint."""
     unready: bool = False
     """As in ``Endpoint``. Only a headless service has such backends."""
+    registered: bool = False
+    """As in ``Workload``."""
 
 
 Backends = tuple[tuple[int, tuple[Backend, ...]], ...]
@@ -227,6 +229,7 @@ def _backend(workload: Workload, port: int, served: int) -> Backend:
         cluster=workload.cluster,
         last_choice=workload.last_choice,
         unready=bool(workload.health_problem),
+        registered=workload.registered,
     )
 
 
