@@ -11,12 +11,14 @@ from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
+import attrs
 import trio
 
 from meshd.agent.client import EXPECTED_ERRORS, Channel, ControlPlaneRequest, fill_message, request_all
 from meshd.errors import ConfigError
 from meshd.protocol.messages.graph import (
     CALLS_HEADER,
+    EXITS_FORMAT,
     MAX_REPORT_ROWS,
     OUTCOMES_FORMAT,
     REASONS_FORMAT,
@@ -84,11 +86,18 @@ class CallReportSender:
         self._start_count = 0
         self._reported_start_count = 0
         self._started_at = 0.0
+        self._runs_application = False
+        self._exit_code = 0
 
     def set_starts(self, count: int, started_at: float) -> None:
         """Report how often the proxy or its application has started, and the last time on trio's clock."""
         self._start_count = count
         self._started_at = started_at
+
+    def set_child(self, exit_code: int) -> None:
+        """Report that the application is a child of the proxy. ``exit_code``: 0 unless it has failed."""
+        self._runs_application = True
+        self._exit_code = exit_code
 
     def read_response(self, headers: Headers) -> None:
         """Read the interval and the format from the response to a registration."""
@@ -149,7 +158,7 @@ class CallReportSender:
         for counters in self._calls.collect():
             unsent += counters
             await trio.lowlevel.checkpoint()
-        has_new_start = self._start_count != self._reported_start_count
+        has_new_start = self._start_count != self._reported_start_count or bool(self._exit_code)
         if self._format < REASONS_FORMAT:
             unsent = [(row, confirm) for row, confirm in unsent if row.has_traffic]
             has_new_start = False
@@ -177,6 +186,8 @@ class CallReportSender:
         starts = None
         if self._start_count and self._format >= REASONS_FORMAT:
             starts = Starts(self._process, self._start_count, round(trio.current_time() - self._started_at))
+            if self._format >= EXITS_FORMAT:
+                starts = attrs.evolve(starts, runs_application=self._runs_application, exit_code=self._exit_code)
         count, body = fill_message(
             tuple(row.for_format(self._format) for row, _ in unsent[:MAX_REPORT_ROWS]),
             lambda rows: Signals(seconds, rows, has_outcomes=self._sends_outcomes, starts=starts),

@@ -46,7 +46,7 @@ def test_check_names_the_containers_that_do_not_serve(tmp_path):
         engine.run("docker compose up --detach --no-deps --force-recreate debugged; docker compose restart debugged")
         output = engine.until(CHECK, "(?s)(?=.*restarts, and last exited with code 3)(?=.*store-stopped-1 was stopped)")
         problems = [line for line in json.loads(output) if line["state"] != "ok"]
-        details = [detail for line in problems if line["text"].startswith("Docker on") for detail in line["details"]]
+        details = [detail.partition("the container ")[2] for line in problems for detail in line["details"]]
         assert set(FACTS) <= set(details)
         assert not [
             detail for detail in details if detail.startswith(("store-stopped", "store-debugged", "store-migration"))

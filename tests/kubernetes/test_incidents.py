@@ -1,11 +1,12 @@
 """``meshd check`` names the pods whose calls got worse, and not their callers."""
 
 import json
+import re
 
 import pytest
 
 from tests.kubernetes.workloads import CONTROL, workload
-from tests.support.servers.incidents import REPLICAS, SERVER, VISITOR, expect_three_incidents
+from tests.support.servers.incidents import REPLICAS, SERVER, VISITOR, Timeline, expect_three_incidents
 from tests.support.servers.node import IMAGE, REASON, blocks, started
 
 pytestmark = [
@@ -16,8 +17,8 @@ pytestmark = [
 ]
 
 
-def deployment(name, script, replicas=1):
-    container = {"name": "app", "image": "busybox:local", "command": ["sh", "-c", script]}
+def deployment(name, script, replicas=1, **fields):
+    container = {"name": "app", "image": "busybox:local", "command": ["sh", "-c", script], **fields}
     container["volumeMounts"] = [{"name": "tmp", "mountPath": "/tmp"}]
     pod = {
         "metadata": {"labels": {"app": name}, "annotations": {"sidecar.istio.io/proxyCPU": "10m"}},
@@ -26,13 +27,17 @@ def deployment(name, script, replicas=1):
     return workload("Deployment", name, pod, replicas=replicas)
 
 
+def install(node):
+    values = {"image": IMAGE, "control": {"replicas": 1}, "gateway": {"replicas": 1}}
+    (node.directory / "meshd-values.yaml").write_text(json.dumps(values))
+    for step in blocks("install", "2. Install the mesh"):
+        node.run(step)
+    node.run("kubectl label namespace default istio-injection=enabled")
+
+
 def test_three_incidents_at_once(tmp_path):
     with started(tmp_path) as node:
-        values = {"image": IMAGE, "control": {"replicas": 1}, "gateway": {"replicas": 1}}
-        (tmp_path / "meshd-values.yaml").write_text(json.dumps(values))
-        for step in blocks("install", "2. Install the mesh"):
-            node.run(step)
-        node.run("kubectl label namespace default istio-injection=enabled")
+        install(node)
         for name, count in REPLICAS.items():
             node.apply(deployment(name, SERVER, count), "default")
             node.run(f"kubectl expose deployment {name} --port 8080")
@@ -41,3 +46,36 @@ def test_three_incidents_at_once(tmp_path):
         expect_three_incidents(
             node, f"{CONTROL} meshd", lambda name, file: f"kubectl exec deployment/{name} -c app -- touch {file}"
         )
+
+
+def test_the_facts_of_the_kubelet_need_no_calls(tmp_path):
+    serve = "exec httpd -f -p 8080 -h /tmp"
+    probe = {"exec": {"command": ["test", "!", "-f", "/tmp/unready"]}, "periodSeconds": 2, "timeoutSeconds": 10}
+    deployments = {
+        "web": deployment("web", serve),
+        "loop": deployment("loop", "sleep 3; exec tail /dev/zero", resources={"limits": {"memory": "16Mi"}}),
+        "typo": deployment("typo", serve, image="busybox:missing", imagePullPolicy="Never"),
+        "unready": deployment("unready", serve, readinessProbe=probe),
+    }
+    with started(tmp_path) as node:
+        install(node)
+        for name, document in deployments.items():
+            node.apply(document, "default")
+            node.run(f"kubectl expose deployment {name} --port 8080")
+        timeline = Timeline(node, f"{CONTROL} meshd")
+        node.until("kubectl rollout status deployment web unready")
+        node.run("kubectl exec deployment/unready -c app -- touch /tmp/unready")
+        node.run("kubectl delete pod -l app=web --wait=false")
+        timeline.until(lambda: all(map(timeline.of, ("loop", "typo", "unready"))))
+        assert re.search(r"(?s)crash loop .*OOMKilled with exit code 137", timeline.of("loop"))
+        assert re.search(r"(?s)^error .* no instance has worked .*ErrImageNeverPull", timeline.of("typo"))
+        assert "the readiness probe of the container app fails" in timeline.of("unready")
+
+        node.run("kubectl scale deployment web --replicas 0")
+        # The kubelet's pause grows beyond a minute.
+        timeline.wait(150)
+        node.apply(deployment("loop", serve), "default")
+        node.run("kubectl scale deployment typo --replicas 0")
+        node.run("kubectl exec deployment/unready -c app -- rm /tmp/unready")
+        timeline.until(lambda: not any(map(timeline.of, deployments)))
+        assert timeline.changes == {name: ["begin", "end"] for name in ("loop", "typo", "unready")}

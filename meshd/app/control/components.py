@@ -59,6 +59,7 @@ from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.peers.client import PeerClient
 from meshd.control.peers.exchange import PeerExchange
@@ -142,7 +143,7 @@ class Components:
             self.api_context.counters.run,
             self.calls.run,
             *((guards.run, guards.follow_history) if (guards := self.api_context.guards) else ()),
-            *((incidents.run,) if (incidents := self.api_context.incidents) else ()),
+            *((incidents.run, incidents.platforms.run) if (incidents := self.api_context.incidents) else ()),
             self.rotation.run,
             self.domains.run,
             *((claims.run,) if (claims := self.node_agents.docker.claims) else ()),
@@ -426,10 +427,10 @@ def _api_context(
             forget_agent=node_agents.workloads.forget,
         ),
     )
-    return _with_incidents(with_guards(context))
+    return _with_incidents(with_guards(context), node_agents.docker)
 
 
-def _with_incidents(context: ApiContext) -> ApiContext:
+def _with_incidents(context: ApiContext, docker: DockerApi) -> ApiContext:
     assert context.changer is not None
     assert context.calls is not None
     history, rollouts = context.changer.history, context.rollouts
@@ -439,8 +440,10 @@ def _with_incidents(context: ApiContext) -> ApiContext:
         context.wall_clock,
         lambda: history.recorded.changes,
         lambda: rollouts.rows(),  # noqa: PLW0108 - it is set later
+        docker.statuses,
     )
-    incidents = IncidentWatch(context.graph, context.calls.route_reports, activity, context.wall_clock)
+    platforms = PlatformWatch(activity, context.wall_clock, lambda: context.publisher.mesh, context.gone)
+    incidents = IncidentWatch(context.graph, context.calls.route_reports, activity, context.wall_clock, platforms)
     return attrs.evolve(context, activity=activity, incidents=incidents)
 
 

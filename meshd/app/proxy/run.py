@@ -42,6 +42,8 @@ LISTEN_TIMEOUT = 10 * SECONDS
 MESH_CHECK_INTERVAL = 1 * SECONDS
 KILL_TIME = 1 * SECONDS
 """Seconds for the exit code of an application that was killed."""
+STOP_CODES = frozenset(shell_exit_code(-number) for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM))
+"""An application with one of these exit codes was stopped. A terminal and systemd also signal it directly."""
 STDOUT, STDERR = 1, 2
 """File descriptors."""
 
@@ -89,10 +91,12 @@ class ApplicationRunner:
                 logger.info("starting the application", extra={"command": self.application.command[0]})
                 command = start_command(self.application.command, self._environment(), self.stdout)
                 running = self._running = processes.enter_context(command)
+                self.sidecar.proxy.parts.status.instance.note_child()
                 await self._wait_exit(running)
                 if not self._stopping:
                     logger.info("the application has exited", extra={"code": self.code})
                     await self._terminate(running)
+                    self._report_exit()
                     await self.sidecar_program.drain()
                     runner_nursery.cancel_scope.cancel()
 
@@ -114,6 +118,11 @@ class ApplicationRunner:
 
     def reload(self) -> None:
         self.sidecar_program.reload()
+
+    def _report_exit(self) -> None:
+        """The signal that has stopped the application may have reached this process a moment later."""
+        if not self._stopping and self.code not in STOP_CODES:
+            self.sidecar.proxy.parts.status.instance.note_child(self.code)
 
     def _environment(self) -> dict[str, str]:
         proxy = self.sidecar.proxy

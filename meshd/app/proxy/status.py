@@ -132,6 +132,8 @@ class Instance:
         """The starts of the proxy, and the restarts of its application. A hot restart is none."""
         self.started_at = 0.0
         """The last of them, on trio's clock."""
+        self.child_exit_code: int | None = None
+        """With ``meshd run``, the code with which the application has failed, or 0. None for other proxies."""
         self.was_ready = False
         """Whether the proxy has finished its start. Later faults do not reset it."""
         self.has_taken_over = False
@@ -151,6 +153,11 @@ class Instance:
         """The proxy has started, or its application has restarted."""
         self.start_count += 1
         self.started_at = trio.current_time()
+        self.changes.announce()
+
+    def note_child(self, exit_code: int = 0) -> None:
+        """The proxy has started its application, or that has failed with an exit code."""
+        self.child_exit_code = exit_code
         self.changes.announce()
 
     def note_ready(self) -> None:

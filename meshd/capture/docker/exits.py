@@ -83,7 +83,7 @@ def record_event(history: ExitHistory, container: Container, event: Summary, now
 def find_exits(
     members: Sequence[Container], histories: Mapping[str, ExitHistory], now: float
 ) -> Iterator[ContainerStatus]:
-    """The containers of services that have ended or keep restarting. ``histories`` has IDs as keys."""
+    """The containers of services that have ended or have restarted. ``histories`` has IDs as keys."""
     by_host: dict[str, list[Container]] = {}
     for container in members:
         if not container.is_one_off:
@@ -110,12 +110,15 @@ def _find_status(host: str, container: Container, history: ExitHistory, now: flo
         exit_code=container.exit_code,
         is_out_of_memory=container.is_out_of_memory,
         restarts=container.restarts,
+        finished=container.finished,
+        is_running=bool(container.pid),
     )
+    restarted = attrs.evolve(status, condition=ContainerCondition.RESTARTED) if container.restarts else None
     if container.is_restarting:
-        return status if container.exit_code and container.restarts >= MIN_FAILURES else None
+        return status if container.exit_code and container.restarts >= MIN_FAILURES else restarted
     if container.pid:
         if not (container.restarts and _is_failing(history.exits, now)):
-            return None
+            return restarted
         last = history.exits[-1]
         return attrs.evolve(status, exit_code=last.code, is_out_of_memory=last.is_out_of_memory)
     if not container.finished:

@@ -45,7 +45,7 @@ from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.timers import next_tick
 from meshd.protocol.messages.docker import ContainerCondition, ContainerStatus
-from meshd.protocol.messages.problems import HEALTH_PENDING, NEVER_LISTENED, ApplicationFault
+from meshd.protocol.messages.problems import HEALTH_PENDING, NEVER_LISTENED, PAUSED, STOPPING, ApplicationFault
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, ContainerPort
 from meshd.units import SECONDS
 
@@ -64,7 +64,7 @@ SIDECAR_TIMEOUT: Final = 60 * SECONDS
 ORIGINAL_SOURCE_LABEL: Final = "meshd.dev/original-source"
 HEALTH_PROBLEMS: Final = {
     "unhealthy": "its health check fails",
-    "paused": "it is paused",
+    "paused": PAUSED,
 }
 
 
@@ -434,7 +434,7 @@ class CapturedContainer:
         problem = HEALTH_PROBLEMS.get(self.container.health, "")
         fault = ApplicationFault.UNHEALTHY
         if self.is_stopping:
-            problem = "it is stopping"
+            problem = STOPPING
         elif ports and self._listening.isdisjoint(self._known_ports):
             # Workers and jobs often share the image of a server. Only the labels promise a port.
             is_promised = self.workload.sites or not self.workload.finds_ports

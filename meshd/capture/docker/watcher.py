@@ -55,6 +55,7 @@ from meshd.protocol.messages.docker import (
     MAX_REPORTED_CONTAINERS,
     MAX_REPORTED_OUTSIDERS,
     MAX_REPORTED_PROBLEMS,
+    ContainerCondition,
     ContainerStatus,
     EngineReport,
     fit_report,
@@ -539,7 +540,7 @@ class EngineWatcher:
     def _find_statuses(self) -> tuple[ContainerStatus, ...]:
         statuses = list(find_exits(list(self._plan.members.values()), self._exits, self.wall_clock()))
         statuses += filter(None, (captured.loopback_status for captured in self._captured.values()))
-        statuses.sort(key=lambda status: (status.condition not in FAULTS, status.name))
+        statuses.sort(key=_rank_status)
         return tuple(statuses[:MAX_REPORTED_PROBLEMS])
 
     def _find_outsiders(self) -> tuple[tuple[str, str], ...]:
@@ -583,6 +584,11 @@ def _log_failure(repair: str) -> Iterator[None]:
         yield
     except (MeshdError, OSError) as error:
         logger.warning("a repair has failed", extra={"repair": repair, "error": str(error)})
+
+
+def _rank_status(status: ContainerStatus) -> tuple[bool, bool, str]:
+    """A report has room only for the first ones."""
+    return status.condition not in FAULTS, status.condition == ContainerCondition.RESTARTED, status.name
 
 
 def _version_of(summary: Summary) -> object:

@@ -9,12 +9,14 @@ import attrs
 from meshd.control.graph.builder import HOUR, MINUTE, CallReports, Window, complete_window, report_lateness
 from meshd.control.graph.events import change_events, events_between, instance_events, rollout_events
 from meshd.control.graph.instances import Instance, Instances, Location, instance_rows
-from meshd.control.registry.pods import PodIndex
+from meshd.control.registry.pods import PodIndex, is_injected
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.changes import Change
 from meshd.grouping import grouped
+from meshd.protocol.messages.builds import BUILD_CREATED
+from meshd.protocol.messages.docker import ContainerStatus
 from meshd.protocol.messages.operator import Event, InstanceTraffic
 from meshd.protocol.messages.rollouts import RolloutRow
 
@@ -28,6 +30,8 @@ class ServiceActivity:
     _wall_clock: Callable[[], float]
     _changes: Callable[[], Iterable[Change]] = tuple
     _rollouts: Callable[[], Iterable[RolloutRow]] = tuple
+    containers: Callable[[], Mapping[str, Sequence[ContainerStatus]]] = dict
+    """Returns what the agents of Docker machines report, by machine."""
     instances: Instances = attrs.field(init=False)
     _started: float = attrs.field(init=False)
     _pods: PodIndex = attrs.field(factory=PodIndex, init=False)
@@ -36,6 +40,12 @@ class ServiceActivity:
         self._started = self._wall_clock()
         self.instances = Instances(self._locate)
         self._reports.readers.append(self.instances.add)
+        self._nodes.on_leave = self.instances.note_leave
+
+    @property
+    def nodes(self) -> Nodes:
+        """The registry of the proxies."""
+        return self._nodes
 
     @property
     def lateness(self) -> float:
@@ -49,6 +59,7 @@ class ServiceActivity:
     def by_service(self) -> Mapping[str, Sequence[Instance]]:
         """Return the instances by the host of their service, or else by the ID of their workload."""
         self._follow_pods()
+        self._follow_containers()
         nodes = self._reports.nodes
 
         def service_of(instance: Instance) -> str:
@@ -68,6 +79,7 @@ class ServiceActivity:
         and an address without a port.
         """
         self._follow_pods()
+        self._follow_containers()
         names = {each for name, _ in workloads for each in (name, name.rpartition(".")[0])}
         hosts = {address for _, address in workloads if address}
         own = [
@@ -99,7 +111,29 @@ class ServiceActivity:
         self._pods = pods
         for instance in self.instances:
             if (node := self._node_of(instance.key)) is not None:
-                instance.note_pod(*pods.restarts_of(node.workload))
+                restarts, last_exit = pods.restarts_of(node.workload)
+                # The kubelet forgets the last end of a container when it removes that container.
+                if restarts:
+                    instance.note_platform(restarts, last_exit)
+
+    def _follow_containers(self) -> None:
+        by_machine = self.containers()
+        if not by_machine:
+            return
+        restarted = {
+            container_hostname(status.name, machine): status
+            for machine, statuses in by_machine.items()
+            for status in statuses
+            if status.restarts
+        }
+        machines = tuple(container_hostname("", machine) for machine in by_machine)
+        for instance in self.instances:
+            hostname = instance.location.machine
+            if status := restarted.get(hostname):
+                instance.note_platform(status.restarts, status.finished or self._wall_clock())
+            elif instance.restarts and hostname.endswith(machines) and not self.instances.has_left(instance):
+                # Docker counts from 0 again when a user starts the container.
+                instance.note_platform(0, 0.0)
 
     def _node_of(self, key: object) -> Node | None:
         assert isinstance(key, NodeKey)
@@ -119,4 +153,15 @@ class ServiceActivity:
 
 def _location_of(workload: Workload) -> Location:
     # The proxy of a pod has this word instead of a service in its name.
-    return Location(workload.node, *workload.place, workload.hostname.removeprefix("sidecar."))
+    machine = workload.hostname.removeprefix("sidecar.")
+    return Location(workload.node, *workload.place, machine, is_injected(workload) or is_container(workload))
+
+
+def is_container(workload: Workload) -> bool:
+    """Whether the agent of a Docker machine has started this sidecar."""
+    return bool(workload.registration.ports) or BUILD_CREATED in dict(workload.registration.labels)
+
+
+def container_hostname(container: str, machine: str) -> str:
+    """Return ``Workload.hostname`` for the sidecar of a container."""
+    return f"{container}.{machine}".replace("_", "-")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from meshd.control.graph.instances import Instance, instance_names
+from meshd.control.graph.instances import MAX_RESTART_PAUSE, Instance, instance_names
 from meshd.control.store.changes import Change
 from meshd.grouping import grouped
 from meshd.protocol.messages.operator import Event
@@ -55,9 +55,11 @@ def instance_events(instances: Sequence[Instance]) -> Iterator[Event]:
     for instance, name in instance_names(instances).items():
         for moment in instance.restart_times:
             yield Event(moment, RESTART, f"instance {name} restarted")
-        if instance.restarts or not instance.started:
+        is_restart = any(instance.started <= moment + MAX_RESTART_PAUSE for moment in instance.restart_times)
+        if is_restart or not instance.started:
             continue
-        if first_starts[instance.version] is instance and instance.started > oldest + MIN_RELEASE_DELAY:
+        is_first = first_starts[instance.version] is instance and instance.started == _first_start(instance)
+        if is_first and instance.started > oldest + MIN_RELEASE_DELAY:
             yield Event(instance.started, RELEASE, f"{version_name(instance.version)} started")
         else:
             yield Event(instance.started, START, f"instance {name} started")
@@ -65,7 +67,7 @@ def instance_events(instances: Sequence[Instance]) -> Iterator[Event]:
 
 def _first_start(instance: Instance) -> float:
     """An instance that has restarted, or does not report its start, counts as old."""
-    return 0.0 if instance.restarts else instance.started
+    return 0.0 if instance.restarts else instance.first_started or instance.started
 
 
 def events_between(events: Iterable[Event], begin: float, end: float) -> tuple[Event, ...]:

@@ -1,6 +1,9 @@
 """The calls that each instance has served within the last hour, and its restarts. Pure.
 
 An instance is one proxy with its application. The service graph adds up all instances of a workload.
+
+A restart is a start that nobody has asked for, and only the owner of an instance can know that. So Docker counts those
+of a container, and the kubelet those of a pod. For other instances, the sidecar's reports count.
 """
 
 from __future__ import annotations
@@ -45,6 +48,8 @@ class Location(NamedTuple):
     port: int = 0
     machine: str = ""
     """The name of its machine, pod or container."""
+    has_platform: bool = False
+    """Whether it is a pod or a container."""
 
 
 @attrs.define(eq=False)
@@ -60,40 +65,68 @@ class Instance:
     requests: TrafficHistory = attrs.Factory(TrafficHistory)
     connections: TrafficHistory = attrs.Factory(TrafficHistory)
     started: float = 0.0
+    first_started: float = 0.0
+    """Its earliest known start. A successor can have the name of the instance that it replaces."""
     serving_since: float = 0.0
     """Its first call after its last start."""
     restarts: int = 0
     restart_times: tuple[float, ...] = ()
     """The latest ones. Of several restarts between two reports, each has the time of the last."""
+    exit_code: int = 0
+    """With ``meshd run``, the code of the application's last failure; 0 if it was stopped after that."""
     reported_at: float = 0.0
     _starts: Starts | None = None
-    _pod_restarts: int = 0
+    _has_unregistered: bool = False
+    """Whether the process of ``_starts`` has left the mesh itself."""
+    _platform_restarts: int = 0
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether its application has exited with an error, and has not started again."""
+        return self._starts is not None and bool(self._starts.exit_code)
+
+    def note_leave(self) -> None:
+        """Its proxy has unregistered."""
+        self._has_unregistered = True
 
     def note_starts(self, starts: Starts, now: float) -> None:
         """Read the starts in a report of its proxy."""
-        before, self._starts = self._starts, starts
-        if before is None:
-            restarts = starts.count - 1
-        elif before.process != starts.process:
-            restarts = starts.count
-        else:
-            restarts = starts.count - before.count
-        if before is None or restarts > 0:
+        before = self._starts
+        is_new_process = before is None or before.process != starts.process
+        new_starts = starts.count
+        if before is not None and not is_new_process:
+            new_starts -= before.count
+        restarts = new_starts - is_new_process
+        if starts.runs_application:
+            # The command still runs, so it has only replaced its sockets, as a development server does.
+            restarts = 0
+        if before is not None and is_new_process:
+            has_crashed = bool(before.exit_code) or not self._has_unregistered
+            restarts += has_crashed
+            self.exit_code, self._has_unregistered = before.exit_code, False
+        self._starts = starts
+        self.exit_code = starts.exit_code or self.exit_code
+        if new_starts > 0:
+            self._note_start(now - starts.seconds)
+        if restarts > 0 and not self.location.has_platform:
             self._note_restarts(restarts, now - starts.seconds, is_first=before is None)
 
-    def note_pod(self, restarts: int, last_restart: float) -> None:
-        """Read what Kubernetes knows about the containers of its application."""
-        if not restarts:
-            # The kubelet forgets the last end of a container when it removes that container.
-            return
-        before, self._pod_restarts = self._pod_restarts, restarts
+    def note_platform(self, restarts: int, last_exit: float) -> None:
+        """Read the count of Docker or of the kubelet. A lower one is that of a successor with the same name."""
+        if restarts < self._platform_restarts:
+            self._platform_restarts, self.restarts, self.restart_times = 0, 0, ()
+        before, self._platform_restarts = self._platform_restarts, restarts
         if restarts > before:
-            self._note_restarts(restarts - before, last_restart, is_first=not before)
+            self._note_start(last_exit)
+            self._note_restarts(restarts - before, last_exit, is_first=not before)
 
-    def _note_restarts(self, count: int, moment: float, *, is_first: bool) -> None:
-        self.restarts += max(0, count)
+    def _note_start(self, moment: float) -> None:
+        self.first_started = self.first_started or moment
         if moment > self.started:
             self.started, self.serving_since = moment, 0.0
+
+    def _note_restarts(self, count: int, moment: float, *, is_first: bool) -> None:
+        self.restarts += count
         # The restarts before the first report may be spread over months.
         timed = min(count, 1 if is_first else MAX_RESTART_TIMES)
         self.restart_times = tuple(sorted((*self.restart_times, *[moment] * timed)))[-MAX_RESTART_TIMES:]
@@ -160,6 +193,11 @@ class Instances:
     def has_left(self, instance: Instance) -> bool:
         """Whether its proxy has unregistered. A proxy that has crashed or lost its network has not."""
         return self._locate(instance.key) is None
+
+    def note_leave(self, key: object) -> None:
+        """A proxy has unregistered."""
+        if (instance := self._instances.get(key)) is not None:
+            instance.note_leave()
 
     def add(self, report: Report) -> None:
         """Add the calls that the reporter has served."""

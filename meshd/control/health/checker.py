@@ -40,6 +40,7 @@ from meshd.control.health.control_plane import (
     check_vault,
 )
 from meshd.control.health.failures import recent_requests
+from meshd.control.health.incidents.downtime_entries import covered_services, fault_lines
 from meshd.control.health.lines import label, report
 from meshd.control.health.reports import check_reports
 from meshd.control.health.requests import check_requests
@@ -158,6 +159,7 @@ class Health:
         traffic = label(Check.REQUESTS, await self._check_traffic(identity))
         restarted = trio.current_time() < self._started_at + RESTART_PERIOD
         if not identity:
+            explained, faults = self._check_instances()
             lines = (
                 *local_lines,
                 *label(Check.CONSOLE, self.warnings),
@@ -165,6 +167,7 @@ class Health:
                 *label(Check.PROXIES, self._check_proxies()),
                 *label(Check.NODE_CAPTURE, self.capture.check()),
                 *label(Check.CONTAINERS, (*context.health.containers(), *context.nodes.sites.check())),
+                *faults,
                 *label(Check.PROXIES, self.exposure(list(self._connected()))),
                 *check_outages(self._connected()),
                 *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
@@ -174,7 +177,7 @@ class Health:
             )
             changed = trio.current_time() < self._changed_at + RESTART_PERIOD
             if isinstance(mesh := context.publisher.mesh, Mesh) and not changed:
-                lines += tuple(label(Check.PROXIES, check_closed_services(mesh)))
+                lines += tuple(label(Check.PROXIES, check_closed_services(mesh, explained)))
                 lines += tuple(label(Check.PROXIES, check_east_west_gateways(mesh)))
             covered = [FindingRow(**finding.to_json()) for finding in self._covered_findings()]
             return HealthResponse(
@@ -184,6 +187,7 @@ class Health:
                 restarted=restarted,
                 changed=changed,
                 covered_keys=tuple(map(finding_key, covered)),
+                covered_services=explained,
             )
         problems = (attrs.evolve(line, details=()) for line in local_lines if line.state != OK)
         own_nodes = [node for node in self._connected() if node.key.spiffe_id == identity]
@@ -207,6 +211,14 @@ class Health:
         is_failing = any(each.state != OK and each.part in (INCIDENTS, TRAFFIC) for each in added)
         yield from (each for each in traffic if each.state != OK or not is_failing)
         yield from added
+
+    def _check_instances(self) -> tuple[tuple[str, ...], Iterable[Line]]:
+        """Return the services whose incidents have the faults of their instances, and the lines about the others."""
+        watch = self.context.incidents
+        if watch is None:
+            return (), ()
+        covered = covered_services(watch.entries())
+        return covered, fault_lines(watch.platforms.states, covered)
 
     def _check_orders(self, nodes: Iterable[Node]) -> Iterator[Line]:
         """The machine of a gateway judges its other certificates itself."""

@@ -14,26 +14,13 @@ from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import GoneContainer
 from meshd.text import format_count, mask_unprintable
 
-_LOG_HINT: Final = "`docker logs NAME` on that machine shows a container's output"
-_LINES: Final = (
-    (ContainerCondition.FAILED, WARNING, "some containers have failed", f"{_LOG_HINT}; then start or remove it"),
-    (ContainerCondition.RESTARTING, WARNING, "some containers keep restarting", _LOG_HINT),
-    (
-        ContainerCondition.UNREACHABLE,
-        WARNING,
-        "other containers cannot reach some applications",
-        "let the application listen on 0.0.0.0 or ::",
-    ),
-    (ContainerCondition.LOOPBACK, OK, "some containers accept no calls of others", ""),
-)
-"""The conditions that have a line, with its state, text and hint."""
+LOG_HINT: Final = "`docker logs NAME` on that machine shows a container's output"
 
 
 def check_containers(machine: str, statuses: Sequence[ContainerStatus]) -> Iterator[Line]:
-    """Yield the lines about the containers of one machine."""
-    for condition, state, text, hint in _LINES:
-        details = [_describe(status) for status in statuses if status.condition == condition]
-        yield from report(PROXIES, state, f"Docker on {machine}: {text}", details, hint)
+    """Yield the note about the containers of one machine. Their faults are listed by service (``incidents/faults.py``)."""
+    details = [describe_container(status) for status in statuses if status.condition == ContainerCondition.LOOPBACK]
+    yield from report(PROXIES, OK, f"Docker on {machine}: some containers accept no calls of others", details, "")
 
 
 def find_gone_containers(
@@ -42,7 +29,7 @@ def find_gone_containers(
     """Yield the containers of the services without a proxy. ``statuses`` has machines as keys."""
     for machine, of_machine in sorted(statuses.items()):
         for status in of_machine:
-            if status.host in gone and (description := _describe(status)):
+            if status.host in gone and (description := describe_container(status)):
                 yield GoneContainer(status.host, machine, description)
 
 
@@ -50,21 +37,18 @@ def check_gone_containers(containers: Sequence[GoneContainer]) -> Iterator[Line]
     """Yield the line about the services that have no proxy because of their containers."""
     services = format_count(len({container.host for container in containers}), "service")
     details = [f"{container.host}: on {container.machine}, {container.description}" for container in containers]
-    hint = f"{_LOG_HINT}; start it again, or remove the service with `meshd forget NAME`"
+    hint = f"{LOG_HINT}; start it again, or remove the service with `meshd forget NAME`"
     yield from report(PROXIES, WARNING, f"{services} without a working container: calls fail", details, hint)
 
 
-def without_explained_services(findings: Iterable[FindingRow], containers: Iterable[GoneContainer]) -> list[FindingRow]:
-    """Leave out the findings that advise starting a sidecar for these containers. Their agent does that."""
-    origins = set()
-    for container in containers:
-        name = container.host.partition(".")[0]
-        origins.add(f"Service {namespace_of(container.host)}/{name}")
+def without_explained_services(findings: Iterable[FindingRow], hosts: Iterable[str]) -> list[FindingRow]:
+    """Leave out the findings that advise starting a sidecar for these services. Another line says why they have none."""
+    origins = {f"Service {namespace_of(host)}/{host.partition('.')[0]}" for host in hosts}
     return [finding for finding in findings if not (finding.code == SERVICE_GONE and finding.origin in origins)]
 
 
-def _describe(status: ContainerStatus) -> str:
-    """A sentence about a container; "" for a condition of a newer agent."""
+def describe_container(status: ContainerStatus) -> str:
+    """A sentence about a container; "" if it runs, and for a condition of a newer agent."""
     name = mask_unprintable(status.name)
     code = f"code {status.exit_code}"
     if status.is_out_of_memory:

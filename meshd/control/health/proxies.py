@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.model.hosts import service_host
 from meshd.control.health.certificates import check_served_certificates
 from meshd.control.health.containers import check_gone_containers
 from meshd.control.health.lines import Predicate, first_details, label, predicate, report
@@ -31,7 +32,9 @@ _DISCONNECTED: Final = (
 """The states of proxies that are not connected, with the text and the fix."""
 
 
-def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, changed: bool = False) -> Iterator[Line]:
+def check_nodes(
+    nodes: NodesResponse, now: float, *, complete: bool = True, changed: bool = False, covered: Collection[str] = ()
+) -> Iterator[Line]:
     """Yield all lines about the proxies of a control plane.
 
     Args:
@@ -39,6 +42,7 @@ def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, chan
         now: Seconds since the epoch.
         complete: False if other control planes may have more proxies.
         changed: Whether the configuration has just changed.
+        covered: The hosts of the services whose incidents say why their instances do not work.
     """
     expected = [each for each in nodes.absent if each.expected]
     keys = {(each.name, each.namespace, each.service_account) for each in expected}
@@ -51,8 +55,10 @@ def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, chan
     if (rows := status_rows(attrs.evolve(nodes, nodes=others))) or (complete and not expected):
         stuck = {f"{each.name}.{each.namespace}" for each in nodes.stuck}
         updating = {row["name"] for row in rows} - stuck if changed else set()
-        yield from label(Check.PROXIES, check_proxies(rows, _gone_without_containers(nodes), now, updating=updating))
-        yield from label(Check.PROXIES, check_gone_containers(nodes.containers))
+        gone = [host for host in _gone_without_containers(nodes) if host not in covered]
+        yield from label(Check.PROXIES, check_proxies(rows, gone, now, updating=updating, covered=covered))
+        containers = [container for container in nodes.containers if container.host not in covered]
+        yield from label(Check.PROXIES, check_gone_containers(containers))
     if complete and not (changed or expected or nodes.incomplete):
         hint = "start `meshd gateway` with these labels and without --config, or correct the selector"
         yield from label(Check.PROXIES, report(PROXIES, WARNING, UNSERVED_GATEWAYS, nodes.unserved, hint))
@@ -95,14 +101,21 @@ class _ProxyCheck:
     state: str = ERROR
     follows_changes: bool = False
     """Whether the problem is normal for some seconds after a change."""
+    is_in_incidents: bool = False
+    """Whether the incident of a proxy's service has the problem."""
 
 
 def check_proxies(
-    rows: Sequence[Row], gone: Sequence[str], now: float, *, updating: Collection[str] = ()
+    rows: Sequence[Row],
+    gone: Sequence[str],
+    now: float,
+    *,
+    updating: Collection[str] = (),
+    covered: Collection[str] = (),
 ) -> Iterator[Line]:
     """Check whether the proxies are connected, run their configuration, and have a healthy service.
 
-    ``updating``: the names of the proxies that may still be applying a recent change.
+    ``updating``: the names of the proxies that may still be applying a recent change. ``covered``: see ``check_nodes``.
     """
     yield from _connection_lines(rows)
     yield from _expiry_lines(rows, now)
@@ -113,9 +126,12 @@ def check_proxies(
         yield Line(PROXIES, OK, predicate("is", "starting").about(len(starting), len(rows)), first_details(details))
     running = [row for row in connected if row["name"] not in starting]
     for check in (*_PROXY_CHECKS, _certificate_check(now)) if running else ():
-        if line := _failure_line(check, running, len(connected), updating):
+        judged = running
+        if check.is_in_incidents and covered:
+            judged = [row for row in running if service_host(row["service"], row["namespace"]) not in covered]
+        if line := _failure_line(check, judged, len(connected), updating):
             yield line
-        elif check.success_texts:
+        elif check.success_texts and not (check.is_in_incidents and covered):
             yield Line(PROXIES, OK, check.success_texts[0 if len(running) == len(rows) else 1])
     if gone:
         text = f"{format_count(len(gone), 'service')} without any proxy: callers get status 503"
@@ -227,6 +243,7 @@ _PROXY_CHECKS: Final = (
         ("all services respond to their sidecars", "the services of the others respond to their sidecars"),
         predicate("has", "an unhealthy service"),
         "start or fix the application, or correct --upstream or its probe",
+        is_in_incidents=True,
     ),
     _ProxyCheck(
         lambda row: format_count(row["ejected"], "endpoint") if row["ejected"] else "",

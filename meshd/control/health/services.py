@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from meshd.config.model.discovery.announcements import INSTANCE_ROUTING
 from meshd.config.model.mesh import Mesh
@@ -26,12 +26,13 @@ def check_east_west_gateways(mesh: Mesh) -> Iterator[Line]:
     yield from report(PROXIES, WARNING, text, sorted(mesh.networks.partly_announced), hint)
 
 
-def check_closed_services(mesh: Mesh) -> Iterator[Line]:
-    """Name the TCP services whose address would refuse connections without the mesh."""
+def check_closed_services(mesh: Mesh, covered: Collection[str] = ()) -> Iterator[Line]:
+    """Name the TCP services whose address would refuse connections without the mesh. ``covered`` have incidents."""
     closed = (
         f"{host}: {reason}"
         for (host, _), reason in sorted(mesh.health_problems.items())
-        if any(each.addresses and not port.protocol.http for each in mesh.by_host.get(host, ()) for port in each.ports)
+        if host not in covered
+        and any(each.addresses and not port.protocol.http for each in mesh.by_host.get(host, ()) for port in each.ports)
     )
     text = "some TCP services have no ready workload; `connect` still succeeds, so clients do not try their next host"
     hint = "repair the workloads; for failover, give clients one Service that selects all of them"

@@ -15,7 +15,7 @@ from meshd.control.health.configuration import check_findings, finding_key
 from meshd.control.health.containers import without_explained_services
 from meshd.control.health.lines import label, sort_lines
 from meshd.control.health.proxies import check_nodes
-from meshd.protocol.messages.health import CONTROL, ERROR, OK, PROXIES, WARNING, Check, HealthResponse, Line
+from meshd.protocol.messages.health import CONTROL, ERROR, INCIDENTS, OK, PROXIES, WARNING, Check, HealthResponse, Line
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import NodesResponse
 
@@ -38,7 +38,8 @@ class Facts:
 def build_verdict(facts: Facts, *, complete: bool = True) -> HealthResponse:
     """Return all lines in their order. ``complete``: False if other control planes may have more proxies."""
     health = facts.health
-    proxy_lines = check_nodes(facts.nodes, health.at, complete=complete, changed=health.changed)
+    covered = frozenset(health.covered_services)
+    proxy_lines = check_nodes(facts.nodes, health.at, complete=complete, changed=health.changed, covered=covered)
     lines = sort_lines((*proxy_lines, *health.lines, *_check_configuration(facts)))
     return attrs.evolve(health, lines=lines)
 
@@ -48,7 +49,8 @@ def _check_configuration(facts: Facts) -> Iterator[Line]:
     if not facts.findings_problem:
         # An older control plane names its covered findings only by their messages.
         findings = [row for row in facts.findings if finding_key(row) not in keys and row.message not in covered]
-        findings = without_explained_services(findings, facts.nodes.containers)
+        explained = (*(container.host for container in facts.nodes.containers), *facts.health.covered_services)
+        findings = without_explained_services(findings, explained)
         yield from label(Check.CONFIGURATION, [check_findings(findings)])
     elif covered:
         # The control plane waits for a source that has its own line.
@@ -73,18 +75,29 @@ def merge_health(local_response: HealthResponse, peers: Mapping[str, HealthRespo
     """Add the problems that only other control planes see. The lines about requests are the same everywhere."""
     seen = {(line.text, line.details) for line in local_response.lines}
     added: list[Line] = []
+    covered = list(local_response.covered_services)
     for name, response in peers.items():
         for line in response.lines:
-            if line.state != OK and line.part in (CONTROL, PROXIES) and (line.text, line.details) not in seen:
+            if line.state == OK or line.service in covered:
+                continue
+            # The agent of a Docker machine reports to only one control plane.
+            is_unknown_incident = line.part == INCIDENTS and line.service in response.covered_services
+            if is_unknown_incident:
+                covered.append(line.service)
+                added.append(line)
+            elif line.part in (CONTROL, PROXIES) and (line.text, line.details) not in seen:
                 seen.add((line.text, line.details))
                 added.append(attrs.evolve(line, text=f"{line.text} (at {name})"))
     failing = {line.check for line in added}
-    lines = (*(line for line in local_response.lines if line.state != OK or line.check not in failing), *added)
+    replaced = {line.service for line in added if line.part == INCIDENTS}
+    own = (line for line in local_response.lines if line.state == OK or line.service not in replaced)
+    lines = (*(line for line in own if line.state != OK or line.check not in failing), *added)
     everywhere = (local_response, *peers.values())
     return attrs.evolve(
         local_response,
         lines=sort_lines(lines),
         covered=tuple(dict.fromkeys(message for each in everywhere for message in each.covered)),
         covered_keys=tuple(dict.fromkeys(key for response in everywhere for key in response.covered_keys)),
+        covered_services=tuple(covered),
         restarted=any(each.restarted for each in everywhere),
     )

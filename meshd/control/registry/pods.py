@@ -22,7 +22,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.injection.selection import STATUS
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.incremental.persistent import SortedMap, difference, update_groups
-from meshd.protocol.messages.builds import POD_CRASHES, POD_LAST_CRASH, POD_PROBLEM, epoch_seconds
+from meshd.protocol.messages.builds import POD_CRASHES, POD_LAST_CRASH, POD_PROBLEM, POD_UNREADY, epoch_seconds
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 from meshd.text import mask_unprintable
 
@@ -31,6 +31,7 @@ INJECTED_LABELS: Final = frozenset({NODE, WORKLOAD_NAME, CLUSTER, NETWORK})
 TERMINAL_PHASES: Final = frozenset({"Succeeded", "Failed"})
 MAX_HOSTNAME_LENGTH: Final = 63
 """The kubelet cuts longer names of pods."""
+_PROBLEM_FIELDS: Final = (POD_PROBLEM, POD_UNREADY, POD_LAST_CRASH)
 
 Key = tuple[str, str, str]
 """A namespace, a service account, and an address or a hostname."""
@@ -48,6 +49,12 @@ class PodProblem:
     exit_code: int | None = None
     end_reason: str = ""
     """With ``CrashLoopBackOff``, why the container has last ended."""
+    restarts: int = attrs.field(default=0, eq=False)
+    started: float = attrs.field(default=0.0, eq=False)
+    finished: float = attrs.field(default=0.0, eq=False)
+    """The start and the end of the run that has crashed, in seconds since the epoch."""
+    running_since: float = attrs.field(default=0.0, eq=False)
+    """0 unless the container runs again."""
 
     def __str__(self) -> str:
         text = self.reason
@@ -76,12 +83,17 @@ def _read_problem(fields: object) -> PodProblem | None:
     reason, exit_code = look_up_text(fields, "reason"), look_up(fields, "exitCode")
     if not reason:
         return None
+    restarts = look_up(fields, "restarts")
     return PodProblem(
         reason,
         message=look_up_text(fields, "message"),
         container=look_up_text(fields, "container"),
         exit_code=exit_code if isinstance(exit_code, int) else None,
         end_reason=look_up_text(fields, "endReason"),
+        restarts=restarts if isinstance(restarts, int) else 0,
+        started=epoch_seconds(look_up_text(fields, "startedAt")),
+        finished=epoch_seconds(look_up_text(fields, "finishedAt")),
+        running_since=epoch_seconds(look_up_text(fields, "runningSince")),
     )
 
 
@@ -118,7 +130,7 @@ class PodIndex:
     by_address: SortedMap[Key, tuple[Document, ...]] = attrs.field(factory=SortedMap)
     by_hostname: SortedMap[Key, tuple[Document, ...]] = attrs.field(factory=SortedMap)
     with_problems: SortedMap[str, tuple[Document, ...]] = attrs.field(factory=SortedMap)
-    """By namespace, the pods for which ``problem_of`` has a result. They need neither an address nor a proxy."""
+    """By namespace, the pods that do not run, are not ready, or have crashed. They need neither an address nor a proxy."""
 
     def updated(self, documents: Sequence[Document], home: str) -> PodIndex:
         """The index after a change to these resources. The mappings stay the same objects if no pod has changed."""
@@ -222,7 +234,7 @@ def _index_entries(
 
 
 def _problem_entries(pods: Iterable[Document]) -> Iterator[tuple[str, Document]]:
-    return ((pod.namespace, pod) for pod in pods if problem_of(pod) is not None)
+    return ((pod.namespace, pod) for pod in pods if any(field in pod.status for field in _PROBLEM_FIELDS))
 
 
 def _addresses(pod: Document) -> Iterator[str]:

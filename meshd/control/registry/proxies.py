@@ -124,6 +124,8 @@ class Nodes:
         self._gone: dict[NodeKey, tuple[float, ProxyAttributes]] = {}
         self.service_refusal: Callable[[str], str] = lambda _host: ""
         """Returns why the service with this host can have no sidecars; "" if it can."""
+        self.on_leave: Callable[[NodeKey], None] = lambda _key: None
+        """Called when a proxy has unregistered."""
         self._pods = PodIndex()
         self._listed: Callable[[], ListedClusters] = ListedClusters
 
@@ -180,6 +182,8 @@ class Nodes:
         """Replace the proxies of other control planes. Those that are ``connected`` there are not missing here."""
         for key in self.remote.keys() - nodes.keys():
             self._note_gone(self.remote[key])
+            if key in self.remote_connected:
+                self.on_leave(key)
         before, self.remote, self.remote_connected = self.endpoints, nodes, connected
         now = trio.current_time()
         for key in connected:
@@ -404,6 +408,7 @@ class Nodes:
         self._drop(key)
         put_newest(self._unregistered, key, node, MAX_UNREGISTERED_PROXIES)
         log.info("node left", extra={"node": key.name, "identity": key.spiffe_id})
+        self.on_leave(key)
         self._notify()
         return True
 

@@ -71,6 +71,8 @@ class ContainerCondition(StrEnum):
     """It has exited with 0, or the agent does not know whether somebody has stopped it."""
     LOOPBACK = "loopback"
     """It listens only on loopback, and may be a worker with a port for debugging."""
+    RESTARTED = "restarted"
+    """Docker has restarted it, and it does not fail repeatedly."""
 
 
 FAULTS = frozenset({ContainerCondition.FAILED, ContainerCondition.RESTARTING, ContainerCondition.UNREACHABLE})
@@ -78,7 +80,7 @@ FAULTS = frozenset({ContainerCondition.FAILED, ContainerCondition.RESTARTING, Co
 
 @attrs.frozen
 class ContainerStatus:
-    """A container of a service that does not serve."""
+    """A container of a service that does not serve, or that Docker has restarted."""
 
     host: str = attrs.field(validator=at_most(253))
     """The full name of its service."""
@@ -91,6 +93,9 @@ class ContainerStatus:
     """Docker's count, which has only those of its restart policy."""
     ports: tuple[int, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PORTS))
     """Its ports on loopback."""
+    finished: int = 0
+    """Its last exit in seconds since the epoch; 0 if it is unknown."""
+    is_running: bool = False
 
 
 @attrs.frozen

@@ -62,6 +62,8 @@ OUTCOMES_FORMAT: Final = 10
 """The first format in which a row counts redirects, and a report has outcomes."""
 REASONS_FORMAT: Final = 12
 """The first format in which a row has reasons, retries and the waits of TCP, and a report has the start."""
+EXITS_FORMAT: Final = 13
+"""The first format whose ``Starts`` tell a crash from a reload or a stop."""
 MAX_REASONS: Final = 16
 """The most frequent reasons that a row has."""
 MAX_REPORT_ROWS = 512
@@ -203,6 +205,10 @@ class Starts:
     count: int = attrs.field(validator=check_count)
     seconds: int = attrs.field(validator=check_count)
     """The time since the last of them."""
+    runs_application: bool = False
+    """Whether the application is the proxy's child (``meshd run``). Its later starts are then reloads."""
+    exit_code: int = attrs.field(default=0, validator=check_count)
+    """In the last report of such a proxy: the code with which the application has failed."""
 
 
 @attrs.frozen

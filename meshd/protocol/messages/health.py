@@ -88,3 +88,5 @@ class HealthResponse:
     """Whether the configuration has just changed. A proxy that polls another control plane reports this only later."""
     covered_keys: tuple[FindingKey, ...] = ()
     """The findings of ``covered``. Releases up to 0.6.0 have only their messages."""
+    covered_services: tuple[str, ...] = ()
+    """The hosts of the services whose incidents say why their instances do not work."""

@@ -51,6 +51,9 @@ HARMLESS_FAULTS: Final = frozenset({ApplicationFault.NEVER_LISTENED, Application
 NOT_PROBED = "it has not been probed yet"
 NEVER_LISTENED = "no program has listened at its exposed ports"
 HEALTH_PENDING = "its health check has not succeeded yet"
+STOPPING = "it is stopping"
+PAUSED = "it is paused"
+"""The two problems of a container that a user has caused on purpose."""
 PREVIOUS_CODE_ACTIVE = "; the previous code remains active"
 
 OPEN_APPLICATION_HEADER = b"meshd-open-application"

@@ -75,7 +75,9 @@ def test_containers_that_need_no_attention():
 )
 def test_a_container_that_runs_between_its_failures(steps, is_restarting):
     found = statuses(db(pid=1, restarts=7), *steps)
-    assert [(each.condition, each.restarts, each.exit_code) for each in found] == [("restarting", 7, 3)] * is_restarting
+    expected = ("restarting", 7, 3) if is_restarting else ("restarted", 7, 0)
+    assert [(each.condition, each.restarts, each.exit_code) for each in found] == [expected]
+    assert found[0].is_running
 
 
 def test_a_new_start_does_not_hide_the_lack_of_memory():
@@ -87,5 +89,5 @@ def test_a_new_start_does_not_hide_the_lack_of_memory():
 
 def test_a_container_that_waits_for_its_restart_needs_no_events():
     assert statuses(db(is_restarting=True, restarts=5, exit_code=1))[0].condition == "restarting"
-    assert not statuses(db(is_restarting=True, restarts=1, exit_code=1))
-    assert not statuses(db(is_restarting=True, restarts=5, exit_code=0))
+    assert statuses(db(is_restarting=True, restarts=1, exit_code=1))[0].condition == "restarted"
+    assert statuses(db(is_restarting=True, restarts=5, exit_code=0))[0].condition == "restarted"

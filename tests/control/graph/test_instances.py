@@ -19,6 +19,8 @@ def instance(number=1, version="v1", **fields):
         ([Starts(7, 1, 50), Starts(7, 3, 10)], 2, (1090, 1090)),
         # The proxy itself has restarted.
         ([Starts(7, 1, 50), Starts(8, 1, 10)], 1, (1090,)),
+        # A development server has reloaded twice.
+        ([Starts(7, 1, 50), Starts(7, 3, 10, runs_application=True)], 0, ()),
         # A new control plane does not know when the earlier restarts were.
         ([Starts(7, 9, 50)], 8, (950,)),
     ],
@@ -32,9 +34,11 @@ def test_restarts_in_reports(reports, restarts, times):
 
 def test_each_restart_of_a_pod_counts_once():
     found = instance()
-    for count, moment in ((1, 100), (1, 100), (2, 130), (0, 0), (2, 130)):
-        found.note_pod(count, moment)
+    for count, moment in ((1, 100), (1, 100), (2, 130), (2, 130)):
+        found.note_platform(count, moment)
     assert (found.restarts, found.restart_times) == (2, (100, 130))
+    found.note_platform(1, 500)
+    assert (found.restarts, found.restart_times) == (1, (500,)), "a successor has the same name"
 
 
 def test_only_the_first_instance_of_a_later_version_is_a_release():

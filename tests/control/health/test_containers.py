@@ -6,40 +6,29 @@ from meshd.control.health.containers import check_containers, find_gone_containe
 from meshd.control.health.verdict import Facts, build_verdict
 from meshd.control.sources.tombstones import KnownService
 from meshd.protocol.messages.docker import ContainerStatus
-from meshd.protocol.messages.health import OK, WARNING, HealthResponse
+from meshd.protocol.messages.health import OK, HealthResponse
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import NodesResponse
 
 DB, WEB = (KnownService(f"{name}.shop.svc.cluster.local", "shop", name) for name in ("db", "web"))
 
 
-@pytest.mark.parametrize(
-    ("condition", "fields", "state", "detail"),
-    [
-        ("failed", {"exit_code": 137}, WARNING, "has exited with code 137"),
-        ("failed", {"exit_code": 137, "is_out_of_memory": True}, WARNING, "has exited with code 137 (out of memory)"),
-        ("failed", {"exit_code": 1, "restarts": 3}, WARNING, "has exited with code 1, after 3 restarts"),
-        ("restarting", {"exit_code": 1, "restarts": 5}, WARNING, "has had 5 restarts, and last exited with code 1"),
-        ("unreachable", {"ports": (80,)}, WARNING, "listens only on loopback (127.0.0.1 or ::1), at port 80"),
-        ("loopback", {"ports": (9229,)}, OK, "listens only on loopback (127.0.0.1 or ::1), at port 9229"),
-    ],
-)
-def test_the_line_of_a_container(condition, fields, state, detail):
-    (line,) = check_containers("host-1", [ContainerStatus(DB.host, "db-1", condition, **fields)])
-    assert (line.state, line.details) == (state, (f"db-1 {detail}",))
+def test_a_worker_that_listens_on_loopback_has_a_note():
+    (line,) = check_containers("host-1", [ContainerStatus(DB.host, "db-1", "loopback", ports=(9229,))])
+    assert (line.state, line.details) == (OK, ("db-1 listens only on loopback (127.0.0.1 or ::1), at port 9229",))
 
 
-@pytest.mark.parametrize("condition", ["stopped", "exited", "of a later release"])
+@pytest.mark.parametrize("condition", ["stopped", "exited", "restarted", "of a later release"])
 def test_other_containers_have_no_line(condition):
     assert not list(check_containers("host-1", [ContainerStatus(DB.host, "db-1", condition, 143)]))
 
 
-def problems(*services):
+def problems(*services, covered=()):
     gone = tuple(service.host for service in services)
     statuses = [ContainerStatus(host, "db-1", "stopped") for host in (DB.host, "other.shop.svc.cluster.local")]
     nodes = NodesResponse((), gone=gone, containers=tuple(find_gone_containers({"host-1": statuses}, gone)))
     findings = tuple(FindingRow(**service.finding(silent=False).to_json()) for service in services)
-    lines = build_verdict(Facts(HealthResponse(0.0), nodes, findings)).lines
+    lines = build_verdict(Facts(HealthResponse(0.0, covered_services=covered), nodes, findings)).lines
     return {line.text: line.details for line in lines if line.details}
 
 
@@ -48,3 +37,8 @@ def test_a_service_without_a_proxy_gets_the_state_of_its_container():
     assert problems(DB) == explained
     assert problems(DB, WEB) == explained | problems(WEB)
     assert problems(WEB)["1 service without any proxy: callers get status 503"] == (WEB.host,)
+
+
+def test_an_incident_replaces_the_other_lines_about_its_service():
+    assert problems(DB, WEB, covered=(DB.host,)) == problems(WEB)
+    assert problems(DB, WEB, covered=(WEB.host,)) == problems(DB)

@@ -282,9 +282,9 @@ DISRUPTED = {"type": "DisruptionTarget", "status": "True", "reason": "Terminatio
 )
 def test_knows_why_a_pod_without_a_proxy_does_not_run(status, expected) -> None:
     index = PodIndex().updated([pod_with(status)], "")
-    problems = [str(problem_of(each)) for each in index.with_problems.get("default", ())]
+    problems = [str(problem) for each in index.with_problems.get("default", ()) if (problem := problem_of(each))]
     assert problems == ([expected] if expected else [])
-    assert not index.updated([pod_with(status, deletionTimestamp="2027-01-15T08:00:00Z")], "").with_problems
+    assert problem_of(pod_with(status, deletionTimestamp="2027-01-15T08:00:00Z")) is None
 
 
 def test_knows_how_a_running_pod_has_crashed() -> None:

@@ -277,7 +277,7 @@ async def unreachable_list(site: Site) -> None:
 # The way to the application.
 
 
-@breakage("an unhealthy service")
+@breakage("no application listens at")
 async def stopped_application(site: Site) -> None:
     await site.web.app.stop()
 

@@ -50,10 +50,45 @@ def expect_three_incidents(machine, meshd, touch):
     for service, fault in FAULTS.items():
         machine.run(touch(service, f"/tmp/{fault}"))
     time.sleep(USUAL_TIME)
-    found = warnings_in(machine.until(check, r"(?s)(?=.*since)(?=.*median latency)(?=.*(restarts|times) since)"))
+    found = warnings_in(machine.until(check, r"(?s)(?=.*since)(?=.*median latency)(?=.*\d restarts)"))
     assert sorted(found) == sorted(FAULTS), found
     assert re.search(r"(?s)failed.*only instance [\d.]+.*responded with 500.*affected: web", found["stock"])
     assert re.search(r"median latency has been 2\.\d s", found["pay"])
-    assert re.search(r"([2-9]|\d\d) (restarts|times) since", found["search"])
+    assert re.search(r"([2-9]|\d\d) restarts", found["search"])
     assert re.search(r"([2-9]|\d\d)\s+restarts", machine.run(f"{meshd} describe search"))
     assert re.search(r" 0\s+restarts", machine.run(f"{meshd} describe pay"))
+
+
+class Timeline:
+    """Checks the mesh again and again, and notes when the incident of each service begins and ends."""
+
+    def __init__(self, machine, meshd):
+        self.machine, self.check = machine, f"{meshd} check -o json || true"
+        self.lines = []
+        self.changes = {}
+
+    def of(self, service):
+        """The state, text and details of its continuing incident; "" if it has none."""
+        for line in self.lines:
+            if line["part"] == "incidents" and line["state"] != "ok" and re.split("[.:]", line["text"])[0] == service:
+                return "\n".join((f"{line['state']} {line['text']}", *line["details"]))
+        return ""
+
+    def until(self, condition, timeout=180):
+        deadline = time.monotonic() + timeout
+        while True:
+            output = self.machine.run(self.check)
+            self.lines, continuing = json.loads(output), warnings_in(output)
+            for service in {*continuing, *self.changes}:
+                changes = self.changes.setdefault(service, [])
+                change = "begin" if service in continuing else "end"
+                if changes[-1:] != [change]:
+                    changes.append(change)
+            if condition():
+                return
+            assert time.monotonic() < deadline, [line for line in self.lines if line["state"] != "ok"]
+            time.sleep(4)
+
+    def wait(self, seconds):
+        end = time.monotonic() + seconds
+        self.until(lambda: time.monotonic() > end, seconds + 60)

@@ -88,6 +88,8 @@ class ControlSource:
         self.agent.set_health(*instance.health)
         self.agent.set_starting(is_starting=self._may_load_filters and not instance.was_ready)
         self.agent.call_reports.set_starts(instance.start_count, instance.started_at)
+        if instance.child_exit_code is not None:
+            self.agent.call_reports.set_child(instance.child_exit_code)
         if instance.container is not None:
             self.agent.set_container(*instance.container)
         if instance.has_taken_over:

@@ -27,7 +27,13 @@ from meshd.control.health.lines import report
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.errors import IdentityError, MeshdError
 from meshd.net.token_bucket import Buckets, Rate
-from meshd.protocol.messages.docker import REPORT_INTERVAL, ContainerService, EngineReport, ProxyTokenRequest
+from meshd.protocol.messages.docker import (
+    REPORT_INTERVAL,
+    ContainerService,
+    ContainerStatus,
+    EngineReport,
+    ProxyTokenRequest,
+)
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Line
 from meshd.protocol.messages.node import JoinToken
 from meshd.protocol.messages.proxy import CONTROL_PATH, GoneContainer, read, write
@@ -135,9 +141,12 @@ class DockerApi:
 
     def gone_containers(self, hosts: tuple[str, ...]) -> Iterator[GoneContainer]:
         """The containers of these services, which have no proxy."""
+        return find_gone_containers(self.statuses(), frozenset(hosts))
+
+    def statuses(self) -> dict[str, tuple[ContainerStatus, ...]]:
+        """The containers that do not serve or have restarted, by machine."""
         self._drop_old_reports()
-        statuses = {node: each.statuses for node, (_, each) in self._reports.items() if self._is_allowed(node)}
-        return find_gone_containers(statuses, frozenset(hosts))
+        return {node: each.statuses for node, (_, each) in self._reports.items() if self._is_allowed(node)}
 
     def _drop_old_reports(self) -> None:
         now = trio.current_time()

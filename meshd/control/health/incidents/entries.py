@@ -1,21 +1,18 @@
-"""Writes one entry for each incident and crash loop, for the verdict and for notifications. Pure."""
+"""Writes one entry for each incident of calls, for the verdict and for notifications. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 
 import attrs
 
 from meshd.control.graph.builder import HOUR, MINUTE
-from meshd.control.graph.instances import Instance
 from meshd.control.health.incidents.causes import MAX_ONSET_DIFFERENCE
-from meshd.control.health.incidents.restarts import last_crash_loop
 from meshd.control.health.incidents.rules import Incident
-from meshd.control.health.incidents.text import Headline, clock_text, instance_text, service_name
+from meshd.control.health.incidents.text import Headline, clock_text
 from meshd.grouping import grouped
 from meshd.protocol.messages.health import WARNING
-from meshd.protocol.messages.operator import GraphNode
-from meshd.text import first_names, format_count
+from meshd.text import first_names
 
 
 @attrs.frozen
@@ -36,18 +33,22 @@ class Entry:
     """The services whose symptoms it explains."""
     state: str = WARNING
     """Its level while it continues."""
+    has_faults: bool = False
+    """Whether its details say why instances do not work."""
 
 
-def incident_entries(
-    incidents: Sequence[Incident], instances: Mapping[str, Sequence[Instance]], now: float
-) -> list[Entry]:
-    """Return the incidents that continue, the one with most affected services first, and then those that have ended."""
+def incident_entries(incidents: Sequence[Incident], now: float) -> list[Entry]:
+    """Return the incidents that continue, and those that have ended within the last hour."""
     leaders = {id(incident): _leader_of(incident, incidents) for incident in incidents}
     followers = grouped((id(leader), each.facts.name) for each in incidents if (leader := leaders[id(each)]))
     entries = [_entry_of(each, followers.get(id(each), ())) for each in incidents if leaders[id(each)] is None]
-    entries += _crash_loops(incidents, instances, now)
+    return [each for each in entries if not each.has_ended or each.last_bad > now - HOUR]
+
+
+def sort_entries(entries: Sequence[Entry]) -> list[Entry]:
+    """Return the entries that continue, the one with most affected services first, and then those that have ended."""
     continuing = [each for each in entries if not each.has_ended]
-    ended = [each for each in entries if each.has_ended and each.last_bad > now - HOUR]
+    ended = [each for each in entries if each.has_ended]
     continuing.sort(key=lambda each: (-len(each.callers), each.began))
     ended.sort(key=lambda each: each.last_bad, reverse=True)
     return continuing + ended
@@ -91,29 +92,3 @@ def _entry_of(incident: Incident, followers: Sequence[str]) -> Entry:
     return Entry(
         incident.subject.service, facts.name, text, details, hint, *times, incident.has_ended, incident.callers
     )
-
-
-def _crash_loops(
-    incidents: Sequence[Incident], instances: Mapping[str, Sequence[Instance]], now: float
-) -> Iterator[Entry]:
-    """Yield one entry for each service, unless an incident of the same time has its restarts."""
-    for service, own in instances.items():
-        loops = [(loop, instance) for instance in own if (loop := last_crash_loop(instance.restart_times))]
-        # A job that nobody calls may be restarted on purpose.
-        if not loops or all(each.requests.is_empty and each.connections.is_empty for each in own):
-            continue
-        loop, instance = max(loops, key=lambda pair: pair[0].last)
-        has_ended = loop.has_ended(now)
-        same = (each for each in incidents if each.subject.service == service and each.has_ended == has_ended)
-        if any(each.last_bad >= loop.began for each in same):
-            continue
-        subject = f"instance {instance_text(instance, own, now)}"
-        headline = Headline(
-            f"{subject} has restarted {loop.restarts} times", f"{subject} restarted {loop.restarts} times"
-        )
-        others = sum(other.last >= loop.began for other, _ in loops) - 1
-        details = (f"{format_count(others, 'other instance')} restarted several times too",) if others else ()
-        namespace, _, workload = instance.workload.partition("/")
-        name = service_name(GraphNode(instance.workload, workload, namespace, "", instance.service))
-        text = entry_text(name, headline, (loop.began, loop.last), "this has ended" if has_ended else "")
-        yield Entry(service, name, text, details, "read the log of its application", loop.began, loop.last, has_ended)

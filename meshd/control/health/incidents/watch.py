@@ -11,9 +11,11 @@ import trio
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import SLOT, CallReports, Report, build_graph_edges
 from meshd.control.graph.routes import RouteReports
+from meshd.control.health.incidents.downtime_entries import join_downtimes
 from meshd.control.health.incidents.entries import Entry, incident_entries
 from meshd.control.health.incidents.history import CallGraph, History, service_of
 from meshd.control.health.incidents.lines import incident_lines
+from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.rules import Assessment, assess
 from meshd.control.health.incidents.screening import Screening
 from meshd.protocol.messages.health import Line
@@ -36,6 +38,10 @@ class IncidentWatch:
     _routes: RouteReports
     _activity: ServiceActivity
     _wall_clock: Callable[[], float]
+    platforms: PlatformWatch = attrs.Factory(
+        lambda self: PlatformWatch(self._activity, self._wall_clock), takes_self=True
+    )
+    """The creator also runs this."""
     _screening: Screening = attrs.field(factory=Screening, init=False)
     _assessment: Assessment = attrs.field(factory=Assessment, init=False)
     _graph: CallGraph = attrs.field(factory=lambda: CallGraph.of(()), init=False)
@@ -48,7 +54,9 @@ class IncidentWatch:
 
     def entries(self) -> Sequence[Entry]:
         """Return the incidents that continue, and then those that have ended within the last hour."""
-        return incident_entries(self._assessment.incidents, self._activity.by_service(), self._wall_clock())
+        self.platforms.update()
+        entries = incident_entries(self._assessment.incidents, self._wall_clock())
+        return join_downtimes(entries, self.platforms.downtimes, self.platforms.states)
 
     def lines(self) -> Iterator[Line]:
         """Yield the lines for the verdict."""

@@ -32,6 +32,7 @@ from meshd.protocol.messages.builds import (
     POD_PROBLEM,
     POD_REPLICA_SET,
     POD_RESTARTS,
+    POD_UNREADY,
     RESTARTED_AT,
     SINCE_START,
     TEMPLATE_HASH,
@@ -93,13 +94,13 @@ def _trim_pod(value: Mapping[str, Any]) -> dict[str, Any]:
         | listed,
         "status": _select_fields(status, ("phase", "podIP"))
         | {"conditions": ready}
-        | _crash_fields(status)
-        | ({} if metadata.get("deletionTimestamp") else _problem_field(status))
+        | _crash_fields(status, is_deleted=bool(metadata.get("deletionTimestamp")))
+        | ({} if metadata.get("deletionTimestamp") else _problem_field(status) or _unready_field(status))
         | _release_fields(metadata, spec, status),
     }
 
 
-def _crash_fields(status: Mapping[str, Any]) -> dict[str, Any]:
+def _crash_fields(status: Mapping[str, Any], *, is_deleted: bool) -> dict[str, Any]:
     """The sidecar reports its own restarts, but cannot see those of other containers."""
     containers = [container for container in status.get("containerStatuses") or () if container.get("name") != PROXY]
     crashed = [container for container in containers if _crashes(container)]
@@ -107,10 +108,12 @@ def _crash_fields(status: Mapping[str, Any]) -> dict[str, Any]:
         return {}
     latest = max(crashed, key=lambda container: str(_last_end(container).get("finishedAt") or ""))
     end = _last_end(latest)
-    return {
-        POD_CRASHES: {"count": sum(map(_crashes, crashed)), "last": str(end.get("finishedAt") or "")},
-        POD_LAST_CRASH: _describe_end(latest, end),
-    }
+    described = _describe_end(latest, end)
+    if is_deleted:
+        # It is being stopped, so its crash loop is over.
+        described.pop("runningSince", None)
+    count = sum(map(_crashes, crashed))
+    return {POD_CRASHES: {"count": count, "last": str(end.get("finishedAt") or "")}, POD_LAST_CRASH: described}
 
 
 def _problem_field(status: Mapping[str, Any]) -> dict[str, Any]:
@@ -149,7 +152,23 @@ def _describe(state: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _describe_end(container: Mapping[str, Any], end: Mapping[str, Any]) -> dict[str, Any]:
-    return _describe(end) | {"container": str(container.get("name"))} | _select_fields(end, ("exitCode",))
+    fields = _describe(end) | {"container": str(container.get("name")), "restarts": _crashes(container)}
+    if started := _running_since(container):
+        fields["runningSince"] = started
+    return fields | _select_fields(end, ("exitCode", "startedAt", "finishedAt"))
+
+
+def _running_since(container: Mapping[str, Any]) -> str:
+    return str(((container.get("state") or {}).get("running") or {}).get("startedAt") or "")
+
+
+def _unready_field(status: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the running container whose probe does not succeed. A Rollout makes that of the sidecar fail on purpose."""
+    for container in status.get("containerStatuses") or ():
+        if container.get("name") != PROXY and _running_since(container) and not container.get("ready"):
+            fields = {"container": str(container.get("name")), "runningSince": _running_since(container)}
+            return {POD_UNREADY: fields | {"wasReady": _was_ready(container, status)}}
+    return {}
 
 
 def _last_end(container: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -185,9 +204,9 @@ def _crashes(container: Mapping[str, Any]) -> int:
     return int(container.get("restartCount") or 0)
 
 
-def _was_ready(sidecar: Mapping[str, Any], status: Mapping[str, Any]) -> bool:
-    """Whether a pod has been ready since the start of its sidecar. The node writes both times, in UTC."""
-    running = (sidecar.get("state") or {}).get("running") or {}
+def _was_ready(container: Mapping[str, Any], status: Mapping[str, Any]) -> bool:
+    """Whether a pod has been ready since the start of a container. The node writes both times, in UTC."""
+    running = (container.get("state") or {}).get("running") or {}
     for condition in status.get("conditions") or ():
         if condition.get("type") == "Ready":
             return str(condition.get("lastTransitionTime") or "") > str(running.get("startedAt") or "")

@@ -153,7 +153,7 @@ async def test_only_a_recent_report_of_an_allowed_machine_explains_a_service(con
     status = {"host": "db.shop.svc.cluster.local", "name": "db-1", "condition": "failed", "exit_code": 137, "new": 1}
     for machine in ("docker-1", "other"):
         await client(control, f"meshd/node/{machine}").ask("PUT", "/v1/node/containers", {"statuses": [status]})
-    assert ("db-1 has exited with code 137",) in [line.details for line in control.docker.check()]
+    assert list(control.docker.statuses()) == ["docker-1"]
     assert [container.machine for container in control.docker.gone_containers((status["host"],))] == ["docker-1"]
     await trio.sleep(REPORT_TTL)
     assert not list(control.docker.gone_containers((status["host"],)))

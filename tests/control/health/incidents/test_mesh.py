@@ -82,3 +82,24 @@ async def test_a_site_that_loses_its_route(mesh: Mesh):
         await mesh.sleep(0.75)
     (line,) = await incidents(mesh)
     assert "only GET blog.example.com/ (" in line["details"][0]
+
+
+async def test_an_application_that_does_not_listen_has_one_line_without_any_call(mesh: Mesh):
+    async def problems():
+        response = await mesh.control.components.api.health.show_verdict("", ANONYMOUS)
+        lines = json.loads(response.body)["lines"]
+        assert not any("respond to their sidecars" in line["text"] for line in lines)
+        return [line for line in lines if line["state"] != "ok"]
+
+    stock = await mesh.service("stock")
+    await mesh.sleep(40)
+    await stock.app.stop()
+    await mesh.sleep(12)
+    assert [(line["state"], line["part"]) for line in await problems()] == [("error", "proxies")]
+    await mesh.sleep(20)
+    (line,) = await problems()
+    assert (line["state"], line["part"]) == ("error", "incidents")
+    assert "no application listens at" in line["details"][0]
+    stock.app.start()
+    await mesh.sleep(30)
+    assert [line["state"] for line in await incidents(mesh)] == ["ok"]

@@ -424,7 +424,10 @@ async def test_names_an_instance_that_restarts_again_and_again():
         assert not shop.lines()
         instance.starts, instance.started = instance.starts + 1, shop.now
         await shop.run(pause)
-    assert shop.text() == "stock: instance 10.0.0.6 (v1, restarted 14:02) has restarted 3 times since 14:02 UTC"
+    assert shop.text() == (
+        "stock: an instance has been in a crash loop since 14:02 UTC\n"
+        "  instance 10.0.0.6 (v1, restarted 14:02) has restarted 3 times since 14:02"
+    )
     shop.stop(instance)
     await shop.run(30)
     assert [line.state for line in shop.lines()] == ["ok"]

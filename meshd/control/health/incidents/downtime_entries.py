@@ -1,0 +1,142 @@
+"""Writes the faults of instances into the entries of incidents, so that a service has one entry at a time. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.control.health.incidents.downtime import Downtime, ServiceState
+from meshd.control.health.incidents.entries import Entry, entry_text, sort_entries
+from meshd.control.health.incidents.faults import Fault, FaultKind
+from meshd.control.health.incidents.text import Headline, service_name
+from meshd.control.health.lines import first_details
+from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Check, Line
+from meshd.protocol.messages.operator import GraphNode
+from meshd.text import first_names, format_count
+
+MAX_FAULT_LINES: Final = 5
+"""The services with lines of their own. The others share one."""
+NONE_WORKS: Final = "no instance works"
+
+
+def join_downtimes(
+    entries: Sequence[Entry], downtimes: Sequence[Downtime], states: Mapping[str, ServiceState]
+) -> list[Entry]:
+    """Return the entries about calls with the faults of their services, and those of the other downtimes."""
+    joined = list(entries)
+    incidents = [downtime for downtime in downtimes if downtime.is_incident]
+    for downtime in incidents:
+        same = [entry for entry in entries if entry in joined and _overlap(entry, downtime)]
+        if downtime.has_ended and any(not entry.has_ended for entry in same):
+            # The incident continues with its calls.
+            continue
+        joined = [entry for entry in joined if entry not in same]
+        joined.append(_join(downtime, same))
+    followed = {downtime.service for downtime in incidents if not downtime.has_ended}
+    for index, entry in enumerate(joined):
+        if not entry.has_ended and entry.service not in followed and entry.service in states:
+            joined[index] = _with_faults(entry, states[entry.service])
+    return sort_entries(joined)
+
+
+def covered_services(entries: Sequence[Entry]) -> tuple[str, ...]:
+    """Return the services whose continuing entries list the faults of their instances."""
+    return tuple(dict.fromkeys(entry.service for entry in entries if entry.has_faults and not entry.has_ended))
+
+
+def fault_lines(states: Mapping[str, ServiceState], covered: Collection[str]) -> Iterator[Line]:
+    """Yield a warning for each service with faults that no other line has."""
+    by_service = {}
+    for service, state in sorted(states.items()):
+        faults = [fault for fault in state.faults if fault.kind > FaultKind.STOPPED and fault.needs_warning]
+        if faults and service not in covered:
+            by_service[service] = faults
+    services = list(by_service)
+    for service in services[:MAX_FAULT_LINES]:
+        faults = by_service[service]
+        text = f"{_name_of(service)}: {format_count(len(faults), 'instance has', 'instances have')} a problem"
+        yield Line(PROXIES, WARNING, text, _details(faults), faults[0].hint, Check.CONTAINERS.value, service)
+    if others := services[MAX_FAULT_LINES:]:
+        text = f"instances of {format_count(len(others), 'more service')} have problems: "
+        yield Line(PROXIES, WARNING, text + first_names(map(_name_of, others), 10), check=Check.CONTAINERS.value)
+
+
+def _overlap(entry: Entry, downtime: Downtime) -> bool:
+    if entry.service != downtime.service:
+        return False
+    starts_in_time = not downtime.has_ended or entry.began <= downtime.last_seen
+    return starts_in_time and (not entry.has_ended or entry.last_bad >= downtime.began)
+
+
+def _join(downtime: Downtime, same: Sequence[Entry]) -> Entry:
+    """The figures of calls say more than the state of instances, as long as they are current."""
+    own = _entry_of(downtime)
+    began = min(entry.began for entry in (own, *same))
+    current = [entry for entry in same if entry.has_ended == downtime.has_ended]
+    if not current:
+        return attrs.evolve(own, began=began)
+    calls = max(current, key=lambda entry: entry.last_bad)
+    details = own.details
+    if not (downtime.looping or downtime.has_ended):
+        details = (NONE_WORKS, *details)
+    return attrs.evolve(
+        calls,
+        details=(*details, *calls.details),
+        hint=own.hint,
+        began=began,
+        last_bad=max(own.last_bad, calls.last_bad),
+        state=ERROR if ERROR in (own.state, calls.state) else WARNING,
+        has_faults=True,
+    )
+
+
+def _with_faults(entry: Entry, state: ServiceState) -> Entry:
+    # A stopped instance explains nothing while another one works.
+    faults = [fault for fault in state.faults if fault.kind > FaultKind.STOPPED or not state.works]
+    if not faults:
+        return entry
+    level = ERROR if any(fault.is_unhealthy for fault in faults) else entry.state
+    return attrs.evolve(entry, details=(*_details(faults), *entry.details), state=level, has_faults=True)
+
+
+def _entry_of(downtime: Downtime) -> Entry:
+    name, faults = _name_of(downtime.service), downtime.faults
+    if not downtime.looping:
+        headline = Headline("no instance has worked", "no instance worked")
+    elif len(downtime.looping) > 1:
+        subject = f"{len(downtime.looping)} instances"
+        headline = Headline(f"{subject} have been in a crash loop", f"{subject} were in a crash loop")
+    else:
+        headline = Headline("an instance has been in a crash loop", "an instance was in a crash loop")
+    ending = ""
+    if downtime.has_ended:
+        ending = "this has ended" if downtime.has_recovered else "no instance fails now, but none is known to work"
+    times = (downtime.began, downtime.last_bad)
+    is_error = downtime.is_down or any(fault.is_unhealthy for fault in faults)
+    details = _details(faults)
+    if downtime.looping and downtime.is_down and not downtime.has_ended:
+        details = (NONE_WORKS, *details)
+    return Entry(
+        downtime.service,
+        name,
+        entry_text(name, headline, times, ending),
+        details,
+        faults[0].hint,
+        *times,
+        has_ended=downtime.has_ended,
+        state=ERROR if is_error else WARNING,
+        has_faults=True,
+    )
+
+
+def _details(faults: Sequence[Fault]) -> tuple[str, ...]:
+    return first_details([fault.text for fault in faults])
+
+
+def _name_of(service: str) -> str:
+    namespace, slash, workload = service.partition("/")
+    if slash:
+        return service_name(GraphNode(service, workload, namespace, ""))
+    return service_name(GraphNode(service, service, "", "", service))

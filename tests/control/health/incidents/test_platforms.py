@@ -1,0 +1,359 @@
+"""What Docker, the kubelet and sidecars know becomes one incident for each service, also without calls."""
+
+import json
+from datetime import UTC, datetime
+
+import attrs
+import pytest
+
+from meshd.config.documents.source import read_entries
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.loader import ObjectLoader
+from meshd.control.graph.activity import ServiceActivity
+from meshd.control.graph.builder import CallReports
+from meshd.control.graph.routes import RouteReports
+from meshd.control.health.incidents.downtime_entries import covered_services, fault_lines, join_downtimes
+from meshd.control.health.incidents.entries import Entry
+from meshd.control.health.incidents.platforms import PlatformWatch
+from meshd.control.health.incidents.watch import IncidentWatch
+from meshd.control.health.verdict import merge_health
+from meshd.control.registry.proxies import Nodes
+from meshd.control.registry.status import NodeKey, workload_of
+from meshd.control.sources.kubernetes.conversion import trim_object
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.protocol.messages.docker import ContainerStatus
+from meshd.protocol.messages.graph import Signals, Starts
+from meshd.protocol.messages.health import ERROR, INCIDENTS, WARNING, HealthResponse, Line
+from meshd.protocol.messages.problems import NEVER_LISTENED, PAUSED, STOPPING
+from meshd.protocol.messages.proxy import START_PERIOD, ContainerPort, Registration
+from tests.control.health.incidents.simulation import START, host_of
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import app_service
+
+DB = host_of("db")
+SERVICE = documents(app_service("db", "{port: 80, name: http}"))
+
+
+def read_object(version, kind, value):
+    text = json.dumps({"apiVersion": version, "kind": kind, **trim_object(kind, value)})
+    (entry,) = read_entries(ObjectLoader(), text, "")
+    return entry.document
+
+
+class Cluster:
+    """The service db. ``changes`` has each begin and end of its incident, as a notification would."""
+
+    def __init__(self, clock):
+        self.clock = clock
+        self.nodes, self.reports = Nodes(self.time), CallReports()
+        self.containers, self.mesh, self.gone = [], None, []
+        self.activity = ServiceActivity(
+            self.reports, self.nodes, self.time, containers=lambda: {"host": self.containers}
+        )
+        self.platforms = PlatformWatch(self.activity, self.time, lambda: self.mesh, lambda: self.gone)
+        self.watch = IncidentWatch(self.reports, RouteReports(), self.activity, self.time, self.platforms)
+        self.changes = []
+
+    def time(self):
+        return START + self.clock.current_time()
+
+    def wait(self, seconds):
+        for _ in range(seconds // 5):
+            self.clock.jump(5)
+            continuing = [entry for entry in self.watch.entries() if not entry.has_ended]
+            assert len(continuing) <= 1
+            if bool(continuing) != len(self.changes) % 2:
+                self.changes.append("begin" if continuing else "end")
+
+    def text(self):
+        (entry,) = self.watch.entries()
+        return "\n".join((f"{entry.state} {entry.text}", *entry.details))
+
+    def warnings(self):
+        covered = covered_services(self.watch.entries())
+        return [(line.text, *line.details) for line in fault_lines(self.platforms.states, covered)]
+
+    def register(self, name="db-1", *, is_container=False, **fields):
+        ports = {"ports": (ContainerPort(80),)} if is_container else {"app_port": 80}
+        registration = Registration(service="db", address="10.0.0.1", inbound_port=15006, **ports, **fields)
+        key = NodeKey("spiffe://cluster.local/ns/default/sa/db", f"db.{name}.host.80")
+        return self.nodes.register(key, Workload("default", "db", key.name, registration), "cluster.local", 0)
+
+    def report(self, node, starts):
+        self.reports.add(node.key, workload_of(node), Signals(5, (), starts=starts), self.time())
+
+    def set_container(self, condition, **fields):
+        self.containers = [ContainerStatus(DB, "db-1", condition, **fields)]
+
+    def set_pods(self, *pods):
+        ready = [pod for pod in pods if {"type": "Ready", "status": "True"} in map(dict, pod.status["conditions"])]
+        endpoints = [{"addresses": [pod.status["podIP"]]} for pod in ready]
+        metadata = {"name": "db", "labels": {"kubernetes.io/service-name": "db"}}
+        value = {"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}
+        value["ports"] = [{"name": "http", "port": 80}]
+        self.mesh = Mesh.of((*SERVICE, *pods, read_object("discovery.k8s.io/v1", "EndpointSlice", value)))
+        self.nodes.follow_pods(pods)
+
+    def stamp(self, seconds_ago=0):
+        return datetime.fromtimestamp(self.time() - seconds_ago, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+    def pod(self, name="db-1", *, proxy="istio-proxy", metadata=(), conditions=(), unready_for=3600, **container):
+        ready = {"type": "Ready", "status": str(container.get("ready", False))}
+        ready["lastTransitionTime"] = self.stamp(unready_for)
+        value = {
+            "metadata": {"name": name, "labels": {"app": "db"}, "creationTimestamp": self.stamp(), **dict(metadata)},
+            "spec": {"containers": [{"name": "app"}, {"name": proxy}]},
+            "status": {
+                "podIP": f"10.1.0.{name[-1]}",
+                "conditions": [ready, *conditions],
+                "containerStatuses": [{"name": "app", **container}],
+            },
+        }
+        return read_object("v1", "Pod", value)
+
+    def running(self, name="db-2", **fields):
+        return self.pod(name, **{"ready": True, "state": {"running": {"startedAt": self.stamp()}}, **fields})
+
+
+NO_IMAGE = {"waiting": {"reason": "ImagePullBackOff"}}
+NO_NODE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}
+
+
+@pytest.mark.parametrize("run_time", [5, 100])
+@pytest.mark.parametrize("shows_backoff", [True, False])
+async def test_the_growing_backoff_of_a_pod_is_one_crash_loop(mock_clock, run_time, shows_backoff):
+    db = Cluster(mock_clock)
+    others = [db.running()]
+    for restarts, pause in enumerate((0, 10, 20, 40, 80, 160, 300)):
+        end = {"reason": "OOMKilled", "exitCode": 137, "startedAt": db.stamp(run_time), "finishedAt": db.stamp()}
+        state = {"waiting": {"reason": "CrashLoopBackOff"}} if shows_backoff else {"terminated": end}
+        db.set_pods(db.pod(state=state, lastState={"terminated": end}, restartCount=restarts), *others)
+        db.wait(pause)
+        db.set_pods(db.running("db-1", lastState={"terminated": end}, restartCount=restarts + 1), *others)
+        db.wait(run_time)
+    assert db.changes == ["begin"]
+    assert db.text().startswith("warning db: an instance has been in a crash loop since 14:0")
+    assert "pod db-1: it runs again after OOMKilled with exit code 137 in the container app; 7 restarts" in db.text()
+    db.wait(120)
+    assert db.changes == ["begin", "end"]
+    assert "this has ended" in db.text()
+
+
+async def test_a_service_whose_only_pod_has_no_image(mock_clock):
+    db = Cluster(mock_clock)
+    db.set_pods(db.pod(state=NO_IMAGE))
+    db.wait(10)
+    assert db.warnings() == [("db: 1 instance has a problem", "pod db-1: ImagePullBackOff in the container app")]
+    db.wait(10)
+    assert db.text() == (
+        "error db: no instance has worked since 14:00 UTC\npod db-1: ImagePullBackOff in the container app"
+    )
+    assert not db.warnings()
+    # The next attempt fails too.
+    db.set_pods(db.pod("db-3", state={"waiting": {"reason": "ContainerCreating"}}))
+    db.wait(40)
+    db.set_pods(db.pod("db-3", state=NO_IMAGE))
+    db.wait(40)
+    db.set_pods()
+    db.wait(60)
+    assert db.changes == ["begin", "end"]
+    assert "none is known to work" in db.text()
+
+
+async def test_a_failed_pod_beside_a_ready_one_is_only_a_warning(mock_clock):
+    db = Cluster(mock_clock)
+    db.set_pods(db.pod(state=NO_IMAGE), db.running())
+    db.wait(60)
+    assert (db.changes, len(db.warnings())) == ([], 1)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"state": {"waiting": {"reason": "ContainerCreating"}}},
+        {"state": NO_IMAGE, "metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}},
+        {"state": NO_IMAGE, "metadata": {"labels": {"app": "db", "job-name": "db"}}},
+        {"state": NO_IMAGE, "proxy": "other"},
+        {"conditions": [NO_NODE | {"reason": "SchedulingGated"}]},
+    ],
+)
+async def test_pods_that_are_no_problem_of_the_mesh(mock_clock, fields):
+    db = Cluster(mock_clock)
+    db.set_pods(db.pod(**fields))
+    db.wait(700)
+    assert (db.changes, db.warnings()) == ([], [])
+
+
+@pytest.mark.parametrize("reason", ["Unschedulable", "has not become ready"])
+async def test_a_pod_has_ten_minutes_for_its_start(mock_clock, reason):
+    db = Cluster(mock_clock)
+    db.set_pods(db.pod(conditions=[NO_NODE]) if reason == "Unschedulable" else db.running(ready=False))
+    db.wait(600)
+    assert not db.changes
+    db.wait(25)
+    assert reason in db.text()
+
+
+async def test_a_pod_that_is_no_longer_ready(mock_clock):
+    db = Cluster(mock_clock)
+    db.set_pods(db.pod(state={"running": {"startedAt": db.stamp(50)}}, unready_for=0))
+    db.wait(20)
+    assert "pod db-1: the readiness probe of the container app fails" in db.text()
+
+
+async def test_a_standby_pod_need_not_be_ready(mock_clock):
+    db = Cluster(mock_clock)
+    db.set_pods(db.running("db-1", ready=False), db.running())
+    db.wait(700)
+    assert (db.changes, db.warnings()) == ([], [])
+
+
+async def test_the_growing_backoff_of_a_container_is_one_crash_loop(mock_clock):
+    db = Cluster(mock_clock)
+    for restarts, pause in enumerate((5, 10, 25, 50, 60, 60), start=2):
+        db.set_container("restarting", exit_code=3, restarts=restarts, finished=int(db.time()))
+        db.wait(pause)
+        db.containers = [attrs.evolve(db.containers[0], is_running=True)]
+        node = db.register(is_container=True)
+        db.report(node, Starts(restarts, 1, 0))
+        db.wait(5)
+        db.nodes.remove(node.key)
+    assert db.text() == (
+        "error db: an instance has been in a crash loop since 14:00 UTC\n"
+        "no instance works\n"
+        "on host, the container db-1 has had 7 restarts, and last exited with code 3"
+    )
+    assert [row.restarts for row in db.activity.rows(DB)] == [7]
+    # Docker has given up.
+    db.set_container("failed", exit_code=3, restarts=7)
+    db.wait(100)
+    assert db.changes == ["begin"]
+    db.containers = []
+    db.register(is_container=True)
+    db.wait(20)
+    assert db.changes == ["begin", "end"]
+    assert [row.restarts for row in db.activity.rows(DB)] == [0]
+
+
+async def test_a_container_that_crashes_only_while_it_starts(mock_clock):
+    db = Cluster(mock_clock)
+    db.set_container("restarting", exit_code=1, restarts=2)
+    db.wait(10)
+    db.set_container("restarting", exit_code=1, restarts=4, finished=int(db.time()), is_running=True)
+    db.register(is_container=True)
+    db.wait(60)
+    assert not db.changes
+
+
+@pytest.mark.parametrize(
+    ("condition", "fields", "detail"),
+    [
+        ("failed", {"exit_code": 137, "is_out_of_memory": True}, "has exited with code 137 (out of memory)"),
+        ("failed", {"exit_code": 1, "restarts": 3}, "has exited with code 1, after 3 restarts"),
+        ("unreachable", {"ports": (80,)}, "listens only on loopback (127.0.0.1 or ::1), at port 80"),
+    ],
+)
+async def test_a_container_that_does_not_work(mock_clock, condition, fields, detail):
+    db = Cluster(mock_clock)
+    db.set_container(condition, **fields)
+    db.register(is_container=True, problem=NEVER_LISTENED)
+    other = db.register("db-2", is_container=True)
+    db.wait(60)
+    assert db.warnings() == [("db: 1 instance has a problem", f"on host, the container db-1 {detail}")]
+    assert not db.changes
+    db.nodes.remove(other.key)
+    db.wait(20)
+    assert db.text() == f"error db: no instance has worked since 14:01 UTC\non host, the container db-1 {detail}"
+
+
+@pytest.mark.parametrize("condition", ["stopped", "exited", "restarted", "loopback", "of a later release"])
+async def test_containers_without_a_fault(mock_clock, condition):
+    db = Cluster(mock_clock)
+    db.set_container(condition, exit_code=143)
+    db.wait(100)
+    assert (db.changes, db.warnings()) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("problem", "is_incident"),
+    [("its health check fails", True), (STOPPING, False), (PAUSED, False), (NEVER_LISTENED, False)],
+)
+async def test_what_the_sidecar_of_a_container_reports(mock_clock, problem, is_incident):
+    db = Cluster(mock_clock)
+    db.register(is_container=True, problem=problem)
+    db.wait(int(START_PERIOD) + 10)
+    assert not db.changes
+    db.wait(10)
+    assert db.changes == ["begin"] * is_incident
+
+
+@pytest.mark.parametrize("is_container", [True, False])
+async def test_a_replaced_instance_has_not_crashed(mock_clock, is_container):
+    db = Cluster(mock_clock)
+    for process in range(6):
+        node = db.register(is_container=is_container)
+        db.report(node, Starts(process, 1, 0))
+        db.wait(10)
+        if not is_container:
+            db.nodes.remove(node.key)
+    assert [instance.restarts for instance in db.activity.instances] == [0]
+    assert [event.kind for event in db.activity.events(DB)] == ["start"]
+
+
+async def test_the_command_of_meshd_run_fails_again_and_again(mock_clock):
+    db = Cluster(mock_clock)
+    db.gone = [DB]
+    for process in range(6):
+        node = db.register()
+        db.report(node, Starts(process, 1, 0, runs_application=True))
+        db.wait(5)
+        db.nodes.remove(node.key)
+        db.report(node, Starts(process, 1, 5, runs_application=True, exit_code=7))
+        db.wait(5)
+    assert "has restarted 5 times since 14:00, and last exited with code 7" in db.text()
+    db.wait(200)
+    assert db.changes == ["begin"]
+    db.gone = []
+    db.wait(60)
+    assert db.changes == ["begin", "end"]
+
+
+def calls_entry(db, began, last_bad, *, has_ended):
+    return Entry(DB, "db", "db: calls fail", ("affected: web",), "", db.time() - began, db.time() - last_bad, has_ended)
+
+
+async def test_a_service_has_one_entry_for_its_calls_and_its_instances(mock_clock):
+    db = Cluster(mock_clock)
+
+    def joined(*entries):
+        return join_downtimes(entries, db.platforms.downtimes, db.platforms.states)
+
+    db.set_container("stopped")
+    db.wait(5)
+    (entry,) = joined(calls_entry(db, 5, 0, has_ended=False))
+    assert (entry.state, entry.details) == (WARNING, ("on host, the container db-1 was stopped", "affected: web"))
+
+    db.set_container("failed", exit_code=1)
+    db.wait(60)
+    (entry,) = joined(calls_entry(db, 50, 0, has_ended=False))
+    assert (entry.state, entry.text, entry.details[0]) == (ERROR, "db: calls fail", "no instance works")
+    # The callers have given up, but the service is still down.
+    (entry,) = joined(calls_entry(db, 50, 30, has_ended=True))
+    assert (entry.has_ended, entry.text) == (False, "db: no instance has worked since 14:00 UTC")
+    assert len(joined(calls_entry(db, 500, 400, has_ended=True))) == 2
+
+    db.containers = []
+    db.register(is_container=True)
+    db.wait(20)
+    for has_ended in (True, False):
+        (entry,) = joined(calls_entry(db, 70, 10, has_ended=has_ended))
+        assert (entry.has_ended, entry.text) == (has_ended, "db: calls fail")
+
+
+def test_another_control_plane_has_the_report_of_the_agent():
+    local = HealthResponse(0.0, (Line(INCIDENTS, WARNING, "db: calls fail", service=DB),))
+    line = Line(INCIDENTS, ERROR, "db: calls fail", ("no instance works",), service=DB)
+    peer = HealthResponse(0.0, (line,), covered_services=(DB,))
+    for own in (local, peer):
+        merged = merge_health(own, {"second": peer, "third": peer})
+        assert (merged.lines, merged.covered_services) == ((line,), (DB,))
