@@ -83,6 +83,7 @@ PARTS = {
     "analysis.explain": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers proxy policy certs certs.local.names",
     "analysis.protections": f"{MODEL} {EXCHANGE} config.compiler analysis.analyzers analysis.explain proxy policy",
     "analysis.describe": f"{MODEL} config.compiler analysis.explain analysis.protections",
+    "analysis.sites": f"{MODEL} certs.local",
     "analysis.traffic": f"{MODEL} {EXCHANGE} analysis.explain analysis.protections telemetry.calls policy certs",
 }
 # These packages connect the parts, so only ORDER limits them.

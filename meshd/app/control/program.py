@@ -13,11 +13,10 @@
 from __future__ import annotations
 
 import gc
-import json
 import logging
 import os
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -25,10 +24,10 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import trio
 
-from meshd.analysis.analyzers.registry import CODES
 from meshd.app.control import registries
 from meshd.app.control.ca import Upstream
 from meshd.app.control.components import Callbacks, Components, open_components
+from meshd.app.control.console import console_handlers
 from meshd.app.control.exposure import check_exposure
 from meshd.app.control.gc import GarbageCollection
 from meshd.app.control.health import CheckMetrics, Task, open_etcd_members, open_peers
@@ -91,8 +90,6 @@ SWITCH_INTERVAL = 0.0005
 
 Python's default is ten times longer, for each response in the meantime.
 """
-
-Query = Mapping[str, str]
 
 
 def run(settings: ControlSettings, extra_sources: tuple[Source, ...] = ()) -> None:
@@ -333,7 +330,7 @@ class ControlPlane:
             metrics=components.registry.render,
             sources=self.pipeline.supervisor.status.values,
             authority=lambda: components.rotation.report,
-            others=console_handlers(self._get_explainer),
+            others=console_handlers(components.api_context, components.api, self._get_explainer),
             private=self.settings.private_console,
         )
 
@@ -480,21 +477,3 @@ async def share_state(
     if not (state / "ca").exists() and (own_cluster(settings) is not None or is_etcd(settings.store)):
         await check_no_mesh(settings, state, deps)
     return None
-
-
-def console_handlers(explainer: Callable[[], Explainer]) -> Mapping[str, Callable[[Query], Awaitable[bytes]]]:
-    """The handlers of requests that only the console's pages send, by path. ``explainer`` may raise Refusal."""
-
-    async def service(query: Query) -> bytes:
-        host = query.get("host", "")
-        if not host:
-            raise Refusal(400, "bad_request", "which service?", hint="add ?host=reviews.default.svc.cluster.local")
-        return await explainer().describe_service(host, query.get("namespace", ""))
-
-    return {"/debug/service": service, "/debug/advice": finding_help}
-
-
-async def finding_help(_: Query) -> bytes:
-    """The meaning of each finding code, and how to fix it."""
-    codes = {code: {"name": each.name, "meaning": each.meaning, "remedy": each.hint} for code, each in CODES.items()}
-    return json.dumps(codes).encode()

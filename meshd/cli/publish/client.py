@@ -10,6 +10,7 @@ from pathlib import Path
 import attrs
 import typer
 
+from meshd.analysis.sites.listing import COLUMNS, listen_ports_of, other_routes, site_rows
 from meshd.certs.acme.records import WAITING
 from meshd.certs.local.trust import LOCAL_ISSUER
 from meshd.cli.cert.acme import error_explanation, list_control_certificates, trust_instructions, wait_for_orders
@@ -19,9 +20,8 @@ from meshd.cli.config.output import NOT_DONE, finish_change, print_rejection, se
 from meshd.cli.output import emit, print_message
 from meshd.cli.password import ask_for_entry
 from meshd.cli.publish.hints import gateway_hint, https_hint
-from meshd.cli.publish.listing import COLUMNS, other_routes, site_rows
 from meshd.cli.publish.plan import KINDS, Plan, Planner
-from meshd.cli.publish.ports import listen_ports_of, parse_site_url
+from meshd.cli.publish.ports import parse_site_url
 from meshd.config.documents.passwords import SitePassword, parse_password
 from meshd.config.documents.publish import (
     INGRESS_SELECTOR,

@@ -14,10 +14,7 @@ from typing import Final
 
 import attrs
 
-from meshd.certs.local.names import is_local_name
-from meshd.cli.publish.hints import https_hint, service_hint
-from meshd.cli.publish.ports import PortChoice
-from meshd.cli.publish.stored import (
+from meshd.analysis.sites.stored import (
     ROUTING_KINDS,
     Routes,
     StoredSites,
@@ -29,6 +26,9 @@ from meshd.cli.publish.stored import (
     spec_of,
     title,
 )
+from meshd.certs.local.names import is_local_name
+from meshd.cli.publish.hints import https_hint, service_hint
+from meshd.cli.publish.ports import PortChoice
 from meshd.config.documents.passwords import SitePassword, includes_path, password_resource, share_paths
 from meshd.config.documents.publish import (
     HTTP_PORT,

@@ -9,10 +9,9 @@ from typing import Final
 import attrs
 
 from meshd.certs.local.names import is_localhost
-from meshd.config.documents.publish import HTTP_PORT, HTTPS_PORT, INGRESS_SELECTOR, Server, Site, parse_site
+from meshd.config.documents.publish import HTTP_PORT, HTTPS_PORT, Server, Site, parse_site
 from meshd.errors import ConfigError
 from meshd.net.address import is_loopback
-from meshd.protocol.messages.proxy import NodesResponse
 
 UNPRIVILEGED_PORTS: Final = {HTTP_PORT: 8000, HTTPS_PORT: 8443}
 """The replacements for a gateway without root. Port 8000 is that of ``meshd init``, whose application has 8080."""
@@ -30,14 +29,6 @@ def parse_site_url(text: str) -> tuple[Site, int]:
     if len(match[2]) > 5 or not 0 < int(match[2]) < 65536:
         raise ConfigError(f"{text!r} has an invalid port: expected a number from 1 to 65535")
     return parse_site(match[1] + (match[3] or "")), int(match[2])
-
-
-def listen_ports_of(nodes: NodesResponse) -> dict[int, int]:
-    """The real ports of the first ingress gateway, by the ports of Gateways; 0 for one that it may not open."""
-    for gateway in nodes.gateways:
-        if all(f"{name}={value}" in gateway.labels for name, value in INGRESS_SELECTOR.items()):
-            return {each.port: each.real_port for each in gateway.listen_ports}
-    return {}
 
 
 @attrs.frozen

@@ -213,7 +213,16 @@ class ChangeApi:
             raise Refusal(400, "not_writable", str(error)) from error
 
     async def _objects(self, body: bytes, _: Operator) -> ObjectsResponse:
-        request = read(ObjectsRequest, body)
+        return await self.list_objects(read(ObjectsRequest, body))
+
+    async def list_objects(self, request: ObjectsRequest) -> ObjectsResponse:
+        """Return the applied resources that a request selects.
+
+        Raises:
+            ChangeNotPossible: the response would be too large.
+            ConfigError: there is no such kind.
+            Refusal: the store cannot be read.
+        """
         await self.changer.wait_ready()
         deps = self.changer.deps
         kinds = (

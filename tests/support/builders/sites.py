@@ -6,7 +6,7 @@ import json
 from collections.abc import Collection
 from typing import Any
 
-from meshd.cli.publish.listing import site_rows
+from meshd.analysis.sites.listing import site_rows
 from meshd.cli.publish.plan import Plan, Planner, SiteOptions
 from meshd.cli.publish.ports import parse_site_url
 from meshd.config.documents.passwords import SitePassword

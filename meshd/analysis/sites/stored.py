@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import lru_cache
 from typing import Any, Final
 
 import attrs
@@ -29,6 +29,8 @@ from meshd.protocol.messages.operator import ObjectRow
 from meshd.text import first_names
 
 ROUTING_KINDS: Final = ("VirtualService", "Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "Ingress")
+MAX_PARSED_RESOURCES: Final = 4096
+"""The size of a cache. A control plane sees new versions of resources for as long as it runs."""
 
 Routes = dict[Site, Destination]
 
@@ -186,4 +188,4 @@ def _value(row: ObjectRow) -> dict[str, Any]:
     return {} if row.note else _parse(row.value)
 
 
-_parse: Final[Callable[[str], dict[str, Any]]] = cache(json.loads)
+_parse: Final[Callable[[str], dict[str, Any]]] = lru_cache(MAX_PARSED_RESOURCES)(json.loads)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import attrs
 
-from meshd.cli.publish.listing import COLUMNS, other_routes, site_rows
-from meshd.cli.publish.stored import StoredSites
+from meshd.analysis.sites.listing import COLUMNS, other_routes, site_rows
+from meshd.analysis.sites.stored import StoredSites
 from meshd.config.documents.publish import CertificateFiles, Destination, Site, route_resources
 from meshd.config.yaml.document import HOST_LABEL_FILE
 from tests.support.builders.sites import Store, row_of

@@ -1,12 +1,13 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
 import pytest
 
 from meshd.analysis.analyzers.registry import CODES
+from meshd.app.control.console import describe_service, finding_help
 from meshd.app.control.explain import Explainer
-from meshd.app.control.program import console_handlers
 from meshd.control.api.requests import Refusal
 from meshd.control.sources.files import inline
 from tests.support.builders.analysis import DESCRIBED_MESH, HOST
@@ -15,7 +16,7 @@ from tests.support.builders.documents import documents
 
 async def test_a_service() -> None:
     found = documents(DESCRIBED_MESH)
-    ask = console_handlers(lambda: Explainer(lambda: found, inline))["/debug/service"]
+    ask = partial(describe_service, lambda: Explainer(lambda: found, inline))
     said = json.loads(await ask({"host": HOST, "namespace": "default"}))
     assert said["ports"] == [{"number": 9080, "name": "http", "protocol": "HTTP", "target": "9080"}]
     assert said["routes"][0]["to"] == [{"cluster": f"outbound|9080|v2|{HOST}", "percent": 100.0}]
@@ -27,9 +28,6 @@ async def test_a_service() -> None:
 
 
 async def test_how_findings_are_mended() -> None:
-    def nobody() -> Explainer:
-        raise AssertionError("advice needs no configuration")
-
-    said = json.loads(await console_handlers(nobody)["/debug/advice"]({}))
+    said = json.loads(await finding_help({}))
     assert said["IST0101"]["name"] == CODES["IST0101"].name
     assert all(each["meaning"] for each in said.values())

@@ -1,12 +1,11 @@
-"""The rows of ``meshd publish`` without arguments. Pure."""
+"""The rows of ``meshd publish`` without arguments, which the console shows too. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from meshd.certs.local.trust import LOCAL_ISSUER
-from meshd.cli.publish.stored import (
+from meshd.analysis.sites.stored import (
     ROUTING_KINDS,
     StoredSites,
     gateway_hosts,
@@ -17,38 +16,62 @@ from meshd.cli.publish.stored import (
     spec_of,
     title,
 )
+from meshd.certs.local.trust import LOCAL_ISSUER
 from meshd.config.documents.passwords import paths_overlap
-from meshd.config.documents.publish import Destination, Site, site_url, www_alias
+from meshd.config.documents.publish import INGRESS_SELECTOR, Destination, Site, site_url, www_alias
 from meshd.config.model.hosts import covers, service_aliases
 from meshd.protocol.messages.operator import ObjectRow
+from meshd.protocol.messages.proxy import NodesResponse
 
 COLUMNS: Final = ("url", "service", "certificate", "password", "options")
+
+
+class ListedSite(NamedTuple):
+    """A site with its row."""
+
+    site: Site
+    destination: Destination | None
+    row: dict[str, Any]
 
 
 def site_rows(
     stored: StoredSites, listen_ports: Mapping[int, int], local_hosts: Collection[str]
 ) -> list[dict[str, Any]]:
-    """One row for each site of the command, and of the labels of containers. ``local_hosts``: those of the local CA."""
+    """The rows of ``listed_sites``."""
+    return [listed.row for listed in listed_sites(stored, listen_ports, local_hosts)]
+
+
+def listed_sites(
+    stored: StoredSites, listen_ports: Mapping[int, int], local_hosts: Collection[str]
+) -> list[ListedSite]:
+    """The sites of the command, and of the labels of containers. ``local_hosts``: those of the local CA."""
     redirected = {host for row in stored.rows if _is_www_redirect(row) for host in gateway_hosts(row)}
-    rows = []
+    sites = []
     for row in stored.rows:
         if not is_generated(row) or _is_www_redirect(row):
             continue
         for site, destination in stored.sites_of(row):
             options = [*_rewrite_options(site), *(["--redirect-www"] if www_alias(site.host) in redirected else [])]
-            rows.append(
-                {
-                    "url": site_url(site, listen_ports),
-                    "host": site.host,
-                    "path": site.path or "/",
-                    "service": _service_text(destination),
-                    "certificate": _certificate_text(site, local_hosts),
-                    "password": " ".join(_password_paths(stored, site)),
-                    "options": " ".join(options),
-                    "source": "label" if is_from_label(row) else "command",
-                }
-            )
-    return sorted(rows, key=lambda row: (row["host"], row["path"]))
+            fields = {
+                "url": site_url(site, listen_ports),
+                "host": site.host,
+                "path": site.path or "/",
+                "service": _service_text(destination),
+                "certificate": _certificate_text(site, local_hosts),
+                "password": " ".join(_password_paths(stored, site)),
+                "options": " ".join(options),
+                "source": "label" if is_from_label(row) else "command",
+            }
+            sites.append(ListedSite(site, destination, fields))
+    return sorted(sites, key=lambda listed: (listed.row["host"], listed.row["path"]))
+
+
+def listen_ports_of(nodes: NodesResponse) -> dict[int, int]:
+    """The real ports of the first ingress gateway, by the ports of Gateways; 0 for one that it may not open."""
+    for gateway in nodes.gateways:
+        if all(f"{name}={value}" in gateway.labels for name, value in INGRESS_SELECTOR.items()):
+            return {each.port: each.real_port for each in gateway.listen_ports}
+    return {}
 
 
 def other_routes(stored: StoredSites) -> list[str]:

@@ -1,0 +1,1 @@
+"""The published sites, as `meshd publish` and the console read them from the resources."""

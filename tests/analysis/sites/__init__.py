@@ -1,0 +1,1 @@
+"""One service or workload, with everything that holds for it."""
