@@ -8,9 +8,11 @@ import { countProblems, levelOf, loadVerdict } from "./verdict.js";
 
 const LEVELS = [["Error", "bad"], ["Warning", "fair"], ["Info", "note"]];
 
-export function findings() {
+/** "#/findings/SERVICE" leads to the first entry about that service. */
+export function findings({ names: [service] }) {
   const element = h("div.page", {}, h("h1", {}, "Findings"));
   let advice = {};
+  let wanted = service;
   return {
     title: "Findings",
     element,
@@ -24,6 +26,8 @@ export function findings() {
         found.length > 0 && h("header.title", { "data-key": "configuration" }, h("h2", {}, "Configuration"), h("p", {}, counts(found))),
         found.length ? found.map((finding, at) => card(finding, advice[finding.code], at)) : well(lines.length),
       );
+      if (wanted) element.querySelector(`[data-service="${CSS.escape(wanted)}"]`)?.focus();
+      wanted = "";
     },
   };
 }
@@ -41,7 +45,7 @@ const well = (others) => h("section.card", {},
 /** A line of the verdict. */
 function lineCard(line, at) {
   const { word, style } = levelOf(line);
-  return h(`section.card.finding.${style}`, { "data-key": `line ${at}` },
+  return h(`section.card.finding.${style}`, { "data-key": `line ${at}`, "data-service": line.service, tabindex: "-1" },
     h("h2", {}, h(`span.level.${style}`, {}, word), " ", named(withCode(line.text))),
     (line.details ?? []).map((detail) => h("p", {}, named(withCode(detail)))),
     Boolean(line.mend) && h("p.mend", {}, h("strong", {}, "How to fix it: "), withCode(line.mend)),

@@ -16,6 +16,27 @@ export function spokenRate(value, what = "requests") {
   return value > 0 ? `${counted(digits(value * 60, 1), what)} per minute` : `no ${what}`;
 }
 
+/** The clients of a database keep their connections open, so the rate of new ones says little about it. */
+const isPooled = ({ rate: perSecond, open_connections: open }) => open > perSecond;
+
+/** How busy a service or call is: its rate, or its open connections. */
+export function load(measured) {
+  if (isPooled(measured)) return `${openConnections(measured)} open`;
+  // Older proxies report only the bytes of an open connection.
+  if (!measured.rate && measured.bytes_rate > 0) return `${bytes(measured.bytes_rate)}/s`;
+  return rate(measured.rate);
+}
+
+/** The same for screen readers. */
+export function spokenLoad(measured) {
+  if (isPooled(measured)) return counted(openConnections(measured), "open connections");
+  if (!measured.rate && measured.bytes_rate > 0) return `${bytes(measured.bytes_rate)} per second`;
+  return spokenRate(measured.rate, measured.protocol === "tcp" ? "connections" : "requests");
+}
+
+/** The control plane sends the mean of the period, which can be below one. */
+export const openConnections = (measured) => number(Math.max(1, measured.open_connections));
+
 const counted = (text, many) => `${text} ${text === "1" ? many.slice(0, -1) : many}`;
 
 export function milliseconds(value) {

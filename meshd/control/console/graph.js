@@ -11,6 +11,9 @@ const REFUSED_SHARE = 0.1;
 /** "good", "fair" (some requests fail, or many are denied) or "bad". */
 export const health = (errors, refused = 0) => (errors >= BAD_ERROR_SHARE ? "bad" : errors > 0 || refused >= REFUSED_SHARE ? "fair" : "good");
 
+/** Whether a service or call has requests, or connections that are open. */
+export const isBusy = (measured) => measured.rate > 0 || measured.open_connections > 0 || measured.bytes_rate > 0;
+
 /** The service of a workload, or the workload itself if it has none. */
 export const keyOf = (node) => node.service || node.id;
 
@@ -120,9 +123,13 @@ const most = (parts, key) => parts.reduce((found, part) => Math.max(found, part[
 function weighed(parts, key, by) {
   const whole = sum(parts, by);
   // Without traffic, all have the same weight.
-  const weight = (part) => (whole ? (part[by] ?? 0) / whole : 1 / parts.length);
-  return parts.reduce((total, part) => total + (part[key] ?? 0) * weight(part), 0);
+  if (!whole) return parts.length ? sum(parts, key) / parts.length : 0;
+  // Divide last, so that parts of 100 % give exactly 100 %.
+  return parts.reduce((total, part) => total + (part[key] ?? 0) * (part[by] ?? 0), 0) / whole;
 }
+
+/** The graph with `incident` in each box. `places`: the IDs of the boxes at which an incident continues. */
+export const withIncidents = (graph, places) => ({ ...graph, boxes: graph.boxes.map((box) => ({ ...box, incident: places.has(box.id) })) });
 
 /**
  * What a filter leaves: the services that it means, and those that they call or are called by.

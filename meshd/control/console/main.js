@@ -13,6 +13,7 @@ const VIEWS = {
   table: () => overview,
   service: async () => (await import("./service.js")).service,
   call: async () => (await import("./service.js")).call,
+  sites: async () => (await import("./sites.js")).sites,
   findings: async () => (await import("./findings.js")).findings,
   explain: async () => (await import("./explain.js")).explain,
   preview: async () => (await import("./preview.js")).preview,

@@ -2,7 +2,7 @@
 
 import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
-import { health } from "./graph.js";
+import { health, isBusy } from "./graph.js";
 import { layout } from "./layout.js";
 
 const MOST_VERSIONS = 4;
@@ -10,15 +10,24 @@ const MARGIN = 24;
 const MAX_BOX_WIDTH = 260; // Fits a phone. Longer names continue on further lines.
 const MAX_NAME_LINES = 4;
 const MANY = 36; // Calls; with more of them boxes and labels say less.
-const ZOOM = { least: 0.35, most: 1.6, readable: 0.75, step: 1.25 };
+const ZOOM = { least: 0.35, most: 1.6, comfortable: 0.9, readable: 0.75, leastFit: 0.6, largestFit: 1.15, step: 1.25 };
+const INCIDENT_HEIGHT = 26;
 
-/** The map in an element. It is updated with each response; positions change only when a service is added or removed. */
+// The least width of a box, the size of a label, and the space between two layers.
+const SIZES = {
+  roomy: { box: 168, label: { width: 100, height: 26 }, space: 16 },
+  narrow: { box: 132, label: { width: 62, height: 34 }, space: 20 },
+  brief: { box: 150, label: { width: 60, height: 20 }, space: 30 },
+};
+
+/** The map in an element. It is updated with each response; positions change only with its services, its incidents, or its width. */
 export class ServiceMap {
   constructor() {
     this.plane = h("div.plane");
     this.sheet = h("div.sheet", {}, this.plane);
     this.element = h("div.map", { tabindex: "0", role: "region", "aria-label": "Map of services" }, this.sheet);
     this.zoom = 0; // 0: as it fits.
+    this.leastFit = ZOOM.leastFit;
     this.known = "";
     this.lit = "";
     this.element.addEventListener("keydown", (event) => this.walk(event));
@@ -40,23 +49,39 @@ export class ServiceMap {
     const brief = graph.calls.length > MANY;
     const several = new Set(graph.boxes.map((box) => box.namespace)).size > 1;
     const busy = new Set(graph.calls.flatMap((call) => [call.source, call.target]));
-    const shape = JSON.stringify([down, brief, several, graph.boxes.map((box) => [box.id, box.versions.length]), graph.calls.map((call) => call.id)]);
+    const shape = JSON.stringify([down, brief, several, graph.boxes.map((box) => [box.id, box.versions.length, box.incident]), graph.calls.map((call) => call.id)]);
     const changed = shape !== this.known;
     if (changed) {
       this.known = shape;
-      this.placed = place(graph, busy, { down, brief, several });
+      const styles = brief ? [SIZES.brief] : [SIZES.roomy, SIZES.narrow];
+      this.layouts = styles.map((sizes) => place(graph, busy, { down, brief, several, sizes }));
     }
+    this.placed = this.layouts.find(({ width }) => width * ZOOM.comfortable <= this.element.offsetWidth) ?? this.layouts.at(-1);
     this.element.classList.toggle("brief", brief);
+    this.element.classList.toggle("narrow", this.placed.sizes === SIZES.narrow);
     renew(this.plane, lines(graph, this.placed), things(graph, this.placed, { brief, several, busy }));
     this.mark();
     this.scale();
     if (changed) this.begin();
   }
 
-  /** Scroll to the first callers. In a large mesh, the gateways may be in the middle of the map. */
+  /** Scroll to an incident or else to the first callers, unless the reader has scrolled. In a large mesh, they may be anywhere. */
   begin() {
+    const position = () => `${this.element.scrollLeft} ${this.element.scrollTop}`;
+    if (position() !== (this.start ?? "0 0") && position() !== "0 0") return;
+    const incident = this.graph.boxes.find((box) => box.incident);
+    if (incident) {
+      const { x, y } = this.placed.boxes.get(incident.id);
+      this.element.scrollTo(x * this.shown - this.element.clientWidth / 2, y * this.shown - this.element.clientHeight / 2);
+    } else {
+      this.scrollToCallers();
+    }
+    this.start = position();
+  }
+
+  scrollToCallers() {
     const first = this.plane.querySelector(".box.gateway, .box.unknown, .box");
-    if (!first || this.element.scrollTop) return;
+    if (!first) return;
     const { down } = this.placed;
     const [at, room] = down ? [first.offsetLeft, this.element.clientWidth] : [first.offsetTop, this.element.clientHeight];
     this.element.scrollTo({ [down ? "left" : "top"]: at * this.shown - room / 2.5 });
@@ -66,9 +91,9 @@ export class ServiceMap {
     this.zoom = zoom;
     const { width, height } = this.placed;
     const room = { width: this.element.clientWidth, height: this.element.clientHeight };
-    const fit = Math.min(room.width / width, room.height / height, 1.15);
+    const fit = Math.min(room.width / width, room.height / height, ZOOM.largestFit);
     // Show a readable part instead of the whole map with unreadable text.
-    this.shown = zoom || Math.max(fit, Math.min(room.width / width, ZOOM.readable), ZOOM.readable);
+    this.shown = zoom || (fit >= this.leastFit ? fit : ZOOM.readable);
     const [across, down] = [width * this.shown, height * this.shown];
     this.sheet.style.width = `${across}px`;
     this.sheet.style.height = `${down}px`;
@@ -77,8 +102,9 @@ export class ServiceMap {
     this.plane.style.height = `${height}px`;
   }
 
-  /** Zoom in or out; 0 fits the map into the window. */
+  /** Zoom in or out; 0 fits the whole map into the window, however small it becomes. */
   step(direction) {
+    if (!direction) this.leastFit = 0;
     const zoom = direction ? Math.min(ZOOM.most, Math.max(ZOOM.least, this.shown * ZOOM.step ** direction)) : 0;
     this.scale(zoom);
   }
@@ -87,7 +113,7 @@ export class ServiceMap {
   light(event) {
     const at = ["pointerout", "focusout"].includes(event.type) ? event.relatedTarget : event.target;
     const thing = at?.closest?.("[data-key]");
-    const key = thing && this.plane.contains(thing) ? thing.dataset.key : "";
+    const key = thing && this.plane.contains(thing) ? thing.dataset.key.replace(/^incident /, "") : "";
     if (key === this.lit) return;
     this.lit = key;
     this.mark();
@@ -99,7 +125,7 @@ export class ServiceMap {
     const near = new Set([key, ...calls.flatMap((call) => [call.id, call.source, call.target])]);
     this.plane.classList.toggle("lit", calls.length > 0);
     for (const each of this.plane.querySelectorAll("[data-key]")) {
-      each.classList.toggle("near", near.has(each.dataset.key.replace(/^line /, "")));
+      each.classList.toggle("near", near.has(each.dataset.key.replace(/^(line|incident) /, "")));
     }
   }
 
@@ -142,9 +168,10 @@ export class ServiceMap {
 
 const versionsOf = (box) => (box.versions.length > 1 ? box.versions.slice(0, MOST_VERSIONS) : []);
 
-function place(graph, busy, { down, brief, several }) {
-  const sizes = new Map(graph.boxes.map((box) => [box.id, sizeOf(box, brief, several)]));
-  const label = { width: brief ? 60 : 100, height: brief ? 20 : 26 };
+function place(graph, busy, how) {
+  const { down } = how;
+  const { label, space } = how.sizes;
+  const sizes = new Map(graph.boxes.map((box) => [box.id, sizeOf(box, how)]));
   const turn = (size) => (down ? { along: size.height, across: size.width } : { along: size.width, across: size.height });
   const point = ({ along, across, level }) => {
     const [x, y] = down ? [across, along] : [along, across];
@@ -153,8 +180,8 @@ function place(graph, busy, { down, brief, several }) {
   const boxes = graph.boxes
     .filter((box) => busy.has(box.id))
     .map((box) => ({ id: box.id, first: ["gateway", "unknown"].includes(box.kind), ...turn(sizes.get(box.id)) }));
-  const found = layout(boxes, graph.calls.map((call) => ({ ...call, ...turn(label) })), brief && !down ? 30 : 16);
-  const placed = { down, label, boxes: new Map(), calls: new Map() };
+  const found = layout(boxes, graph.calls.map((call) => ({ ...call, ...turn(label) })), down ? SIZES.roomy.space : space);
+  const placed = { down, label, sizes: how.sizes, boxes: new Map(), calls: new Map() };
   for (const [id, at] of found.boxes) placed.boxes.set(id, { ...point(at), ...sizes.get(id) });
   for (const [id, line] of found.lines) {
     placed.calls.set(id, { points: line.points.map(point), label: point(line.label) });
@@ -168,15 +195,15 @@ function place(graph, busy, { down, brief, several }) {
   return placed;
 }
 
-function sizeOf(box, brief, several) {
+function sizeOf(box, { brief, several, sizes }) {
   const shown = brief ? 0 : versionsOf(box).length + (box.versions.length > MOST_VERSIONS ? 1 : 0);
   // The padding, the border and the icon.
   const around = brief && box.kind === "sidecar" ? 28 : 52;
   const text = widthOf(box.name);
-  const width = Math.min(MAX_BOX_WIDTH, Math.max(brief ? 150 : 168, text + around));
+  const width = Math.min(MAX_BOX_WIDTH, Math.max(sizes.box, text + around));
   // A line may end up to one letter early.
   const more = text + around > width ? Math.min(MAX_NAME_LINES, Math.ceil(text / (width - around - 12))) - 1 : 0;
-  return { width, height: 46 + more * 17 + (several ? 15 : 0) + shown * 20 + (shown ? 4 : 0) };
+  return { width, height: 46 + more * 17 + (several ? 15 : 0) + shown * 20 + (shown ? 4 : 0) + (box.incident ? INCIDENT_HEIGHT : 0) };
 }
 
 const ruler = document.createElement("canvas").getContext("2d");
@@ -200,10 +227,12 @@ function inRows(quiet, sizes, placed, width) {
   }
 }
 
+const stateOf = (call) => (isBusy(call) ? health(call.errors, call.refused) : "idle");
+
 function lines(graph, placed) {
   const drawn = graph.calls.filter((call) => placed.calls.has(call.id)).map((call) => {
-    const state = call.rate ? health(call.errors, call.refused) : "idle";
-    const thickness = Math.min(5, 1.25 + Math.log10(1 + call.rate));
+    const state = stateOf(call);
+    const thickness = Math.min(5, 1.25 + Math.log10(1 + Math.max(call.rate, call.open_connections)));
     return h(`path.line.${state}`, {
       "data-key": `line ${call.id}`,
       d: curve(call, placed),
@@ -250,7 +279,7 @@ function things(graph, placed, how) {
   });
   const rows = order.map((box) => {
     const calls = graph.calls.filter((call) => call.source === box.id && placed.calls.has(call.id));
-    return [boxOf(box, placed, how), calls.map((call) => labelOf(call, names, placed, how))];
+    return [boxOf(box, placed, how), box.incident && incidentMark(box, placed), calls.map((call) => labelOf(call, names, placed, how))];
   });
   const quiet = graph.boxes.some((box) => !how.busy.has(box.id));
   return [
@@ -259,13 +288,25 @@ function things(graph, placed, how) {
   ];
 }
 
+/** The link from a service to the entry of its incident. */
+export function incidentLink(box, attributes = {}) {
+  const href = `#/findings/${encodeURIComponent(box.id)}`;
+  return h("a.incident", { href, "aria-label": `Incident at ${box.name}`, ...attributes }, icon("warning"), "Incident");
+}
+
+/** It covers the top of the box, because a link cannot contain another one. */
+function incidentMark(box, placed) {
+  const style = { ...at(placed.boxes.get(box.id)), height: `${INCIDENT_HEIGHT}px` };
+  return incidentLink(box, { "data-key": `incident ${box.id}`, style });
+}
+
 function boxOf(box, placed, { brief, several, busy }) {
-  const state = box.away ? "bad" : health(box.errors, box.refused);
+  const state = box.away || box.incident ? "bad" : health(box.errors, box.refused);
   const shown = brief ? [] : versionsOf(box);
   const failing = lostOf(box);
   const where = box.namespace ? ` in ${box.namespace}` : "";
-  const load = box.rate || !box.calls ? format.spokenRate(box.rate) : `sends ${format.spokenRate(box.calls)}`;
-  return h(`a.box.${state}.${busy.has(box.id) ? box.kind : "silent"}${box.beside ? ".beside" : ""}`, {
+  const load = onlySends(box) ? `sends ${format.spokenRate(box.calls)}` : format.spokenLoad(box);
+  return h(`a.box.${state}.${busy.has(box.id) ? box.kind : "silent"}${box.beside ? ".beside" : ""}${box.incident ? ".marked" : ""}`, {
     "data-key": box.id,
     href: `#/service/${encodeURIComponent(box.id)}`,
     "aria-label": `${box.name}, ${KINDS[box.kind] ?? "service"}${where}: ${box.away ? "not connected" : load}${failing}`,
@@ -274,12 +315,22 @@ function boxOf(box, placed, { brief, several, busy }) {
   },
     h("span.name", {}, !(brief && box.kind === "sidecar") && icon(box.kind), named(box.name)),
     several && h("span.namespace", {}, named(box.namespace)),
-    h("span.now", {}, box.away ? h("strong", {}, "not connected") : box.rate || !box.calls ? format.rate(box.rate) : `sends ${format.rate(box.calls)}`,
-      box.away ? null : box.errors > 0 ? h("strong", {}, ` ${format.percent(box.errors)} errors`) : box.refused > 0 && h("strong", {}, ` ${format.percent(box.refused)} refused`)),
+    h("span.now", {}, figuresOf(box, placed.sizes)),
     shown.map((version) => h(`span.version.${version.away ? "bad" : health(version.errors, version.refused)}`, {},
-      named(version.name), h("span.share", {}, version.away ? "not connected" : version.errors > 0 ? `${format.percent(version.errors)} errors` : format.rate(version.rate)))),
+      named(version.name), h("span.share", {}, version.away ? "not connected" : version.errors > 0 ? `${format.percent(version.errors)} errors` : format.load(version)))),
     !brief && box.versions.length > MOST_VERSIONS && h("span.version", {}, `${box.versions.length - MOST_VERSIONS} more`),
   );
+}
+
+const onlySends = (box) => !isBusy(box) && box.calls > 0;
+
+/** The load of a service, and what fails. Smaller boxes have room for only one of them. */
+function figuresOf(box, sizes) {
+  if (box.away) return h("strong", {}, "not connected");
+  const load = onlySends(box) ? `sends ${format.rate(box.calls)}` : format.load(box);
+  if (!box.errors && !box.refused) return load;
+  const lost = box.errors ? `${format.percent(box.errors)} errors` : `${format.percent(box.refused)} refused`;
+  return [sizes === SIZES.roomy && `${load} `, h("strong", {}, lost)];
 }
 
 const KINDS = { gateway: "gateway", outside: "outside the mesh", unknown: "callers without a sidecar" };
@@ -298,17 +349,16 @@ export function lockOf({ mutual_tls: mutual, tls, tls_unknown: unknown }) {
 }
 
 function labelOf(call, names, placed, { brief }) {
-  const state = call.rate ? health(call.errors, call.refused) : "idle";
+  const state = stateOf(call);
   const tcp = call.protocol === "tcp";
   const failing = lostOf(call);
   const { lock, text } = lockOf(call);
   const slow = tcp || !call.p50_ms ? "" : `, p50 ${format.milliseconds(call.p50_ms)}, p99 ${format.milliseconds(call.p99_ms)}`;
-  const what = tcp ? "connections" : "requests";
-  const description = `${names.get(call.source)} calls ${names.get(call.target)}: ${format.spokenRate(call.rate, what)}${failing}${slow}; ${text}`;
+  const description = `${names.get(call.source)} calls ${names.get(call.target)}: ${format.spokenLoad(call)}${failing}${slow}; ${text}`;
   const size = { ...placed.calls.get(call.id).label, ...placed.label };
   const lost = call.errors > 0 ? ["failed", call.errors] : call.refused > 0 && ["refused", call.refused];
   const figure = lost ? h("strong", {}, icon(lost[0]), format.percent(lost[1])) : tcp ? "TCP" : call.p50_ms > 0 && format.milliseconds(call.p50_ms);
   return h(`a.call.${state}`, { "data-key": call.id, href: `#/call/${call.id}`, "aria-label": description, title: description, style: at(size) },
-    h("span", {}, lock && icon(lock), !(brief && lost) && h("span", {}, format.rate(call.rate)), !(brief && !lost) && figure),
+    h("span", {}, h("span.load", {}, lock && icon(lock), !(brief && lost) && format.load(call)), !(brief && !lost) && figure),
   );
 }

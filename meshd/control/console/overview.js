@@ -3,10 +3,10 @@
 import { ask } from "./api.js";
 import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
-import { filtered, health, services } from "./graph.js";
+import { filtered, health, services, withIncidents } from "./graph.js";
 import { ServiceMap } from "./map.js";
-import { callTable, errorShare, serviceLink, table } from "./parts.js";
-import { verdictPanel } from "./verdict.js";
+import { callTable, errorShare, refusedShare, serviceCell, table } from "./parts.js";
+import { incidentPlaces, verdictPanel } from "./verdict.js";
 
 const TIMES = [[60, "last minute"], [600, "last 10 minutes"], [3600, "last hour"]];
 
@@ -21,15 +21,19 @@ export function overview({ name }, { ask: refresh }) {
   const times = h("select", { id: "seconds" }, TIMES.map(([value, text]) => h("option", { value, selected: value === chosen.seconds }, text)));
   const summary = h("p.summary");
   const body = h("div", { class: asTable ? "tables" : "stage" }, map?.element);
-  const verdict = verdictPanel();
   let graph = null;
+  let places = new Set();
+  const verdict = verdictPanel((lines) => {
+    places = incidentPlaces(lines);
+    draw();
+  });
 
   function draw() {
     if (!graph) return;
     const all = [...new Set(graph.boxes.map((box) => box.namespace))].filter(Boolean).sort();
     renew(namespaces, h("option", { value: "" }, "All namespaces"), all.map((each) => h("option", { value: each }, each)));
     namespaces.value = all.includes(chosen.namespace) ? chosen.namespace : "";
-    const shown = filtered(graph, chosen.text, namespaces.value);
+    const shown = filtered(withIncidents(graph, places), chosen.text, namespaces.value);
     renew(summary, sums(graph, shown));
     if (!shown.boxes.length) {
       body.replaceChildren(empty(graph));
@@ -74,18 +78,30 @@ export function overview({ name }, { ask: refresh }) {
 }
 
 const legend = () => h("p.legend", {},
-  h("span", {}, "Lines show requests per second and p50 latency"),
+  h("span", {}, "Lines show requests per second and p50 latency, or open connections"),
   h("span", {}, icon("locked"), " mutual TLS"), h("span", {}, icon("encrypted"), " TLS"), h("span", {}, icon("mixed"), " partly encrypted"), h("span", {}, icon("open"), " no mutual TLS"),
   h("span.bad", {}, icon("failed"), " errors"),
   h("span.fair", {}, icon("refused"), " refused (401, 403, 429)"),
 );
 
+const NOUNS = { sidecar: "service", gateway: "gateway", outside: "outside host" };
+
+/** "2 of 4 services, 1 gateway". */
+function boxCounts(graph, shown) {
+  const texts = [];
+  for (const [kind, noun] of Object.entries(NOUNS)) {
+    const [all, some] = [graph, shown].map(({ boxes }) => boxes.filter((box) => box.kind === kind).length);
+    if (!some && kind !== "sidecar") continue;
+    texts.push(`${some < all ? `${some} of ` : ""}${format.count(all, noun)}`);
+  }
+  return texts.join(", ");
+}
+
 function sums(graph, shown) {
-  const [all, some] = [graph, shown].map(({ boxes }) => boxes.filter((box) => box.kind !== "unknown").length);
   const bad = shown.calls.filter((call) => health(call.errors) === "bad").length;
   const away = shown.boxes.filter((box) => box.away).length;
   return [
-    some < all ? `${some} of ` : "", format.count(all, "service"),
+    boxCounts(graph, shown),
     graph.silent > 0 && `, ${format.count(graph.silent, "proxy", "proxies")} without traffic`,
     graph.leftOut > 0 && `, ${format.count(graph.leftOut, "call")} omitted`,
     away > 0 && [", ", h("a.bad", { href: "#/findings" }, `${format.number(away)} not connected`)],
@@ -104,11 +120,11 @@ function empty(graph) {
 
 function tables({ boxes, calls }) {
   const names = new Map(boxes.map((box) => [box.id, box.name]));
-  const worst = (one, other) => other.errors - one.errors || other.rate - one.rate;
+  const worst = (one, other) => other.errors - one.errors || other.refused - one.refused || other.rate - one.rate;
   return [
-    table("Services", ["Service", "Namespace", "Versions", "#Requests", "#Errors", "#p50", "#p99"], [...boxes].sort(worst).map((box) => [
-      serviceLink(box), named(box.namespace), box.versions.filter((each) => each.version).map((each, at) => [at ? ", " : "", named(each.version)]),
-      box.away ? h("span.bad", {}, "not connected") : format.rate(box.rate), errorShare(box), format.latency(box.p50_ms), format.latency(box.p99_ms),
+    table("Services", ["Service", "Namespace", "Versions", "#Requests", "#Errors", "#Refused", "#p50", "#p99"], [...boxes].sort(worst).map((box) => [
+      serviceCell(box), named(box.namespace), box.versions.filter((each) => each.version).map((each, at) => [at ? ", " : "", named(each.version)]),
+      box.away ? h("span.bad", {}, "not connected") : format.load(box), errorShare(box), refusedShare(box), format.latency(box.p50_ms), format.latency(box.p99_ms),
     ])),
     calls.length
       ? callTable("Calls", [...calls].sort(worst), names)

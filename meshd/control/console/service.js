@@ -1,10 +1,11 @@
 // One service, or the calls between two: the present traffic, the last hour, and the configuration.
 
 import { ask, ApiError } from "./api.js";
+import { lastHour } from "./charts.js";
 import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { callId, services } from "./graph.js";
-import { callTable, errorShare, figures, lastHour, protection, refusedShare, serviceLink, table } from "./parts.js";
+import { callTable, errorShare, expiry, figures, protection, refusedShare, serviceLink, table } from "./parts.js";
 import { absence, absences } from "./proxies.js";
 import { routeTraffic } from "./routes.js";
 
@@ -30,7 +31,7 @@ const gone = (title, what) => [
 ];
 
 const TRAFFIC = ["#Requests", "#Errors", "#Refused", "#p50", "#p99"];
-const traffic = (measured) => [format.rate(measured.rate), errorShare(measured), refusedShare(measured), format.latency(measured.p50_ms), format.latency(measured.p99_ms)];
+const traffic = (measured) => [format.load({ rate: 0, ...measured }), errorShare(measured), refusedShare(measured), format.latency(measured.p50_ms), format.latency(measured.p99_ms)];
 
 /** The name of a service until the graph is there. */
 const short = (id = "") => format.readable(id).split(".")[0].split("/").at(-1);
@@ -158,11 +159,6 @@ function endpointHealth(endpoint, node, listed, away) {
   if (node?.status === "REFUSED") return h("span.bad", {}, `rejected its configuration: ${format.readable(node.reason)}`);
   if (!endpoint && listed) return h("span.bad", {}, "gets no requests");
   return node?.status === "STALE" ? h("span.fair", {}, "healthy, but its configuration is stale") : "healthy";
-}
-
-function expiry(until, now) {
-  const left = until - now;
-  return h(left < 600 ? "span.bad" : "span", {}, left > 0 ? `${format.dateOf(until)} (in ${format.duration(left)})` : `${format.dateOf(until)} (expired)`);
 }
 
 const place = (file) => file && h("div.code.place", {}, named(file));

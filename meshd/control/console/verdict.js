@@ -8,25 +8,41 @@ import { withCode } from "./parts.js";
 const LEVELS = {
   error: { word: "Error", style: "bad", symbol: "failed" },
   warning: { word: "Warning", style: "fair", symbol: "warning" },
-  // Only an incident is shown in this state.
-  ok: { word: "Ended", style: "note", symbol: "ended" },
 };
+const ENDED = { word: "Ended", style: "note", symbol: "ended" };
+const UNOBSERVED = { word: "Not observed", style: "note", symbol: "unobserved" };
 const BADGE_MAX_AGE_MS = 20_000;
 
 const badge = document.getElementById("badge");
 let loadedAt = 0;
 
-export const levelOf = (line) => LEVELS[line.state] ?? LEVELS.warning;
+export function levelOf(line) {
+  if (line.state !== "ok") return LEVELS[line.state] ?? LEVELS.warning;
+  if (!isIncident(line)) return UNOBSERVED;
+  return line.unobserved ? { ...ENDED, symbol: UNOBSERVED.symbol } : ENDED;
+}
+
 const isIncident = (line) => line.part === "incidents";
+const hasEnded = (line) => isIncident(line) && line.state === "ok";
+const isUnobserved = (line) => !isIncident(line) && line.state === "ok" && line.unobserved;
 const inState = (lines, state) => lines.filter((line) => line.state === state);
 
-/** Loads the lines that need attention: incidents, errors, warnings, and ended incidents. Also updates the badge. */
+/** The IDs of the services and gateways at which an incident continues. */
+export const incidentPlaces = (lines) => new Set(lines.filter((line) => isIncident(line) && !hasEnded(line)).map((line) => line.service));
+
+/** Loads the lines that need attention: incidents, errors, warnings, ended incidents, and what was not observed. Also updates the badge. */
 export async function loadVerdict(signal) {
   loadedAt = Date.now();
   const { lines = [] } = await ask("debug/verdict?cached=1", { signal });
   const others = lines.filter((line) => !isIncident(line));
   const incidents = lines.filter(isIncident);
-  const shown = [...inState(incidents, "warning"), ...inState(others, "error"), ...inState(others, "warning"), ...inState(incidents, "ok")];
+  const shown = [
+    ...incidents.filter((line) => !hasEnded(line)),
+    ...inState(others, "error"),
+    ...inState(others, "warning"),
+    ...incidents.filter(hasEnded),
+    ...others.filter(isUnobserved),
+  ];
   drawBadge(shown);
   return shown;
 }
@@ -51,27 +67,56 @@ export function countProblems(lines) {
   return states.map((state) => count(inState(lines, state).length, state)).join(", ");
 }
 
-/** The lines above the map. They load on their own, so that a slow check does not delay the map. */
-export function verdictPanel() {
+/**
+ * The lines above the map. They load on their own, so that a slow check does not delay the map.
+ *
+ * @param onLines Gets the lines that are shown, after each update.
+ */
+export function verdictPanel(onLines) {
   const element = h("section.verdict", { "aria-label": "Health of the mesh", tabindex: "0" }, h("p", {}, "Checking the mesh…"));
   let loading = false;
   async function refresh(signal) {
     if (loading) return;
     loading = true;
+    let lines = [];
     try {
-      const lines = await loadVerdict(signal);
-      renew(element, !countProblems(lines) && healthy(lines), lines.length > 0 && h("ul", {}, lines.map(entry)));
+      lines = await loadVerdict(signal);
+      renew(element, panel(lines));
     } catch (error) {
       // Old lines must not look like current ones.
       renew(element, h("p", {}, "The health of the mesh is unknown. ", error.message));
     } finally {
       loading = false;
     }
+    if (!signal.aborted) onLines(lines);
   }
   return { element, refresh };
 }
 
-const healthy = (ended) => h("p.healthy", {}, icon("ended"), ended.length ? " No problems now." : " No problems found.");
+function panel(lines) {
+  const problems = lines.filter((line) => line.state !== "ok");
+  const ended = lines.filter(hasEnded);
+  const unobserved = lines.filter(isUnobserved);
+  return [
+    problems.length ? h("ul", {}, problems.map(entry)) : noProblems(lines),
+    unobserved.length > 0 && folded("unobserved", UNOBSERVED.word, unobserved),
+    ended.length > 0 && folded("ended", "Ended incidents", ended),
+  ];
+}
+
+/** Entries that take one line until the reader opens them. */
+function folded(key, title, lines) {
+  const texts = lines.map((line) => line.text).join(" · ");
+  return h("details", { "data-key": key },
+    h("summary", {}, h("strong", {}, title), h("span.preview", {}, " ", named(withCode(texts)))),
+    h("ul", {}, lines.map(entry)));
+}
+
+function noProblems(lines) {
+  const text = lines.some(hasEnded) ? " No problems now." : " No problems found.";
+  if (lines.some((line) => line.unobserved)) return h("p", {}, icon(UNOBSERVED.symbol), text);
+  return h("p.healthy", {}, icon("ended"), text);
+}
 
 function entry(line) {
   const { word, style, symbol } = levelOf(line);

@@ -20,6 +20,8 @@ from meshd.analysis.describe.service import service_view
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_rows
+from meshd.analysis.sites.view import sites_view
+from meshd.config.documents.publish import CertificateFiles
 from meshd.config.model.findings import Finding
 from meshd.control.api.operator.console import static_response
 from meshd.control.api.requests import Response
@@ -27,11 +29,13 @@ from meshd.control.health.verdict import Facts, build_verdict
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.health import HealthResponse, Line
 from meshd.protocol.messages.operator import FindingRow
-from meshd.protocol.messages.proxy import NodesResponse, write
+from meshd.protocol.messages.proxy import CertificateStatus, NodesResponse, write
 from meshd.protocol.messages.rollouts import RolloutRow, RolloutsResponse
+from meshd.units import DAYS
 from tests.control.console.meshes import FINDINGS, MESHES, NODES, NOW, REQUESTS, ROUTES, with_routes
 from tests.support.builders.analysis import HOST as REVIEWS
 from tests.support.builders.analysis import described_configuration
+from tests.support.builders.sites import Store
 from tests.support.system.http import Handler, ThreadedServer
 
 WORLD = described_configuration()
@@ -101,9 +105,32 @@ def answers(mesh: str = "bookinfo") -> dict[str, tuple[int, Any]]:
             {code: {"name": each.name, "meaning": each.meaning, "remedy": each.hint} for code, each in CODES.items()},
         ),
         "/debug/service": (200, attrs.asdict(service_view(WORLD, REVIEWS))),  # type: ignore[arg-type]
+        "/debug/sites": (200, published()),
         "/debug/explain": (200, explained),
         "/debug/requests": (200, REQUESTS),
     }
+
+
+def published() -> dict[str, Any]:
+    """Sites with each kind of certificate."""
+    store = Store(has_starter=True)
+    store.publish("reviews", "shop.example.com", "/admin", redirect_www=True)
+    store.publish("ratings", "shop.example.com/api", strip_prefix=True)
+    store.publish("details", "old.example.com", files=CertificateFiles("/etc/<b>old</b>.pem", "/etc/old.key"))
+    store.publish("details", "new.example.com")
+    store.publish("details", "http://*.test.example.com")
+    certificates = (
+        CertificateStatus(
+            "file /etc/<b>old</b>.pem of gateway",
+            "error",
+            hosts=("old.example.com",),
+            expiry=NOW - 60,
+            problem="it has <i>expired</i>",
+            fix="renew it",
+        ),
+        CertificateStatus("automatic", "ok", hosts=("shop.example.com",), expiry=NOW + 60 * DAYS, automatic=True),
+    )
+    return sites_view(store.planner().rows, NodesResponse((), certificates=certificates), (), NOW)
 
 
 def explained(body: Any) -> Any:

@@ -105,6 +105,40 @@ def shop(services: int = 100) -> GraphResponse:
     return reported([*gateways, *members, *silent], edges)
 
 
+def store() -> GraphResponse:
+    """Seven layers, with databases whose clients keep their connections open."""
+    requests = {
+        "clients": "gateway",
+        "gateway": "web",
+        "web": "catalogue user cart shipping payment ratings",
+        "shipping": "cart",
+        "payment": "user cart pay.example",
+        "cart": "catalogue",
+        "ratings": "catalogue",
+    }
+    pools = {
+        "mongodb": "catalogue user",
+        "redis": "user cart",
+        "mysql": "shipping ratings",
+        "queue": "payment dispatch",
+    }
+    nodes = {
+        "clients": outside("clients", "unknown"),
+        "gateway": node("istio-ingressgateway", "istio-system", "gateway"),
+        "pay.example": outside("pay.example"),
+    }
+
+    def find(name: str) -> GraphNode:
+        return nodes.setdefault(name, node(name))
+
+    edges = [edge(find(source), find(target), 12.5) for source in requests for target in requests[source].split()]
+    for database, clients in pools.items():
+        for client in clients.split():
+            idle = edge(find(client), find(database), 0.0, p50=0.0, protocol="tcp")
+            edges.append(attrs.evolve(idle, open_connections=5.0))
+    return reported(list(nodes.values()), edges)
+
+
 def strange() -> GraphResponse:
     """Names that somebody has chosen to be a nuisance, and some that are merely from elsewhere."""
     evil = node("<script>alert(1)</script>", 'a"onfocus="alert(2)')
@@ -173,6 +207,7 @@ MESHES = {
     "bookinfo": bookinfo(),
     "failing": bookinfo(0.38),
     "shop": shop(),
+    "store": store(),
     "empty": reported([], []),
     "strange": strange(),
 }

@@ -25,6 +25,7 @@ INCIDENT = Line(
     WARNING,
     "ratings: 19% of requests have failed since 06:48 UTC (before: 0%)",
     ("its application responded with 500", "also affected: reviews, productpage"),
+    service="ratings.default.svc.cluster.local",
 )
 
 

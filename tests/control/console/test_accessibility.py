@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.protocol.messages.health import INCIDENTS, HealthResponse, Line
 from tests.control.console.fake import FakeControl
 from tests.control.console.meshes import MESHES
 from tests.support.system.browser import DESKTOP, PHONE, Open, accessibility_violations
@@ -15,6 +16,7 @@ PAGES = {
     "table": "table",
     "service/reviews.default.svc.cluster.local": ".chart",
     "call/reviews.default.svc.cluster.local/ratings.default.svc.cluster.local": ".chart",
+    "sites": "table",
     "findings": ".finding",
     "explain?url=http://reviews:9080/": ".way",
     "requests": "table",
@@ -33,6 +35,16 @@ def test_every_page(look: Open, size: tuple[int, int], scheme: str) -> None:
         assert accessibility_violations(page) == [], place
         wide = page.evaluate("document.documentElement.scrollWidth")
         assert wide <= size[0], f"{place} is {wide} pixels wide"
+
+
+@pytest.mark.parametrize(("place", "size", "scheme"), [("", DESKTOP, "dark"), ("table", PHONE, "light")])
+@pytest.mark.sample(1)
+def test_an_incident(look: Open, control: FakeControl, place: str, size: tuple[int, int], scheme: str) -> None:
+    incident = Line(INCIDENTS, "warning", "ratings fails", service="ratings.default.svc.cluster.local")
+    control.answers["/debug/verdict"] = (200, HealthResponse(0, (incident, Line(INCIDENTS, "ok", "reviews failed"))))
+    page = look(place, size, scheme)
+    page.locator(".incident").wait_for()
+    assert accessibility_violations(page) == []
 
 
 def test_a_page_for_editors(look: Open, control: FakeControl) -> None:

@@ -8,9 +8,10 @@ from typing import Any
 import attrs
 import pytest
 
+from meshd.protocol.messages.health import INCIDENTS, TRAFFIC, HealthResponse, Line
 from meshd.protocol.messages.proxy import write
 from tests.control.console.fake import FakeControl
-from tests.control.console.meshes import MESHES, bookinfo, edge, node, reported
+from tests.control.console.meshes import MESHES, NOW, bookinfo, edge, node, reported
 from tests.support.system.browser import PHONE, Open
 
 pytestmark = pytest.mark.slow
@@ -28,6 +29,83 @@ PLACES = """async ([answer, down]) => {
   const labels = [...found.lines.values()].map((line) => ({ ...line.label, size: { along: 60, across: 20 } }));
   return [...[...found.boxes.values()].map((at) => ({ ...at, size })), ...labels];
 }"""
+
+
+LAPTOP = (1366, 768)
+CUT_BOXES = """() => {
+  const frame = document.querySelector(".map").getBoundingClientRect();
+  return [...document.querySelectorAll(".box")].filter((box) => {
+    const { left, right, top, bottom } = box.getBoundingClientRect();
+    const isOutside = left < frame.left || right > frame.right || top < frame.top || bottom > frame.bottom;
+    return isOutside || box.scrollWidth > box.clientWidth;
+  }).map((box) => box.querySelector(".name").innerText);
+}"""
+
+
+def incident(service: str, state: str = "warning") -> Line:
+    return Line(INCIDENTS, state, f"{service} fails", ("one", "two", "three"), "a hint", service=service)
+
+
+@pytest.mark.parametrize(("place", "state"), [("", "warning"), ("table", "error")])
+def test_an_incident_is_marked_at_its_place(look: Open, control: FakeControl, place: str, state: str) -> None:
+    gateway = "istio-system/istio-ingressgateway"
+    others = (incident(REVIEWS, "ok"), Line(TRAFFIC, "error", "no incident", service=REVIEWS))
+    control.answers["/debug/verdict"] = (
+        200,
+        HealthResponse(NOW, (incident(gateway), incident(RATINGS, state), *others)),
+    )
+    page = look(place)
+    page.get_by_role("link", name="Incident at istio-ingressgateway").wait_for()
+    assert page.locator(".incident").all_inner_texts() == ["Incident"] * 2
+    page.get_by_role("link", name="Incident at ratings").click()
+    page.locator(".finding:focus", has_text=f"{RATINGS} fails").wait_for()
+    page.go_back()
+    page.locator(".incident").first.wait_for()
+    del control.answers["/debug/verdict"]
+    page.clock.fast_forward(6_000)
+    page.locator(".incident").first.wait_for(state="detached")
+
+
+def test_a_large_map_opens_at_the_incident_and_fits_on_request(look: Open, control: FakeControl) -> None:
+    last = [each for each in MESHES["shop"].nodes if each.namespace != "legacy"][-1]
+    control.answers["/debug/graph"] = (200, MESHES["shop"])
+    control.answers["/debug/verdict"] = (200, HealthResponse(NOW, (incident(last.service),)))
+    page = look()
+    page.locator(".incident").wait_for()
+    cut = page.evaluate(CUT_BOXES)
+    assert cut
+    assert last.name not in cut
+    page.get_by_role("button", name="Fit to window").click()
+    assert page.evaluate(CUT_BOXES) == []
+
+
+def test_seven_layers_fit_a_laptop(look: Open, control: FakeControl) -> None:
+    mesh = MESHES["store"]
+    edges = tuple(attrs.evolve(each, refused=1.0) for each in mesh.edges)
+    control.answers["/debug/graph"] = (200, attrs.evolve(mesh, edges=edges))
+    control.answers["/debug/verdict"] = (200, HealthResponse(NOW, (incident(RATINGS),)))
+    page = look(size=LAPTOP)
+    page.locator(".incident").wait_for()
+    assert page.evaluate(CUT_BOXES) == []
+
+
+def test_a_database_with_open_connections_is_busy(look: Open, control: FakeControl) -> None:
+    changes = {
+        "default/mysql": {"open_connections": 0.0, "bytes_rate": 500.0},
+        "default/redis": {"open_connections": 0.2, "rate": 30.0},
+        "default/queue": {"open_connections": 0.0},
+    }
+    edges = tuple(attrs.evolve(each, **changes.get(each.target, {})) for each in MESHES["store"].edges)
+    control.answers["/debug/graph"] = (200, attrs.evolve(MESHES["store"], edges=edges))
+    page = look()
+    assert "10 open" in page.get_by_role("link", name="mongodb, service in default: 10 open connections").inner_text()
+    assert "5 open" in page.get_by_role("link", name="user calls mongodb: 5 open connections").inner_text()
+    page.get_by_role("link", name="mysql, service in default: 1 kB per second").wait_for()
+    page.get_by_role("link", name="redis, service in default: 60 connections per second").wait_for()
+    assert page.locator(".line.idle").count() == 2, "those to the queue"
+    page.get_by_role("link", name="Table").click()
+    page.get_by_role("row", name="mongodb default 10 open").wait_for()
+    page.get_by_role("row", name="user → mongodb 5 open").wait_for()
 
 
 def test_it_shows_who_calls_whom_and_what_fails(look: Open) -> None:
@@ -88,13 +166,13 @@ def test_the_keyboard_walks_the_map(look: Open) -> None:
 def test_a_filter_leaves_a_service_and_its_neighbours(look: Open) -> None:
     page = look()
     page.get_by_label("Filter by name").fill("rating")
-    page.get_by_text("2 of 5 services").wait_for()
+    page.get_by_text("2 of 4 services").wait_for()
     assert page.locator(".box").count() == 2
     page.get_by_label("Filter by name").fill("nobody has this name")
     page.get_by_text("No service matches the filter.").wait_for()
     page.get_by_label("Filter by name").fill("")
     page.get_by_label("Namespace", exact=True).select_option("istio-system")
-    page.get_by_text("2 of 5 services").wait_for()
+    page.get_by_text("1 of 4 services, 1 gateway").wait_for()
 
 
 @pytest.mark.parametrize("down", [False, True])

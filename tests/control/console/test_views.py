@@ -6,12 +6,12 @@ import attrs
 import pytest
 
 from meshd.control.graph.routes import RouteTable
-from meshd.protocol.messages.health import INCIDENTS, TRAFFIC, Line
+from meshd.protocol.messages.health import INCIDENTS, TRAFFIC, HealthResponse, Line
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.proxy import NodesResponse
 from meshd.protocol.snapshot.names import cluster_text
 from tests.control.console.fake import FakeControl, verdict_of
-from tests.control.console.meshes import MESHES, NODES, REQUESTS, ROUTES, seen, with_routes
+from tests.control.console.meshes import MESHES, NODES, NOW, REQUESTS, ROUTES, seen, with_routes
 from tests.support.system.browser import DESKTOP, PHONE, Open
 
 pytestmark = pytest.mark.slow
@@ -49,6 +49,8 @@ def test_the_lines_of_check_are_shown(look: Open, control: FakeControl, place: s
     page.get_by_role("link", name="Findings 2 with 1 error").wait_for()
     entries = page.locator(".verdict li, .finding")
     entries.first.wait_for()
+    if place != "findings":
+        page.get_by_text("Ended incidents").click()
     texts = [" ".join(text.replace("How to fix it:", "→").split()) for text in entries.all_inner_texts()]
     assert texts == [
         "Error all requests to shop fail",
@@ -73,6 +75,74 @@ def test_many_problems_leave_room_for_the_map(look: Open, control: FakeControl, 
     assert page.evaluate("document.documentElement.scrollWidth") == size[0]
     if size == DESKTOP:
         assert page.evaluate("document.documentElement.scrollHeight") == size[1]
+
+
+def test_ended_incidents_take_one_line_until_they_are_opened(look: Open, control: FakeControl) -> None:
+    control.answers["/debug/verdict"] = (200, verdict_of(HEALTHY, lines=LINES[2:] * 3))
+    page = look()
+    page.get_by_text("No problems now.").wait_for()
+    assert "stock: requests failed" in page.locator(".verdict").inner_text()
+    assert page.locator(".verdict").bounding_box()["height"] < 70
+    page.get_by_text("Ended incidents").click()
+    control.answers["/debug/verdict"] = (200, verdict_of(HEALTHY, lines=LINES))
+    page.clock.fast_forward(6_000)
+    page.get_by_text("all requests to shop fail").wait_for()
+    assert page.get_by_text("five", exact=True).is_visible()
+
+
+def test_what_was_not_observed_gets_no_tick(look: Open, control: FakeControl) -> None:
+    control.answers["/debug/verdict"] = (200, HealthResponse(NOW, (Line(TRAFFIC, "ok", "requests succeed"),)))
+    page = look()
+    ticks = page.locator(".verdict use[href='#icon-ended']")
+    ticks.wait_for(state="attached")
+    unobserved = Line(TRAFFIC, "ok", "no request was seen", unobserved=True)
+    stopped = Line(INCIDENTS, "ok", "stock failed; then its calls stopped", unobserved=True)
+    control.answers["/debug/verdict"] = (200, HealthResponse(NOW, (stopped, unobserved)))
+    page.clock.fast_forward(6_000)
+    page.locator("summary", has_text="Not observed no request was seen").wait_for()
+    assert ticks.count() == 0
+    page.get_by_role("link", name="Findings", exact=True).click()
+    page.get_by_role("heading", name="Not observed no request was seen").wait_for()
+
+
+def test_the_table_shows_a_service_that_refuses_everything_first(look: Open, control: FakeControl) -> None:
+    mesh = MESHES["bookinfo"]
+    # The shares of these rates do not add up to exactly 1.
+    refused = [attrs.evolve(mesh.edges[-1], refused=1.0, rate=rate) for rate in (0.1, 0.3)]
+    edges = (*mesh.edges[:-2], *refused)
+    control.answers["/debug/graph"] = (200, attrs.evolve(mesh, edges=edges))
+    first = look("table").get_by_role("region", name="Services").locator("tbody tr").first
+    assert first.locator("th").inner_text() == "ratings"
+    assert first.locator("[data-label=Refused]").inner_text() == "100%"
+
+
+@pytest.mark.parametrize(("minutes", "begin"), [(4, "5 minutes ago"), (20, "20 minutes ago"), (60, "1 hour ago")])
+def test_charts_begin_with_the_first_traffic(look: Open, control: FakeControl, minutes: int, begin: str) -> None:
+    mesh = MESHES["bookinfo"]
+    edges = tuple(attrs.evolve(each, minutes=each.minutes[-minutes:]) for each in mesh.edges)
+    control.answers["/debug/graph"] = (200, attrs.evolve(mesh, edges=edges))
+    chart = look("service/reviews.default.svc.cluster.local").locator(".chart").first
+    chart.get_by_text(begin).wait_for()
+    first_bar, whole = chart.locator("rect").first.bounding_box(), chart.bounding_box()
+    assert first_bar["x"] - whole["x"] < whole["width"] / 3
+
+
+def test_sites_have_their_services_and_certificates(look: Open, control: FakeControl) -> None:
+    page = look("sites")
+    page.get_by_role("table").wait_for()
+    wildcard, new, old, shop, api = (" ".join(text.split()) for text in page.locator("tbody tr").all_inner_texts())
+    assert wildcard == "http://*.test.example.com/ details:80 none (HTTP)"
+    assert new.endswith("ACME No connected gateway reports it.")
+    assert "/etc/<b>old</b>.pem Error: it has <i>expired</i> → renew it" in old
+    assert shop.endswith("(in 60 d) /admin --redirect-www")
+    assert api.startswith("https://shop.example.com/api ratings:80 ACME")
+    assert page.locator("tbody th a").count() == 4, "a wildcard is no link"
+    page.get_by_text("VirtualService default/app").wait_for()
+    page.get_by_role("link", name="reviews:80").click()
+    page.get_by_role("heading", name="Inbound traffic").wait_for()
+    control.answers["/debug/sites"] = (200, {"at": NOW, "sites": [], "other_routes": []})
+    page.go_back()
+    page.get_by_text("meshd publish SERVICE HOST").wait_for()
 
 
 def test_the_map_stays_without_a_verdict(look: Open, control: FakeControl) -> None:
@@ -261,6 +331,6 @@ def test_a_version_without_instances_fails_and_no_data_is_not_zero(look: Open, c
     assert "partly" not in page.get_by_role("region", name="Inbound calls").inner_text()
     page.goto(f"{control.url}/#/table")
     idle = page.get_by_role("region", name="Services").get_by_role("row", name="ratings").inner_text()
-    assert idle.count("no data") == 3
+    assert idle.count("no data") == 4
     clients = page.get_by_role("region", name="Calls").get_by_role("row", name="clients")
     assert clients.locator(".encrypted").inner_text() == "TLS"
