@@ -90,7 +90,9 @@ export class ServiceMap {
   scale(zoom = this.zoom) {
     this.zoom = zoom;
     const { width, height } = this.placed;
-    const room = { width: this.element.clientWidth, height: this.element.clientHeight };
+    // On a phone, the page grows with the map, so only the width limits it.
+    const grows = getComputedStyle(this.element).contain === "none";
+    const room = { width: this.element.clientWidth, height: grows ? Infinity : this.element.clientHeight };
     const fit = Math.min(room.width / width, room.height / height, ZOOM.largestFit);
     // Show a readable part instead of the whole map with unreadable text.
     this.shown = zoom || (fit >= this.leastFit ? fit : ZOOM.readable);

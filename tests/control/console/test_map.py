@@ -89,6 +89,12 @@ def test_seven_layers_fit_a_laptop(look: Open, control: FakeControl) -> None:
     assert page.evaluate(CUT_BOXES) == []
 
 
+def test_a_phone_uses_its_whole_width(look: Open) -> None:
+    page = look(size=PHONE)
+    page.locator(".box").first.wait_for()
+    assert page.locator(".sheet").bounding_box()["width"] == pytest.approx(PHONE[0], abs=1)
+
+
 def test_a_database_with_open_connections_is_busy(look: Open, control: FakeControl) -> None:
     changes = {
         "default/mysql": {"open_connections": 0.0, "bytes_rate": 500.0},
