@@ -92,6 +92,18 @@ async def test_a_restart_is_reported_without_any_calls(control: RunningControl, 
     assert received == [1, 2]
 
 
+@pytest.mark.slow
+async def test_the_last_report_has_the_exit_code_of_the_application(control: RunningControl, launch: Launch) -> None:
+    received = []
+    control.api.graph._reports.readers.append(lambda report: received.append(report.starts.exit_code))
+    sidecar = await start(control, launch, Proxy(0))
+    sidecar.agent.call_reports.set_starts(1, trio.current_time())
+    await trio.sleep(30)
+    sidecar.agent.call_reports.set_child(7)
+    await sidecar.agent.finish()
+    assert received == [0, 7]
+
+
 async def test_who_leaves_tells_of_its_last_requests(control: RunningControl, launch: Launch) -> None:
     """They end after it has left, lest others come to be asked."""
     proxy = Proxy(0)

@@ -40,7 +40,7 @@ from meshd.control.health.control_plane import (
     check_vault,
 )
 from meshd.control.health.failures import recent_requests
-from meshd.control.health.incidents.downtime_entries import covered_services, fault_lines
+from meshd.control.health.incidents.downtime_entries import covered_services, fault_lines, warned_services
 from meshd.control.health.lines import label, report
 from meshd.control.health.reports import check_reports
 from meshd.control.health.requests import check_requests
@@ -213,12 +213,12 @@ class Health:
         yield from added
 
     def _check_instances(self) -> tuple[tuple[str, ...], Iterable[Line]]:
-        """Return the services whose incidents have the faults of their instances, and the lines about the others."""
+        """Return the services whose faults are explained, and the warnings about those without an incident."""
         watch = self.context.incidents
         if watch is None:
             return (), ()
-        covered = covered_services(watch.entries())
-        return covered, fault_lines(watch.platforms.states, covered)
+        covered, states = covered_services(watch.entries()), watch.platforms.states
+        return tuple(dict.fromkeys((*covered, *warned_services(states)))), fault_lines(states, covered)
 
     def _check_orders(self, nodes: Iterable[Node]) -> Iterator[Line]:
         """The machine of a gateway judges its other certificates itself."""

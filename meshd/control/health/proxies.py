@@ -42,7 +42,7 @@ def check_nodes(
         now: Seconds since the epoch.
         complete: False if other control planes may have more proxies.
         changed: Whether the configuration has just changed.
-        covered: The hosts of the services whose incidents say why their instances do not work.
+        covered: The hosts of the services for which another line says why their instances do not work.
     """
     expected = [each for each in nodes.absent if each.expected]
     keys = {(each.name, each.namespace, each.service_account) for each in expected}

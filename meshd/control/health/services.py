@@ -27,7 +27,7 @@ def check_east_west_gateways(mesh: Mesh) -> Iterator[Line]:
 
 
 def check_closed_services(mesh: Mesh, covered: Collection[str] = ()) -> Iterator[Line]:
-    """Name the TCP services whose address would refuse connections without the mesh. ``covered`` have incidents."""
+    """Name the TCP services whose address would refuse connections without the mesh. ``covered`` have other lines."""
     closed = (
         f"{host}: {reason}"
         for (host, _), reason in sorted(mesh.health_problems.items())

@@ -89,4 +89,4 @@ class HealthResponse:
     covered_keys: tuple[FindingKey, ...] = ()
     """The findings of ``covered``. Releases up to 0.6.0 have only their messages."""
     covered_services: tuple[str, ...] = ()
-    """The hosts of the services whose incidents say why their instances do not work."""
+    """The hosts of the services for which another line says why their instances do not work."""

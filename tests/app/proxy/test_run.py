@@ -21,6 +21,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.process.tree import ProcessTree
 from meshd.app.proxy.command import environment
 from meshd.app.proxy.run import ApplicationRunner
+from meshd.app.proxy.status import ProxyStatus
 from meshd.app.settings import Application
 from meshd.app.up.output import open_terminal
 from meshd.children import shell_exit_code
@@ -38,6 +39,7 @@ class FakeSidecar:
     order: list[str] = attrs.field(factory=list)
     role: Any = SimpleNamespace(ports=SimpleNamespace(outbound=OUTBOUND), application=None, auto_upstream=None)
     termination_drain: float = 30.0
+    status: ProxyStatus = attrs.field(factory=ProxyStatus)
 
     @property
     def program(self) -> FakeSidecar:
@@ -78,6 +80,14 @@ async def test_the_application_ends_by_itself() -> None:
     with trio.fail_after(30):
         await runner.run(DEPS)
     assert (runner.code, sidecar.order) == (7, ["drain"])
+    assert sidecar.status.instance.child_exit_code == 7
+
+
+async def test_an_application_that_gets_the_stop_signal_first_has_not_failed() -> None:
+    runner, sidecar = runner_of("import os; os.kill(os.getpid(), 15)")
+    with trio.fail_after(30):
+        await runner.run(DEPS)
+    assert (runner.code, sidecar.status.instance.child_exit_code) == (143, 0)
 
 
 async def test_both_are_told_to_end(tmp_path: Path) -> None:
@@ -93,6 +103,7 @@ async def test_both_are_told_to_end(tmp_path: Path) -> None:
             await runner.drain()
             nursery.cancel_scope.cancel()
     assert (runner.code, sidecar.order) == (3, ["leave", "stop_inbound", "drain"])
+    assert sidecar.status.instance.child_exit_code == 0
 
 
 @pytest.mark.slow

@@ -46,11 +46,19 @@ def covered_services(entries: Sequence[Entry]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(entry.service for entry in entries if entry.has_faults and not entry.has_ended))
 
 
+def warned_services(states: Mapping[str, ServiceState]) -> Iterator[str]:
+    """Yield the services for which ``fault_lines`` says why they have no working instance."""
+    for service, state in states.items():
+        has_error = any(fault.is_unhealthy for fault in state.faults)
+        if not (state.works or has_error) and _warnings_of(state):
+            yield service
+
+
 def fault_lines(states: Mapping[str, ServiceState], covered: Collection[str]) -> Iterator[Line]:
     """Yield a warning for each service with faults that no other line has."""
     by_service = {}
     for service, state in sorted(states.items()):
-        faults = [fault for fault in state.faults if fault.kind > FaultKind.STOPPED and fault.needs_warning]
+        faults = _warnings_of(state)
         if faults and service not in covered:
             by_service[service] = faults
     services = list(by_service)
@@ -61,6 +69,10 @@ def fault_lines(states: Mapping[str, ServiceState], covered: Collection[str]) ->
     if others := services[MAX_FAULT_LINES:]:
         text = f"instances of {format_count(len(others), 'more service')} have problems: "
         yield Line(PROXIES, WARNING, text + first_names(map(_name_of, others), 10), check=Check.CONTAINERS.value)
+
+
+def _warnings_of(state: ServiceState) -> list[Fault]:
+    return [fault for fault in state.faults if fault.kind > FaultKind.STOPPED and fault.needs_warning]
 
 
 def _overlap(entry: Entry, downtime: Downtime) -> bool:

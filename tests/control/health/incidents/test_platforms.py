@@ -12,7 +12,12 @@ from meshd.config.yaml.loader import ObjectLoader
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import CallReports
 from meshd.control.graph.routes import RouteReports
-from meshd.control.health.incidents.downtime_entries import covered_services, fault_lines, join_downtimes
+from meshd.control.health.incidents.downtime_entries import (
+    covered_services,
+    fault_lines,
+    join_downtimes,
+    warned_services,
+)
 from meshd.control.health.incidents.entries import Entry
 from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.watch import IncidentWatch
@@ -144,6 +149,7 @@ async def test_a_service_whose_only_pod_has_no_image(mock_clock):
     db.set_pods(db.pod(state=NO_IMAGE))
     db.wait(10)
     assert db.warnings() == [("db: 1 instance has a problem", "pod db-1: ImagePullBackOff in the container app")]
+    assert list(warned_services(db.platforms.states)) == [DB]
     db.wait(10)
     assert db.text() == (
         "error db: no instance has worked since 14:00 UTC\npod db-1: ImagePullBackOff in the container app"
@@ -165,6 +171,7 @@ async def test_a_failed_pod_beside_a_ready_one_is_only_a_warning(mock_clock):
     db.set_pods(db.pod(state=NO_IMAGE), db.running())
     db.wait(60)
     assert (db.changes, len(db.warnings())) == ([], 1)
+    assert not list(warned_services(db.platforms.states))
 
 
 @pytest.mark.parametrize(
