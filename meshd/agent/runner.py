@@ -246,11 +246,18 @@ class Agent:
         self._set_registration(attrs.evolve(self._registration, healthy=healthy, problem=line, problem_kind=kind))
 
     def set_container(
-        self, address: str, ports: tuple[ContainerPort, ...], sites: tuple[str, ...], password: str = ""
+        self,
+        address: str,
+        ports: tuple[ContainerPort, ...],
+        sites: tuple[str, ...],
+        password: str = "",
+        long_polls: str = "",
     ) -> None:
-        """Report the present address, ports and published hosts of a container."""
+        """Report the present address, ports, published hosts and long polls of a container."""
         self._set_registration(
-            attrs.evolve(self._registration, address=address, ports=ports, sites=sites, password=password)
+            attrs.evolve(
+                self._registration, address=address, ports=ports, sites=sites, password=password, long_polls=long_polls
+            )
         )
 
     def set_starting(self, *, is_starting: bool) -> None:

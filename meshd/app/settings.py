@@ -175,6 +175,8 @@ class SidecarSettings(ProxySettings):
     outbound: ListenAddress = ListenAddress.default("127.0.0.1", 15001)
     protocol: str = ""
     """The protocol of the application, as in the name of a Service's port; "" means detection."""
+    long_polls: str = ""
+    """The paths of the application's long polls, with commas."""
     binds: tuple[ServiceBind, ...] = ()
     advertise: Address | None = None
     dns: ListenAddress | None = None

@@ -29,6 +29,17 @@ def metrics(text: str) -> str:
     return text
 
 
+def long_polls(text: str) -> str:
+    """Check the paths, and join them with commas."""
+    if not text:
+        return text
+    from meshd.protocol.messages.long_polls import long_poll_paths, long_polls_problem
+
+    if problem := long_polls_problem(text):
+        raise typer.BadParameter(problem)
+    return ",".join(long_poll_paths(text))
+
+
 def upstream_address(text: str) -> Address:
     """Parse ``[HOST]:PORT`` or ``auto``."""
     return AUTO if text == "auto" else parsers.address(text)
@@ -79,6 +90,16 @@ class ApplicationFlags(NamedTuple):
     ] = ""
     version: Annotated[
         str, typer.Option("--version", metavar="V", help="The application's version. It sets the label `version`.")
+    ] = ""
+    long_polls: Annotated[
+        str,
+        typer.Option(
+            "--long-polls",
+            parser=long_polls,
+            metavar="PATHS",
+            help="The paths of the service's long polls, such as /poll,/events, for the detection of incidents. If you "
+            "define its Service yourself, use the annotation meshd.dev/long-polls there.",
+        ),
     ] = ""
 
 
@@ -259,6 +280,7 @@ def prepare_sidecar(flags: SidecarFlags) -> SidecarSettings:
         upstream=Address(upstream.host or "127.0.0.1", upstream.port) if upstream else None,
         upstream_source=application.upstream_source,
         protocol=application.protocol,
+        long_polls=application.long_polls,
         **shared.other_flags(addresses, "bind"),
         binds=tuple(addresses.bind or ()),
         **shared.other_flags(integration, "group", "node_capture"),
@@ -284,6 +306,11 @@ def _check_flags(flags: SidecarFlags) -> None:
         raise typer.BadParameter(
             "this does not work with --config: the name of the Service's port defines the protocol",
             param_hint="--protocol",
+        )
+    if application.long_polls and (config or upstream is None):
+        raise typer.BadParameter(
+            "this needs --upstream and a control plane: otherwise, give the Service the annotation meshd.dev/long-polls",
+            param_hint="--long-polls",
         )
     if config and control_flags.control:
         raise typer.BadParameter("give --control or --config, not both", param_hint="--config")

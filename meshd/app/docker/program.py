@@ -157,7 +157,8 @@ class ContainerProxy:
         if self.plan.is_gateway:
             return
         instance = proxy.parts.status.instance
-        instance.set_container(Container(state.registered_host, state.ports, state.sites, state.password))
+        container = Container(state.registered_host, state.ports, state.sites, state.password, state.long_polls)
+        instance.set_container(container)
         instance.set_health(Health(state.healthy, state.trouble, state.fault))
         text = "1 while the container is healthy and listens, else 0."
         engine.deps.registry.gauge("meshd_application_healthy", text).labels().set(1 if is_working(state) else 0)

@@ -119,6 +119,7 @@ class Container(NamedTuple):
     ports: tuple[ContainerPort, ...]
     sites: tuple[str, ...]
     password: str
+    long_polls: str
 
 
 class Instance:

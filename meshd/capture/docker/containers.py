@@ -24,6 +24,7 @@ from meshd.protocol.messages.docker import (
     ContainerService,
     permissive_label,
 )
+from meshd.protocol.messages.long_polls import LONG_POLLS, long_poll_paths
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, MAX_LABELS, MAX_SITES, Registration
 
 INJECT: Final = "sidecar.istio.io/inject"
@@ -41,7 +42,7 @@ EXCLUDED_OUTBOUND: Final = "traffic.sidecar.istio.io/excludeOutboundPorts"
 INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
 PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
 _SERVICE_LABELS: Final = frozenset({HOST, PASSWORD, REDIRECT_WWW_LABEL, ROLLOUT, SERVICE, NAMESPACE, SERVICE_ACCOUNT})
-KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT, STICKY}
+KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT, STICKY, LONG_POLLS}
 """The labels that users set. ``meshd check`` warns about similar ones."""
 ROLE: Final = "meshd.dev/role"
 """On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``sidecar`` or ``gateway``."""
@@ -301,6 +302,8 @@ class ContainerWorkload:
     """Whether the ports at which the application listens count, too."""
     sites: tuple[str, ...] = ()
     password: str = attrs.field(default="", repr=False)
+    long_polls: str = ""
+    """Empty if the label is invalid, because that is no reason to close the container."""
     excluded_inbound: tuple[int, ...] = ()
     excluded_outbound: tuple[int, ...] = ()
     udp_inbound: tuple[range, ...] = ()
@@ -436,6 +439,7 @@ def workload_of(container: Container) -> ContainerWorkload:
         finds_ports=serves and PORTS not in labels,
         sites=_sites(labels.get(HOST, "")) if serves else (),
         password=_password(labels),
+        long_polls=",".join(long_poll_paths(labels.get(LONG_POLLS, ""))),
         excluded_inbound=excluded,
         excluded_outbound=excluded_outbound,
         udp_inbound=udp_inbound,
@@ -540,7 +544,8 @@ def _name(labels: Mapping[str, str], label: str, default: str) -> str:
 
 def _is_selectable(name: str, value: str) -> bool:
     """Whether a selector can name this label. Selectors have the syntax of Kubernetes."""
-    if name.startswith((*IGNORED_LABELS, PERMISSIVE_PORTS)) or name in {INJECT, HOST, PASSWORD, *PORT_LABELS}:
+    is_setting = name in {INJECT, HOST, PASSWORD, LONG_POLLS, *PORT_LABELS}
+    if is_setting or name.startswith((*IGNORED_LABELS, PERMISSIVE_PORTS)):
         return False
     try:
         Registration(labels=((name, value),))

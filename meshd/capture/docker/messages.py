@@ -196,6 +196,7 @@ class ContainerState:
     ports: tuple[ContainerPort, ...] = ()
     sites: tuple[str, ...] = ()
     password: str = attrs.field(default="", repr=False)
+    long_polls: str = ""
     healthy: bool = True
     trouble: str = ""
     problem_kind: str = ""

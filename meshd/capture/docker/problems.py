@@ -36,6 +36,7 @@ from meshd.protocol.messages.docker import (
     ContainerStatus,
     permissive_ports,
 )
+from meshd.protocol.messages.long_polls import LONG_POLLS, long_polls_problem
 from meshd.text import first_names, similar_names
 
 MESH_PREFIXES: Final = ("meshd.dev/", "sidecar.istio.io/", "traffic.sidecar.istio.io/", "proxy.istio.io/")
@@ -254,6 +255,8 @@ def _unused_reason(label: str, labels: Mapping[str, str], *, is_shared: bool) ->
             return f'set {INJECT} to "true", or remove the label'
         if label == INTERCEPTION_MODE and labels[label] not in {"TPROXY", "REDIRECT"}:
             return "write TPROXY or REDIRECT"
+        if label == LONG_POLLS and (problem := long_polls_problem(labels[label])):
+            return problem
         return "move it to the container whose network and sidecar this one uses" if is_shared else ""
     if label.lower().startswith((*MESH_PREFIXES, "meshd.", "sidecar.istio.")):
         similar = similar_names(label, sorted(KNOWN_LABELS), cutoff=0.8)

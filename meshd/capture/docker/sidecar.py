@@ -455,6 +455,7 @@ class CapturedContainer:
             ports=tuple(ContainerPort(each.number, each.protocol, self._tunnel_port) for each in ports),
             sites=self.workload.sites,
             password=self.workload.password,
+            long_polls=self.workload.long_polls,
             healthy=self._is_healthy,
             trouble=problem,
             problem_kind=fault.value if problem else "",

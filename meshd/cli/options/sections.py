@@ -19,7 +19,7 @@ _PROXY: Final = {
 _SIDECAR: Final = {
     COMMON: "upstream service version namespace protocol outbound bind",
     **_JOINING,
-    "Workload": "service-account label group exec-probes",
+    "Workload": "service-account label group long-polls exec-probes",
     "Networking": "inbound advertise upstream-source dns captured",
     "Without a control plane": "config plain",
     **_PROXY,

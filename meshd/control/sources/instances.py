@@ -21,6 +21,7 @@ from meshd.config.model.hosts import is_ip
 from meshd.config.yaml.document import Document, Origin
 from meshd.control.sources.sidecars.workloads import unhealthy_status
 from meshd.errors import ConfigError
+from meshd.protocol.messages.long_polls import long_polls_annotation
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 MAX_SERVICES: Final = 10_000
@@ -31,6 +32,8 @@ MAX_INSTANCES: Final = 20_000
 T = TypeVar("T")
 
 PROTOCOL, EXTERNAL = "protocol", "external"
+LONG_POLLS_KEY: Final = "meshd-long-polls"
+"""The metadata for the annotation ``meshd.dev/long-polls``. Consul allows no dot or slash in a key."""
 SUPPRESSION: Final = Map({"galley.istio.io/analyze-suppress": "IST0134"})
 """The annotation of every service. It disables a finding about missing addresses, which a registry cannot store."""
 _HTTP_PROTOCOLS: Final = frozenset({"", "http", "http2", "grpc", "grpc-web"})
@@ -117,7 +120,7 @@ def protocol_of(instance: Instance) -> str:
 def labels_of(registry: Registry, instance: Instance) -> Map[str, str]:
     """Return the labels: the tags with a key, and the metadata without another meaning."""
     tagged = dict(tag.split("|")[:2] for tag in instance.tags if "|" in tag)
-    metadata = {key: value for key, value in instance.meta if key not in (PROTOCOL, EXTERNAL)}
+    metadata = {key: value for key, value in instance.meta if key not in (PROTOCOL, EXTERNAL, LONG_POLLS_KEY)}
     labels = {"app": instance.service, **metadata, **tagged, registry.label: instance.service}
     version = labels.get("version", "")
     return Map({WORKLOAD_NAME: f"{instance.service}-{version}" if version else instance.service} | labels)
@@ -136,8 +139,9 @@ def _service_entry(registry: Registry, url: str, instances: list[Instance]) -> D
     )
     # Consul's names have no suffix, because annotations and scripts of users may contain them.
     name = f"{first.service}.{first.datacenter if registry is CONSUL else registry.name}"
-    annotations = Map({**SUPPRESSION, ADDED_PORT: "true"}) if _speak_http(instances) else SUPPRESSION
-    return Document.of(entry, name, origin=Origin(f"{url}/{first.service}"), annotations=annotations)
+    annotations = {**SUPPRESSION, ADDED_PORT: "true"} if _speak_http(instances) else dict(SUPPRESSION)
+    annotations |= long_polls_annotation(dict(each.meta).get(LONG_POLLS_KEY, "") for each in instances)
+    return Document.of(entry, name, origin=Origin(f"{url}/{first.service}"), annotations=Map(annotations))
 
 
 def _speak_http(instances: list[Instance]) -> bool:

@@ -16,6 +16,7 @@ import attrs
 
 from meshd.config.validation import fields
 from meshd.control.sources.instances import (
+    LONG_POLLS_KEY,
     MAX_INSTANCES,
     MAX_SERVICES,
     Instance,
@@ -152,8 +153,8 @@ def _parse_registration(service: ServiceName, entry: Mapping[str, Any]) -> Servi
 
 
 def _labels(tags: Iterable[Any]) -> Iterator[tuple[str, str]]:
-    """Yield the tags that are valid labels. Other programs, such as Traefik, keep their settings in tags, too."""
+    """Yield the valid labels, and the long polls. Other programs, such as Traefik, keep their settings in tags, too."""
     for tag in tags:
         match = _TAG.fullmatch(expect_type(str, tag, "a tag"))
-        if match and not any(fields.check_labels({match[1]: match[2]}, ())):
+        if match and (match[1] == LONG_POLLS_KEY or not any(fields.check_labels({match[1]: match[2]}, ()))):
             yield match[1], match[2]

@@ -23,8 +23,9 @@ import attrs
 
 from meshd.errors import ConfigError
 from meshd.protocol.messages import legacy
+from meshd.protocol.messages.long_polls import long_polls_problem
 from meshd.protocol.messages.problems import HARMLESS_FAULTS, ApplicationFault
-from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of
+from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of, require
 from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from meshd.text import mask_unprintable
@@ -135,6 +136,10 @@ def _labels(_: Any, attribute: attrs.Attribute[Any], value: tuple[tuple[str, str
             )
 
 
+def _are_long_polls(text: str) -> bool:
+    return not long_polls_problem(text)
+
+
 _name_or_none = matching(_NAME, "a name of letters, digits, '-', '_', '.', or nothing", empty=True)
 _version_or_none = matching(_DIGEST, "a version (64 hexadecimal digits), or nothing", empty=True)
 
@@ -218,6 +223,10 @@ class Registration:
     """An ``ApplicationFault``. Read ``fault``, because older proxies send none."""
     listen_ports: tuple[ListenPort, ...] = attrs.field(default=(), validator=at_most(MAX_LISTEN_PORTS))
     """The ports of Gateways at which this gateway does not listen unchanged."""
+    long_polls: str = attrs.field(
+        default="", validator=[at_most(8 * KIB), require(_are_long_polls, long_polls_problem)]
+    )
+    """The paths of the application's long polls, as in the annotation ``meshd.dev/long-polls``."""
 
     @property
     def fault(self) -> ApplicationFault | None:

@@ -213,6 +213,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     ),
     Feature("", 11, "Registration.process", protects=False),
     Feature("", 12, "Registration.problem_kind", protects=False),
+    Feature("", 13, "Registration.long_polls", protects=False),
     # A gateway sets the second one itself, from its flags.
     Feature("", 13, "Registration.listen_ports", "VirtualHost.tls_ports", protects=False),
     Feature("sticky sessions without cookies", 12, "Session.by_visitor", protects=False),

@@ -117,6 +117,8 @@ def test_a_container_that_is_neither_captured_nor_held_is_open(mode, expected):
         ({**LABELLED, "meshd.dev/hosts": "a.test"}, "", f"did you mean {HOST}?"),
         ({**LABELLED, "proxy.istio.io/config": "{}"}, "", "does not support"),
         ({**LABELLED, INTERCEPTION_MODE: "NONE"}, "", "TPROXY"),
+        ({**LABELLED, "meshd.dev/long-polls": "/poll,events"}, "", "'events' does not begin with /"),
+        ({**LABELLED, "meshd.dev/long-polls": "/poll,/events"}, "", ""),
         ({**LABELLED, HOST: "a.test"}, "container:db", "move it"),
         ({**LABELLED, HOST: "a.test", "version": "v1"}, "", ""),
         ({INJECT: "false"}, "", ""),

@@ -253,3 +253,10 @@ async def test_an_application_that_listens_only_on_loopback(tmp_path, labels, ex
     status = captured.loopback_status
     assert (status and (status.condition, status.ports)) == (condition and (condition, loopback))
     assert not list(captured.find_warnings())
+
+
+async def test_the_sidecar_learns_the_long_polls_of_its_container():
+    web = container("web", {**LABELLED, "meshd.dev/long-polls": "/poll"})
+    captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
+    captured.publish([captured], {})
+    assert captured._link._state.long_polls == "/poll"

@@ -53,7 +53,7 @@ MISPLACED: Final = Code(
     "IST0107",
     "MisplacedAnnotation",
     Level.WARNING,
-    "An Istio annotation is on a kind for which it has no effect.",
+    "An annotation is on a kind for which it has no effect.",
     "Move it to the kind that the message names. For pods of a Deployment, use spec.template.metadata.",
 )
 UNKNOWN: Final = Code(

@@ -126,6 +126,7 @@ class SidecarSources:
             app_port=settings.upstream.port if settings.upstream else 0,
             app_host=_application_host(settings),
             protocol=settings.protocol,
+            long_polls=settings.long_polls,
             release=__version__,
             anywhere=inbound is not None and advertised is None,
             group=workload.group,

@@ -37,6 +37,7 @@ from meshd.config.model.discovery.localities import TrafficDistribution, traffic
 from meshd.config.model.discovery.split import Split
 from meshd.config.model.hosts import is_visible, namespace_of, service_host
 from meshd.config.yaml.document import Document
+from meshd.protocol.messages.long_polls import LONG_POLLS, long_poll_paths
 from meshd.protocol.snapshot.route import Session
 
 SESSION_COOKIE_LABEL: Final = "istio.io/persistent-session"
@@ -44,8 +45,6 @@ SESSION_COOKIE_LABEL: Final = "istio.io/persistent-session"
 SESSION_HEADER_LABEL: Final = "istio.io/persistent-session-header"
 STICKY_LABEL: Final = "meshd.dev/sticky"
 """Label of a service, or of the containers of a generated one: sessions that also work without cookies."""
-LONG_POLLS: Final = "meshd.dev/long-polls"
-"""Annotation of a service: the paths, separated by commas, at which events decide how long a request takes."""
 
 TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+\-.^_`|~]{1,256}")
 """The valid names of cookies and headers."""
@@ -54,11 +53,6 @@ TOKEN: Final = re.compile(r"[A-Za-z0-9!#$%&'*+\-.^_`|~]{1,256}")
 def is_sticky(labels: Mapping[str, str]) -> bool:
     """Whether ``STICKY_LABEL`` asks for sticky sessions."""
     return labels.get(STICKY_LABEL, "false").lower() not in {"false", "no", "off", "0"}
-
-
-def long_poll_paths(text: str) -> tuple[str, ...]:
-    """The paths in a value of ``LONG_POLLS``."""
-    return tuple(text.replace(",", " ").split())
 
 
 def session_from_labels(document: Document) -> Session | None:
@@ -497,7 +491,7 @@ def _merge_per_viewer(services: tuple[Service, ...]) -> Iterator[Service]:
 
 
 def merge_declarations(services: tuple[Service, ...]) -> Service:
-    """One service from several: the settings of the first one, the ports and addresses of all."""
+    """One service from several: the settings of the first one, the ports, addresses and long polls of all."""
     first, *others = sorted(services, key=precedence)
     if not others:
         return first
@@ -512,5 +506,6 @@ def merge_declarations(services: tuple[Service, ...]) -> Service:
         first,
         ports=tuple(ports[number] for number in by_port),
         addresses=addresses,
+        long_polls=tuple(dict.fromkeys(path for each in (first, *others) for path in each.long_polls)),
         port_addresses=() if same_everywhere else tuple((number, tuple(each)) for number, each in by_port.items()),
     )

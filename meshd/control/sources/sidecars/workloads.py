@@ -55,6 +55,7 @@ from meshd.incremental.persistent import SortedMap, difference, update_groups
 from meshd.net.address import is_loopback
 from meshd.protocol.messages.builds import creation_time
 from meshd.protocol.messages.docker import service_address
+from meshd.protocol.messages.long_polls import long_polls_annotation
 from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, RegisteredWorkload
 
@@ -240,6 +241,7 @@ def _service_documents(workloads: tuple[Workload, ...]) -> tuple[Document, ...]:
         annotations[UNREADY] = "true"
     if not _has_container(described) and all(map(_speaks_http, described)):
         annotations[ADDED_PORT] = "true"
+    annotations |= long_polls_annotation(member.registration.long_polls for member in serving)
     generated = _generated_service(namespace, service, ports, address, Map(annotations))
     # The release that adds the label needs it too, and so does the one that removes it.
     if any(is_sticky(dict(member.registration.labels)) for member in serving):

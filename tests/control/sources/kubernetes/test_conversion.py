@@ -165,3 +165,9 @@ def test_two_clusters_may_have_pods_of_one_name() -> None:
         ("10.0.0.1", "db", "db", "/zone"),
         ("10.1.0.1", "dba1b2c3", "db", "/zonea1b2c3"),
     ]
+
+
+def test_a_service_keeps_its_long_polls() -> None:
+    metadata = {"name": "web", "namespace": "default", "annotations": {"meshd.dev/long-polls": "/poll,/events"}}
+    (entry,) = Objects().make(SERVICE, {"metadata": metadata, "spec": {"ports": [{"port": 80}]}})[1].entries
+    assert Mesh.of((entry.document,)).services[0].long_polls == ("/poll", "/events")
