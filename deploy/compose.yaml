@@ -14,6 +14,7 @@
 #
 #     MESHD_ACME                       your email address: public hosts get HTTPS, and you accept Let's Encrypt's terms
 #     MESHD_ACME_DNS, MESHD_ACME_DNS_CREDENTIALS  your DNS provider and its token, if the internet cannot reach this machine
+#     MESHD_NOTIFY                     the URL of a Slack or Mattermost webhook for incidents and failed Rollouts
 #     MESHD_HTTP_PORT, MESHD_HTTPS_PORT  the ports of the gateway, if 80 and 443 are not free
 #     MESHD_ADDRESS                    the IP address at which other machines of the mesh reach this one
 #     MESHD_CONTROL, MESHD_CA_HASH, MESHD_TOKEN  join the mesh of another machine
@@ -49,6 +50,7 @@ services:
       MESHD_CONTROL_ACME_DNS_ZONES: ${MESHD_ACME_DNS_ZONES:-}
       MESHD_CONTROL_ACME_DNS_CHECK: ${MESHD_ACME_DNS_CHECK:-}
       MESHD_CONTROL_ACME_DNS_WAIT: ${MESHD_ACME_DNS_WAIT:-}
+      MESHD_CONTROL_NOTIFY: ${MESHD_NOTIFY:-}
       HTTPS_PROXY: ${MESHD_HTTPS_PROXY:-}
       NO_PROXY: ${MESHD_NO_PROXY:-}
       # The proxies run in other containers.

@@ -108,6 +108,8 @@ control:
   # Whether a proxy gets the key of a credentialName only if its service account may list Secrets, as in Istio. The
   # gateways of this chart need no Role.
   secretRbac: false
+  # A Secret whose key `url` has the URL of a Slack or Mattermost webhook. Incidents and failed Rollouts are posted there.
+  notifySecret: ""
   replicas: 2
   # The ID of a root whose key is lost. The control plane then creates a new CA (docs/kubernetes/state.md).
   abandonRoot: ""
@@ -128,7 +130,7 @@ control:
   # Environment variables with the settings of the control plane, as in [{name: MESHD_CONTROL_CERTIFICATE_TTL, value: 14d}].
   env: []
   # More volumes, for files that a setting names, as in [{name: vault-ca, configMap: {name: vault-ca}}]. The chart's own
-  # volumes have the names state, tmp and cacerts.
+  # volumes have the names state, tmp, cacerts and notify-url.
   volumes: []
   # The directories of these volumes in the container, as in [{name: vault-ca, mountPath: /etc/vault-ca}].
   volumeMounts: []

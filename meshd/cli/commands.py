@@ -75,6 +75,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "top": Entry("top.command:top", "Show the busiest, slowest or failing workloads"),
         "graph": Entry("graph.command:graph", "Show the service graph"),
         "prometheus": Entry("prometheus.command:prometheus", "Configure Prometheus, with alert rules"),
+        "notify": Entry("notify:app", "Send a test message to the chat webhook"),
         "quota": Entry("quota:quota", "Show quota usage by consumer"),
         "forget": Entry("forget:forget", "Remove services and proxies that will not return"),
     },

@@ -17,6 +17,7 @@ from meshd.app.settings import ListenAddress, MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.acme import AcmeFlags
+from meshd.cli.options.notify import NotifyFlags
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.control.ca.signing.vault import LOGIN_FORMS, Login, VaultSettings
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
@@ -497,6 +498,7 @@ def control(
     vault: VaultFlags,
     bundle_endpoint_id: EndpointIdsOption = None,
     acme: AcmeFlags,
+    notify: NotifyFlags,
     log_format: shared.LogFormatOption = "text",
     log_level: shared.LogLevelOption = "info",
 ) -> None:
@@ -523,6 +525,7 @@ def control(
         vault=vault.settings(),
         endpoint_ids=tuple(bundle_endpoint_id or ()),
         acme=acme.settings(),
+        notify=notify.settings(),
         logging=shared.logging_of(log_format, log_level),
     )
     if settings.secret_rbac and not str(settings.store).startswith("kubernetes:"):

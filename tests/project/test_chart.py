@@ -117,6 +117,15 @@ def test_the_state_needs_no_volume() -> None:
     assert "volume" not in str(rendered(control={"migrateVolume": False})["Role", "meshd-control"])
 
 
+def test_the_url_of_the_webhook_stays_in_its_secret() -> None:
+    assert "--notify-file" not in control_flags(rendered())
+    found = rendered(control={"notifySecret": "chat"})
+    pod = pod_of(found, "meshd-control")
+    volume, mount = pod["volumes"][-1], pod["containers"][0]["volumeMounts"][-1]
+    assert volume == {"name": mount["name"], "secret": {"secretName": "chat", "optional": True}}
+    assert control_flags(found)["--notify-file"] == f"{mount['mountPath']}/url"
+
+
 def test_with_a_revision_only_who_names_it_is_injected() -> None:
     webhooks = rendered(revision="next")["MutatingWebhookConfiguration", "meshd"]["webhooks"]
     assert [each["name"].partition(".injection")[0] for each in webhooks] == ["rev.namespace", "rev.object"]

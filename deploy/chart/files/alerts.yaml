@@ -58,6 +58,10 @@ groups:
     annotations: {summary: "The control plane does not respond"}
     for: 5m
     expr: absent(citadel_server_root_cert_expiry_timestamp)
+  - alert: Incident
+    annotations: {summary: "{{ $labels.destination_service }} has an incident; `meshd check` describes it"}
+    # The control plane has already waited for the problem to last.
+    expr: max by (destination_service) (meshd_control_incident) > 0
   - alert: ServiceGone
     annotations: {summary: "{{ $labels.destination_service }} has no instance; start one, or run `meshd forget`"}
     for: 2m

@@ -120,6 +120,9 @@ spec:
         - --ca-dir-optional
         {{- end }}
         {{- end }}
+        {{- if .Values.control.notifySecret }}
+        - --notify-file=/etc/meshd-notify/url
+        {{- end }}
         env:
         {{- $paths := dict "HOME" "/var/lib/meshd" "MESHD_RUNTIME_DIR" "/tmp/meshd" }}
         {{- $fields := dict "POD_NAME" "metadata.name" "POD_IP" "status.podIP" }}
@@ -155,6 +158,11 @@ spec:
           mountPath: /etc/cacerts
           readOnly: true
         {{- end }}
+        {{- if .Values.control.notifySecret }}
+        - name: notify-url
+          mountPath: /etc/meshd-notify
+          readOnly: true
+        {{- end }}
         {{- range $name, $value := .Values.control.volumeMounts }}
         - {{ toJson $value }}
         {{- end }}
@@ -170,6 +178,13 @@ spec:
           {{- if .Values.control.caSecretOptional }}
           optional: true
           {{- end }}
+      {{- end }}
+      {{- with .Values.control.notifySecret }}
+      # The control plane must start without this Secret. `meshd check` then warns.
+      - name: notify-url
+        secret:
+          secretName: {{ . | quote }}
+          optional: true
       {{- end }}
       {{- range $name, $value := .Values.control.volumes }}
       - {{ toJson $value }}

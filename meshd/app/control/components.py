@@ -61,6 +61,7 @@ from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.watch import IncidentWatch
+from meshd.control.health.notifications.log import IncidentLog
 from meshd.control.peers.client import PeerClient
 from meshd.control.peers.exchange import PeerExchange
 from meshd.control.publisher import Publisher
@@ -144,6 +145,7 @@ class Components:
             self.calls.run,
             *((guards.run, guards.follow_history) if (guards := self.api_context.guards) else ()),
             *((incidents.run, incidents.platforms.run) if (incidents := self.api_context.incidents) else ()),
+            *((IncidentLog(incidents.entries).run,) if incidents else ()),
             self.rotation.run,
             self.domains.run,
             *((claims.run,) if (claims := self.node_agents.docker.claims) else ()),

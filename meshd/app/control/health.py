@@ -138,6 +138,9 @@ class CheckMetrics:
         self._proxies = gauge("meshd_control_proxies", "Proxies and node agents of this control plane.", ("status",))
         self._rollouts = RolloutMetrics(components.registry)
         self._gone = gauge("meshd_control_service_gone", "1 while a service has no proxy.", ("destination_service",))
+        self._incidents = gauge(
+            "meshd_control_incident", "1 while a service has an incident.", ("destination_service",)
+        )
         components.registry.counter("process_cpu_seconds_total", "CPU time.").labels().follow(time.process_time)
         if resident_bytes():
             gauge("process_resident_memory_bytes", "Resident memory.").labels().follow(resident_bytes)
@@ -159,8 +162,17 @@ class CheckMetrics:
             self._gone.clear()
             for host in nodes.gone:
                 self._gone.labels(host).set(1)
+            self._update_incidents()
             self._update_parts()
             self._updated_at = trio.current_time()
+
+    def _update_incidents(self) -> None:
+        watch = self._components.api_context.incidents
+        assert watch is not None
+        self._incidents.clear()
+        for entry in watch.entries():
+            if not entry.has_ended:
+                self._incidents.labels(entry.service).set(1)
 
     def _update_parts(self) -> None:
         peers = self._components.api_context.peers

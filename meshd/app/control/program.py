@@ -44,6 +44,7 @@ from meshd.app.control.kubernetes.webhooks import serve_webhooks
 from meshd.app.control.local import ControlPlaneDescriptor, serve_owner
 from meshd.app.control.lost_ca import check_no_mesh
 from meshd.app.control.mesh_flags import FlagSettings
+from meshd.app.control.notifications import open_notifier
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.preflight import usable_directories
 from meshd.app.control.rollouts import open_rollouts
@@ -62,6 +63,7 @@ from meshd.control.api.requests import Refusal
 from meshd.control.discovery import runtime_directory
 from meshd.control.health.checker import Health
 from meshd.control.health.control_plane import check_console
+from meshd.control.health.notifications.notifier import Notifier
 from meshd.control.staleness.gate import StaleGate
 from meshd.control.store.members import EtcdMembers
 from meshd.errors import ConfigError, StartError
@@ -146,6 +148,7 @@ class ControlPlane:
     """The external CA that signs the mesh's CA, if there is one."""
     _shared: SharedState | None = attrs.field(default=None, init=False)
     """The shared state, if there are several control planes."""
+    _notifier: Notifier | None = attrs.field(default=None, init=False)
     _explainer: Explainer | None = attrs.field(default=None, init=False)
 
     async def run(self, deps: ProcessDependencies) -> None:
@@ -252,6 +255,8 @@ class ControlPlane:
         members = open_etcd_members(etcd_of(self.settings.store), deps) if is_etcd(self.settings.store) else None
         health = self._health = self._create_health(listeners.console, members)
         self._check_metrics = CheckMetrics(health, components)
+        if self.settings.notify is not None:
+            self._notifier = open_notifier(self.settings.notify, components, deps)
         access, console = components.secret_access, listeners.console.address if listeners.console else None
         tasks = (
             *self.extra_tasks,
@@ -265,6 +270,7 @@ class ControlPlane:
             *([members.run] if members is not None else ()),
             *([health.watch_shared_state] if self._shared is not None else ()),
             *([partial(access.run, components.publisher, components.nodes)] if access is not None else ()),
+            *([self._notifier.collect, self._notifier.deliver] if self._notifier is not None else ()),
             self._descriptor.retry,
             self._report_ready,
         )
@@ -419,6 +425,8 @@ class ControlPlane:
     async def drain(self) -> None:
         """Answer waiting requests, and close connections."""
         if self.started:
+            if self._notifier is not None:
+                await self._notifier.drain()
             await self.components.api_context.peers.leave()
             self.components.node_agents.workloads.drain()
             self.components.api.drain()

@@ -11,6 +11,7 @@ from meshd.app.settings import AcmeSettings, ListenAddress, Logging, MeshFiles
 from meshd.app.state import state_home
 from meshd.config.kinds.problems import Level
 from meshd.control.ca.signing.vault import VaultSettings
+from meshd.control.health.notifications.settings import NotifySettings
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 
 
@@ -132,6 +133,8 @@ class ControlSettings:
     """Trust domains, and the SPIFFE IDs of the servers with their bundles."""
     acme: AcmeSettings | None = None
     """Orders the certificates of the mesh's gateways; None: their servers need certificates."""
+    notify: NotifySettings | None = None
+    """The webhook for incidents and failed Rollouts."""
     advertise_locally: bool = True
     logging: Logging = Logging(access_log="off")
 

@@ -31,6 +31,8 @@ _NAMED_SECRET: Final = re.compile(
 _PUBLIC_NAMES: Final = frozenset(
     {"secret_name", "credentialname", "tokens", "token_endpoint", "secrets", "service_account_token"}
 )
+_WEBHOOK_VARIABLES: Final = ("meshd_control_notify", "meshd_notify")
+"""The whole URL of a webhook is its credential."""
 _BRACKETED_NAME: Final = re.compile(r"\[([^\]]+)\]$")
 """``request.headers[x-api-key]``."""
 
@@ -100,5 +102,7 @@ def _contains_secret(text: str) -> bool:
 
 def _is_secret_name(name: str) -> bool:
     lower = name.lower()
+    if lower.startswith(_WEBHOOK_VARIABLES):
+        return True
     inner = _BRACKETED_NAME.search(lower)
     return lower not in _PUBLIC_NAMES and is_secret(inner[1] if inner is not None else lower)

@@ -43,6 +43,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
         "Certificates and CA": "trust-domain certificate-ttl ca-* bundle-endpoint-id abandon-root",
         "Vault": "vault*",
         "Node attestation": "node-* docker-nodes",
+        "Notifications": "notify*",
         "High availability": "state-*",
         "Kubernetes": "webhook* proxy-* envoy-image capture revision deploy-gateways secret-* ingress-nginx-*",
         **_ACME,

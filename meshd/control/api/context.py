@@ -114,6 +114,19 @@ class RolloutControl:
     """Also gets the name of the operator."""
 
 
+async def _no_receiver(_operator: str) -> None:
+    raise Refusal(400, "bad_request", "this control plane has no webhook: start it with --notify or --notify-file")
+
+
+@attrs.define(eq=False)
+class Notifications:
+    """The functions behind ``--notify``."""
+
+    check: Callable[[], Iterable[Line]] = tuple
+    send_test: Callable[[str], Awaitable[None]] = _no_receiver
+    """Gets the name of the operator. Raises PostFailed."""
+
+
 @attrs.frozen
 class ApiContext:
     """The parts of the API."""
@@ -172,6 +185,7 @@ class ApiContext:
     incidents: IncidentWatch | None = None
     health: HealthChecks = attrs.field(factory=HealthChecks)
     rollouts: RolloutControl = attrs.field(factory=RolloutControl)
+    notifications: Notifications = attrs.field(factory=Notifications)
     peers: Peers = attrs.field(factory=Peers)
     """The other control planes."""
 

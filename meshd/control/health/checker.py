@@ -300,6 +300,7 @@ class Health:
         text = "the webhooks of the cluster do not get the root certificates, so new pods may be refused"
         hint = "check the control plane's access to the Kubernetes API"
         yield from label(Check.WEBHOOKS, report(CONTROL, ERROR, text, (self.context.health.webhooks(),), hint))
+        yield from self.context.notifications.check()
 
     def _check_redundancy(self) -> Iterator[Line]:
         yield from label(Check.CONTROL_PLANES, check_peers(self.context.peers))

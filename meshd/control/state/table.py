@@ -30,6 +30,7 @@ from meshd.control.ca.signing.roots import OWN_ROOTS, RotationPlan, parse_certif
 from meshd.control.ca.signing.rotation import Report
 from meshd.control.ca.tokens import Token, TokenUse
 from meshd.control.discovery import parse_secret
+from meshd.control.health.notifications.state import NotificationState
 from meshd.control.registry import proxies, silent
 from meshd.control.registry.proxies import SavedNode
 from meshd.control.registry.silent import SilentProxy
@@ -226,6 +227,8 @@ STATE_FILES: Final = (
     # Records.
     StateFile("quotas.jsonl", None, COPIED_IN_KUBERNETES, RESTORED, SKIP, "the use of quotas begins at zero"),
     StateFile("calls.jsonl", None, COPIED_IN_KUBERNETES, RESTORED, SET_ASIDE),
+    # After a restore, old notices would be sent again.
+    StateFile("notifications/state.json", _json(NotificationState), SHARED, LEFT_OUT, SET_ASIDE),
     StateFile("audit.log", None, LOCAL, RESTORED, STOP, "the ban of a node misses its present certificates"),
 
     # The process and its place.

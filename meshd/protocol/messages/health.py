@@ -41,6 +41,7 @@ class Check(StrEnum):
     REQUESTS = "requests"
     PROCESSES = "processes"
     ROLLOUTS = "rollouts"
+    NOTIFICATIONS = "notifications"
 
 
 @attrs.frozen

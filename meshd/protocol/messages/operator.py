@@ -333,6 +333,11 @@ class HistoryResponse:
 
 
 @attrs.frozen
+class NotificationTest:
+    """The request and the response of ``POST /v1/notifications/test``."""
+
+
+@attrs.frozen
 class LostSource:
     """The request to accept that a source has lost its content, and the response."""
 

@@ -40,11 +40,14 @@ spec: {{action: DENY, rules: [{{when: [{{key: "request.headers[x-api-key]", valu
 
 def test_without_a_mesh_it_says_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHD_SIDECAR_TOKEN", PLANTED)
+    monkeypatch.setenv("MESHD_CONTROL_NOTIFY", "https://chat.test/hooks/a")
+    monkeypatch.setenv("MESHD_NOTIFY", "https://chat.test/hooks/a")
     found = collect_report("")
     assert set(found.files) == {"platform.json"}
     assert set(found.missing) == {"control/", "proxies/"}
     platform_info = json.loads(found.files["platform.json"])
     assert platform_info["environment"]["MESHD_SIDECAR_TOKEN"] == "***"
+    assert "chat.test" not in str(platform_info)
     assert "MESHD_RUNTIME_DIR" in platform_info["environment"]
 
 

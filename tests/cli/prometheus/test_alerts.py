@@ -120,11 +120,11 @@ def test_the_alerts_about_visitors_and_proxies(machine, tmp_path):
     machine.monitor()
     machine.prometheus.scraped(4)
     machine.expect("RootCertificateExpires", "CertificateNotRenewed", "CheckWarning")
-    assert machine.firing().isdisjoint({*VISITOR_ALERTS, "ProxyDown", "ServiceDown", "ServiceGone"})
+    assert machine.firing().isdisjoint({*VISITOR_ALERTS, "Incident", "ProxyDown", "ServiceDown", "ServiceGone"})
 
     url = f"http://127.0.0.1:{public}/"
     replace_file(store / "old.yaml", expiring_certificate("istio-system"))
-    machine.expect(*VISITOR_ALERTS, urls=[f"{url}slow"])
+    machine.expect(*VISITOR_ALERTS, "Incident", urls=[f"{url}slow"])
     ca = make_ca()
     (tmp_path / "roots.pem").write_text(ca.pem + make_crl(ca, next_update=time.time() + 3600))
     tls = {"mode": "SIMPLE", "caCertificates": str(tmp_path / "roots.pem")}

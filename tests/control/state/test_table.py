@@ -19,6 +19,9 @@ from meshd.certs.acme.records import CertificateRecord
 from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.control.ca.signing.upstream import UpstreamCa
+from meshd.control.health.notifications.state import NotificationState
+from meshd.control.health.notifications.store import STATE_FILE, NotificationStore
+from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.control.replicas.checkpoint import NAMES, Checkpoint
 from meshd.control.replicas.mirror import Mirror
 from meshd.control.replicas.state import NoEncryption, StateFiles, StateStore
@@ -182,7 +185,13 @@ def renew_certificate(state):
     stored.write(CertificateRecord("a.test"))
 
 
+def write_notifications(state):
+    store = NotificationStore(state / STATE_FILE, SingleControlPlane(), lambda: 0.0)
+    trio.run(store.change, lambda _state, _now: NotificationState(rollout_failures=("a",)))
+
+
 READERS = {
+    "notifications/state.json": write_notifications,
     "acme/owners.json": load_owners,
     "acme/*.json": renew_certificate,
     "sites/machine-*": lambda state: ClaimFiles(state / "sites", lambda: 0.0).load(),

@@ -20,6 +20,7 @@ from meshd.control.api.operator.serving import gateway_nodes, serving_proxies, u
 from meshd.control.api.requests import Handler, Refusal, Request, Response, Routes, uncached_response
 from meshd.control.api.served_certs import MAX_LISTED_CERTIFICATES, CertificateJudge
 from meshd.control.ca.tokens import DEFAULT_TTL, Token
+from meshd.control.health.notifications.receiver import PostFailed
 from meshd.control.publisher import STALE_TIMEOUT
 from meshd.control.quotas.api import QuotaUsageApi
 from meshd.control.registry.status import (
@@ -35,6 +36,7 @@ from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.operator import (
     ConfigurationRequest,
     ConfigurationResponse,
+    NotificationTest,
     OperatorResponse,
     OrderHosts,
     RevokeRequest,
@@ -175,6 +177,7 @@ class OperatorApiHandlers:
             (b"POST", "/v1/forget"): self._restrict(Role.EDITOR, "remove services", self._forget),
             (b"GET", "/v1/rollouts"): for_viewers("see the Rollouts", lambda _: list_rollouts(context)),
             (b"POST", "/v1/rollouts"): self._restrict(Role.EDITOR, "promote, abort or retry releases", self._rollout),
+            (b"POST", "/v1/notifications/test"): self._restrict(Role.EDITOR, "send test messages", self._test_receiver),
             (b"GET", "/v1/tokens"): self._restrict(Role.ADMIN, "list join tokens", self._tokens),
             (b"POST", "/v1/tokens"): self._restrict(Role.ADMIN, "create join tokens", self._create_token),
             (b"POST", "/v1/tokens/revoke"): self._restrict(Role.ADMIN, "revoke join tokens", self._revoke_token),
@@ -196,6 +199,14 @@ class OperatorApiHandlers:
     async def _rollout(self, request: Request, operator: Operator) -> Response:
         row = await self._context.rollouts.command(read(RolloutRequest, request.body), operator.name)
         return uncached_response(write(RolloutsResponse((row,))))
+
+    async def _test_receiver(self, request: Request, operator: Operator) -> Response:
+        message = read(NotificationTest, request.body)
+        try:
+            await self._context.notifications.send_test(operator.name)
+        except PostFailed as error:
+            raise Refusal(400, "not_delivered", f"the test message was not delivered: {error}") from error
+        return uncached_response(write(message))
 
     async def _nodes(self, _: Request, __: Operator) -> Response:
         return Response(200, write(await self.current_nodes()))

@@ -1,0 +1,188 @@
+"""Decides which incidents and failed Rollouts are new to the receiver. Pure.
+
+Each control plane applies these rules to what it sees itself. They get the same reports, but judge them at other
+moments, and a new one knows no past. So an incident that one of them does not see has not ended for that reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from meshd.control.health.incidents.entries import Entry
+from meshd.control.health.incidents.text import clock_text
+from meshd.control.health.notifications.outbox import add_notices
+from meshd.control.health.notifications.state import (
+    BEGAN,
+    ENDED,
+    ROLLOUT_FAILED,
+    AnnouncedIncident,
+    Notice,
+    NotificationState,
+    Outbox,
+)
+from meshd.protocol.messages.rollouts import BY_OPERATOR, FAILED, RolloutRow, version_name
+from meshd.text import first_names
+from meshd.units import HOURS, SECONDS
+
+MAX_LAG: Final = 30 * SECONDS
+"""How much later than one control plane another one may see the end of an incident."""
+WITHDRAWAL_PERIOD: Final = 120 * SECONDS
+"""For how long after its notice an incident can turn out to be the effect of another one."""
+CONFIRM_INTERVAL: Final = 120 * SECONDS
+"""The time between two writes that say that an incident continues."""
+UNSEEN_TIMEOUT: Final = 600 * SECONDS
+"""An incident that no control plane sees ends after this time. Kubernetes pauses a crash loop for up to five minutes."""
+ENDED_RETENTION: Final = 2 * HOURS
+"""An entry stays for an hour after its end."""
+MAX_ENDED: Final = 500
+MAX_FAILURE_AGE: Final = 1 * HOURS
+"""An older failure of a Rollout is no news, as for the alert ``RolloutFailed``."""
+MAX_FORMER_FAILURES: Final = 100
+MAX_TEXT_LENGTH: Final = 1000
+"""Characters of one notice."""
+
+
+def with_incidents(
+    state: NotificationState, entries: Sequence[Entry], now: float, *, watching_since: float
+) -> NotificationState:
+    """Return the state with the notices for the incidents that have begun or ended.
+
+    Args:
+        state: The shared state.
+        entries: The incidents that this control plane sees.
+        now: The present time.
+        watching_since: When this control plane started.
+    """
+    announced = {incident.service: incident for incident in state.incidents}
+    continuing = {entry.service: entry for entry in entries if not entry.has_ended}
+    notices = []
+    for entry in continuing.values():
+        notices += _follow_continuing(announced, entry, continuing, state.outbox, now)
+    for incident in tuple(announced.values()):
+        if incident.has_ended or incident.service in continuing:
+            continue
+        if text := _end_text(incident, entries, now, watching_since):
+            announced[incident.service] = _ended(incident, now)
+            notices.append(_end_notice(incident, text, now))
+    return attrs.evolve(state, incidents=_retained(announced.values(), now), outbox=add_notices(state.outbox, notices))
+
+
+def _follow_continuing(
+    announced: dict[str, AnnouncedIncident], entry: Entry, continuing: Mapping[str, Entry], outbox: Outbox, now: float
+) -> list[Notice]:
+    """Update ``announced`` for an entry, and return the notice for its start if one is due."""
+    incident = announced.get(entry.service)
+    if incident is not None and incident.has_ended and entry.last_bad <= incident.old_until:
+        return []
+    is_new = incident is None or incident.has_ended
+    if incident is None:
+        incident = AnnouncedIncident(entry.service, entry.name, now, now)
+    elif is_new:
+        incident = attrs.evolve(incident, announced_at=now, seen_at=now, has_ended=False)
+    elif now - incident.seen_at >= CONFIRM_INTERVAL:
+        incident = attrs.evolve(incident, seen_at=now)
+
+    callers = [announced[caller] for caller in entry.callers if caller in announced and caller not in continuing]
+    withdrawn = [caller for caller in callers if _may_be_withdrawn(caller, now)]
+    for caller in withdrawn:
+        announced[caller.service] = attrs.evolve(_ended(caller, now), was_withdrawn=True)
+        names = dict.fromkeys((*incident.earlier_names, *caller.earlier_names, caller.name))
+        incident = attrs.evolve(incident, earlier_names=tuple(names))
+    announced[entry.service] = incident
+    # The cause joins the message about its callers, but one outage gets no second message.
+    if is_new and all(_is_waiting(caller, outbox) for caller in withdrawn):
+        return [_notice(BEGAN, entry.name, _start_text(entry), now)]
+    return []
+
+
+def _is_waiting(incident: AnnouncedIncident, outbox: Outbox) -> bool:
+    """Whether the next message will have the start of an incident."""
+    start = (BEGAN, incident.name, incident.announced_at)
+    return not outbox.sender and any((notice.kind, notice.name, notice.at) == start for notice in outbox.notices)
+
+
+def _may_be_withdrawn(incident: AnnouncedIncident, now: float) -> bool:
+    # If it has returned after a withdrawal, the control planes disagree. They would announce it again and again.
+    if incident.has_ended or incident.was_withdrawn:
+        return False
+    return now - incident.announced_at < WITHDRAWAL_PERIOD
+
+
+def _start_text(entry: Entry) -> str:
+    lines = (*entry.details, entry.hint)
+    return "\n".join((entry.text, *(f"  {line}" for line in lines if line)))
+
+
+def _end_text(incident: AnnouncedIncident, entries: Sequence[Entry], now: float, watching_since: float) -> str:
+    """Return how an incident without a continuing entry has ended; "" if that is not known yet."""
+    has_missed_start = watching_since > incident.announced_at
+    if has_missed_start and now - incident.seen_at < CONFIRM_INTERVAL + MAX_LAG:
+        # A control plane that knows the calls before the incident may still see it.
+        return ""
+    for entry in entries:
+        if entry.service == incident.service and entry.last_bad > incident.old_until:
+            return entry.text
+    if now - max(incident.seen_at, watching_since) < UNSEEN_TIMEOUT:
+        return ""
+    return (
+        f"{incident.name}: the incident that was reported at {clock_text(incident.announced_at)} UTC is no longer seen,"
+        " and its recovery is unknown; a control plane forgets the earlier calls when it restarts"
+    )
+
+
+def _end_notice(incident: AnnouncedIncident, text: str, now: float) -> Notice:
+    if not incident.earlier_names:
+        return _notice(ENDED, incident.name, text, now)
+    names = first_names(incident.earlier_names, 10)
+    text = f"{text}\n  it was the cause of the incident of {names}"
+    return _notice(ENDED, f"{incident.name} (with {names})", text, now)
+
+
+def _ended(incident: AnnouncedIncident, now: float) -> AnnouncedIncident:
+    return AnnouncedIncident(
+        incident.service, incident.name, incident.announced_at, now, has_ended=True, old_until=now + MAX_LAG
+    )
+
+
+def _retained(incidents: Iterable[AnnouncedIncident], now: float) -> tuple[AnnouncedIncident, ...]:
+    latest_first = sorted(incidents, key=lambda incident: (-incident.seen_at, incident.service))
+    continuing = [incident for incident in latest_first if not incident.has_ended]
+    ended = [incident for incident in latest_first if incident.has_ended and now - incident.seen_at < ENDED_RETENTION]
+    return (*continuing, *ended[:MAX_ENDED])
+
+
+def with_rollouts(state: NotificationState, rows: Iterable[RolloutRow], now: float) -> NotificationState:
+    """Return the state with the notices for the Rollouts that have failed."""
+    failures = {}
+    for row in rows:
+        name = f"{row.namespace}/{row.name}"
+        for failure, reason in _failures_of(row, now):
+            text = f"Rollout {name}: {reason}\n  see 'meshd rollout status {row.name} -n {row.namespace}'"
+            failures[f"{name} {failure}"] = _notice(ROLLOUT_FAILED, name, text, now)
+    notices = [notice for failure, notice in failures.items() if failure not in state.rollout_failures]
+    if not notices:
+        return state
+    # Another control plane may still see these.
+    former = [failure for failure in state.rollout_failures if failure not in failures]
+    known = (*former[-MAX_FORMER_FAILURES:], *failures)
+    return attrs.evolve(state, rollout_failures=known, outbox=add_notices(state.outbox, notices))
+
+
+def _failures_of(row: RolloutRow, now: float) -> Iterator[tuple[str, str]]:
+    """Yield an ID and a text for each failure. An operator who aborts a release knows about it."""
+    if row.phase == FAILED and row.cause != BY_OPERATOR and now - row.since < MAX_FAILURE_AGE:
+        yield f"verdict {row.since:.3f}", row.message
+    if row.deploy_failed_at and now - row.deploy_failed_at < MAX_FAILURE_AGE:
+        yield f"deployment {row.deploy_failed_at:.3f}", row.message
+    for inactive in row.inactive:
+        if inactive.failed and inactive.version in row.unready:
+            yield f"unready {inactive.version}", f"{version_name(inactive.version)} has failed: {inactive.reason}"
+
+
+def _notice(kind: str, name: str, text: str, now: float) -> Notice:
+    if len(text) > MAX_TEXT_LENGTH:
+        text = f"{text[:MAX_TEXT_LENGTH]}..."
+    return Notice(kind, name, text, now)
