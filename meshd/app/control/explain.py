@@ -89,6 +89,8 @@ class Explainer:
     clock: Callable[[], float] = float
     """Seconds, for time limits in a thread."""
     instances: Callable[[Description], tuple[InstanceTraffic, ...]] = lambda _description: ()
+    faults: Callable[[str], tuple[str, ...]] = lambda _host: ()
+    """Returns why instances of a service do not work."""
     _config: MeshConfiguration | None = attrs.field(default=None, init=False)
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _evaluation_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
@@ -110,7 +112,9 @@ class Explainer:
         subject = _read_subject(request)
         async with self._configuration() as config:
             description = await self.work(partial(describe, config, *subject, self.findings(), await self.nodes()))
-        return json.dumps(attrs.evolve(description, instances=self.instances(description)).to_json()).encode()
+        surprises = (*self.faults(description.name), *description.surprises)
+        description = attrs.evolve(description, instances=self.instances(description), surprises=surprises)
+        return json.dumps(description.to_json()).encode()
 
     async def describe_service(self, host: str, namespace: str) -> bytes:
         """A service in the format of ``analysis/describe/service.py``.
@@ -190,7 +194,9 @@ def create_explainer(
         return (await components.api.list_nodes()).nodes
 
     authority, activity = components.authority, components.api_context.activity
+    incidents = components.api_context.incidents
     assert activity is not None
+    assert incidents is not None
     return Explainer(
         documents,
         work,
@@ -203,6 +209,7 @@ def create_explainer(
         nodes=all_nodes,
         clock=clock,
         instances=partial(_instances_of, activity),
+        faults=incidents.platforms.describe_faults,
     )
 
 

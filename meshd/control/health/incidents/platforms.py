@@ -16,6 +16,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.health.incidents.downtime import Downtime, ServiceState, follow_downtimes
 from meshd.control.health.incidents.faults import Fault, container_fault, pod_fault, process_fault, sidecar_fault
+from meshd.control.health.lines import first_details
 from meshd.control.registry.status import Node
 from meshd.grouping import grouped
 from meshd.net.timers import next_tick
@@ -68,6 +69,11 @@ class PlatformWatch:
             states[service] = ServiceState(faults, works)
         self.states = states
         self.downtimes = follow_downtimes(self.downtimes, states, now)
+
+    def describe_faults(self, service: str) -> tuple[str, ...]:
+        """Return the facts of the last round that the workloads of a service do not show."""
+        faults = self.states.get(service, ServiceState()).faults
+        return first_details([fault.text for fault in faults if fault.needs_warning])
 
     def _sidecars(self) -> Iterator[tuple[str, Node]]:
         for node in self._activity.nodes.local_and_remote:

@@ -111,7 +111,7 @@ class Cluster:
             "status": {
                 "podIP": f"10.1.0.{name[-1]}",
                 "conditions": [ready, *conditions],
-                "containerStatuses": [{"name": "app", **container}],
+                "containerStatuses": [{"name": container.pop("container_name", "app"), **container}],
             },
         }
         return read_object("v1", "Pod", value)
@@ -150,6 +150,7 @@ async def test_a_service_whose_only_pod_has_no_image(mock_clock):
     db.wait(10)
     assert db.warnings() == [("db: 1 instance has a problem", "pod db-1: ImagePullBackOff in the container app")]
     assert list(warned_services(db.platforms.states)) == [DB]
+    assert db.platforms.describe_faults(DB) == ("pod db-1: ImagePullBackOff in the container app",)
     db.wait(10)
     assert db.text() == (
         "error db: no instance has worked since 14:00 UTC\npod db-1: ImagePullBackOff in the container app"
@@ -206,6 +207,13 @@ async def test_a_pod_that_is_no_longer_ready(mock_clock):
     db.set_pods(db.pod(state={"running": {"startedAt": db.stamp(50)}}, unready_for=0))
     db.wait(20)
     assert "pod db-1: the readiness probe of the container app fails" in db.text()
+
+
+async def test_a_pod_that_a_rollout_holds_has_not_failed(mock_clock):
+    db = Cluster(mock_clock)
+    db.set_pods(db.running(ready=False, container_name="istio-proxy"))
+    db.wait(700)
+    assert (db.changes, db.warnings()) == ([], [])
 
 
 async def test_a_standby_pod_need_not_be_ready(mock_clock):
