@@ -15,7 +15,7 @@ from meshd.control.health.lines import Predicate, first_details, label, predicat
 from meshd.control.health.rows import status_rows
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Check, Line
 from meshd.protocol.messages.problems import ApplicationFault
-from meshd.protocol.messages.proxy import NodesResponse
+from meshd.protocol.messages.proxy import GoneContainer, NodesResponse
 from meshd.text import format_count
 
 Row = Mapping[str, Any]
@@ -55,9 +55,8 @@ def check_nodes(
     if (rows := status_rows(attrs.evolve(nodes, nodes=others))) or (complete and not expected):
         stuck = {f"{each.name}.{each.namespace}" for each in nodes.stuck}
         updating = {row["name"] for row in rows} - stuck if changed else set()
-        gone = [host for host in _gone_without_containers(nodes) if host not in covered]
+        gone, containers = _gone_services(nodes, covered)
         yield from label(Check.PROXIES, check_proxies(rows, gone, now, updating=updating, covered=covered))
-        containers = [container for container in nodes.containers if container.host not in covered]
         yield from label(Check.PROXIES, check_gone_containers(containers))
     if complete and not (changed or expected or nodes.incomplete):
         hint = "start `meshd gateway` with these labels and without --config, or correct the selector"
@@ -69,9 +68,11 @@ def check_nodes(
         yield attrs.evolve(line, hint=hint)
 
 
-def _gone_without_containers(nodes: NodesResponse) -> list[str]:
-    explained = {container.host for container in nodes.containers}
-    return [host for host in nodes.gone if host not in explained]
+def _gone_services(nodes: NodesResponse, covered: Collection[str]) -> tuple[list[str], list[GoneContainer]]:
+    """Return the services without a proxy that have no containers, and the containers of the others."""
+    explained = {*covered, *(container.host for container in nodes.containers)}
+    containers = [container for container in nodes.containers if container.host not in covered]
+    return [host for host in nodes.gone if host not in explained], containers
 
 
 UNSERVED_GATEWAYS: Final = "some Gateways select no running gateway of this mesh, so their routes are not in use"

@@ -6,7 +6,7 @@ control plane.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -74,30 +74,43 @@ def worst_severities(lines: Iterable[Line]) -> dict[str, int]:
 def merge_health(local_response: HealthResponse, peers: Mapping[str, HealthResponse]) -> HealthResponse:
     """Add the problems that only other control planes see. The lines about requests are the same everywhere."""
     seen = {(line.text, line.details) for line in local_response.lines}
-    added: list[Line] = []
-    covered = list(local_response.covered_services)
+    incidents = _unknown_incidents(local_response, peers.values())
+    covered = (*local_response.covered_services, *incidents)
+    added = list(incidents.values())
     for name, response in peers.items():
         for line in response.lines:
-            if line.state == OK or line.service in covered:
-                continue
-            # The agent of a Docker machine reports to only one control plane.
-            is_unknown_incident = line.part == INCIDENTS and line.service in response.covered_services
-            if is_unknown_incident:
-                covered.append(line.service)
-                added.append(line)
-            elif line.part in (CONTROL, PROXIES) and (line.text, line.details) not in seen:
+            is_new = (line.text, line.details) not in seen and line.service not in covered
+            if line.state != OK and line.part in (CONTROL, PROXIES) and is_new:
                 seen.add((line.text, line.details))
                 added.append(attrs.evolve(line, text=f"{line.text} (at {name})"))
-    failing = {line.check for line in added}
-    replaced = {line.service for line in added if line.part == INCIDENTS}
-    own = (line for line in local_response.lines if line.state == OK or line.service not in replaced)
-    lines = (*(line for line in own if line.state != OK or line.check not in failing), *added)
+    lines = (*_without_replaced(local_response.lines, added), *added)
     everywhere = (local_response, *peers.values())
     return attrs.evolve(
         local_response,
         lines=sort_lines(lines),
         covered=tuple(dict.fromkeys(message for each in everywhere for message in each.covered)),
         covered_keys=tuple(dict.fromkeys(key for response in everywhere for key in response.covered_keys)),
-        covered_services=tuple(covered),
+        covered_services=covered,
         restarted=any(each.restarted for each in everywhere),
     )
+
+
+def _unknown_incidents(local_response: HealthResponse, others: Iterable[HealthResponse]) -> dict[str, Line]:
+    """Return the lines by service. The agent of a Docker machine reports to only one control plane."""
+    incidents: dict[str, Line] = {}
+    for response in others:
+        unknown = set(response.covered_services).difference(local_response.covered_services)
+        for line in response.lines:
+            if line.part == INCIDENTS and line.state != OK and line.service in unknown:
+                incidents.setdefault(line.service, line)
+    return incidents
+
+
+def _without_replaced(own: Iterable[Line], added: Sequence[Line]) -> Iterator[Line]:
+    """Leave out the successes that the added lines contradict, and the problems that their incidents include."""
+    failing = {line.check for line in added}
+    services = {line.service for line in added if line.part == INCIDENTS}
+    for line in own:
+        is_replaced = line.check in failing if line.state == OK else line.service in services
+        if not is_replaced:
+            yield line

@@ -124,7 +124,7 @@ NO_IMAGE = {"waiting": {"reason": "ImagePullBackOff"}}
 NO_NODE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}
 
 
-@pytest.mark.parametrize("run_time", [5, 100])
+@pytest.mark.parametrize("run_time", [5, pytest.param(100, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("shows_backoff", [True, False])
 async def test_the_growing_backoff_of_a_pod_is_one_crash_loop(mock_clock, run_time, shows_backoff):
     db = Cluster(mock_clock)
