@@ -75,7 +75,7 @@ def test_an_application_that_fails_and_a_sidecar_that_crashes(machines: JoinedMa
                 fetch(f"http://127.0.0.1:{inbound}/", host="reviews")
             waiting.pause()
         assert "the application of sidecar default/reviews" in str(found)
-        expect(machines.control, "error", "requests to 1 service fail", "meshd tap --mesh")
+        expect(machines.control, "error", "of the last", "meshd tap --mesh")
     for home in (machines.joined, machines.control):
         expect(home, "error", "no application listens at", "the ")
     sidecar.signal(signal.SIGKILL)

@@ -59,6 +59,7 @@ from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.health.notifications.log import IncidentLog
@@ -429,10 +430,11 @@ def _api_context(
             forget_agent=node_agents.workloads.forget,
         ),
     )
-    return _with_incidents(with_guards(context), node_agents.docker)
+    scopes = ChangeScopes()
+    return _with_incidents(with_guards(context, scopes.add), node_agents.docker, scopes)
 
 
-def _with_incidents(context: ApiContext, docker: DockerApi) -> ApiContext:
+def _with_incidents(context: ApiContext, docker: DockerApi, scopes: ChangeScopes) -> ApiContext:
     assert context.changer is not None
     assert context.calls is not None
     history, rollouts = context.changer.history, context.rollouts
@@ -445,7 +447,15 @@ def _with_incidents(context: ApiContext, docker: DockerApi) -> ApiContext:
         docker.statuses,
     )
     platforms = PlatformWatch(activity, context.wall_clock, lambda: context.publisher.mesh, context.gone)
-    incidents = IncidentWatch(context.graph, context.calls.route_reports, activity, context.wall_clock, platforms)
+    incidents = IncidentWatch(
+        context.graph,
+        context.calls.route_reports,
+        activity,
+        context.wall_clock,
+        platforms,
+        long_polls=context.calls.long_polls,
+        scopes=scopes,
+    )
     return attrs.evolve(context, activity=activity, incidents=incidents)
 
 

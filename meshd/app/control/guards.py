@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -27,6 +27,7 @@ from meshd.control.registry.status import workload_of
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.releases.rises import Scope
 from meshd.control.sources.sidecars.workloads import ORIGIN
+from meshd.control.store.changes import Change
 from meshd.protocol.messages.calls import CallKind
 
 GUARDS_DIRECTORY: Final = "guards"
@@ -40,7 +41,7 @@ PROXY_KINDS: Final = frozenset({"EnvoyFilter", "Sidecar"})
 ROUTE_KINDS: Final = frozenset({"HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute"})
 
 
-def with_guards(context: ApiContext) -> ApiContext:
+def with_guards(context: ApiContext, on_change: Callable[[Sequence[Change], str, Scope], None]) -> ApiContext:
     """Return the parts of the API with the guards."""
     assert context.changer is not None
     assert context.calls is not None
@@ -53,6 +54,7 @@ def with_guards(context: ApiContext) -> ApiContext:
         interval=lambda: report_interval(len(context.nodes)),
         scope_of=partial(_scope_of, context),
         routes=context.calls.route_reports,
+        on_change=on_change,
     )
     return attrs.evolve(context, guards=guards)
 

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 PROBLEMS_FOUND = 1
 MARKS = {"ok": ("√", "32"), "warning": ("!", "33"), "error": ("×", "31")}  # noqa: RUF001 - as linkerd has them
 ASCII_MARKS = {"ok": "+", "warning": "!", "error": "x"}
+UNOBSERVED_MARK = "?"
 """Replacements for terminals that do not support these characters."""
 
 
@@ -115,7 +116,9 @@ def _print_line(line: Line, *, first: bool) -> None:
     mark, colour = MARKS[line.state]
     if not (sys.stdout.encoding or "").lower().startswith("utf"):
         mark = ASCII_MARKS[line.state]
-    if use_colour(sys.stdout):
+    if line.unobserved:
+        mark = UNOBSERVED_MARK
+    elif use_colour(sys.stdout):
         mark = f"\x1b[{colour}m{mark}\x1b[0m"
     print(f"  {mark} {printable(line.text)}")
     for each in line.details:

@@ -23,7 +23,7 @@ import re
 from array import array
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -74,6 +74,8 @@ FIRST_BUCKET: Final = 15
 """The first bucket of durations, or of waits for TCP. The others follow in the order of ``DURATION_BUCKETS``, and one
 for longer durations. Negative counters are reasons (``reasons.py``)."""
 DELAYED: Final = REASON_COUNTERS[ResponseFlag.DELAY_INJECTED]
+GIVEN_UP: Final = REASON_COUNTERS[ResponseFlag.DOWNSTREAM_TERMINATION]
+"""Requests whose client left before the response. They are part of ``REQUESTS``, but neither good nor errors."""
 _PROTECTION: Final = (ARRIVED, SECURE, TLS, CLIENT_TLS, CLIENT_PLAINTEXT)
 OUTCOME_COUNTERS: Final = {
     outcomes.GOOD: (REQUESTS,),
@@ -102,6 +104,8 @@ RELAY_DELAY: Final = 1.0
 """The additional delay of a report that comes through another control plane."""
 
 HOUR: Final = MINUTE * MINUTES
+SLOTS_OF_HOUR: Final = HOUR // SLOT
+_ALL_SLOTS: Final = (1 << SLOTS_OF_HOUR) - 1
 
 UNKNOWN_CALLERS: Final = GraphNode("unknown", "unknown", "", "unknown")
 """All callers that prove no identity."""
@@ -142,6 +146,10 @@ def counters_of(row: TrafficRow, seconds: float = 0.0) -> Counters:
         # A newer proxy may have further reasons.
         if reason in REASON_COUNTERS:
             counters[REASON_COUNTERS[reason]] = count
+    if GIVEN_UP in counters:
+        # A proxy reports each request without a response as an error.
+        counters[GIVEN_UP] = min(counters[GIVEN_UP], counters[ERRORS])
+        counters[ERRORS] -= counters[GIVEN_UP]
     return _with_durations(counters, row)
 
 
@@ -152,7 +160,7 @@ def outcome_counters(row: OutcomeRow) -> Counters:
 
 def good_calls(counters: Mapping[int, int]) -> int:
     """Return the number of calls with a good outcome."""
-    others = sum(counters.get(each, 0) for each in (ERRORS, REFUSED, REJECTED, REDIRECTED))
+    others = sum(counters.get(each, 0) for each in (ERRORS, REFUSED, REJECTED, REDIRECTED, GIVEN_UP))
     return max(0, counters.get(REQUESTS, 0) - others)
 
 
@@ -386,13 +394,33 @@ class TrafficHistory:
     slots: CounterSeries = attrs.field(factory=lambda: CounterSeries(SLOT, SLOTS), init=False)
     is_empty: bool = attrs.field(default=True, init=False)
     has_good_calls: bool = attrs.field(default=False, init=False)
+    _good_slots: int = attrs.field(default=0, init=False)
+    """One bit for each slot of the hour, set if it had good calls. The lowest bit is for ``_last_good_slot``."""
+    _last_good_slot: int = attrs.field(default=0, init=False)
 
     def add(self, counters: Counters, begin: float, end: float) -> None:
         """Add the traffic between two moments."""
-        if not self.has_good_calls:
-            self.is_empty, self.has_good_calls = False, good_calls(counters) > 0
+        self.is_empty = False
+        if good_calls(counters):
+            self.has_good_calls = True
+            self._note_good_slots(int(begin // SLOT), int(end // SLOT))
         self.minutes.add(counters, begin, end)
         self.slots.add(counters, begin, end)
+
+    def _note_good_slots(self, first: int, end: int) -> None:
+        # The slot in which a report ends belongs to the next report.
+        last = max(first, end - 1)
+        newest = max(last, self._last_good_slot)
+        added = ((1 << min(last - first + 1, SLOTS_OF_HOUR)) - 1) << min(newest - last, SLOTS_OF_HOUR)
+        self._good_slots = (self.good_slots(newest) | added) & _ALL_SLOTS
+        self._last_good_slot = newest
+
+    def good_slots(self, last: int) -> int:
+        """Return one bit for each slot with good calls. The lowest is for the slot ``last``, and for all later ones."""
+        age = last - self._last_good_slot
+        if age < 0:
+            return self._good_slots >> -age | 1
+        return self._good_slots << age if age < SLOTS_OF_HOUR else 0
 
     def within(self, window: Window) -> Counters:
         """Return the traffic within a window."""
@@ -438,6 +466,8 @@ class Report(NamedTuple):
     begin: float
     now: float
     starts: Starts | None = None
+    hanging: Sequence[OutcomeRow] = ()
+    """Its hanging requests by route. ``rows`` has their sum."""
 
 
 class CallReports:
@@ -482,15 +512,15 @@ class CallReports:
         self._add_reporter(reporter, signals)
         begin = now - min(signals.seconds, HOUR)
         rows = [(row, counters_of(row, now - begin)) for row in signals.seen]
-        for each in signals.outcomes:
-            # The calls with other outcomes have ended, so ``seen`` has them. No server reports a hanging one.
-            if each.outcome == outcomes.HANGING and not each.route.endswith(outcomes.PROBED):
-                row = TrafficRow(LOST, "http", version=self._label_of(each.service, each.version), service=each.service)
-                rows.append((row, {HANGING: each.count}))
+        # The calls with other outcomes have ended, so ``seen`` has them. No server reports a hanging one.
+        hanging = [each for each in signals.outcomes if _is_hanging_traffic(each)]
+        for each in hanging:
+            row = TrafficRow(LOST, "http", version=self._label_of(each.service, each.version), service=each.service)
+            rows.append((row, {HANGING: each.count}))
         for row, counters in rows:
             self._add_calls(reporter.id, row, counters, begin, now)
         for reader in self.readers:
-            reader(Report(key, reporter, rows, begin, now, signals.starts))
+            reader(Report(key, reporter, rows, begin, now, signals.starts, hanging))
         for listener in self.listeners:
             listener(signals, now, key)
 
@@ -569,6 +599,10 @@ class CallReports:
         self._left_out = {call_key: when for call_key, when in self._left_out.items() if when > now - MINUTE}
         named = {name for call_key in self._accounts for name in (call_key.source, call_key.target)}
         self.nodes = {name: node for name, node in self.nodes.items() if name in named}
+
+
+def _is_hanging_traffic(row: OutcomeRow) -> bool:
+    return row.outcome == outcomes.HANGING and not row.route.endswith(outcomes.PROBED)
 
 
 EdgeReports = Iterable[tuple[str, Counters]]

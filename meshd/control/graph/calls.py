@@ -83,6 +83,10 @@ class RecordedCallsApi:
         """Whether the calls to a host come from the sidecars of its callers, because it selects no workloads."""
         return not any(service.selector for service in self._services(host))
 
+    def long_polls(self, host: str) -> list[str]:
+        """The paths that the services of a host declare as long polls."""
+        return [path for service in self._services(host) for path in service.long_polls]
+
     def _services(self, host: str) -> Sequence[Service]:
         mesh = self._mesh()
         return () if mesh is None else mesh.by_host.get(host, ())

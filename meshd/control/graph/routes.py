@@ -20,6 +20,8 @@ import attrs
 from meshd.control.graph.builder import (
     ERRORS,
     FIRST_BUCKET,
+    GIVEN_UP,
+    HANGING,
     HOUR,
     OUTCOME_COUNTERS,
     REFUSED,
@@ -28,6 +30,7 @@ from meshd.control.graph.builder import (
     SLOTS,
     Counters,
     GraphLimits,
+    Report,
     ReportedGraphEdge,
     TrafficHistory,
     Window,
@@ -43,6 +46,9 @@ RETENTION: Final = SLOT * SLOTS
 """Seconds after the last call of a route. One that has worked stays for an hour while there is room."""
 _MIN_ROUTES_TO_MERGE: Final = 3
 """With fewer routes for each service, merging them frees too little."""
+
+_SWITCHING_PROTOCOLS: Final = 101
+_CLIENT_CLOSED: Final = 499
 
 _BITS: Final = {upper_bound(1 << bits): bits for bits in reversed(range(24))}
 """Proxies count these durations by their number of bits in milliseconds, and report the next of the graph's bounds. From
@@ -90,6 +96,7 @@ class _RouteCounters:
     requests: int = 0
     """The number since ``first``."""
     history: TrafficHistory = attrs.Factory(TrafficHistory)
+    has_streams: bool = False
 
     def rate(self, now: float) -> float:
         return self.requests / (max(0.0, now - self.first) + SLOT)
@@ -131,7 +138,28 @@ class RouteReports:
         if found is not None:
             found.requests += calls.count
             found.last = max(found.last, end)
+            found.has_streams |= calls.has_streams or kind.status == _SWITCHING_PROTOCOLS
             found.history.add(counters, end - min(max(0.0, calls.last - calls.first), HOUR), end)
+
+    def add_hanging(self, report: Report) -> None:
+        """Add the requests of known routes that a caller still waits for. No server reports them."""
+        for row in report.hanging:
+            method, _, path = row.route.partition(" ")
+            found = [self._targets.get(row.service, {}).get((method, "", path))]
+            if report.reporter.kind == "gateway":
+                found.append(self._only_route(report.reporter.id, method, path))
+            for counters in filter(None, found):
+                counters.history.add({HANGING: row.count}, report.begin, report.now)
+
+    def _only_route(self, gateway: str, method: str, path: str) -> _RouteCounters | None:
+        """A gateway does not report the host of a hanging request, so only one host may have that route."""
+        routes = self._targets.get(gateway, {})
+        found = [counters for route, counters in routes.items() if (route[0], route[2]) == (method, path)]
+        return found[0] if len(found) == 1 else None
+
+    def streams(self, target: str) -> set[Route]:
+        """Return the routes with WebSockets, event streams or gRPC streams. Their clients decide how long they last."""
+        return {route for route, counters in self._targets.get(target, {}).items() if counters.has_streams}
 
     def within(self, target: str, window: Window) -> dict[Route, Counters]:
         """Return the traffic of each route of a service's host or a gateway's ID, in the slots of a window."""
@@ -201,7 +229,8 @@ def _counters_of(calls: RecordedCalls) -> Counters:
     if kind.refused and outcome == outcomes.GOOD:
         # A denied gRPC call has the status 200, and a denied connection has none.
         outcome = outcomes.REFUSED
-    counters = dict.fromkeys(OUTCOME_COUNTERS[outcome], calls.count)
+    is_given_up = bool(kind.method) and kind.status in (0, _CLIENT_CLOSED) and not kind.refused
+    counters = dict.fromkeys((REQUESTS, GIVEN_UP) if is_given_up else OUTCOME_COUNTERS[outcome], calls.count)
     for bucket_bound, count in zip(calls.times, calls.counts, strict=True):
         if bucket_bound in _BITS:
             add_counters(counters, {FIRST_BUCKET + _BITS[bucket_bound]: count})

@@ -41,9 +41,12 @@ from meshd.control.health.control_plane import (
 )
 from meshd.control.health.failures import recent_requests
 from meshd.control.health.incidents.downtime_entries import covered_services, fault_lines, warned_services
+from meshd.control.health.incidents.entries import Entry
+from meshd.control.health.incidents.failing import join_changes, with_failures, without_explained
+from meshd.control.health.incidents.lines import incident_lines
 from meshd.control.health.lines import label, report
 from meshd.control.health.reports import check_reports
-from meshd.control.health.requests import check_requests
+from meshd.control.health.requests import RecentRequests, check_requests
 from meshd.control.health.services import check_closed_services, check_east_west_gateways
 from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
 from meshd.control.releases.rollout_status import check_rollouts
@@ -156,39 +159,10 @@ class Health:
                 [(context.peers.local().name, problem_report(self._problems.rows()))], CONTROL, "control planes"
             ),
         )
-        traffic = label(Check.REQUESTS, await self._check_traffic(identity))
+        targets = await self._recent_requests(identity)
         restarted = trio.current_time() < self._started_at + RESTART_PERIOD
         if not identity:
-            explained, faults = self._check_instances()
-            lines = (
-                *local_lines,
-                *label(Check.CONSOLE, self.warnings),
-                *label(Check.ROOTS, self._check_roots()),
-                *label(Check.PROXIES, self._check_proxies()),
-                *label(Check.NODE_CAPTURE, self.capture.check()),
-                *label(Check.CONTAINERS, (*context.health.containers(), *context.nodes.sites.check())),
-                *faults,
-                *label(Check.PROXIES, self.exposure(list(self._connected()))),
-                *check_outages(self._connected()),
-                *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
-                *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),
-                *self._with_incidents(traffic),
-                *label(Check.ROLLOUTS, check_rollouts(context.rollouts.rows())),
-            )
-            changed = trio.current_time() < self._changed_at + RESTART_PERIOD
-            if isinstance(mesh := context.publisher.mesh, Mesh) and not changed:
-                lines += tuple(label(Check.PROXIES, check_closed_services(mesh, explained)))
-                lines += tuple(label(Check.PROXIES, check_east_west_gateways(mesh)))
-            covered = [FindingRow(**finding.to_json()) for finding in self._covered_findings()]
-            return HealthResponse(
-                context.wall_clock(),
-                lines,
-                tuple(finding.message for finding in covered),
-                restarted=restarted,
-                changed=changed,
-                covered_keys=tuple(map(finding_key, covered)),
-                covered_services=explained,
-            )
+            return self._operator_response(local_lines, targets, restarted=restarted)
         problems = (attrs.evolve(line, details=()) for line in local_lines if line.state != OK)
         own_nodes = [node for node in self._connected() if node.key.spiffe_id == identity]
         outages = (
@@ -201,23 +175,62 @@ class Health:
             for each in context.nodes.silent.rows
             if identity.endswith(f"/ns/{each.node.namespace}/sa/{each.node.service_account}")
         )
+        traffic = label(Check.REQUESTS, check_requests(targets, "meshd tap"))
         return HealthResponse(context.wall_clock(), (*problems, *outages, *traffic), silent=silent, restarted=restarted)
 
-    def _with_incidents(self, traffic: Iterable[Line]) -> Iterator[Line]:
-        """Add the incidents, and the lines about recent changes. They know bad calls that the other lines call good."""
-        guards, watch = self.context.guards, self.context.incidents
-        added = list(watch.lines() if watch is not None else ())
-        added += label(Check.REQUESTS, guards.check() if guards is not None else ())
+    def _operator_response(
+        self, local_lines: Sequence[Line], targets: Sequence[RecentRequests], *, restarted: bool
+    ) -> HealthResponse:
+        context = self.context
+        entries = context.incidents.entries() if context.incidents is not None else ()
+        explained, faults = self._check_instances(entries)
+        lines = (
+            *local_lines,
+            *label(Check.CONSOLE, self.warnings),
+            *label(Check.ROOTS, self._check_roots()),
+            *label(Check.PROXIES, self._check_proxies()),
+            *label(Check.NODE_CAPTURE, self.capture.check()),
+            *label(Check.CONTAINERS, (*context.health.containers(), *context.nodes.sites.check())),
+            *faults,
+            *label(Check.PROXIES, self.exposure(list(self._connected()))),
+            *check_outages(self._connected()),
+            *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
+            *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),
+            *label(Check.REQUESTS, self._check_traffic(targets, entries)),
+            *label(Check.ROLLOUTS, check_rollouts(context.rollouts.rows())),
+        )
+        changed = trio.current_time() < self._changed_at + RESTART_PERIOD
+        if isinstance(mesh := context.publisher.mesh, Mesh) and not changed:
+            lines += tuple(label(Check.PROXIES, check_closed_services(mesh, explained)))
+            lines += tuple(label(Check.PROXIES, check_east_west_gateways(mesh)))
+        covered = [FindingRow(**finding.to_json()) for finding in self._covered_findings()]
+        return HealthResponse(
+            context.wall_clock(),
+            lines,
+            tuple(finding.message for finding in covered),
+            restarted=restarted,
+            changed=changed,
+            covered_keys=tuple(map(finding_key, covered)),
+            covered_services=explained,
+        )
+
+    def _check_traffic(self, targets: Sequence[RecentRequests], entries: Sequence[Entry]) -> Iterator[Line]:
+        """Incidents and the lines about recent changes know bad calls that the other lines call good."""
+        guards = self.context.guards
+        traffic = check_requests(without_explained(targets, entries), "meshd tap --mesh")
+        entries = [with_failures(entry, targets) for entry in entries]
+        entries, changes = join_changes(entries, guards.suspect_changes() if guards is not None else ())
+        added = [*incident_lines(entries), *changes, *(guards.check() if guards is not None else ())]
         is_failing = any(each.state != OK and each.part in (INCIDENTS, TRAFFIC) for each in added)
         yield from (each for each in traffic if each.state != OK or not is_failing)
         yield from added
 
-    def _check_instances(self) -> tuple[tuple[str, ...], Iterable[Line]]:
+    def _check_instances(self, entries: Sequence[Entry]) -> tuple[tuple[str, ...], Iterable[Line]]:
         """Return the services whose faults are explained, and the warnings about those without an incident."""
         watch = self.context.incidents
         if watch is None:
             return (), ()
-        covered, states = covered_services(watch.entries()), watch.platforms.states
+        covered, states = covered_services(entries), watch.platforms.states
         return tuple(dict.fromkeys((*covered, *warned_services(states)))), fault_lines(states, covered)
 
     def _check_orders(self, nodes: Iterable[Node]) -> Iterator[Line]:
@@ -357,7 +370,7 @@ class Health:
                 reports.append((node.full_name, ProblemReport(rows)))
         return (*self.supervisor.findings, *self.domains.findings, *problem_findings(reports))
 
-    async def _check_traffic(self, identity: str) -> Iterable[Line]:
+    async def _recent_requests(self, identity: str) -> list[RecentRequests]:
         context, mesh = self.context, self.context.publisher.mesh
         accounts = context.graph.accounts
         if identity:
@@ -375,4 +388,4 @@ class Health:
         ):
             targets.append(each)
             await trio.lowlevel.checkpoint()
-        return check_requests(targets, "meshd tap" if identity else "meshd tap --mesh")
+        return targets

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Sequence
 
+import attrs
+
 from meshd.control.graph.builder import (
     ARRIVED,
     BLOCKED,
     ERRORS,
+    GIVEN_UP,
     HANGING,
     NO_ROUTE,
     REFUSED,
@@ -49,9 +52,9 @@ def recent_requests(
             _count_requests(name, workload_edges, now, interval) for name, workload_edges in sorted(workloads.items())
         )
         if failed := [each for each in parts if each.state == ERROR]:
-            yield from failed
+            yield from (attrs.evolve(each, service=service) for each in failed)
         elif whole.requests or whole.hanging:
-            yield whole
+            yield attrs.evolve(whole, service=service)
 
 
 def _is_workload_or_version(node: GraphNode) -> bool:
@@ -74,8 +77,13 @@ def _count_requests(
         if total.get(REQUESTS, 0) >= SAMPLE_SIZE and age * SLOT >= 2 * interval:
             break
     requests = total.get(REQUESTS, 0)
-    failed = min(requests, total.get(ERRORS, 0))
-    unsent = requests - total.get(ARRIVED, 0) > failed / 2
+    failed, given_up = min(requests, total.get(ERRORS, 0)), total.get(GIVEN_UP, 0)
+    if given_up + failed >= max(requests, SAMPLE_SIZE):
+        # A client may leave for any reason. But if none gets a response, the server hangs.
+        failed = requests
+    else:
+        requests -= given_up
+    unsent = total.get(REQUESTS, 0) - total.get(ARRIVED, 0) > failed / 2
     cause = "they did not reach an instance" if unsent else "the response was an error, or did not arrive"
     has_success = good_calls(total) > 0
     return RecentRequests(target, requests, failed, cause, refused, external, total.get(HANGING, 0), has_success)

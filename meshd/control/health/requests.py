@@ -37,6 +37,8 @@ class RecentRequests:
     """The open requests without a response. They are not part of ``requests``."""
     has_success: bool = True
     """Whether a request had a good outcome (``outcomes.py``)."""
+    service: str = ""
+    """Its host, or the ID of a workload without a service."""
 
     @property
     def state(self) -> str:
@@ -45,15 +47,15 @@ class RecentRequests:
             return OK
         return ERROR if self.failed >= ERROR_THRESHOLD * self.requests and not self.external else WARNING
 
+    @property
+    def failure_text(self) -> str:
+        return f"{self.failed} of the last {self.requests} failed: {self.cause}"
+
 
 def check_requests(targets: Sequence[RecentRequests], tap: str) -> Iterator[Line]:
     """Check whether requests succeed. ``tap``: the command that lists them."""
     for state, share in ((ERROR, "all or nearly all"), (WARNING, "many")):
-        failing = [
-            f"{each.target}: {each.failed} of the last {each.requests} failed: {each.cause}"
-            for each in targets
-            if each.state == state
-        ]
+        failing = [f"{each.target}: {each.failure_text}" for each in targets if each.state == state]
         text = f"{share} requests to {format_count(len(failing), 'service')} fail"
         hint = f"`{tap} --since 2m` lists them, and `meshd why` explains one"
         yield from report(TRAFFIC, state, text, failing, hint)
@@ -72,4 +74,5 @@ def check_requests(targets: Sequence[RecentRequests], tap: str) -> Iterator[Line
     text = (
         f"no success was observed at {format_count(len(unproven), 'service')}, only redirects, errors or open requests"
     )
-    yield from report(TRAFFIC, OK, text, (each.target for each in unproven), "")
+    for line in report(TRAFFIC, OK, text, (each.target for each in unproven), ""):
+        yield attrs.evolve(line, unobserved=True)

@@ -162,6 +162,8 @@ class ChangeGuards:
     scope_of: Callable[[Sequence[Document], Sequence[Document]], Scope]
     """Returns the calls that a change from some resources to others can affect."""
     routes: RouteReports
+    on_change: Callable[[Sequence[Change], str, Scope], None] = lambda _changes, _previous, _scope: None
+    """Gets the history, its version before the last changes, and their scope."""
     _guards: dict[str, Guard] = attrs.field(factory=dict, init=False)
     _suspects: list[_Suspect] = attrs.field(factory=list, init=False)
     _failing: set[str] = attrs.field(factory=set, init=False)
@@ -272,7 +274,8 @@ class ChangeGuards:
                 removed, added = difference(before, before := documents())
                 # The pods of a cluster and the instances of a registry have no texts, and no rollback restores them.
                 if previous and len(self.graph) and (change := history.recorded.changes[0]).texts:
-                    await self._note_change(change, previous, self.scope_of(removed, added))
+                    self.on_change(history.recorded.changes, previous, scope := self.scope_of(removed, added))
+                    await self._note_change(change, previous, scope)
                     await trio.sleep(PAUSE_PER_ACCOUNT * len(self.graph))
             await event.wait()
 
@@ -538,8 +541,8 @@ class ChangeGuards:
             each for each in self._suspects if now < (each.watch.started + HOUR if each.rises else each.watch.ends)
         ]
 
-    def check(self) -> Iterator[Line]:
-        """Yield the lines for ``meshd check``. Other control planes show only the warnings of the part ``CONTROL``."""
+    def suspect_changes(self) -> Iterator[tuple[Line, set[str]]]:
+        """Yield a line for each change after which more calls fail, with the services of those calls."""
         for suspect in self._suspects:
             change, previous = suspect.change, suspect.watch.previous
             author = change.by or first_names(change.files) or change.how
@@ -549,7 +552,12 @@ class ChangeGuards:
                 f"`meshd history {change.version}` shows the change; if this is not intended, return to the version"
                 f" before it with `meshd rollback {previous}`{'' if is_last else ', which also undoes later changes'}"
             )
-            yield from report(TRAFFIC, WARNING, text, (each.text for each in suspect.rises), hint)
+            services = {each.baseline.target for each in suspect.rises}
+            for line in report(TRAFFIC, WARNING, text, (each.text for each in suspect.rises), hint):
+                yield line, services
+
+    def check(self) -> Iterator[Line]:
+        """Yield the lines about guards. Other control planes show only the warnings of the part ``CONTROL``."""
         now = self.wall_clock()
         for guard in self._guards.values():
             subject = f"the change to version {guard.watch.version} by {guard.by}"

@@ -12,6 +12,7 @@ from typing import Final
 from meshd.control.graph.builder import counters_of, outcome_counters
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.graph import LOST, SERVER, Signals, TrafficRow
+from meshd.protocol.messages.outcomes import HANGING
 
 ALL_ROUTES: Final = ""
 """The route of totals. Their durations include those of unsuccessful calls."""
@@ -51,9 +52,10 @@ def _samples(
         if row.service in hosts and _is_of_a_version(row) and not is_reported_twice:
             yield row.service, (row.version, ALL_ROUTES), _sample_of(row)
     for each in signals.outcomes:
-        # Only calls that could have gone to either version have a route.
-        if each.service in hosts and bool(each.route) == (each.service in released):
-            yield each.service, (each.version, each.route), Sample.of(outcome_counters(each))
+        # Without a release, the totals have all calls except the hanging ones.
+        if each.service in hosts and (each.route if each.service in released else each.outcome == HANGING):
+            route = each.route if each.service in released else ALL_ROUTES
+            yield each.service, (each.version, route), Sample.of(outcome_counters(each))
 
 
 def _is_of_a_version(row: TrafficRow) -> bool:

@@ -22,6 +22,7 @@ import attrs
 from meshd.config.model.hosts import covers
 from meshd.control.graph.builder import (
     ERRORS,
+    GIVEN_UP,
     HANGING,
     MINUTE,
     PLAIN_NAMES,
@@ -149,6 +150,10 @@ class Baseline:
     """Whether a redirect is bad. It is not if the service mostly redirected, or if 0.4.0 has stored the baseline."""
 
     @property
+    def target(self) -> str:
+        return self.caller if self.service in (ALL, UNROUTED) else self.service
+
+    @property
     def name(self) -> str:
         caller = self.caller or "clients without a proxy"
         return caller if self.service == ALL else f"{caller} → {self.service}"
@@ -241,7 +246,7 @@ class CallerView:
                 if name in self.scanned and account.key.way != LOST:
                     continue
                 if name not in self.excused:
-                    failed += get(ERRORS, 0) + get(HANGING, 0)
+                    failed += get(ERRORS, 0) + get(GIVEN_UP, 0) + get(HANGING, 0)
                 if self.counts_redirects:
                     redirected += get(REDIRECTED, 0)
                 rejected += get(REFUSED, 0) + get(REJECTED, 0)

@@ -16,7 +16,7 @@ from typing import Final
 
 import attrs
 
-from meshd.control.graph.builder import ERRORS, FIRST_BUCKET, HANGING, REDIRECTED, REFUSED, REJECTED, REQUESTS
+from meshd.control.graph.builder import ERRORS, FIRST_BUCKET, GIVEN_UP, HANGING, REDIRECTED, REFUSED, REJECTED, REQUESTS
 from meshd.protocol.messages.graph import BOUNDS
 
 WORSE_THRESHOLD: Final = 14.0
@@ -92,7 +92,9 @@ class Sample:
         if max(counters, default=0) >= FIRST_BUCKET:
             durations = tuple([get(each, 0) for each in range(FIRST_BUCKET, FIRST_BUCKET + len(BOUNDS))])
         rejected = get(REFUSED, 0) + get(REJECTED, 0)
-        return cls(get(REQUESTS, 0), get(ERRORS, 0), rejected, durations, get(REDIRECTED, 0), get(HANGING, 0))
+        # Totals do not show whether a request that was given up has hung, so only a rise of them counts.
+        failed = get(ERRORS, 0) + get(GIVEN_UP, 0)
+        return cls(get(REQUESTS, 0), failed, rejected, durations, get(REDIRECTED, 0), get(HANGING, 0))
 
     def __bool__(self) -> bool:
         return bool(self.requests or self.hanging)

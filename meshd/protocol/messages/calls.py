@@ -81,6 +81,8 @@ class RecordedCalls:
     version: str = ""
     outcome: str = ""
     """Set only inside a proxy, for calls that it sends as an ``OutcomeRow``. The path of their kind is the route."""
+    has_streams: bool = False
+    """Whether some are still open as a WebSocket, an event stream or a gRPC stream."""
 
     def __attrs_post_init__(self) -> None:
         check_durations(self.times, self.counts)

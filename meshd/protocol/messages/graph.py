@@ -185,7 +185,7 @@ class OutcomeRow:
     service: str = attrs.field(validator=_name)
     version: str = attrs.field(validator=_name)
     route: str = attrs.field(validator=_name)
-    """Such as ``GET /orders/*`` or ``TCP 5432``; "" for calls that no Rollout divides."""
+    """Such as ``GET /orders/*`` or ``TCP 5432``. Proxies up to 0.7.0 send "" for calls that no Rollout divides."""
     outcome: str = attrs.field(validator=one_of(*OUTCOMES))
     count: int = attrs.field(validator=check_count)
     times: tuple[float, ...] = ()

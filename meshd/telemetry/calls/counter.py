@@ -30,6 +30,7 @@ from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import host_of
 from meshd.request.exchange import PROBE_HEADER, ConnectionInfo, Exchange, is_probe
+from meshd.telemetry.calls.outcomes import is_stream
 from meshd.telemetry.calls.paths import fold_path, fold_value
 from meshd.telemetry.calls.service import called_service, other_host
 from meshd.telemetry.metrics.labels import intended_cluster
@@ -163,6 +164,7 @@ class CallCounter:
         kinds |= {
             kind: _Calls("") for kind in dict.fromkeys(self._open.values()) if kind is not None and kind not in kinds
         }
+        streams = {kind for exchange, kind in self._open.items() if exchange.request.method and _streams(exchange)}
         recorded = tuple(
             RecordedCalls(
                 kind,
@@ -171,6 +173,7 @@ class CallCounter:
                 now,
                 *_times(calls.buckets),
                 calls.example,
+                has_streams=kind in streams,
             )
             for kind, calls in kinds.items()
         )
@@ -246,6 +249,11 @@ def _is_established(exchange: Exchange, now: float) -> bool:
     """Whether an open call has passed all policies, and its kind is known."""
     has_status = bool(exchange.status) or exchange.grpc or not exchange.request.method
     return now - exchange.started >= MIN_OPEN_TIME and bool(exchange.upstream_local) and has_status
+
+
+def _streams(exchange: Exchange) -> bool:
+    """A gRPC call that is open after its first message is a stream."""
+    return is_stream(exchange) or (exchange.grpc and exchange.bytes_sent > 0)
 
 
 def _times(buckets: Mapping[int, int]) -> tuple[tuple[float, ...], tuple[int, ...]]:

@@ -155,7 +155,7 @@ class OutcomeCounter:
         if outcome in (REJECTED, REFUSED) and exchange.get_state(MovedSession) is not None:
             return
         bound = _NO_DURATION
-        if outcome == GOOD and not _is_stream(exchange):
+        if outcome == GOOD and not is_stream(exchange):
             bound = upper_bound((exchange.ended - exchange.started) * 1000.0)
         self._add_compared(destination, exchange, version, outcome, bound)
 
@@ -172,7 +172,7 @@ class OutcomeCounter:
             for _ in range(silence.calls):
                 self._add_compared(destination, exchange, version, HANGING)
             silence.calls = 0
-        elif not _is_stream(exchange):
+        elif not is_stream(exchange):
             # The response would have taken at least this long.
             self._given_up[self._add(row, upper_bound((exchange.ended - exchange.started) * 1000.0))] += 1
 
@@ -224,7 +224,9 @@ class OutcomeCounter:
                 version = _version_of(exchange.upstream_peer, destination)
                 if not destination.is_released or version is None:
                     if is_traffic:
-                        self._add(_Row(destination.service, version or "", "", outcome))
+                        self._add(
+                            _Row(destination.service, version or "", self._route_of(destination, exchange), outcome)
+                        )
                 elif outcome == GOOD and exchange.get_state(FirstFailure) is not None:
                     self._count_attempts(destination, exchange)
                 else:
@@ -259,7 +261,7 @@ class OutcomeCounter:
         method = exchange.request.method
         if not method:
             return f"TCP {destination.port}"
-        path = exchange.request.target.partition(b"?")[0]
+        path = (exchange.original_path or exchange.request.target).partition(b"?")[0]
         if len(method) + len(path) + len(PROBED) >= MAX_NAME_LENGTH:
             return ANY_PATH
         route = self._routes.get((method, path))
@@ -332,7 +334,7 @@ def _is_redirect_loop(exchange: Exchange) -> bool:
     return _response_header(exchange, b"location") in (target, b"%b://%b%b" % (scheme, request.authority, target))
 
 
-def _is_stream(exchange: Exchange) -> bool:
+def is_stream(exchange: Exchange) -> bool:
     """Whether the client decides how long the call takes."""
     if not exchange.request.method or exchange.status == _SWITCHING_PROTOCOLS:
         return True
@@ -344,7 +346,7 @@ def _open_outcome(exchange: Exchange, destination: Destination, now: float) -> s
     if exchange.get_state(DroppedWebSocket) is not None:
         return ""
     is_long = now - exchange.started >= HANG_TIME
-    if _is_stream(exchange) or (exchange.grpc and exchange.status):
+    if is_stream(exchange) or (exchange.grpc and exchange.status):
         has_response = exchange.bytes_sent > 0 or exchange.status == _SWITCHING_PROTOCOLS
         return GOOD if is_long and has_response and destination.is_released else ""
     if exchange.uploaded is None or now - exchange.uploaded < HANG_TIME:

@@ -39,7 +39,8 @@ def table_of(*reported: RecordedCalls, limits: GraphLimits = GraphLimits(), targ
     [
         (404, False, 0, 0),
         (503, False, 0.5, 0),
-        (0, False, 0.5, 0),
+        (0, False, 0, 0),
+        (499, False, 0, 0),
         (429, True, 0, 0.5),
         (403, False, 0, 0.5),
         (200, True, 0, 0.5),

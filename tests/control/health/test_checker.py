@@ -13,7 +13,7 @@ import trio.testing
 from meshd.control.ca.signing.upstream import VaultFault
 from meshd.control.health.control_plane import VAULT_FAULTS, check_console, check_etcd_members, disk_hint
 from meshd.net.address import Address
-from meshd.protocol.messages.health import INCIDENTS, Line
+from meshd.protocol.messages.health import Line
 from meshd.testing import Mesh, open_mesh
 from tests.support.builders.pki import load_ca, make_crl
 from tests.support.builders.resources import resource
@@ -27,10 +27,9 @@ DENY = resource("AuthorizationPolicy", "nothing", "{}")
 
 
 async def problems(mesh: Mesh, identity: str = "") -> list[Line]:
-    """Without the incidents, which have their own tests."""
     await mesh.sleep(2)
     answer = await mesh.control.components.api_context.health.answer(identity)
-    return [line for line in answer.lines if line.state != "ok" and line.part != INCIDENTS]
+    return [line for line in answer.lines if line.state != "ok"]
 
 
 async def expect(mesh: Mesh, state: str, cause: str, cure: str, identity: str = "") -> None:

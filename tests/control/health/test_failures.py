@@ -23,6 +23,8 @@ def ended(**counts):
         (Signals(5, ended(redirected=20), HANGING), "ok", "the recent requests to 1 service succeed"),
         (Signals(5, ended(redirected=20, rejected=10)), "ok", "no success was observed at 1 service"),
         (Signals(5, (), HANGING), "warning", "the requests to 1 service get no response"),
+        (Signals(5, ended(errors=20, reasons=(("DC", 20),))), "ok", "the recent requests to 1 service succeed"),
+        (Signals(5, ended(errors=30, reasons=(("DC", 30),))), "error", "all or nearly all requests to 1 service fail"),
     ],
 )
 def test_the_line_about_requests(signals, state, text):
@@ -31,3 +33,4 @@ def test_the_line_about_requests(signals, state, text):
     targets = recent_requests(build_graph_edges(reports.accounts, reports.nodes), {"shop"}, 1000, 5)
     (line,) = check_requests(list(targets), "meshd tap")
     assert (line.state, line.text[: len(text)]) == (state, text)
+    assert line.unobserved == text.startswith("no success")

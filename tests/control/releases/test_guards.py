@@ -83,7 +83,7 @@ class Site:
 
     async def lines(self, word: str) -> list[Line]:
         health = await self.shop.mesh.control.components.api_context.health.answer("")
-        return [each for each in health.lines if word in each.text]
+        return [each for each in health.lines if word in "\n".join((each.text, *each.details))]
 
     async def replay(self, text: str) -> TrafficResponse:
         request = TrafficRequest(3600, (SentText("new.yaml", text),), time_limit=1.0)
@@ -204,7 +204,7 @@ async def test_later_changes_stay(mesh: Mesh, open_site: Any) -> None:
     assert await site.serve(60) == 403
     assert (await site.state(guard))[0] == "uncertain", "the later change is the cause"
     (line,) = await site.lines("more calls have failed")
-    assert (await site.shop.ask("history"))["version"] in line.text
+    assert (await site.shop.ask("history"))["version"] in line.hint
     await site.shop.ask("rollback", RollbackRequest())
     await site.serve(20)
 
@@ -315,7 +315,8 @@ async def test_check_names_the_edited_file_until_calls_succeed(mesh: Mesh, open_
     await site.shop.apply(OTHER)
     await site.serve(130)
     (line,) = await site.lines("more calls have failed")
-    assert line.hint.endswith(f"`meshd rollback {good}`, which also undoes later changes")
+    assert line.part == "incidents"
+    assert f"`meshd rollback {good}`, which also undoes later changes; " in line.hint
     (site.shop.store / "keys.yaml").unlink()
     assert await site.serve(20) == 200
     assert await site.lines("more calls have failed") == []

@@ -282,7 +282,7 @@ async def stopped_application(site: Site) -> None:
     await site.web.app.stop()
 
 
-@breakage("requests to 1 service fail", needs_requests=True)
+@breakage("of the last", needs_requests=True)
 async def failing_application(site: Site) -> None:
     site.web.app.behave(500)
 

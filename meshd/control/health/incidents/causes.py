@@ -129,7 +129,6 @@ class CauseSearch:
                 continue
             sent = self._compare(subject, Part(View.CALLER, caller.service), measures.FAILED)
             yield from self._by_count(caller, above, subject, sent)
-            yield from self._by_symptom(above, subject, sent)
             if explanation := _by_time(caller, above, subject, sent):
                 yield explanation
             if above.measure.kind is Kind.SLOW and sent.calls[REQUESTS] >= MIN_EXPLAINED * above.excess:
@@ -139,7 +138,7 @@ class CauseSearch:
 
     def _by_routes(self, above: Comparison, subject: Subject) -> Iterator[_Explanation]:
         """Long polls, scanners and routes that have always been slow can hide slower calls in the totals."""
-        for part in Search(self.history, subject).short_routes(self.symptom.began):
+        for part in Search(self.history, subject).timed_routes(self.symptom.began):
             usual = self._usual(subject, part)
             comparison = Comparison(_slow_measure_below(above, usual), usual, self._recent(subject, part))
             if comparison.excess >= max(MIN_EXCESS, MIN_EXPLAINED * above.excess) and comparison.is_suspect:
@@ -170,7 +169,7 @@ class CauseSearch:
             comparisons.append(self._compare(subject, SERVED, measures.FAILED))
             compared = measures.ENDS if sent.usual_calls.seconds else ()
         else:
-            compared = (measures.HANGING, measures.REJECTED)
+            compared = (measures.HANGING, measures.GIVEN_UP, measures.REJECTED)
             if above.measure.kind is Kind.REDIRECTED:
                 compared = (*compared, measures.REDIRECTED)
             if above.measure.kind is Kind.SLOW and sent.usual.is_known:
@@ -178,20 +177,14 @@ class CauseSearch:
         comparisons += [attrs.evolve(sent, measure=measure) for measure in compared]
         for comparison in comparisons:
             excess = _excess_of(comparison)
-            if comparison.measure.kind is Kind.REJECTED and above.measure.kind is not Kind.REJECTED:
+            kind = comparison.measure.kind
+            if kind in (Kind.REJECTED, Kind.GIVEN_UP) and above.measure.kind is not kind:
                 # The caller has only passed these on, as those of a scanner.
-                excess -= max(0.0, self._compare(caller, ALL, measures.REJECTED).excess)
+                excess -= max(0.0, self._compare(caller, ALL, comparison.measure).excess)
             # The calls of one small route are too few for a suspect share.
             has_risen = comparison.is_suspect or comparison.excess >= NEARLY_ALL * comparison.recent.bad
             if excess >= max(MIN_EXCESS, MIN_EXPLAINED * above.excess) and has_risen:
                 yield _Explanation(excess / max(above.excess, 1.0), subject, comparison)
-
-    def _by_symptom(self, above: Comparison, subject: Subject, sent: Comparison) -> Iterator[_Explanation]:
-        """A caller with a pool or a circuit breaker fails far more often than it calls, so only the shares match."""
-        for other in self._begun_together(subject):
-            comparison = attrs.evolve(sent, measure=other.measure)
-            if comparison.excess >= MIN_EXCESS and comparison.increase >= MIN_EXPLAINED * above.increase:
-                yield _Explanation(0.0, subject, comparison)
 
 
 def _rank(explanation: _Explanation) -> tuple[float, int]:
@@ -217,7 +210,7 @@ def _by_time(caller: Subject, above: Comparison, subject: Subject, sent: Compari
     total = _busy_time(calls, is_tcp=subject.is_tcp)
     if needed <= 0 or spent <= total * (1 - 1 / MIN_TIME_FACTOR):
         return None
-    if above.measure.kind not in (Kind.SLOW, Kind.HANGING, Kind.STALLED):
+    if above.measure.kind not in (*measures.WAITS, Kind.GIVEN_UP):
         # Calls fail by a timeout or a full pool, and short delays cause neither.
         long_delays = _busy_time(calls, is_tcp=subject.is_tcp, above=MIN_DELAY)
         if min(needed, long_delays) < MIN_DELAY * above.excess:

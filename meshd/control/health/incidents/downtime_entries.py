@@ -138,6 +138,7 @@ def _entry_of(downtime: Downtime) -> Entry:
         faults[0].hint,
         *times,
         has_ended=downtime.has_ended,
+        is_unconfirmed=downtime.has_ended and not downtime.has_recovered,
         state=ERROR if is_error else WARNING,
         has_faults=True,
     )

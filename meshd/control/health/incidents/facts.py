@@ -17,16 +17,18 @@ from meshd.control.graph.builder import (
     duration_quantile,
     good_calls,
 )
-from meshd.control.graph.events import CHANGE, RELEASE, RESTART, START, events_between, instance_events
+from meshd.control.graph.events import CHANGE
 from meshd.control.graph.instances import Instance
+from meshd.control.graph.routes import Route
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.causes import Cause
+from meshd.control.health.incidents.events import EVENT_PERIOD, before_text, events_before, start_after_text
+from meshd.control.health.incidents.hints import long_poll_hint, status_of, tap_hint
 from meshd.control.health.incidents.history import ALL, SERVED, History, Part, Subject, View
-from meshd.control.health.incidents.measures import MIN_EXCESS, Comparison, Kind, Measure
+from meshd.control.health.incidents.measures import MIN_EXCESS, MIN_USUAL_CALLS, Comparison, Kind, Measure
 from meshd.control.health.incidents.parts import Breakdown
-from meshd.control.health.incidents.reasons import main_reason
+from meshd.control.health.incidents.reasons import Reason, main_reason
 from meshd.control.health.incidents.sites import affected_hosts
-from meshd.control.health.incidents.symptoms import MIN_ROUTE_CALLS
 from meshd.control.health.incidents.text import (
     Headline,
     clock_text,
@@ -36,14 +38,10 @@ from meshd.control.health.incidents.text import (
     rate_text,
     service_name,
 )
-from meshd.control.releases.verdict import Verdict, percent
-from meshd.protocol.messages.operator import Event
+from meshd.control.releases.verdict import percent
 from meshd.protocol.messages.rollouts import version_name
-from meshd.text import first_names, format_count
+from meshd.text import first_names
 
-EVENT_PERIOD: Final = 3.0 * MINUTE
-"""The seconds before an incident whose events are listed."""
-MAX_LISTED_EVENTS: Final = 3
 MAX_AFFECTED: Final = 6
 RATE_PERIOD: Final = 5.0 * MINUTE
 """The seconds before an incident with which its rates are compared."""
@@ -65,6 +63,7 @@ class Facts:
     name: str
     headline: Headline
     details: tuple[str, ...] = ()
+    hint: str = ""
     change: str = ""
     """The version of the last change of the configuration just before it."""
 
@@ -82,37 +81,50 @@ def describe_cause(breakdown: Breakdown, cause: Cause, callers: Sequence[str], f
     sent, served = attrs.evolve(breakdown.compare(ALL), usual_calls=cause.usual), breakdown.compare(SERVED)
     is_hidden = served.is_suspect and (subject.is_tcp or not sent.is_suspect) and sent.excess < served.excess / 2
     shown, scope = _shown_calls(breakdown, served if is_hidden else sent, cause.part)
-    typical = attrs.evolve(shown, measure=_typical_measure(shown))
+    reason = main_reason(sent, served)
+    typical = attrs.evolve(shown, measure=_typical_measure(shown, reason))
     parts = attrs.evolve(breakdown, measure=typical.measure)
     instances = parts.limited_to(View.INSTANCE, typical.excess)
-    name = service_name(history.node(subject.service))
-    all_events = _events_before(breakdown, instances)
-    events = _closest_events(all_events, name)
-    others = f"; and {len(all_events) - len(events)} more" if len(all_events) > len(events) else ""
+    affected = _affected(breakdown, callers)
+    events = events_before(breakdown, affected, has_named_instance=bool(instances))
+    restarts = list(_restarts(breakdown))
     details = (
         f"these figures are for {scope}" if scope else "",
-        "; ".join(filter(None, (*_limits(parts, instances, typical), main_reason(sent, served).text))),
+        "; ".join(filter(None, (*_limits(parts, instances, typical), reason.text))),
         "callers have noticed few of them" if is_hidden and not subject.is_tcp else "",
         "no request has ended in that time" if measures.STALLED.share(sent.calls).bad and not subject.is_tcp else "",
-        "it had no running instance" if _has_no_instance(breakdown) else "",
-        *_last_minute(breakdown),
-        *_silent_instances(breakdown, sent, served),
-        *_restarts(breakdown),
+        "it had no running instance" if history.is_stopped(subject.service) else "",
+        *_silent_instances(breakdown, sent, parts.compare(SERVED)),
+        *restarts,
         *_latency(breakdown, shown),
         *_rises(breakdown),
-        *_connections_of_called(breakdown),
-        f"just before: {'; '.join(map(_event_text, events))}{others}" if events else "",
-        *_start_after(breakdown),
+        before_text(events),
+        "" if restarts else start_after_text(breakdown),
         _failures_at(breakdown, failing) if failing is not None else "",
-        *_affected(breakdown, callers),
+        _affected_text(breakdown, affected, callers),
     )
-    changes = [event.version for event in _closest_events([each for each in events if each.kind == CHANGE], name, 1)]
     return Facts(
-        name,
+        service_name(history.node(subject.service)),
         headline(shown, is_tcp=subject.is_tcp),
         tuple(filter(None, details)),
-        changes[-1] if changes else "",
+        "; ".join(_hints(parts, typical, reason, affected)),
+        next((event.version for event in reversed(events) if event.kind == CHANGE), ""),
     )
+
+
+def _hints(breakdown: Breakdown, shown: Comparison, reason: Reason, affected: Sequence[str]) -> Iterator[str]:
+    history, subject = breakdown.history, breakdown.subject
+    # Only the proxies of its callers have the calls that have not reached it.
+    has_arrived = breakdown.compare(SERVED).excess >= shown.excess / 2 and not reason.is_timeout
+    direct = [service for service in affected if service in history.graph.callers.get(subject, ())]
+    services = [subject.service] if has_arrived else [subject.service, *direct]
+    if subject.is_tcp:
+        yield tap_hint(history, services, "", "")
+        return
+    paths = {_route_of(part)[2] for part in _usual_routes(breakdown, shown)}
+    path = paths.pop() if len(paths) == 1 else ""
+    yield tap_hint(history, services, status_of(shown.measure.kind, reason), path)
+    yield from long_poll_hint(shown.measure, path)
 
 
 def _shown_calls(breakdown: Breakdown, all_calls: Comparison, part: Part) -> tuple[Comparison, str]:
@@ -137,10 +149,10 @@ def _part_of(breakdown: Breakdown, part: Part) -> tuple[Comparison, str] | None:
     return (comparison, _name_instances(breakdown, instances)) if instances else None
 
 
-def _typical_measure(shown: Comparison) -> Measure:
+def _typical_measure(shown: Comparison, reason: Reason) -> Measure:
     """Return the measure for the typical bad calls. On a busy machine, all instances have some slightly slow ones."""
     if shown.measure.kind is not Kind.SLOW:
-        return shown.measure
+        return attrs.evolve(shown.measure, with_given_up=reason.is_timeout)
     median = duration_quantile(shown.calls.counters, 1 - shown.recent.value / 2)
     return measures.slower_than(max(shown.measure.limit_ms, median / 2))
 
@@ -163,38 +175,30 @@ def _limits(breakdown: Breakdown, instances: Sequence[Part], shown: Comparison) 
         yield f"only {', '.join(sorted(version_name(str(part.key)) for part in versions))}"
     elif instances:
         yield f"only {_name_instances(breakdown, _instances_of(breakdown, instances))}"
-    routes = breakdown.limited_to(View.ROUTE, shown.excess)
-    # Any client can send other paths, and they can have names in them.
-    if routes and all(good_calls(breakdown.compare(part).usual_calls.counters) >= MIN_ROUTE_CALLS for part in routes):
+    if routes := _usual_routes(breakdown, shown):
         yield f"only {', '.join(sorted(_route_text(breakdown, part) for part in routes))}"
     if callers := breakdown.limited_to(View.CALLER, shown.excess):
         yield f"only from {', '.join(sorted(_name(breakdown.history, part.key) for part in callers))}"
 
 
-def _has_no_instance(breakdown: Breakdown) -> bool:
-    instances = _instances_of(breakdown)
-    return bool(instances) and all(map(breakdown.history.has_left, instances))
-
-
-def _last_minute(breakdown: Breakdown) -> Iterator[str]:
-    """The figure for a long incident hides that it has just got worse."""
-    if breakdown.last_bad - breakdown.began < 2 * MINUTE:
-        return
-    latest = attrs.evolve(breakdown, began=breakdown.last_bad - MINUTE)
-    calls = latest.compare(ALL)
-    earlier = attrs.evolve(breakdown, last_bad=latest.began).compare(ALL)
-    if breakdown.measure.compare(earlier.recent, calls.recent) is Verdict.WORSE:
-        limits = _limits(latest, latest.limited_to(View.INSTANCE, calls.excess), calls)
-        yield "; ".join((f"in its last minute, {headline(calls, is_tcp=breakdown.subject.is_tcp).past}", *limits))
+def _usual_routes(breakdown: Breakdown, shown: Comparison) -> list[Part]:
+    """Return the routes to which the bad calls are limited. Any client can send other paths, with any text in them."""
+    routes = breakdown.limited_to(View.ROUTE, shown.excess)
+    are_usual = all(good_calls(breakdown.compare(part).usual_calls.counters) >= MIN_USUAL_CALLS for part in routes)
+    return routes if are_usual else []
 
 
 def _route_text(breakdown: Breakdown, part: Part) -> str:
     return f"{_route_name(part)} ({percent(breakdown.compare(part).recent.value)})"
 
 
-def _route_name(part: Part) -> str:
+def _route_of(part: Part) -> Route:
     assert isinstance(part.key, tuple)
-    method, host, path = part.key
+    return part.key
+
+
+def _route_name(part: Part) -> str:
+    method, host, path = _route_of(part)
     return f"{method} {host}{path}"
 
 
@@ -267,15 +271,6 @@ def _rises(breakdown: Breakdown) -> Iterator[str]:
             yield _rise_text(breakdown, counter, noun)
 
 
-def _connections_of_called(breakdown: Breakdown) -> Iterator[str]:
-    """A database without a free connection looks healthy, because meshd does not read its errors."""
-    history = breakdown.history
-    for subject in history.graph.called.get(breakdown.subject.service, ()):
-        called = attrs.evolve(breakdown, subject=subject)
-        if subject.is_tcp and subject != breakdown.subject and _has_risen(called, subject, OPEN):
-            yield f"at {_name(history, subject.service)}, which it calls, {_rise_text(called, OPEN, 'open connections')}"
-
-
 def _rise_text(breakdown: Breakdown, counter: int, noun: str) -> str:
     rates = _rates(breakdown, breakdown.subject, ALL, counter)
     before, during = (f"{rate:,.0f}" if counter == OPEN else rate_text(rate) for rate in rates)
@@ -302,46 +297,6 @@ def _origin_of_rise(breakdown: Breakdown, counter: int) -> str:
     return _name(history, path[-1]) if path else ""
 
 
-def _events_before(breakdown: Breakdown, limited_to: Sequence[Part]) -> Sequence[Event]:
-    history, subject = breakdown.history, breakdown.subject
-    # The first bad slot can begin before the event, because a report is divided between slots.
-    begin, end = breakdown.began - EVENT_PERIOD, breakdown.began + history.lateness
-    events = list(events_between(history.events(subject.service), begin, end))
-    of_instances = events_between(instance_events(_instances_of(breakdown)), begin, end)
-    events += [event for event in of_instances if event.kind == RELEASE]
-    # A named instance has its start beside its name, and the starts of the others say nothing.
-    for kind, verb in ((RESTART, "restarted"), (START, "started")) if not limited_to else ():
-        own = {event.text: event for event in of_instances if event.kind == kind and _follows_calls(breakdown, event)}
-        if latest := list(own.values())[-1:]:
-            text = latest[0].text if len(own) == 1 else f"{format_count(len(own), 'instance')} {verb}"
-            events.append(attrs.evolve(latest[0], text=text))
-    return events_between(events, begin, end)
-
-
-def _closest_events(events: Sequence[Event], name: str, count: int = MAX_LISTED_EVENTS) -> list[Event]:
-    """Return the latest events. Changes of resources that have the name of the service come before other changes."""
-    word = name.partition(".")[0]
-    ranked = sorted(events, key=lambda event: (event.kind != CHANGE or word in event.text, event.at))
-    return sorted(ranked[-count:], key=lambda event: event.at)
-
-
-def _start_after(breakdown: Breakdown) -> Iterator[str]:
-    """The failures of a deployment begin when the old instance stops, which is before the new one starts."""
-    begin = breakdown.began + breakdown.history.lateness
-    events = events_between(instance_events(_instances_of(breakdown)), begin, min(begin + MINUTE, breakdown.last_bad))
-    if events and not any(_restarts(breakdown)):
-        yield f"just after: {_event_text(events[0])}"
-
-
-def _event_text(event: Event) -> str:
-    return f"{clock_text(event.at)} {event.text}"
-
-
-def _follows_calls(breakdown: Breakdown, event: Event) -> bool:
-    """The very first start of a service is no event of an incident."""
-    return event.kind == RESTART or bool(breakdown.history.timeline(breakdown.subject).before(event.at, ()).counters)
-
-
 def _failures_at(breakdown: Breakdown, caller: Subject) -> str:
     """A headline about waits or statuses must not hide that requests fail."""
     if breakdown.measure.kind is Kind.FAILED:
@@ -350,16 +305,17 @@ def _failures_at(breakdown: Breakdown, caller: Subject) -> str:
     return f"at {_name(breakdown.history, caller.service)}, {headline(failed, is_tcp=caller.is_tcp).past}"
 
 
-def _affected(breakdown: Breakdown, callers: Sequence[str]) -> Iterator[str]:
-    history = breakdown.history
-    direct = []
-    for part, comparison in breakdown.compare_each(View.CALLER).items():
-        if comparison.excess >= MIN_EXCESS and comparison.is_suspect:
-            direct.append(str(part.key))
+def _affected(breakdown: Breakdown, callers: Sequence[str]) -> list[str]:
+    """Return the other services of an incident, the direct callers first."""
+    compared = breakdown.compare_each(View.CALLER).items()
+    direct = sorted(str(part.key) for part, each in compared if each.excess >= MIN_EXCESS and each.is_suspect)
+    omitted = (UNKNOWN_CALLERS.id, breakdown.subject.service)
+    return [service for service in dict.fromkeys((*direct, *callers)) if service not in omitted]
+
+
+def _affected_text(breakdown: Breakdown, affected: Sequence[str], callers: Sequence[str]) -> str:
     services = (breakdown.subject.service, *callers)
     names: list[str] = []
-    for service in dict.fromkeys((*sorted(direct), *callers)):
-        if service not in (UNKNOWN_CALLERS.id, breakdown.subject.service):
-            names += affected_hosts(breakdown, service, services) or [_name(history, service)]
-    if names:
-        yield f"also affected: {first_names(dict.fromkeys(names), MAX_AFFECTED)}"
+    for service in affected:
+        names += affected_hosts(breakdown, service, services) or [_name(breakdown.history, service)]
+    return f"also affected: {first_names(dict.fromkeys(names), MAX_AFFECTED)}" if names else ""

@@ -9,8 +9,10 @@ from __future__ import annotations
 import enum
 import math
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
+from functools import reduce
 from heapq import nlargest
+from operator import or_
 from typing import Final, NamedTuple
 
 import attrs
@@ -18,6 +20,7 @@ import attrs
 from meshd.control.graph.builder import (
     BLOCKED,
     ERRORS,
+    GIVEN_UP,
     MINUTE,
     MINUTES,
     NO_ROUTE,
@@ -31,6 +34,7 @@ from meshd.control.graph.builder import (
 )
 from meshd.control.graph.instances import Instance
 from meshd.control.graph.routes import Route, with_graph_buckets
+from meshd.control.health.incidents.polls import is_long_poll
 from meshd.grouping import grouped
 from meshd.protocol.messages.graph import SERVER
 from meshd.protocol.messages.operator import Event, GraphNode
@@ -216,6 +220,12 @@ class History:
     events: Callable[[str], Sequence[Event]] = lambda _service: ()
     """Returns the changes of the configuration and the steps of a Rollout."""
     has_left: Callable[[Instance], bool] = lambda _instance: False
+    streams: Callable[[str], Container[Route]] = lambda _service: ()
+    declared_polls: Callable[[str], Iterable[str]] = lambda _service: ()
+    """Returns the paths that the owner of a service has declared as long polls."""
+    concerns: Callable[[str, Collection[str]], bool] = lambda _version, _names: True
+    """Returns whether a change of the configuration can affect some hosts or workloads."""
+    _long_polls: dict[str, frozenset[str]] = attrs.field(factory=dict, init=False)
     _timelines: dict[tuple[Subject, Part], Timeline] = attrs.field(factory=dict, init=False)
     _sources: dict[tuple[Subject, View], Mapping[object, Sequence[TrafficHistory]]] = attrs.field(
         factory=dict, init=False
@@ -242,6 +252,34 @@ class History:
         """Return the routes that have had good calls."""
         routes = self._sources_of(subject, View.ROUTE)
         return [Part(View.ROUTE, route) for route, histories in routes.items() if histories[0].has_good_calls]
+
+    def is_stopped(self, service: str) -> bool:
+        """Whether a service had instances, and all of them have left the mesh."""
+        instances = self.instances.get(service, ())
+        return bool(instances) and all(map(self.has_left, instances))
+
+    def long_polls(self, service: str) -> frozenset[str]:
+        """Return the declared paths of a service, and of all services to which it may pass its requests on."""
+        if service not in self._long_polls:
+            reached, pending = {service}, [service]
+            while pending:
+                called = {subject.service for subject in self.graph.called.get(pending.pop(), ())}
+                pending += called - reached
+                reached |= called
+            self._long_polls[service] = frozenset(path for each in reached for path in self.declared_polls(each))
+        return self._long_polls[service]
+
+    def is_timed(self, subject: Subject, route: Part) -> bool:
+        """Whether the server decides how long the calls of a route take."""
+        assert isinstance(route.key, tuple)
+        if route.key in self.streams(subject.service):
+            return False
+        return not is_long_poll(route.key[2], self.long_polls(subject.service))
+
+    def good_slots(self, subject: Subject, part: Part) -> int:
+        """Return one bit for each slot with good calls. The lowest is for the slot before ``end``."""
+        last = self.end // SLOT - 1
+        return reduce(or_, (history.good_slots(last) for history in self._histories_of(subject, part)), 0)
 
     def timeline(self, subject: Subject, part: Part = ALL) -> Timeline:
         found = self._timelines.get((subject, part))
@@ -285,7 +323,8 @@ class History:
 
     def _recent_failures(self, instance: Instance) -> tuple[int, float]:
         minutes, now = instance.requests.minutes, int(self.now // MINUTE)
-        return sum(minutes.of(minute).get(ERRORS, 0) for minute in (now - 1, now)), instance.reported_at
+        recent = (minutes.of(minute) for minute in (now - 1, now))
+        return sum(each.get(ERRORS, 0) + each.get(GIVEN_UP, 0) for each in recent), instance.reported_at
 
     def _read(self, histories: Sequence[TrafficHistory]) -> tuple[list[int], list[Counters]]:
         """Return the bounds of all periods, and the sum of the histories in each."""

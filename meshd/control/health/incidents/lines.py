@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+import attrs
+
 from meshd.control.health.incidents.entries import Entry
 from meshd.protocol.messages.health import ERROR, INCIDENTS, OK, WARNING, Check, Line
 from meshd.text import first_names, format_count
@@ -22,12 +24,14 @@ def incident_lines(entries: Sequence[Entry]) -> Iterator[Line]:
 
 def _lines(entries: Sequence[Entry], limit: int, adjective: str) -> Iterator[Line]:
     for entry in entries[:limit]:
-        hint = "" if entry.has_ended else entry.hint
-        yield Line(INCIDENTS, _state([entry]), entry.text, entry.details, hint, Check.REQUESTS.value, entry.service)
+        hint = "" if entry.has_ended else "; ".join(filter(None, (entry.change_hint, entry.hint)))
+        line = Line(INCIDENTS, _state([entry]), entry.text, entry.details, hint, Check.REQUESTS.value)
+        yield attrs.evolve(line, service=entry.service, unobserved=entry.is_unconfirmed)
     if others := entries[limit:]:
         names = first_names(dict.fromkeys(entry.name for entry in others), 10)
         text = f"{format_count(len(others), f'more {adjective}incident')}: {names}"
-        yield Line(INCIDENTS, _state(others), text, check=Check.REQUESTS.value)
+        is_unconfirmed = any(entry.is_unconfirmed for entry in others)
+        yield Line(INCIDENTS, _state(others), text, check=Check.REQUESTS.value, unobserved=is_unconfirmed)
 
 
 def _state(entries: Sequence[Entry]) -> str:

@@ -19,17 +19,12 @@ from meshd.protocol.messages import reasons
 from meshd.protocol.messages.graph import DURATION_BUCKETS
 
 MIN_USUAL_CALLS: Final = 10
-"""With fewer earlier calls, it is unknown what is usual."""
+"""With fewer earlier calls, it is unknown what is usual. A route with this many good calls usually works."""
 MIN_EXCESS: Final = 3
 """The additional bad calls that a service, or a part of it, needs to be named."""
 LATENCY_FACTOR: Final = 3.0
 MIN_LATENCY_INCREASE: Final = 100.0
 """Milliseconds. A busy machine adds less, and users hardly notice it."""
-LONG_POLL_TIME: Final = 1000.0
-LONG_POLL_SPREAD: Final = 8.0
-"""Calls are long polls if their p90 is this many milliseconds, and this many times their p10."""
-MAX_MIXED_QUANTILE: Final = 300.0
-"""Milliseconds. Among long polls, only a quantile below this belongs to the other calls."""
 
 
 class Kind(enum.IntEnum):
@@ -39,6 +34,8 @@ class Kind(enum.IntEnum):
     HANGING = enum.auto()
     STALLED = enum.auto()
     """Requests hang, and none ends."""
+    GIVEN_UP = enum.auto()
+    """Clients leave before the response."""
     MISSING = enum.auto()
     """The usual calls are not sent, as to a name that Docker has removed."""
     REJECTED = enum.auto()
@@ -49,9 +46,12 @@ class Kind(enum.IntEnum):
     SERVER_END = enum.auto()
 
 
+WAITS: Final = (Kind.HANGING, Kind.STALLED, Kind.SLOW)
+"""The kinds that long polls can look like."""
 _COUNTERS: Final = {
     Kind.FAILED: (builder.ERRORS,),
     Kind.HANGING: (builder.HANGING,),
+    Kind.GIVEN_UP: (builder.GIVEN_UP,),
     Kind.REJECTED: (builder.REFUSED, builder.REJECTED),
     Kind.REDIRECTED: (builder.REDIRECTED,),
     Kind.EARLY_END: (REASON_COUNTERS[reasons.EARLY_END],),
@@ -61,6 +61,7 @@ MIN_INCREASES: Final = {
     Kind.FAILED: 0.02,
     Kind.HANGING: 0.05,
     Kind.STALLED: 0.05,
+    Kind.GIVEN_UP: 0.05,
     Kind.MISSING: 0.25,
     Kind.REJECTED: 0.05,
     Kind.REDIRECTED: MAX_REDIRECTED,
@@ -103,6 +104,8 @@ class Measure:
     """For ``SLOW``: one of the bounds of durations."""
     usual_rate: float = 0.0
     """For ``MISSING``: the result of ``count_responses`` per second."""
+    with_given_up: bool = False
+    """For ``FAILED``: whether requests that were given up count too. A server sees the timeouts of callers that way."""
 
     def share(self, calls: Calls) -> Share:
         if self.kind is Kind.SLOW:
@@ -116,6 +119,8 @@ class Measure:
             expected, count = self.usual_rate * calls.seconds, count_responses(calls)
             return Share(max(0.0, expected - count), max(expected, count))
         bad = sum(calls[counter] for counter in _COUNTERS[self.kind])
+        if self.with_given_up:
+            bad += calls[builder.GIVEN_UP]
         if self.kind is Kind.HANGING:
             return Share(bad, calls[REQUESTS] + bad)
         # Each counter is rounded separately when a report is divided between slots.
@@ -133,6 +138,7 @@ class Measure:
 FAILED: Final = Measure(Kind.FAILED)
 HANGING: Final = Measure(Kind.HANGING)
 STALLED: Final = Measure(Kind.STALLED)
+GIVEN_UP: Final = Measure(Kind.GIVEN_UP)
 REJECTED: Final = Measure(Kind.REJECTED)
 REDIRECTED: Final = Measure(Kind.REDIRECTED)
 ENDS: Final = (Measure(Kind.EARLY_END), Measure(Kind.SERVER_END))
@@ -149,17 +155,11 @@ def slower_than(milliseconds: float) -> Measure:
     return Measure(Kind.SLOW, DURATION_BUCKETS[index])
 
 
-def has_long_polls(usual: Calls) -> bool:
-    """Whether events decide how long many of these calls take, and not the server."""
-    p10, p90 = (duration_quantile(usual.counters, share) for share in (0.1, 0.9))
-    return p90 >= max(LONG_POLL_TIME, LONG_POLL_SPREAD * p10)
-
-
 def latency_measures(usual: Calls) -> Iterator[Measure]:
     """Yield the measures for calls that are much slower than the usual median, and than the usual p90."""
     for share in (0.5, 0.9):
         milliseconds = duration_quantile(usual.counters, share)
-        if milliseconds and (milliseconds < MAX_MIXED_QUANTILE or not has_long_polls(usual)):
+        if milliseconds:
             yield slower_than(max(LATENCY_FACTOR * milliseconds, milliseconds + MIN_LATENCY_INCREASE))
 
 

@@ -29,7 +29,6 @@ _TEXTS: Final = {
     "UO": "a limit of a connection pool was reached (UO)",
     "NR": "no route matched (NR)",
     "NC": "the destination of their route does not exist (NC)",
-    "DC": "callers stopped waiting for the response (DC)",
     "UT": "the timeout of their route passed (UT)",
     "SI": "no data arrived within the idle timeout (SI)",
     "UC": "it closed the connection without a complete response (UC)",
@@ -69,6 +68,11 @@ class Reason(NamedTuple):
     def is_response(self) -> bool:
         """Whether it is only the status that a server has sent."""
         return self.word.removeprefix(GRPC_PREFIX).isdigit()
+
+    @property
+    def is_timeout(self) -> bool:
+        """Whether the proxy of a caller has stopped waiting."""
+        return self.word in ("UT", "SI")
 
     @property
     def is_before_application(self) -> bool:
@@ -121,6 +125,6 @@ def _fits(word: str, kind: Kind) -> bool:
         return _KINDS_OF_OUTCOMES.get(outcomes.request_outcome(200, int(word.removeprefix(GRPC_PREFIX)))) is kind
     if word in _WITH_ANY_STATUS:
         return kind in (Kind.FAILED, Kind.REJECTED)
-    if word in ("DI", EARLY_END, SERVER_END):
+    if word in ("DI", "DC", EARLY_END, SERVER_END):
         return False
     return kind is (Kind.REJECTED if word in _REJECTIONS else Kind.FAILED)

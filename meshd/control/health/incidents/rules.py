@@ -6,27 +6,25 @@ before its hour has passed. And an incident must not become usual only because i
 
 from __future__ import annotations
 
-from collections.abc import Container, Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
 
 from meshd.control.graph.builder import HOUR, MINUTE, REQUESTS
 from meshd.control.health.incidents.causes import Cause, CauseSearch, Episodes
+from meshd.control.health.incidents.endings import Ending, ending_of, follow_symptom, is_idle, is_settled
 from meshd.control.health.incidents.facts import Facts, describe_cause
 from meshd.control.health.incidents.history import ALL, SERVED, History, Part, Subject, View
 from meshd.control.health.incidents.measures import Kind
 from meshd.control.health.incidents.parts import Breakdown
-from meshd.control.health.incidents.symptoms import Search, Symptom, follow_symptom, has_calls_after, has_ended
+from meshd.control.health.incidents.symptoms import Search, Symptom
 from meshd.grouping import grouped
 from meshd.protocol.messages.graph import BLOCKED_PREFIX, NO_ROUTE_PREFIX
 
-MAX_COMPARED_TIME: Final = 50.0 * MINUTE
-"""After this time, few earlier calls are left. Failures stay an incident, and anything else has become usual."""
 WARM_UP_TIME: Final = 60.0
 """Seconds for which an instance that has just started may be slow."""
 ENOUGH_USUAL_CALLS: Final = 50
-MAX_MINOR_SHARE: Final = 0.5
 MAX_INCIDENTS: Final = 500
 
 
@@ -53,11 +51,13 @@ class Incident:
     """When the calls became bad in this way. They may have been bad in a lesser way before."""
     callers: tuple[str, ...] = ()
     """The services whose symptoms it explains."""
-    has_ended: bool = False
-    has_recovered: bool = False
-    """Whether good calls have shown its end."""
-    may_follow: tuple[str, ...] = ()
-    """Its direct callers, if it only has some slower calls that explain no other symptom. Their bursts can cause that."""
+    is_idle: bool = False
+    """Whether its calls have stopped, so that nothing shows a recovery."""
+    ending: Ending | None = None
+
+    @property
+    def has_ended(self) -> bool:
+        return self.ending is not None
 
 
 @attrs.frozen(eq=False)
@@ -77,51 +77,55 @@ def assess(history: History, before: Assessment, services: Iterable[str]) -> Gen
         services: The services in which to search for new symptoms.
     """
     episodes = _episodes_of(before.incidents, history.end)
-    followed = []
+    symptoms: list[tuple[Symptom, Trace | None]] = []
+    endings: dict[Subject, Ending] = {}
     for trace in before.traces:
-        followed.append((follow_symptom(history, trace.symptom), trace))
+        symptom = follow_symptom(history, trace.symptom)
+        if ending := ending_of(history, symptom, trace.cause.subject.service):
+            endings[trace.cause.subject] = ending
+        else:
+            symptoms.append((symptom, trace))
         yield
-    symptoms: list[tuple[Symptom, Trace | None]] = [
-        (symptom, trace) for symptom, trace in followed if not (has_ended(history, symptom) or _is_usual(symptom))
-    ]
-    kinds = grouped((symptom.subject, symptom.measure.kind) for symptom, _ in followed)
+    # The calls of a route stop when its whole service fails, which is another symptom of the same kind.
+    active = [symptom for symptom, _ in symptoms if not is_idle(history, symptom)]
+    kinds = grouped((symptom.subject, symptom.measure.kind) for symptom in active)
     for service in services:
         for search in _searches(history, service, before.incidents, episodes):
-            symptoms += [(symptom, None) for symptom in search.find(kinds.get(search.subject, ()))]
+            for symptom in search.find(kinds.get(search.subject, ())):
+                symptoms = [pair for pair in symptoms if not _is_same_kind(pair[0], symptom)]
+                symptoms.append((symptom, None))
         yield
     by_subject = grouped((symptom.subject, symptom) for symptom, _ in symptoms)
-    traces = []
-    forgotten = {trace.cause.subject for symptom, trace in followed if _is_usual(symptom)}
+    found = []
     for symptom, earlier in symptoms:
-        if found := _trace(CauseSearch(history, symptom, by_subject, episodes), earlier):
-            traces.append(found)
-            forgotten.update(_withdrawn(earlier, found))
+        found.append(_trace(CauseSearch(history, symptom, by_subject, episodes), earlier))
         yield
+    traces: list[Trace] = []
     current = []
     continuing = {incident.subject: incident for incident in before.incidents if not incident.has_ended}
-    for subject, own in grouped((trace.cause.subject, trace) for trace in traces).items():
-        current.append(_describe(history, own, continuing.get(subject), episodes))
+    for subject, own in grouped((trace.cause.subject, trace) for trace in found if trace is not None).items():
+        if all(is_settled(history, trace.symptom) for trace in own):
+            endings[subject] = Ending.NOT_RECOVERED
+        else:
+            traces += own
+            current.append(_describe(history, own, continuing.get(subject), episodes))
         yield
-    ended = _ended(history, before.incidents, current, forgotten)
+    ended = _ended(history, before.incidents, current, endings)
     return Assessment(tuple(traces), (*current, *ended)[:MAX_INCIDENTS])
 
 
+def _is_same_kind(symptom: Symptom, other: Symptom) -> bool:
+    return (symptom.subject, symptom.measure.kind) == (other.subject, other.measure.kind)
+
+
 def _episodes_of(incidents: Iterable[Incident], now: float) -> Episodes:
+    """Return the times that are no baseline. The calls of an incident that has not recovered have become usual."""
     return grouped(
         (service, (incident.began, incident.last_bad if incident.has_ended else now))
         for incident in incidents
+        if incident.ending is not Ending.NOT_RECOVERED
         for service in (incident.subject.service, *incident.callers)
     )
-
-
-def _is_usual(symptom: Symptom) -> bool:
-    return symptom.measure.kind is not Kind.FAILED and symptom.last_bad - symptom.began > MAX_COMPARED_TIME
-
-
-def _withdrawn(earlier: Trace | None, trace: Trace) -> Iterator[Subject]:
-    """Yield a service whose missing calls have turned out to be the fault of its caller."""
-    if earlier is not None and earlier.cause.measure.kind is Kind.MISSING and earlier.since == trace.since:
-        yield earlier.cause.subject
 
 
 def _searches(history: History, service: str, incidents: Sequence[Incident], episodes: Episodes) -> Iterator[Search]:
@@ -130,11 +134,9 @@ def _searches(history: History, service: str, incidents: Sequence[Incident], epi
         return
     ends = (each.last_bad for each in incidents if each.has_ended and service in (each.subject.service, *each.callers))
     earliest = max(ends, default=0.0)
-    # A latency that has become usual must not be found again, by a comparison with the last calls before it.
-    excluded = ((0.0, history.end - MAX_COMPARED_TIME), *episodes.get(service, ()))
     for subject in (Subject(service), Subject(service, is_tcp=True)):
         if subject in history.graph.callers:
-            yield Search(history, subject, excluded, earliest)
+            yield Search(history, subject, episodes.get(service, ()), earliest)
 
 
 def _trace(search: CauseSearch, earlier: Trace | None) -> Trace | None:
@@ -146,7 +148,8 @@ def _trace(search: CauseSearch, earlier: Trace | None) -> Trace | None:
     if symptom.last_bad == earlier.symptom.last_bad or not _has_usual_calls(search):
         return attrs.evolve(earlier, symptom=symptom)
     cause, since = search.find(), earlier.since
-    if cause.subject != earlier.cause.subject and symptom.last_bad - symptom.began > MINUTE:
+    is_other_cause = (cause.subject, cause.measure.kind) != (earlier.cause.subject, earlier.cause.measure.kind)
+    if is_other_cause and symptom.last_bad - symptom.began > MINUTE:
         # Within the first minute, the reports about the true cause were only late.
         since = symptom.last_bad - history.span
     return Trace(symptom, cause, since)
@@ -185,21 +188,20 @@ def _describe(history: History, traces: Sequence[Trace], earlier: Incident | Non
     last_bad = _last_bad_period(history, main.cause, since, max(trace.symptom.last_bad for trace in traces))
     paths = sorted((trace.cause.callers for trace in traces), key=len)
     callers = tuple(dict.fromkeys(service for path in paths for service in path))
+    has_no_calls = all(is_idle(history, trace.symptom) for trace in traces)
     if earlier is not None:
         # The routes are reported later than the totals.
         is_complete = last_bad <= earlier.last_bad < history.end - history.span
         if is_complete and set(callers) <= set(earlier.callers):
-            return earlier
+            return attrs.evolve(earlier, is_idle=has_no_calls)
         began = min(began, earlier.began)
         since = min(since, earlier.since) if earlier.kind is measure.kind else since
         callers = tuple(dict.fromkeys((*earlier.callers, *callers)))
     breakdown = Breakdown(
         history, subject, measure, since, last_bad, (*episodes.get(subject.service, ()), (began, last_bad))
     )
-    is_minor = measure.kind is Kind.SLOW and not callers and breakdown.compare(ALL).increase < MAX_MINOR_SHARE
-    may_follow = tuple(history.graph.callers.get(subject, ())) if is_minor else ()
     facts = describe_cause(breakdown, main.cause, callers, _nearest_failing(history, traces))
-    return Incident(subject, began, last_bad, facts, measure.kind, since, callers, may_follow=may_follow)
+    return Incident(subject, began, last_bad, facts, measure.kind, since, callers, has_no_calls)
 
 
 def _nearest_failing(history: History, traces: Sequence[Trace]) -> Subject | None:
@@ -224,7 +226,7 @@ def _last_bad_period(history: History, cause: Cause, began: float, end: float) -
 
 
 def _ended(
-    history: History, before: Sequence[Incident], current: Sequence[Incident], forgotten: Container[Subject]
+    history: History, before: Sequence[Incident], current: Sequence[Incident], endings: Mapping[Subject, Ending]
 ) -> list[Incident]:
     """Return the earlier incidents that stay visible, the latest first."""
     continuing = {incident.subject for incident in current}
@@ -234,10 +236,12 @@ def _ended(
         if not incident.has_ended:
             deeper = explained_since.get(incident.subject.service, ())
             was_only_affected = any(began <= incident.began + history.span for began in deeper)
-            if was_only_affected or incident.subject in continuing or incident.subject in forgotten:
+            if was_only_affected or incident.subject in continuing:
                 continue
-            has_recovered = has_calls_after(history, incident.subject, incident.last_bad)
-            ended.append(attrs.evolve(incident, has_ended=True, has_recovered=has_recovered))
+            ending = endings.get(incident.subject, Ending.RECOVERED)
+            # It stays visible for an hour from this moment.
+            last_bad = history.end if ending is Ending.NOT_RECOVERED else incident.last_bad
+            ended.append(attrs.evolve(incident, ending=ending, last_bad=last_bad))
         elif incident.last_bad > history.now - HOUR:
             ended.append(incident)
     return sorted(ended, key=lambda incident: incident.last_bad, reverse=True)

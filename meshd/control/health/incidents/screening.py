@@ -16,6 +16,7 @@ import attrs
 from meshd.control.graph.builder import (
     ERRORS,
     FIRST_BUCKET,
+    GIVEN_UP,
     HANGING,
     HOUR,
     MINUTE,
@@ -47,6 +48,7 @@ _KINDS: Final = {
     ERRORS: (_FAILURES,),
     HANGING: (1,),
     WAITING: (1,),
+    GIVEN_UP: (1,),
     REFUSED: (2,),
     REJECTED: (2,),
     REDIRECTED: (3,),

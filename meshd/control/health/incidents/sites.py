@@ -14,9 +14,8 @@ import attrs
 from meshd.control.graph.builder import good_calls
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.history import Calls, Part, Subject, View
-from meshd.control.health.incidents.measures import MIN_EXCESS, Comparison
+from meshd.control.health.incidents.measures import MIN_EXCESS, MIN_USUAL_CALLS, Comparison
 from meshd.control.health.incidents.parts import Breakdown
-from meshd.control.health.incidents.symptoms import MIN_ROUTE_CALLS
 from meshd.net.address import is_ip_literal
 
 TOLERANCE: Final = 1.2
@@ -50,12 +49,12 @@ def _hosts(breakdown: Breakdown) -> Iterator[tuple[str, Comparison]]:
         usual[host] = usual.get(host, Calls()) + comparison.usual_calls
         recent[host] = recent.get(host, Calls()) + comparison.calls
     for host, calls in usual.items():
-        if good_calls(calls.counters) >= MIN_ROUTE_CALLS and not is_ip_literal(host):
+        if good_calls(calls.counters) >= MIN_USUAL_CALLS and not is_ip_literal(host):
             yield host, Comparison(breakdown.measure, calls, recent[host])
 
 
 def _excess(calls: Comparison) -> float:
     """Return the additional bad calls of the most frequent kind."""
-    compared = (measures.FAILED, measures.REJECTED, *measures.latency_measures(calls.usual_calls))
+    compared = (measures.FAILED, measures.HANGING, measures.REJECTED, *measures.latency_measures(calls.usual_calls))
     comparisons = (attrs.evolve(calls, measure=measure) for measure in compared)
     return max((each.excess for each in comparisons if each.is_suspect), default=0.0)

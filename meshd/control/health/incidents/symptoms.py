@@ -1,31 +1,30 @@
-"""Finds the services whose calls got worse, and when that began and ended. Pure.
+"""Finds the services whose calls got worse, and when that began. Pure.
 
 The last seconds or minutes are compared with the hour before them: for the whole service, and for each of its callers,
-instances and routes. A higher share of bad calls is not enough, because the mix of calls changes all day:
+instances and routes. There are three rules, which ``docs/reference/incidents.md`` states for users:
 
-- The bad calls per second must have risen too. Otherwise there are only fewer good ones, as at night.
-- The routes that usually work must have got worse. A scanner or a rare report uses other routes.
-- Calls with a 4xx status, redirected ones and hanging ones must replace good calls. Everybody can send additional ones.
-- It must last for more than one report.
+- Errors count if their share has risen.
+- Slow and hanging calls count as far as routes have got worse, each compared with itself.
+- Any client can cause a 4xx status or a redirect, or give up. These count only where the good calls have stopped.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterator, Sequence
-from itertools import islice, pairwise, takewhile
+from itertools import pairwise, takewhile
 from typing import Final
 
 import attrs
 
-from meshd.control.graph.builder import MINUTE, REQUESTS, good_calls
+from meshd.control.graph.builder import MINUTE, REQUESTS, SLOT, good_calls
 from meshd.control.graph.reasons import reasons_in
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.history import ALL, SERVED, Calls, History, Interval, Part, Subject, Timeline, View
-from meshd.control.health.incidents.measures import Comparison, Kind, Measure, Share
+from meshd.control.health.incidents.measures import MIN_USUAL_CALLS, Comparison, Kind, Measure, Share
+from meshd.control.health.incidents.pauses import unusual_pause
 from meshd.control.health.requests import WARNING_THRESHOLD
-from meshd.control.releases.verdict import Verdict
-from meshd.protocol.messages.outcomes import HANG_TIME
+from meshd.control.releases.verdict import USUAL_HANGING, Verdict
 from meshd.protocol.messages.reasons import GRPC_PREFIX
 
 WINDOWS: Final = (15, 30, 60, 120, 300, 900)
@@ -37,24 +36,19 @@ MIN_SLOW_TIME: Final = 20.0
 MIN_HIDDEN_TIME: Final = 30.0
 """Seconds of failures at one instance that no caller has noticed. One that is being replaced has shorter ones."""
 MIN_STALL_TIME: Final = 25.0
-"""Seconds in which requests hang and none ends. Most long polls end sooner."""
-MAX_QUIET_TIME: Final = 5.0 * MINUTE
-"""Seconds without bad calls after which a symptom has certainly ended."""
+"""Seconds in which requests hang and none ends."""
+MIN_MIXED_TIME: Final = 5.0 * MINUTE
+"""Seconds without a good call, if the bad ones may be those of other clients."""
 MIN_RATE_FACTOR: Final = 2.0
 NEARLY_ALL: Final = 0.9
-MISSING_THRESHOLD: Final = 3.5
-"""The standard deviations by which good calls must become fewer, so that bad calls replace them."""
-MIN_ROUTE_CALLS: Final = measures.MIN_USUAL_CALLS
-"""The good calls with which a route usually works."""
 MIN_KNOWN_SHARE: Final = 0.5
-"""The share of a service's good calls that such routes must have. Paths with names in them may never repeat."""
+"""The share of a service's good calls that its usual routes must have. Paths with names in them may never repeat."""
 MIN_ROUTE_SHARE: Final = 0.75
-"""The share of the additional bad calls that such routes must have."""
+"""The share of the additional bad calls that these routes must have."""
 MIN_RATE_CALLS: Final = 50
-_LONG_CALLS: Final = measures.slower_than(HANG_TIME * 1000)
-_OUTCOMES: Final = (measures.HANGING, measures.REJECTED, measures.REDIRECTED)
-_CANDIDATES: Final = (measures.FAILED, *_OUTCOMES, measures.slower_than(measures.MIN_LATENCY_INCREASE))
-"""Every measure counts only calls that one of these counts."""
+_REPLACEMENTS: Final = (measures.GIVEN_UP, measures.REJECTED, measures.REDIRECTED)
+_RISES: Final = (measures.FAILED, measures.HANGING, measures.slower_than(measures.MIN_LATENCY_INCREASE))
+"""Every measure of a rise counts only calls that one of these counts."""
 
 
 @attrs.frozen(eq=False)
@@ -72,32 +66,12 @@ class Symptom:
     """The end of the last bad period."""
     longest_pause: float = 0.0
     """Seconds between two bad periods, as in a crash loop."""
-
-
-def follow_symptom(history: History, symptom: Symptom) -> Symptom:
-    """Return a symptom with the bad periods since its last one."""
-    last_bad, longest_pause, excess = symptom.last_bad, symptom.longest_pause, 0.0
-    for period in history.timeline(symptom.subject, symptom.part).periods(last_bad):
-        added = symptom.measure.share(period.calls).excess(symptom.limit)
-        excess += added
-        if added > 0 and excess > 0:
-            longest_pause = max(longest_pause, period.begin - last_bad)
-            last_bad, excess = period.end, 0.0
-    return attrs.evolve(symptom, last_bad=last_bad, longest_pause=longest_pause)
-
-
-def has_ended(history: History, symptom: Symptom) -> bool:
-    """Whether the calls have been good for longer than the symptom has ever paused."""
-    quiet_time = max(history.span, min(2 * symptom.longest_pause, MAX_QUIET_TIME))
-    if not has_calls_after(history, symptom.subject, symptom.last_bad):
-        quiet_time = MAX_QUIET_TIME
-    return history.end - symptom.last_bad >= quiet_time
-
-
-def has_calls_after(history: History, subject: Subject, moment: float) -> bool:
-    """Whether any calls show that a subject has recovered."""
-    calls = history.timeline(subject).between(moment, history.end)
-    return bool(calls[REQUESTS] or measures.count_responses(calls))
+    long_polls: frozenset[str] = frozenset()
+    """The paths that were declared when it was found."""
+    worst: tuple[float, float] = (0.0, 0.0)
+    """The highest level of its part, and of all calls (``endings.py``)."""
+    worsened: float = 0.0
+    """When it last got worse."""
 
 
 @attrs.frozen(eq=False)
@@ -117,33 +91,27 @@ class Search:
     def find(self, known: Collection[Kind]) -> Iterator[Symptom]:
         """Yield one symptom of each kind that is not known yet."""
         found = set(known)
-        begins = dict.fromkeys(max(self.history.end - seconds, self.earliest) for seconds in WINDOWS)
-        for begin in begins:
+        long_polls = self.history.long_polls(self.subject.service)
+        for search in (self._find_rises, self._find_stops):
+            for symptom in search(found):
+                found.add(symptom.measure.kind)
+                yield attrs.evolve(symptom, long_polls=long_polls, worsened=symptom.last_bad)
+
+    def timed_routes(self, begin: float) -> list[Part]:
+        """Return the usual routes without long polls and streams: first together, then each."""
+        routes = [route for route in self._usual_routes(begin) if self.history.is_timed(self.subject, route)]
+        return [_together(routes), *routes]
+
+    def _find_rises(self, found: Collection[Kind]) -> Iterator[Symptom]:
+        for begin in dict.fromkeys(max(self.history.end - seconds, self.earliest) for seconds in WINDOWS):
             for part in self._parts(begin):
                 for comparison in self._comparisons(part, begin):
-                    if comparison.measure.kind not in found and (symptom := self._judge(part, comparison, begin)):
-                        found.add(comparison.measure.kind)
+                    if comparison.measure.kind not in found and (symptom := self._judge_rise(part, comparison, begin)):
                         yield symptom
-        if Kind.STALLED not in found and not self.subject.is_tcp:
-            parts = (ALL, *self.history.parts(self.subject, View.CALLER))
-            yield from islice(filter(None, map(self._find_stall, parts)), 1)
-
-    def _find_stall(self, part: Part) -> Symptom | None:
-        """Clients with a fixed number of workers send no further calls when all of them wait."""
-        end, timeline = self.history.end, self._timeline(part)
-        periods = list(timeline.periods(max(end - WINDOWS[-1], self.earliest)))
-        stalled = list(takewhile(lambda period: measures.STALLED.share(period.calls).bad, reversed(periods)))
-        began = stalled[-1].begin if stalled else end
-        if end - began < max(MIN_STALL_TIME, self.history.span):
-            return None
-        earlier = calls_just_before(timeline, began - HANG_TIME)
-        if earlier.per_second(good_calls(earlier.counters)) * (end - began) < measures.MIN_USUAL_CALLS:
-            return None
-        return Symptom(self.subject, part, measures.STALLED, self._usual(part, began), 0.5, began, end)
 
     def _parts(self, begin: float) -> Iterator[Part]:
         if routes := self._usual_routes(begin):
-            yield self.short_routes(begin)[0]
+            yield self.timed_routes(begin)[0]
         yield ALL
         for view in (View.CALLER, View.INSTANCE):
             parts = self.history.parts(self.subject, view)
@@ -152,15 +120,146 @@ class Search:
                 yield from parts
         yield from routes
 
-    def short_routes(self, begin: float) -> list[Part]:
-        """Return the usual routes without long polls: first together, which shows best how real clients fare, then each."""
-        short = [route for route in self._usual_routes(begin) if not measures.has_long_polls(self._usual(route, begin))]
-        return [Part(View.ROUTES, frozenset(route.key for route in short)), *short]
+    def _comparisons(self, part: Part, begin: float) -> Iterator[Comparison]:
+        calls = self._recent(part, begin)
+        if all(measure.share(calls).bad < MIN_BAD_CALLS for measure in _RISES):
+            return
+        usual = self._usual(part, begin)
+        compared = [measures.FAILED]
+        if _is_known(usual) and not self.subject.is_tcp:
+            compared += [measures.HANGING, *measures.latency_measures(usual)]
+        for measure in compared:
+            if measure.share(calls).bad >= MIN_BAD_CALLS:
+                yield Comparison(measure, usual, calls)
+
+    def _judge_rise(self, part: Part, comparison: Comparison, begin: float) -> Symptom | None:
+        if not self._has_risen(comparison):
+            return None
+        if comparison.measure.kind is not Kind.FAILED and not self._are_routes_slower(part, comparison, begin):
+            return None
+        return self._with_times(part, comparison, begin, max(self.history.end - WINDOWS[-1], self.earliest))
+
+    def _has_risen(self, comparison: Comparison) -> bool:
+        measure, usual, recent = comparison.measure, comparison.usual, comparison.recent
+        if not usual.is_known:
+            # An application may call any number of outside hosts that have never worked.
+            is_outside = self.history.node(self.subject.service).kind == "outside"
+            if measure.kind is not Kind.FAILED or is_outside or recent.value < WARNING_THRESHOLD:
+                return False
+            return measure.compare(Share(0.0, recent.total), recent) is Verdict.WORSE
+        if measure.compare(usual, recent) is not Verdict.WORSE:
+            return False
+        if measure.kind is Kind.FAILED and recent.value >= NEARLY_ALL:
+            return True
+        # The share also rises if there are only fewer good calls, as at night.
+        usual_rate = comparison.usual_calls.per_second(usual.bad)
+        return comparison.calls.per_second(recent.bad) >= MIN_RATE_FACTOR * usual_rate
+
+    def _are_routes_slower(self, part: Part, comparison: Comparison, begin: float) -> bool:
+        """Whether slow or hanging calls are more than another mix of routes."""
+        measure = comparison.measure
+        routes = self.timed_routes(begin)[1:]
+        if measure.kind is Kind.HANGING:
+            routes = [route for route in routes if measure.share(self._usual(route, begin)).value < USUAL_HANGING]
+        if part.view is View.ROUTE:
+            return part in routes
+        if self._knows_routes(begin):
+            return self._is_on_routes(part, comparison, begin, routes)
+        return comparison.increase >= WARNING_THRESHOLD and not self.history.long_polls(self.subject.service)
+
+    def _find_stops(self, found: Collection[Kind]) -> Iterator[Symptom]:
+        if self.subject.is_tcp:
+            return
+        history = self.history
+        routes = self._usual_routes(history.end)
+        callers, instances = (history.parts(self.subject, view) for view in (View.CALLER, View.INSTANCE))
+        for part in (_together(routes), ALL, *callers, *routes, *instances):
+            begin = unusual_pause(history.good_slots(self.subject, part), history.end, self.excluded)
+            if begin is None or history.end - max(begin, self.earliest) < history.span:
+                continue
+            begin = max(begin, self.earliest)
+            # The 4xx responses of one instance are a part of the calls, on any route and from any caller.
+            for measure in (measures.GIVEN_UP,) if part.view is View.INSTANCE else _REPLACEMENTS:
+                if measure.kind not in found and (symptom := self._judge_stop(part, measure, begin)):
+                    yield symptom
+            if Kind.STALLED not in found and (symptom := self._find_stall(part, begin)):
+                yield symptom
+
+    def _judge_stop(self, part: Part, measure: Measure, begin: float) -> Symptom | None:
+        """Judge a part that has had no good call since a moment."""
+        comparison = Comparison(measure, self._usual(part, begin), self._recent(part, begin))
+        if comparison.recent.bad < MIN_BAD_CALLS or comparison.recent.value <= 0.5:
+            return None
+        # Routes do not have the status of gRPC.
+        is_grpc = any(reason.startswith(GRPC_PREFIX) for reason in reasons_in(comparison.calls.counters))
+        has_routes = part.view is View.ROUTE or (self._knows_routes(begin) and not is_grpc)
+        if has_routes and not self._is_on_routes(part, comparison, begin, self._usual_routes(begin)):
+            return None
+        has_lasted = has_routes and self.history.end - begin >= MIN_MIXED_TIME
+        if not (has_lasted or _has_same_clients(comparison, calls_just_before(self._timeline(part), begin - SLOT))):
+            return None
+        symptom = self._with_times(part, comparison, begin, begin - SLOT)
+        return None if symptom is None else attrs.evolve(symptom, limit=NEARLY_ALL)
+
+    def _find_stall(self, part: Part, begin: float) -> Symptom | None:
+        """Clients with a fixed number of workers send no further calls when all of them wait."""
+        end = self.history.end
+        periods = list(self._timeline(part).periods(begin))
+        stalled = list(takewhile(lambda period: measures.STALLED.share(period.calls).bad, reversed(periods)))
+        began = stalled[-1].begin if stalled else end
+        usual = self._usual(part, begin)
+        if end - began < max(MIN_STALL_TIME, self.history.span) or measures.HANGING.share(usual).value >= USUAL_HANGING:
+            return None
+        return Symptom(self.subject, part, measures.STALLED, usual, 0.5, began, end)
+
+    def _knows_routes(self, begin: float) -> bool:
+        known_calls = sum(good_calls(self._usual(route, begin).counters) for route in self._usual_routes(begin))
+        return known_calls > 0 and known_calls >= MIN_KNOWN_SHARE * good_calls(self._usual(ALL, begin).counters)
+
+    def _is_on_routes(self, part: Part, comparison: Comparison, begin: float, routes: Sequence[Part]) -> bool:
+        """Whether these routes have the additional bad calls, each compared with itself."""
+        measure = comparison.measure
+        compared = (Comparison(measure, self._usual(route, begin), self._recent(route, begin)) for route in routes)
+        if sum(max(0.0, each.excess) for each in compared) >= MIN_ROUTE_SHARE * comparison.excess:
+            return True
+        if part.view not in (View.ALL, View.CALLER) or measure.kind is Kind.HANGING:
+            return False
+        # The routes do not show what happens in the network, or in the proxy of a caller.
+        served = Comparison(measure, self._usual(SERVED, begin), self._recent(SERVED, begin))
+        has_own_reports = _is_known(served.usual_calls)
+        return has_own_reports and served.excess < comparison.excess / 2
+
+    def _with_times(self, part: Part, comparison: Comparison, begin: float, earliest: float) -> Symptom | None:
+        """Return the symptom since its first bad period; None if it is too short, or is over."""
+        history, measure = self.history, comparison.measure
+        usual_share = comparison.usual.value if comparison.usual.is_known else 0.0
+        halfway = (usual_share + comparison.recent.value) / 2
+        bad = _bad_periods(self._timeline(part), measure, halfway, earliest)
+        if len(bad) < MIN_BAD_PERIODS or history.end - bad[-1][1] >= history.span:
+            return None
+        if sum(end - start for start, end in bad) < self._min_time(part, comparison, begin):
+            return None
+        began = bad[0][0]
+        pauses = (later[0] - earlier[1] for earlier, later in pairwise(bad))
+        limit = halfway
+        if measure.kind is Kind.FAILED:
+            # Fewer failures are still an incident. Of the other kinds, those of another mix of calls can remain.
+            limit = min(halfway, usual_share + measure.allowed_increase(usual_share))
+        return Symptom(self.subject, part, measure, self._usual(part, began), limit, began, bad[-1][1], max(pauses))
+
+    def _min_time(self, part: Part, comparison: Comparison, begin: float) -> float:
+        measure, span = comparison.measure, self.history.span
+        if measure.kind is Kind.SLOW:
+            return max(span, MIN_SLOW_TIME)
+        if measure.share(self._recent(ALL, begin)).bad < comparison.excess / 2:
+            # In a rolling update, one instance after the other has a few.
+            return max(span, MIN_HIDDEN_TIME) if part.view is View.INSTANCE else math.inf
+        return span
 
     def _usual_routes(self, begin: float) -> list[Part]:
         if begin not in self._routes:
             usual = {route: self._usual(route, begin) for route in self.history.working_routes(self.subject)}
-            self._routes[begin] = [route for route in usual if good_calls(usual[route].counters) >= MIN_ROUTE_CALLS]
+            self._routes[begin] = [route for route in usual if good_calls(usual[route].counters) >= MIN_USUAL_CALLS]
         return self._routes[begin]
 
     def _timeline(self, part: Part) -> Timeline:
@@ -185,150 +284,20 @@ class Search:
                 usual = self._recent(SERVED, begin).without(self._recent(part, begin))
         return usual
 
-    def _comparisons(self, part: Part, begin: float) -> Iterator[Comparison]:
-        calls = self._recent(part, begin)
-        if all(measure.share(calls).bad < MIN_BAD_CALLS for measure in _CANDIDATES):
-            return
-        usual = self._usual(part, begin)
-        compared = [measures.FAILED]
-        if _is_known(usual) and not self.subject.is_tcp:
-            compared += [*_OUTCOMES, *measures.latency_measures(usual)]
-        for measure in compared:
-            if measure.share(calls).bad >= MIN_BAD_CALLS:
-                yield Comparison(measure, usual, calls)
 
-    def _judge(self, part: Part, comparison: Comparison, begin: float) -> Symptom | None:
-        if not self._is_worse(comparison):
-            return None
-        kind = comparison.measure.kind
-        if kind is Kind.SLOW and (self._has_passed(part, comparison, begin) or self._is_idle_poll(begin)):
-            return None
-        on_routes = None if kind is Kind.FAILED else self._excess_on_routes(comparison, begin)
-        if on_routes is not None and self._is_other_mix(part, comparison, begin, on_routes):
-            return None
-        symptom = self._with_times(part, comparison, begin)
-        if symptom is None or kind is Kind.FAILED or (kind is Kind.SLOW and on_routes is not None):
-            return symptom
-        return symptom if self._replaces_good_calls(symptom, has_routes=on_routes is not None) else None
-
-    def _is_worse(self, comparison: Comparison) -> bool:
-        measure, usual, recent = comparison.measure, comparison.usual, comparison.recent
-        if not usual.is_known:
-            # An application may call any number of outside hosts that have never worked.
-            is_outside = self.history.node(self.subject.service).kind == "outside"
-            if measure.kind is not Kind.FAILED or is_outside or recent.value < WARNING_THRESHOLD:
-                return False
-            return measure.compare(Share(0.0, recent.total), recent) is Verdict.WORSE
-        if measure.compare(usual, recent) is not Verdict.WORSE:
-            return False
-        if measure.kind is Kind.FAILED and recent.value >= NEARLY_ALL:
-            return True
-        usual_rate = comparison.usual_calls.per_second(usual.bad)
-        return comparison.calls.per_second(recent.bad) >= MIN_RATE_FACTOR * usual_rate
-
-    def _has_passed(self, part: Part, comparison: Comparison, begin: float) -> bool:
-        """Whether the latest calls have only the usual slow ones, such as long polls after a slow minute."""
-        end = self.history.end
-        latest = self._recent(part, min(end - self.history.span, end - (end - begin) // 3))
-        usual_rate = comparison.usual_calls.per_second(comparison.usual.bad)
-        return latest.per_second(comparison.measure.share(latest).bad) < MIN_RATE_FACTOR * usual_rate
-
-    def _is_idle_poll(self, begin: float) -> bool:
-        """Whether only one route is slower, and looks like a long poll whose events have stopped."""
-        slower = []
-        for route in self._usual_routes(begin):
-            usual, calls = self._usual(route, begin), self._recent(route, begin)
-            comparisons = [Comparison(measure, usual, calls) for measure in measures.latency_measures(usual)]
-            if any(each.is_suspect for each in comparisons):
-                slower.append((route, comparisons[0]))
-        if len(slower) != 1:
-            return False
-        route, comparison = slower[0]
-        usual, latest = comparison.usual_calls, self._recent(route, self.history.end - self.history.span)
-        has_fewer_calls = latest.per_second(latest[REQUESTS]) * MIN_RATE_FACTOR < usual.per_second(usual[REQUESTS])
-        is_poll = has_fewer_calls or measures.has_long_polls(usual)
-        return is_poll and _LONG_CALLS.share(comparison.calls).bad >= comparison.excess / 2
-
-    def _excess_on_routes(self, comparison: Comparison, begin: float) -> float | None:
-        """Return the additional bad calls of the routes that usually work; None if routes cannot tell."""
-        measure = comparison.measure
-        has_grpc_status = any(reason.startswith(GRPC_PREFIX) for reason in reasons_in(comparison.calls.counters))
-        if measure.kind is Kind.HANGING or (measure.kind is Kind.REJECTED and has_grpc_status):
-            return None
-        excess, known_calls = 0.0, 0
-        for route in self._usual_routes(begin):
-            usual = self._usual(route, begin)
-            known_calls += good_calls(usual.counters)
-            if not (measure.kind is Kind.SLOW and measures.has_long_polls(usual)):
-                excess += max(0.0, Comparison(measure, usual, self._recent(route, begin)).excess)
-        all_calls = good_calls(self._usual(ALL, begin).counters)
-        return excess if known_calls and known_calls >= MIN_KNOWN_SHARE * all_calls else None
-
-    def _is_other_mix(self, part: Part, comparison: Comparison, begin: float, on_routes: float) -> bool:
-        """Whether many of the bad calls are on routes that have always had them, or that are new."""
-        if part.view is View.ROUTE or on_routes >= MIN_ROUTE_SHARE * comparison.excess:
-            return False
-        if part.view in (View.ROUTES, View.INSTANCE):
-            return True
-        # The routes do not show what happens in the network, or in the proxy of a caller.
-        served = Comparison(comparison.measure, self._usual(SERVED, begin), self._recent(SERVED, begin))
-        return served.excess >= comparison.excess / 2 or not served.recent.total
-
-    def _replaces_good_calls(self, symptom: Symptom, *, has_routes: bool) -> bool:
-        """Whether good calls have been missing from the moment at which the bad ones began."""
-        measure, began, timeline = symptom.measure, symptom.began, self._timeline(symptom.part)
-        # Without routes, only the beginning tells. Within minutes, the traffic changes for other reasons.
-        calls = timeline.between(began, symptom.last_bad) if has_routes else _first_calls(timeline, symptom)
-        recent = measure.share(calls)
-        # A hanging call counts long after it has replaced a good one.
-        earlier = calls_just_before(timeline, began - HANG_TIME if measure.kind is Kind.HANGING else began)
-        if not earlier.seconds:
-            # All calls of a new instance would otherwise have gone to the earlier ones.
-            return symptom.part.view is View.INSTANCE and recent.value >= NEARLY_ALL
-        before, ratio = measure.share(earlier), calls.seconds / earlier.seconds
-        expected, excess = before.good * ratio, recent.bad - before.bad * ratio
-        missing, deviation = expected - recent.good, math.sqrt(expected * (1 + ratio))
-        if recent.bad < MIN_RATE_FACTOR * before.bad * ratio:
-            return False
-        if missing < max(MISSING_THRESHOLD * deviation, expected * excess / recent.total / 2):
-            return False
-        if measure.kind is Kind.SLOW and _LONG_CALLS.share(calls).bad < excess / 2:
-            # Clients that wait send fewer calls. Very long ones can be polls and reports.
-            return True
-        # Without routes, only equal numbers show that the same clients get these responses.
-        return has_routes or abs(excess - missing) <= max(deviation * 2, missing / 4)
-
-    def _with_times(self, part: Part, comparison: Comparison, begin: float) -> Symptom | None:
-        """Return the symptom since its first bad period; None if it is too short, or is over."""
-        history, measure = self.history, comparison.measure
-        usual_share = comparison.usual.value if comparison.usual.is_known else 0.0
-        halfway = (usual_share + comparison.recent.value) / 2
-        earliest = max(history.end - WINDOWS[-1], self.earliest)
-        bad = _bad_periods(self._timeline(part), measure, halfway, earliest)
-        if len(bad) < MIN_BAD_PERIODS or history.end - bad[-1][1] >= history.span:
-            return None
-        if sum(end - start for start, end in bad) < self._min_time(part, comparison, begin):
-            return None
-        began = bad[0][0]
-        pauses = (later[0] - earlier[1] for earlier, later in pairwise(bad))
-        limit = halfway
-        if measure.kind is Kind.FAILED:
-            # Fewer failures are still an incident. Of the other kinds, a scanner or long polls can remain.
-            limit = min(halfway, usual_share + measure.allowed_increase(usual_share))
-        return Symptom(self.subject, part, measure, self._usual(part, began), limit, began, bad[-1][1], max(pauses))
-
-    def _min_time(self, part: Part, comparison: Comparison, begin: float) -> float:
-        measure, span = comparison.measure, self.history.span
-        if measure.kind is Kind.SLOW:
-            return max(span, MIN_SLOW_TIME)
-        if measure.share(self._recent(ALL, begin)).bad < comparison.excess / 2:
-            # In a rolling update, one instance after the other has a few.
-            return max(span, MIN_HIDDEN_TIME) if part.view is View.INSTANCE else math.inf
-        return span
+def _together(routes: Sequence[Part]) -> Part:
+    return Part(View.ROUTES, frozenset(route.key for route in routes))
 
 
 def _is_known(usual: Calls) -> bool:
-    return usual[REQUESTS] >= measures.MIN_USUAL_CALLS
+    return usual[REQUESTS] >= MIN_USUAL_CALLS
+
+
+def _has_same_clients(comparison: Comparison, earlier: Calls) -> bool:
+    """Whether the bad calls began when the good ones stopped, and are not many more than those."""
+    rate = comparison.calls.per_second(comparison.recent.bad)
+    bad_rate = earlier.per_second(comparison.measure.share(earlier).bad)
+    return MIN_RATE_FACTOR * bad_rate <= rate <= MIN_RATE_FACTOR * earlier.per_second(earlier[REQUESTS])
 
 
 def calls_just_before(timeline: Timeline, moment: float) -> Calls:
@@ -336,15 +305,6 @@ def calls_just_before(timeline: Timeline, moment: float) -> Calls:
     for seconds in WINDOWS:
         calls = timeline.steady(moment - seconds, moment)
         if calls[REQUESTS] >= MIN_RATE_CALLS:
-            break
-    return calls
-
-
-def _first_calls(timeline: Timeline, symptom: Symptom) -> Calls:
-    """Return the shortest time after the beginning of a symptom that has enough good and bad calls."""
-    for seconds in WINDOWS[1:]:
-        calls = timeline.between(symptom.began, min(symptom.began + seconds, symptom.last_bad))
-        if calls[REQUESTS] >= 2 * MIN_RATE_CALLS:
             break
     return calls
 

@@ -22,6 +22,7 @@ _QUANTILES: Final = ((0.5, "median"), (0.9, "p90"), (0.99, "p99"))
 _VERBS: Final = {
     Kind.FAILED: ("have failed", "failed"),
     Kind.HANGING: (f"have had no response for {HANG_TIME:g} s", f"had no response for {HANG_TIME:g} s"),
+    Kind.GIVEN_UP: ("have been given up by their clients", "were given up by their clients"),
     Kind.REJECTED: ("have had a 4xx status", "had a 4xx status"),
     Kind.REDIRECTED: ("have been redirected", "were redirected"),
     Kind.EARLY_END: ("have ended before a second response", "ended before a second response"),
@@ -42,12 +43,15 @@ def service_name(node: GraphNode) -> str:
     """Return the name by which an operator knows the service of a workload."""
     if node in _PLAIN_NAMES:
         return _PLAIN_NAMES[node]
-    name, namespace = node.service or node.name, ""
-    if host := _MESH_HOST.fullmatch(node.service):
-        name, namespace = host.groups()
-    elif not node.service:
-        namespace = node.namespace
+    name, namespace = short_name(node)
     return name if namespace in ("", "default") else f"{name}.{namespace}"
+
+
+def short_name(node: GraphNode) -> tuple[str, str]:
+    """Return the name of the service of a workload, and its namespace; "" for a host outside the mesh."""
+    if host := _MESH_HOST.fullmatch(node.service):
+        return host[1], host[2]
+    return (node.service, "") if node.service else (node.name, node.namespace)
 
 
 def instance_text(instance: Instance, siblings: Sequence[Instance], now: float) -> str:

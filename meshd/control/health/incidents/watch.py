@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache
 from typing import Final
 
 import attrs
@@ -11,6 +12,7 @@ import trio
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import SLOT, CallReports, Report, build_graph_edges
 from meshd.control.graph.routes import RouteReports
+from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.downtime_entries import join_downtimes
 from meshd.control.health.incidents.entries import Entry, incident_entries
 from meshd.control.health.incidents.history import CallGraph, History, service_of
@@ -42,6 +44,9 @@ class IncidentWatch:
         lambda self: PlatformWatch(self._activity, self._wall_clock), takes_self=True
     )
     """The creator also runs this."""
+    _long_polls: Callable[[str], Iterable[str]] = attrs.field(default=lambda _service: (), kw_only=True)
+    """Returns the paths that a service declares."""
+    _scopes: ChangeScopes = attrs.field(factory=ChangeScopes, kw_only=True)
     _screening: Screening = attrs.field(factory=Screening, init=False)
     _assessment: Assessment = attrs.field(factory=Assessment, init=False)
     _graph: CallGraph = attrs.field(factory=lambda: CallGraph.of(()), init=False)
@@ -64,6 +69,7 @@ class IncidentWatch:
 
     def _read(self, report: Report) -> None:
         self._screening.add(report)
+        self._routes.add_hanging(report)
         self._reported.set()
 
     async def run(self) -> None:
@@ -115,4 +121,7 @@ class IncidentWatch:
             routes=self._routes.histories,
             events=activity.mesh_events,
             has_left=activity.instances.has_left,
+            streams=cache(self._routes.streams),
+            declared_polls=self._long_polls,
+            concerns=self._scopes.concerns,
         )

@@ -12,6 +12,7 @@ import attrs
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import SLOT, CallReports
 from meshd.control.graph.routes import RouteReports
+from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import NodeKey, workload_of
@@ -24,6 +25,9 @@ START = 1_800_021_600.0
 """14:00 UTC."""
 SITE = "shop.example.com"
 PATHS = ("/product", "/checkout")
+PAGE = ("/login", "/style", "/script", *["/pictures/*"] * 8)
+GIVEN_UP = 0
+"""The status of a request whose client has left."""
 
 
 def host_of(service):
@@ -63,12 +67,26 @@ class Shop:
         self.nodes, self.reports, self.routes = Nodes(self.clock), CallReports(), RouteReports()
         self.changes = []
         self.activity = ServiceActivity(self.reports, self.nodes, self.clock, lambda: self.changes)
-        self.watch = IncidentWatch(self.reports, self.routes, self.activity, self.clock)
+        self.long_polls, self.scopes = defaultdict(tuple), ChangeScopes()
+        """The declared paths by host."""
+        self.watch = IncidentWatch(
+            self.reports,
+            self.routes,
+            self.activity,
+            self.clock,
+            long_polls=self.long_polls.__getitem__,
+            scopes=self.scopes,
+        )
         self.proxies = []
         self.faults = defaultdict(list)
         self.rate = rate
         self.clients = {}
-        """Further traffic: for each calling service, called service and function for the path, the requests a second."""
+        """Further traffic: for each calling service, called service and function for the path, the requests a second.
+
+        A function that returns several paths loads a page.
+        """
+        self.patience = defaultdict(lambda: math.inf)
+        """By calling service and path: the seconds after which it gives up."""
         self.usual_failures = 0.0
         self.query_time, self.waiting_connections, self.connection_ends = 0.002, 0, ""
         self.retries_at_stock = False
@@ -124,7 +142,9 @@ class Shop:
     def _send(self, rate, caller, service, path):
         at = self.now
         while rate and (at := at + self.rng.expovariate(rate)) < self.now + SLOT:
-            self._call(self.instances(caller)[0], service, path(), at)
+            paths = path()
+            for each in [paths] if isinstance(paths, str) else paths:
+                self._call(self.instances(caller)[0], service, each, at)
 
     def _call(self, caller, service, path, at):
         if not self.instances(service):
@@ -137,7 +157,7 @@ class Shop:
             others = [other for other in self.instances(service) if other is not instance]
             status, seconds = self._serve(caller, instance := self.rng.choice(others), path, at)
         self._note(caller, at + seconds, (CLIENT, "http", instance, status, seconds, path))
-        if seconds > 10 and self.has_routes:
+        if seconds > 10 and self.has_routes and status != 101:
             self._note(caller, at + 10, ("hanging", "http", instance, 0, 0, path))
             caller.hanging.append((at + 10, at + seconds, service))
         return status, seconds
@@ -159,6 +179,8 @@ class Shop:
                 wait = self.query_time * self.rng.uniform(0.5, 1.5)
                 status, seconds = 500 if self.connection_ends else 200, seconds + wait
                 self._note(instance, at + seconds, (CLIENT, "tcp", self.instances("db")[0], 0, wait, ""))
+        if seconds > self.patience[caller.service, path]:
+            status, seconds = GIVEN_UP, self.patience[caller.service, path]
         self._note(instance, at + seconds, (SERVER, "http", caller, status, seconds, path))
         return status, seconds
 
@@ -171,21 +193,22 @@ class Shop:
         node = self.nodes.get_recent(proxy.key)
         if node is None or not (seen or proxy.is_ready):
             return
-        rows, routes = defaultdict(list), defaultdict(list)
+        rows, routes, hanging = defaultdict(list), defaultdict(list), Counter()
         for way, protocol, peer, status, seconds, path in seen:
+            if way == "hanging":
+                hanging[peer.service, path] += 1
+                continue
             rows[way, protocol, peer.service, peer.version].append((status, seconds))
             if way == SERVER or (proxy.service == "gateway" and way == CLIENT):
-                routes[path, status].append(seconds)
-        hanging = [
-            OutcomeRow(host_of(key[2]), "", "", "hanging", len(rows[key])) for key in rows if key[0] == "hanging"
-        ]
-        traffic = tuple(self._row(proxy, *key, calls) for key, calls in rows.items() if key[0] != "hanging")
+                routes[path.partition("?")[0], status].append(seconds)
+        outcomes = (OutcomeRow(host_of(name), "", f"GET {path}", "hanging", n) for (name, path), n in hanging.items())
+        traffic = tuple(self._row(proxy, *key, calls) for key, calls in rows.items())
         proxy.hanging = [each for each in proxy.hanging if each[1] > self.now]
         waiting = Counter(service for since, _, service in proxy.hanging if since <= self.now)
         traffic += tuple(TrafficRow(LOST, "http", service=host_of(name), waiting=n) for name, n in waiting.items())
         starts = Starts(1, proxy.starts, int(self.now - proxy.started))
         reporter = workload_of(node)
-        self.reports.add(proxy.key, reporter, Signals(SLOT, traffic, tuple(hanging), starts=starts), self.now)
+        self.reports.add(proxy.key, reporter, Signals(SLOT, traffic, tuple(outcomes), starts=starts), self.now)
         for (path, status), durations in routes.items() if self.has_routes else ():
             is_gateway = proxy.service == "gateway"
             site = "blog.example.com" if path == "/blog" else SITE
@@ -207,7 +230,7 @@ class Shop:
             reasons = ((self.connection_ends, ended),) if ended else ()
             waiting = self.waiting_connections
             return attrs.evolve(row, bytes=100, requests=ended, reasons=reasons, open=5 + waiting, waiting=waiting)
-        statuses = Counter(status for status, _ in calls if status != 200)
+        statuses = Counter(status for status, _ in calls if status not in (101, 200))
 
         def count(condition):
             return sum(number for status, number in statuses.items() if condition(status))
@@ -215,15 +238,19 @@ class Shop:
         return attrs.evolve(
             row,
             requests=len(calls),
-            errors=count(lambda status: status >= 500),
+            errors=count(lambda status: status >= 500 or status == GIVEN_UP),
             rejected=count(lambda status: 400 <= status < 500),
-            redirected=count(lambda status: status < 400),
-            reasons=tuple((str(status), number) for status, number in statuses.items()),
+            redirected=count(lambda status: 300 <= status < 400),
+            reasons=tuple((str(status or "DC"), number) for status, number in statuses.items()),
         )
 
 
 async def live_healthy(shop, hours):
-    """Tenfold swings of the traffic, a scanner, long polls, a rare slow report, and rolling updates."""
+    """Tenfold swings of the traffic, rolling updates, declared long polls, a rare slow report, and harmless clients.
+
+    Visitors load pages, log in, and cancel searches. Others scan, crawl old links, and guess passwords.
+    """
+    shop.long_polls[host_of("web")] = ("/poll",)
     rng, shop.usual_failures, shop.retries_at_stock = shop.rng, 0.001, True
 
     def scan():
@@ -234,7 +261,12 @@ async def live_healthy(shop, hours):
             return 200, min(30.0, rng.expovariate(shop.rate / 30))
         if call.path == "/report":
             return 200, rng.uniform(5, 40)
-        return None if call.path in PATHS else (404, 0.0)
+        if call.path == "/search":
+            # The page cancels a search when the visitor types on.
+            return (GIVEN_UP, 0.2) if is_typing and rng.random() < 0.7 else (200, 0.4)
+        if call.path.endswith("?wrong"):
+            return 401 if call.path.startswith("/login") else 404, 0.0
+        return None if call.path in PATHS + PAGE else (404, 0.0)
 
     def cold_start(call):
         return (200, rng.uniform(0.1, 0.6)) if call.at < call.instance.started + 20 else None
@@ -242,7 +274,9 @@ async def live_healthy(shop, hours):
     shop.faults["web"].append(special_path)
     shop.faults["stock"] += [cold_start, lambda call: (503, 0.0) if call.instance is leaving else None]
     scanner, polls, reports = (("gateway", "web", path) for path in (scan, lambda: "/poll", lambda: "/report"))
-    level, leaving, old = 1.0, None, []
+    pages, searches = (("gateway", "web", path) for path in (lambda: PAGE, lambda: "/search"))
+    guesser, crawler = (("gateway", "web", path) for path in (lambda: "/login?wrong", lambda: "/pictures/*?wrong"))
+    level, leaving, old, is_typing = 1.0, None, [], False
     for step in range(int(hours * 180)):
         # The level changes slowly most of the time, and sometimes at once.
         jumps = rng.random() < 0.02
@@ -251,6 +285,11 @@ async def live_healthy(shop, hours):
         # Without routes, a scanner that takes the place of the visitors looks like new 404s for their pages.
         if rng.random() < 0.03 and (shop.has_routes or not jumps):
             shop.clients[scanner] = rng.choice((0, 0, 2, 20))
+        for client in (guesser, crawler):
+            if rng.random() < 0.03:
+                shop.clients[client] = rng.choice((0, 0, 0.5, 5))
+        is_typing ^= rng.random() < 0.03
+        shop.clients |= {pages: shop.rate / 20, searches: shop.rate / 10}
         shop.clients |= {polls: 0.7, reports: 0.5 if rng.random() < 0.01 else 0.003}
         if step % 90 == 45:
             old, version = shop.instances("stock"), f"v{step}"

@@ -19,9 +19,13 @@ async def send(mesh, seconds):
         await mesh.sleep(1 / 3)
 
 
-async def incidents(mesh):
+async def verdict(mesh):
     response = await mesh.control.components.api.health.show_verdict("", ANONYMOUS)
-    return [line for line in json.loads(response.body)["lines"] if line["part"] == "incidents"]
+    return json.loads(response.body)["lines"]
+
+
+async def incidents(mesh):
+    return [line for line in await verdict(mesh) if line["part"] == "incidents"]
 
 
 async def test_a_policy_that_denies_a_caller(mesh: Mesh):
@@ -35,6 +39,49 @@ async def test_a_policy_that_denies_a_caller(mesh: Mesh):
     assert line["text"].startswith("stock: ")
     assert "an authorization policy denied them" in line["details"]
     assert "anna" not in json.dumps(line)
+
+
+async def test_an_outage_after_a_change_has_one_line_with_only_that_change(mesh: Mesh):
+    for name in ("stock", "web", "blog"):
+        await mesh.service(name)
+    await send(mesh, 40)
+    for name, fault in (("stock", "abort: {httpStatus: 503, percentage: {value: 100}}"), ("blog", "")):
+        route = f"{{{f'fault: {{{fault}}}, ' if fault else ''}route: [{{destination: {{host: {name}}}}}]}}"
+        await mesh.apply(resource("VirtualService", name, f"{{hosts: [{name}], http: [{route}]}}"))
+        await send(mesh, 2)
+    await send(mesh, 40)
+    problems = [line for line in await verdict(mesh) if line["state"] != "ok" and line["check"] == "requests"]
+    assert len(problems) == 1, problems
+    (line,) = problems
+    assert (line["part"], line["state"]) == ("incidents", "error")
+    (before,) = [detail for detail in line["details"] if detail.startswith("just before")]
+    assert ("default/stock" in before, "default/blog" in before) == (True, False)
+    assert "`meshd rollback " in line["mend"]
+    assert "`meshd tap --mesh stock web --since 2m --status 5xx`" in line["mend"]
+
+
+@pytest.mark.parametrize(("declared", "count"), [("/events", 0), ("/other", 1)])
+async def test_a_route_that_begins_to_hang_may_be_a_long_poll(mesh: Mesh, declared, count):
+    delay = [0]
+
+    async def stock(request):
+        await trio.sleep(delay[0] if "events" in request.path else 0)
+        return 200
+
+    await mesh.service("stock", stock)
+    await mesh.service("web")
+    annotations = f"annotations: {{meshd.dev/long-polls: {declared}}}"
+    spec = "{selector: {app: stock}, ports: [{name: http, port: 80, targetPort: 8080}]}"
+    await mesh.apply(f"{{apiVersion: v1, kind: Service, metadata: {{name: stock, {annotations}}}, spec: {spec}}}")
+    async with trio.open_nursery() as nursery:
+        for second in range(85):
+            delay[0] = 0 if second < 40 else 1000
+            nursery.start_soon(lambda: mesh.call("web", "GET http://stock/events", timeout=2000))
+            await send(mesh, 1)
+        lines = await incidents(mesh)
+        nursery.cancel_scope.cancel()
+    assert len(lines) == count
+    assert all(line["mend"].endswith("`meshd.dev/long-polls: /events`") for line in lines)
 
 
 async def test_a_service_that_hangs_for_a_single_client(mesh: Mesh):
@@ -86,8 +133,7 @@ async def test_a_site_that_loses_its_route(mesh: Mesh):
 
 async def test_an_application_that_does_not_listen_has_one_line_without_any_call(mesh: Mesh):
     async def problems():
-        response = await mesh.control.components.api.health.show_verdict("", ANONYMOUS)
-        lines = json.loads(response.body)["lines"]
+        lines = await verdict(mesh)
         assert not any("respond to their sidecars" in line["text"] for line in lines)
         return [line for line in lines if line["state"] != "ok"]
 

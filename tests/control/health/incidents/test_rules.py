@@ -4,8 +4,9 @@ import math
 
 import pytest
 
+from meshd.control.releases.rises import Scope
 from meshd.control.store.changes import Change
-from tests.control.health.incidents.simulation import START, Shop, host_of, live_healthy
+from tests.control.health.incidents.simulation import PAGE, START, Shop, host_of, live_healthy
 
 pytestmark = pytest.mark.slow
 WITH_AND_WITHOUT_ROUTES = pytest.mark.parametrize("has_routes", [True, False])
@@ -81,14 +82,110 @@ async def test_names_a_hung_service_whose_caller_has_few_workers(caller, workers
     assert shop.places() == ["stock"]
 
 
-async def test_a_busy_long_poll_may_become_idle():
-    shop, poll = Shop(), ("gateway", "web", lambda: "/poll")
+async def idle_long_poll(*declared):
+    shop, poll = Shop(), ("gateway", "web", lambda: "/api/poll/*")
+    shop.long_polls[host_of("web")] = declared
     shop.clients[poll] = 5
     await shop.run(120)
     shop.clients[poll] = 0.5
-    shop.faults["web"].append(lambda call: (200, 20.0) if call.path == "/poll" else None)
+    shop.faults["web"].append(lambda call: (200, 20.0) if "poll" in call.path else None)
+    await shop.run(120)
+    return shop
+
+
+async def test_the_entry_about_a_long_poll_names_the_setting_that_ends_it():
+    shop = await idle_long_poll("/other")
+    (line,) = shop.lines()
+    assert line.hint.endswith("declare them with `meshd.dev/long-polls: /api/poll/*`")
+    shop.long_polls[host_of("web")] = ("/api/poll/*",)
+    await shop.run(60)
+    assert not shop.places()
+
+
+@pytest.mark.parametrize("declared", ["/poll", "/api/poll/17"])
+async def test_a_declared_long_poll_hides_only_its_own_latency(declared):
+    shop = await idle_long_poll(declared)
+    assert not shop.warned
+    shop.faults["web"].append(lambda call: (200, 1.0) if call.path == "/product" else None)
+    await shop.run(50)
+    assert shop.places() == ["web"]
+
+
+async def test_a_websocket_may_stay_open_for_longer():
+    shop, seconds = Shop(), [0.5]
+    shop.clients["gateway", "web", lambda: "/socket"] = 2
+    shop.faults["web"].append(lambda call: (101, seconds[0]) if call.path == "/socket" else None)
+    await shop.run(120)
+    seconds[0] = 8.0
+    await shop.run(90)
+    assert not shop.warned
+
+
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("guesses", [0.5, 5])
+async def test_wrong_passwords_beside_page_loads_are_no_incident(seed, guesses):
+    shop = Shop(seed, rate=0)
+    shop.faults["web"].append(lambda call: (401, 0) if call.path == "/login?wrong" else None)
+    shop.clients["gateway", "web", lambda: PAGE] = 0.2
+    await shop.run(120)
+    shop.clients["gateway", "web", lambda: "/login?wrong"] = guesses
     await shop.run(300)
     assert not shop.warned
+
+
+async def test_a_scanner_may_continue_when_the_visitors_leave():
+    shop = await usual_shop()
+    shop.faults["web"].append(lambda call: (404, 0) if call.path == "/.env" else None)
+    shop.rate, shop.clients["gateway", "web", lambda: "/.env"] = 0, 5
+    await shop.run(400)
+    assert not shop.warned
+
+
+@pytest.mark.parametrize("status", [401, 404, 302])
+async def test_a_route_whose_good_calls_stop_is_an_incident_and_a_part_of_them_is_none(status):
+    shop, share = await usual_shop(), [0.5]
+    shop.faults["web"].append(
+        lambda call: (status, 0) if call.path == "/checkout" and shop.rng.random() < share[0] else None
+    )
+    await shop.run(120)
+    assert not shop.warned
+    # These responses were there before, so they may be those of other clients.
+    share[0] = 1.0
+    await shop.run(330)
+    (line,) = shop.lines()
+    assert "only GET /checkout" in line.details[0]
+    assert line.hint.startswith(f"`meshd tap --mesh web --since 2m --status {status} --path /checkout`")
+
+
+@WITH_AND_WITHOUT_ROUTES
+async def test_cancelled_requests_are_an_incident_only_if_no_response_arrives(has_routes):
+    shop = await usual_shop(has_routes=has_routes)
+    shop.patience["gateway", "/product"] = shop.patience["gateway", "/checkout"] = 0.04
+    await shop.run(120)
+    assert not shop.warned
+    shop.patience.clear()
+    await shop.run(60)
+    shop.patience["orders", "/checkout"] = 0.06
+    shop.faults["pay"].append(always(200, math.inf))
+    await shop.run(45)
+    assert {text.partition(":")[0] for text in shop.warned} == {"pay"}
+    assert "100% of requests have been given up by their clients" in shop.text()
+
+
+async def test_names_one_hung_instance_whose_callers_give_up():
+    shop = await usual_shop()
+    shop.patience["orders", "/product"] = shop.patience["orders", "/checkout"] = 2
+    shop.faults["stock"].append(at(shop.instances("stock")[0], 200, math.inf))
+    await shop.run(45)
+    assert shop.places() == ["stock"]
+    assert "only instance 10.0.0.4" in shop.text()
+
+
+async def test_names_one_instance_whose_requests_hang():
+    shop = await usual_shop()
+    shop.faults["stock"].append(at(shop.instances("stock")[0], 200, math.inf))
+    await shop.run(50)
+    assert {text.partition(":")[0] for text in shop.warned} == {"stock"}
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -144,27 +241,62 @@ async def test_an_incident_does_not_claim_the_sites_of_another():
     assert "blog.example.com" not in affected["pay"]
 
 
-async def test_of_many_changes_the_one_with_the_name_of_the_service_is_listed():
+async def test_lists_the_changes_and_releases_of_its_services_and_no_others():
     shop = await usual_shop()
-    for number, name in enumerate(("pay", "a", "b", "c")):
-        objects = (("changed", f"VirtualService default/{name}"),)
-        shop.changes.append(Change(f"v{number}", shop.now - 9 + number, "", objects=objects, texts={"a": ("", "")}))
+    for number, name in enumerate(("pay", "orders", "stock", "batch")):
+        objects = (("changed", f"VirtualService default/route{number}"),)
+        change = Change(f"v{number}", shop.now - 9 + number, "", objects=objects, texts={"a": ("", "")})
+        shop.changes.insert(0, change)
+        shop.scopes.add(shop.changes, f"v{number - 1}", Scope(hosts=(host_of(name),)))
+    shop.add("web", "v2"), shop.add("stock", "v3")
     shop.faults["pay"].append(always(500))
     await shop.run(40)
-    assert "default/pay changed" in shop.text()
-    assert "; and 1 more" in shop.text()
-    assert shop.lines()[0].hint.startswith("`meshd history v0`")
+    (line,) = shop.lines()
+    assert (
+        "just before: 14:01 change v0 (VirtualService default/route0 changed); "
+        "14:01 change v1 (VirtualService default/route1 changed); 14:02 web: v2 started"
+    ) in line.details
+    assert line.hint.startswith("`meshd history v1` shows the change; `meshd tap --mesh pay --since 2m --status 500`")
 
 
-async def test_only_good_calls_end_an_incident():
+async def test_without_calls_an_incident_ends_after_an_hour_as_not_recovered():
     shop = await usual_shop()
     shop.faults["web"].append(always(500))
     await shop.run(40)
     shop.rate = 0
-    await shop.run(120)
+    await shop.run(3540, assess_every=60)
     assert shop.places() == ["web"]
-    await shop.run(200)
-    assert shop.lines()[0].text.endswith("then its calls stopped")
+    assert "these calls have stopped" in shop.text()
+    await shop.run(180, assess_every=60)
+    (line,) = shop.lines()
+    assert (line.state, line.unobserved) == ("ok", True)
+    assert line.text.endswith("it has not recovered, but has not got worse for an hour")
+
+
+async def test_the_incident_of_a_removed_service_ends():
+    shop = await usual_shop()
+    shop.faults["web"].append(always(500))
+    await shop.run(40)
+    shop.rate = 0
+    await shop.run(10)
+    shop.stop(shop.instances("web")[0])
+    await shop.run(330)
+    (line,) = shop.lines()
+    assert line.text.endswith("then its calls stopped")
+    assert line.unobserved
+
+
+async def test_a_leak_stays_an_incident_while_it_grows():
+    shop = await usual_shop(rate=1)
+    began, seconds = shop.now, 3 * 3600
+    shop.faults["stock"].append(lambda call: (200, 3.0 * min(call.at - began, seconds) / seconds))
+    await shop.run(1500, assess_every=60)
+    for _ in range(16):
+        await shop.run(600, assess_every=60)
+        assert [(line.text.partition(":")[0], line.state) for line in shop.lines()] == [("stock", "warning")]
+    await shop.run(4200, assess_every=60)
+    assert not shop.places()
+    assert "it has not recovered" in shop.lines()[0].text
 
 
 async def test_an_incident_that_gets_worse():
@@ -176,7 +308,7 @@ async def test_an_incident_that_gets_worse():
     assert "of requests have failed since 14:04 UTC (before: 0%)\n  its calls first got worse at 14:02" in shop.text()
     shop.faults["pay"].append(always(500))
     await shop.run(70)
-    assert "in its last minute, 100% of requests failed" in shop.text()
+    assert "of requests have failed since 14:04 UTC" in shop.text()
 
 
 async def test_a_job_may_restart():
@@ -286,19 +418,6 @@ async def test_two_incidents_have_two_entries():
     assert sorted(shop.places()) == ["pay", "stock"]
 
 
-@pytest.mark.parametrize(("share", "places"), [(0.3, ["stock"]), (1.0, ["pay", "stock"])])
-async def test_a_few_slower_calls_beside_an_incident_are_one_of_its_details(share, places):
-    shop = await usual_shop(rate=10)
-    shop.faults["stock"].append(always(200, 3.0))
-    shop.faults["pay"].append(lambda _call: (200, 0.5) if shop.rng.random() < share else None)
-    await shop.run(60)
-    assert sorted(shop.places()) == places
-    assert ("some slower calls at the same time: pay" in shop.text()) == (len(places) == 1)
-    shop.faults["stock"].clear()
-    await shop.run(60)
-    assert shop.places() == ["pay"]
-
-
 async def test_callers_that_recover_slowly_do_not_prolong_an_incident():
     shop = await usual_shop(rate=10)
     shop.faults["pay"].append(always(500))
@@ -396,16 +515,17 @@ async def test_an_earlier_incident_is_not_usual():
     assert [line.state for line in shop.lines()] == ["ok", "ok"]
 
 
-async def test_failures_stay_an_incident_and_a_new_latency_becomes_usual():
+async def test_an_outage_stays_an_incident_and_a_constant_latency_ends_as_not_recovered():
     shop = await usual_shop(rate=1)
     shop.faults["pay"].append(lambda _call: (500, 0) if shop.rng.random() < 0.9 else None)
     shop.faults["stock"].append(always(200, 0.5))
     await shop.run(300)
     assert sorted(shop.places()) == ["pay", "stock"]
-    await shop.run(3600, assess_every=30)
+    await shop.run(4500, assess_every=30)
     assert {text.partition(":")[0] for text in shop.warned} == {"pay", "stock"}
-    (line,) = shop.lines()
-    assert line.text.endswith("of requests have failed since 14:02 UTC (before: 0%)")
+    failing, slow = shop.lines()
+    assert failing.text.endswith("of requests have failed since 14:02 UTC (before: 0%)")
+    assert slow.text.endswith("it has not recovered, but has not got worse for an hour")
 
 
 async def test_failures_that_come_and_go_are_one_incident():
