@@ -78,10 +78,10 @@ class Connection(Protocol):
 
     @property
     def truncated(self) -> bool:
-        """True after an end of stream that may be a truncation: TLS without close_notify.
+        """True after an end of stream that may be a truncation: the mesh's mutual TLS without close_notify.
 
-        A message that ends only with the stream may then be incomplete. Always False on a connection without TLS,
-        where a truncation is a reset.
+        A message that ends only with the stream may then be incomplete. Always False on other connections,
+        where only a reset shows a truncation.
         """
         ...
 

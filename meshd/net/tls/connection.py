@@ -9,9 +9,8 @@ Guarantees:
 - A refused peer gets the alert, and the connection is closed gracefully, so that a reset does not destroy the alert.
 - ``send_eof`` sends close_notify, and receiving continues. Data that has already arrived is decrypted before, because
   OpenSSL would otherwise discard it.
-- The peer's close_notify is a clean end of the stream. When the transport ends without it, the stream ends with
-  ``truncated`` set. Many peers never send close_notify, and only the framing of the protocol shows whether data is
-  missing.
+- The peer's close_notify is a clean end of the stream. So is the end of the transport, because many programs never
+  send close_notify. Proxies do, so inside the mesh's mutual TLS the stream then ends with ``truncated`` set.
 - Receiving never sends. When OpenSSL must respond to received data (after a key update), the response leaves with the
   next send, as RFC 8446, section 4.6.3, requires. Its size is limited.
 - When a client's first data arrives together with the end of its handshake, the session ticket leaves with the
@@ -121,7 +120,8 @@ class TlsConnection:
 
     @property
     def truncated(self) -> bool:
-        return self._truncated
+        tls = self.tls
+        return self._truncated and tls is not None and bool(tls.local_uri and tls.peer_uri)
 
     async def receive(self) -> bytes:
         """See ``Connection.receive``.

@@ -140,13 +140,18 @@ async def test_half_close_keeps_what_had_arrived(server_context, client_context)
     assert await client.receive() == b""
 
 
-async def test_an_end_without_close_notify_is_flagged(server_context, client_context):
-    client, server, client_end, _ = await handshake(client_context, server_context)
+@pytest.mark.parametrize("in_mesh", [False, True])
+async def test_only_the_mesh_needs_close_notify(server_context, client_context, in_mesh):
+    client_end, server_end = memory_pair()
+    identities = {"verify": verify_spiffe(ids=[RATINGS]), "local_uri": REVIEWS} if in_mesh else {}
+    client, server = await both(
+        lambda: wrap_client(client_end, client_context), lambda: wrap_server(server_end, server_context, **identities)
+    )
     await client.send(b"half of")
     client_end.close()
     assert await server.receive() == b"half of"
     assert await server.receive() == b""
-    assert server.truncated
+    assert server.truncated is in_mesh
 
 
 async def test_a_reset_is_lost_not_ended(server_context, client_context):

@@ -145,7 +145,7 @@ async def test_an_idle_stream_holds_no_old_message(nursery, kind):
             tracemalloc.stop()
 
 
-async def test_tls_without_close_notify_becomes_a_reset(nursery):
+async def test_mutual_tls_without_close_notify_becomes_a_reset(nursery):
     mesh = LoopbackMesh(nursery, await open_sockets(nursery))
     with closing(mesh.network.listen(LOOPBACK)) as listener:
         out, into = await mesh.opaque_pair(listener.address.port)
@@ -181,7 +181,7 @@ async def test_an_urgent_byte_neither_ends_nor_stalls_a_stream(nursery, has_ende
 
 @needs_linux
 async def test_a_reset_follows_the_data_that_has_arrived_before_it(nursery):
-    """Another proxy sends such a reset for a program that closes TLS without close_notify."""
+    """An older proxy sends such a reset for a program that closes TLS without close_notify."""
     mesh, data = LoopbackMesh(nursery, await open_sockets(nursery)), bytes(400_000)
     with closing(mesh.network.listen(LOOPBACK)) as listener:
         proxy = await mesh.proxy(tcp(("c", 1), endpoints={"c": [str(listener.address)]}))
