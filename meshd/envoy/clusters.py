@@ -18,6 +18,7 @@ from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.tls import mesh_client_socket, web_client_socket
 from meshd.envoy.unsupported import check_cluster
+from meshd.envoy.upgrades import HTTP1_SUFFIX
 from meshd.envoy.values import Json, any_match, duration, extension, non_empty, typed
 from meshd.protocol.snapshot.cluster import (
     THRESHOLDS,
@@ -200,9 +201,10 @@ def _original_destination(cluster: Cluster) -> Json:
 def _forward_proxy(cluster: Cluster) -> Json:
     """Uses the host of the request as its destination."""
     refresh = cluster.dns_refresh or DNS_REFRESH
+    name = cluster.name.removesuffix(HTTP1_SUFFIX)
     cache = {
         # Each cache needs a filter, which all requests pass. So the copies for an explicit proxy share one.
-        "name": f"hosts-{duration(refresh)}" if cluster.name.endswith(CLUSTER_SUFFIX) else cluster.name,
+        "name": f"hosts-{duration(refresh)}" if name.endswith(CLUSTER_SUFFIX) else name,
         "dns_lookup_family": "ALL",
         "dns_refresh_rate": duration(refresh),
         "max_hosts": MAX_DNS_CACHE_HOSTS,

@@ -31,6 +31,7 @@ from meshd.envoy.routes.hosts import CORRECTIONS
 from meshd.envoy.tls import HTTP_FILTER_STATE, tunnel_filter
 from meshd.envoy.tracing import tracing
 from meshd.envoy.unsupported import check_manager
+from meshd.envoy.upgrades import WEBSOCKET_KEY
 from meshd.envoy.values import (
     Json,
     duration,
@@ -159,11 +160,8 @@ def retry_after_reset() -> Json:
 
 
 def add_websocket_key() -> Json:
-    """The HTTP filter for the WebSockets that browsers open with HTTP/2. Servers with HTTP/1.1 refuse them without a key.
-
-    The key can be constant, because no client checks its answer.
-    """
-    key = {"append": header_option("sec-websocket-key", "bWVzaGQgd2l0aCBFbnZveQ==", "ADD_IF_ABSENT")}
+    """The HTTP filter for the WebSockets that browsers open with HTTP/2."""
+    key = {"append": WEBSOCKET_KEY}
     upgrade = {"input": header_input("upgrade"), "value_match": {"exact": "websocket"}}
     edit = request_mutation_filter("meshd.websocket", [key])
     return skipped_if({"not_matcher": {"single_predicate": upgrade}}, edit)

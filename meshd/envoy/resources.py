@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
@@ -27,6 +27,7 @@ from meshd.envoy.routes.tables import Routing, routing
 from meshd.envoy.routes.tunnels import own_port_cluster
 from meshd.envoy.stats import add_endpoint_identities
 from meshd.envoy.unsupported import check_server_names
+from meshd.envoy.upgrades import HTTP1_SUFFIX, http1_copy, with_upgrade_routes
 from meshd.envoy.values import Json, typed
 from meshd.envoy.withdrawals import with_refusals
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
@@ -152,8 +153,11 @@ class Translator:
         dns_caches: dict[str, Json] = {}
         secrets: set[str] = set()
         self._update_networks(snapshot)
+        originals = list(all_clusters(snapshot))
+        copies = self._http1_copies(originals)
         for each, group in (
-            *all_clusters(snapshot),
+            *originals,
+            *copies.values(),
             *(gateway_cluster(network, members) for network, members in self._networks.items()),
             *_own_ports(snapshot, addresses),
         ):
@@ -181,7 +185,7 @@ class Translator:
             )
         others[LISTENERS] = discovery_response("listeners", (encode_resource("listeners", each) for each in listeners))
         secrets |= secret_references(others[LISTENERS].body)
-        tables, named_routes = _route_tables(snapshot, addresses, context)
+        tables, named_routes = _route_tables(snapshot, addresses, context, copies)
         others |= tables
         self._previous = self._current
         if self._next_name >= self._next_sweep:
@@ -195,6 +199,17 @@ class Translator:
             protections_of(snapshot.listeners),
             named_routes,
         )
+
+    def _http1_copies(
+        self, clusters: Iterable[tuple[Cluster, EndpointGroup | None]]
+    ) -> dict[str, tuple[Cluster, EndpointGroup | None]]:
+        """The clusters for upgrades, by the names of their originals."""
+        copies = {}
+        for spec, group in clusters:
+            copy = self._cached((HTTP1_SUFFIX, spec.name), (spec, group), partial(http1_copy, spec, group))
+            if copy is not None:
+                copies[spec.name] = copy
+        return copies
 
     def _update_networks(self, snapshot: Snapshot) -> None:
         """The latest unused networks stay, because the removal of their listeners would end open connections."""
@@ -297,9 +312,9 @@ def _own_ports(snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]]) -> 
 
 
 def _route_tables(
-    snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext
+    snapshot: Snapshot, addresses: Mapping[str, tuple[str, int]], context: TranslationContext, copied: Collection[str]
 ) -> tuple[dict[Key, Resource], dict[str, Route]]:
-    """The route configurations, and ``Resources.named_routes``."""
+    """The route configurations, and ``Resources.named_routes``. ``copied``: the clusters with a copy for upgrades."""
     tables: dict[Key, Resource] = {}
     named_routes: dict[str, Route] = {}
     chains_by_table = _chains_by_table(snapshot)
@@ -307,6 +322,8 @@ def _route_tables(
     for name, routes in _routings(snapshot, addresses, context).items():
         table = routes.http.route_table
         configuration = routes.make(context, partial(name_route, named_routes) if table in with_calls else None)
+        if copied:
+            configuration = with_upgrade_routes(configuration, copied)
         if context.peers.withdrawals:
             configuration = with_refusals(configuration, chains_by_table[table], context.peers)
         tables["routes", name] = discovery_response("routes", [encode_resource("routes", configuration)])

@@ -21,6 +21,7 @@ from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.resources import EndpointIdentity
 from meshd.envoy.routes.tunnels import OWN_PORT_PREFIX
 from meshd.envoy.runtime.admin import EnvoyAdmin
+from meshd.envoy.upgrades import HTTP1_SUFFIX
 from meshd.errors import MeshdError, ResponseFlag
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
@@ -209,7 +210,7 @@ def _exchange(series: Series, identities: Mapping[str, EndpointIdentity], caller
         info,
         RequestHead(b"GET", b"/"),
         0.0,
-        cluster=cluster.removesuffix(CLUSTER_SUFFIX),
+        cluster=cluster.removesuffix(HTTP1_SUFFIX).removesuffix(CLUSTER_SUFFIX),
         status=int(code) if code.isdigit() else 0,
         flags=[*_parse_flags(flags)],
         grpc=grpc.isdigit(),

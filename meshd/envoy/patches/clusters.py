@@ -10,6 +10,7 @@ from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.patches.attempt import MERGES, PatchAttempt, value_of
 from meshd.envoy.patches.merge import merge, merge_extension
 from meshd.envoy.resources import encode_resource
+from meshd.envoy.upgrades import HTTP1_SUFFIX
 from meshd.envoy.values import Json, get, key_of
 from meshd.protocol.snapshot.envoy import ClusterCondition, EnvoyPatch
 from meshd.protocol.snapshot.matches import Direction
@@ -34,11 +35,12 @@ def patch_clusters(
             result[name] = body
             continue
         direction = Direction.INBOUND if name.lower().startswith("inbound") else outbound
+        original = name.removesuffix(HTTP1_SUFFIX)
         selected = [
             each
             for each in (*closing[direction], *active[direction])
             if each.operation != "ADD"
-            and _matches(each.cluster, name.removesuffix(CLUSTER_SUFFIX), services.get(name, set()))
+            and _matches(each.cluster, original.removesuffix(CLUSTER_SUFFIX), services.get(original, set()))
         ]
         # Envoy answers requests for a missing cluster with 503.
         if any(each.operation == "REMOVE" or each.resource in attempt.failed for each in selected):

@@ -45,7 +45,7 @@ from meshd.proxy.passthrough import application_host, cancelled_with, passthroug
 from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import PassthroughUpstream, Upstream
 from meshd.proxy.upstream.endpoint import Host, NoResponse, StreamHandle, no_response_reason
-from meshd.proxy.upstream.views import caller_view, pooled_view
+from meshd.proxy.upstream.views import caller_view, http1_view, pooled_view
 from meshd.proxy.upstream.waiting import EndpointWait, is_missing_endpoint, is_unreachable
 from meshd.request.tries import note_failed_peer
 
@@ -196,6 +196,18 @@ class UpstreamAttempts:
         host = await self._choose()
         host = pooled_view(self.upstream, host, exchange.connection, exchange.request, needs_http2=self._needs_http2)
         return host if self.login is None else self.login.view(host)
+
+    def switch_to_http1(self, host: Host) -> Host:
+        """Release the unused HTTP/2 stream of this attempt. Returns the same server with HTTP/1.1."""
+        exchange = self.exchange
+        lease = exchange.lease
+        assert lease is not None
+        exchange.lease = None
+        exchange.current = None
+        lease.release()
+        host = http1_view(self.upstream, host, exchange.connection)
+        self.host = host if self.login is None else self.login.view(host)
+        return self.host
 
     async def _choose(self) -> Host:
         upstream = self.upstream
@@ -552,7 +564,7 @@ def _tls_alert(error: Exception, lease: StreamHandle | None) -> TlsAlert | None:
     return None
 
 
-def add_protocol_hint(failure: Exception, exchange: ProxyExchange, cluster: Cluster) -> Exception:
+def add_protocol_hint(failure: Exception, exchange: ProxyExchange, cluster: Cluster, host: Host | None) -> Exception:
     """The failure, with a hint when the protocol or the missing TLS may be the cause.
 
     gRPC servers do not read HTTP/1.1, which gateways use for ports without a declared protocol. Sidecars reset
@@ -561,7 +573,12 @@ def add_protocol_hint(failure: Exception, exchange: ProxyExchange, cluster: Clus
     protocol_flags = (ResponseFlag.UPSTREAM_TERMINATION, ResponseFlag.UPSTREAM_PROTOCOL_ERROR)
     if not isinstance(failure, UpstreamError) or failure.flag not in protocol_flags:
         return failure
-    if exchange.grpc and not _uses_http2(exchange, cluster):
+    if host is not None and not host.http2 and (host.http1 or not cluster.http2) and _uses_http2(exchange, cluster):
+        hint = (
+            "this upgrade used HTTP/1.1, because the server's HTTP/2 has no upgrades (RFC 8441): enable one of the "
+            "two in the server"
+        )
+    elif exchange.grpc and not _uses_http2(exchange, cluster):
         hint = (
             "gRPC needs HTTP/2, but this port is configured as HTTP/1.1: start the service's sidecar with "
             "--protocol grpc, or name the port of its Service grpc"

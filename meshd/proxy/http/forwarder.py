@@ -183,6 +183,10 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             size = _body_size(attempts) if host.pool.multiplexed else 0
             lease = upstream.lease_nowait(host, size) or await _wait_for_stream(attempts, host)
             exchange.lease = lease
+            if exchange.request.upgrade and lease.pooled.multiplexed and not lease.pooled.h2.has_upgrades():
+                host = attempts.switch_to_http1(host)
+                lease = upstream.lease_nowait(host) or await _wait_for_stream(attempts, host)
+                exchange.lease = lease
             stream = lease.stream
             exchange.current = stream
             if exchange.failure is not None:
@@ -242,7 +246,7 @@ def _conclude(attempts: UpstreamAttempts, facts: Facts, decision: Decision) -> R
         if is_counted:
             attempts.record_failure(outcome)
         if decision.step is Step.FAIL:
-            raise add_protocol_hint(outcome, attempts.exchange, attempts.upstream.cluster)
+            raise add_protocol_hint(outcome, attempts.exchange, attempts.upstream.cluster, attempts.host)
         return None
     if is_counted:
         _record_response(attempts, outcome)

@@ -63,7 +63,7 @@ class Login:
         self.is_challenged = False
         self.timer: Timer | None = None
         base = host.base or host
-        self.view = HostView(base, self.token, host.proxy_header, host.server_name, http2=host.http2)
+        self.view = HostView(base, self.token, host.proxy_header, host.server_name, http2=host.http2, http1=host.http1)
         self.view.source = host.source
         self._key = (base.endpoint.host, base.endpoint.port, base.endpoint.mtls, f"login {self.token}")
         upstream.hosts[self._key] = self.view
@@ -71,7 +71,8 @@ class Login:
     def replaces(self, host: Host) -> bool:
         """Whether the view has the same kind of connections as this host or view."""
         view = self.view
-        return view.base is (host.base or host) and (view.server_name, view.http2) == (host.server_name, host.http2)
+        has_same_version = (view.http1, view.http2) == (host.http1, host.http2)
+        return view.base is (host.base or host) and view.server_name == host.server_name and has_same_version
 
     def stop_timer(self) -> None:
         """The login no longer waits for the response to a challenge."""

@@ -38,7 +38,9 @@ class CallerViews:
         if is_loopback(host.address.host):
             return host
         client = host.client if isinstance(host, HostView) else ""
-        created = HostView(host.base or host, client, host.proxy_header, host.server_name, http2=host.http2)
+        created = HostView(
+            host.base or host, client, host.proxy_header, host.server_name, http2=host.http2, http1=host.http1
+        )
         created.source = ForeignSource.of(caller, host.address.host)
         if not pooled:
             return created

@@ -415,6 +415,7 @@ class Host:
         "endpoint",
         "fallbacks",
         "healthy",
+        "http1",
         "http2",
         "load",
         "name",
@@ -438,6 +439,8 @@ class Host:
         """The name of the server in TLS handshakes; "" for the name of the cluster."""
         self.http2 = False
         """Uses HTTP/2 although the cluster does not: see ``views.py``."""
+        self.http1 = False
+        """Uses HTTP/1.1 although the cluster does not."""
         self.base: Host | None = None
         """The host of which this is a view. None for a host itself."""
         self.address = Address(endpoint.host, endpoint.port)
@@ -502,7 +505,16 @@ class HostView(Host):
 
     __slots__ = ("client",)
 
-    def __init__(self, base: Host, client: str, proxy_header: bytes, server_name: str, *, http2: bool = False) -> None:
+    def __init__(
+        self,
+        base: Host,
+        client: str,
+        proxy_header: bytes,
+        server_name: str,
+        *,
+        http2: bool = False,
+        http1: bool = False,
+    ) -> None:
         # The original host has the address.
         self.base = base
         self.client = client
@@ -515,6 +527,7 @@ class HostView(Host):
         self.proxy_header = proxy_header
         self.server_name = server_name
         self.http2 = http2
+        self.http1 = http1
         self.pool = Pool()
         self.outcomes = base.outcomes
         self.load = base.load

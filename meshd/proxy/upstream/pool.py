@@ -78,6 +78,10 @@ def endpoint_uses_tls(cluster: Cluster, endpoint: Endpoint) -> bool:
     return tls.mode is not TlsMode.AUTO or endpoint.mtls
 
 
+def _uses_http2(cluster: Cluster, host: Host) -> bool:
+    return host.http2 or (cluster.http2 and not host.http1)
+
+
 def _idle_size(pooled: PooledConnection) -> int:
     return CONNECTION_SIZE if pooled.client.connection.tls is None else TLS_CONNECTION_SIZE
 
@@ -172,7 +176,7 @@ class Connector:
         Raises:
             UpstreamError: no connection was possible; flag UF.
         """
-        http2 = cluster.http2 or host.http2
+        http2 = _uses_http2(cluster, host)
         alpn: tuple[str, ...] = H2_OFFER if http2 else HTTP1_OFFER
         if self.limits.endpoint_wait and cluster.uses_mesh_mtls(host.endpoint):
             alpn = (*alpn, CONFIRMATION_ALPN)
@@ -451,7 +455,7 @@ class Connections:
             limits.max_concurrent_streams or DEFAULT_MAX_STREAMS,
             limits.max_requests_per_connection or DEFAULT_MAX_STREAMS,
         )
-        return host.pool.wanted(streams if self._members.cluster.http2 or host.http2 else 1)
+        return host.pool.wanted(streams if _uses_http2(self._members.cluster, host) else 1)
 
     def _paced(self, host: Host) -> int:
         """The number of connections to open now: see ``pacing.py``."""

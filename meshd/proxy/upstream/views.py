@@ -9,6 +9,7 @@ The balancer still selects among the hosts of the cluster. These cases need a ``
   requests with this name. Requests with the name of the service or an address share the connections of the host
   itself.
 - When the client's HTTP version is used (``Cluster.client_protocol``), HTTP/2 requests have separate connections.
+- When a server's HTTP/2 has no upgrades (RFC 8441), these requests use connections with HTTP/1.1.
 - When the application sees the addresses of its callers (``Cluster.original_source``), each address has separate
   connections.
 """
@@ -59,10 +60,21 @@ def pooled_view(
     return caller_view(upstream, host, client)
 
 
-def _view_of(upstream: Upstream, host: Host, client: ConnectionInfo, name: str, *, http2: bool) -> Host:
+def http1_view(upstream: Upstream, view: Host, client: ConnectionInfo) -> Host:
+    """The same server as a host or view with HTTP/2, but with HTTP/1.1. Raises as ``pooled_view``."""
+    host = view.base or view
+    cluster = upstream.cluster
+    if cluster.proxy_protocol or view.server_name or cluster.http2:
+        host = _view_of(upstream, host, client, view.server_name, http2=False, http1=cluster.http2)
+    return caller_view(upstream, host, client)
+
+
+def _view_of(
+    upstream: Upstream, host: Host, client: ConnectionInfo, name: str, *, http2: bool, http1: bool = False
+) -> Host:
     version = upstream.cluster.proxy_protocol
     client_key = _client_key(client) if version else ""
-    label = f"{client_key} {name} {host.source} {'h2' if http2 else ''}"
+    label = f"{client_key} {name} {host.source} {'h2' if http2 else ''}{'h1' if http1 else ''}"
     key = (host.name, host.endpoint.port, host.endpoint.mtls, label)
     known = upstream.hosts.get(key)
     if known is not None and known.base is host:
@@ -74,9 +86,11 @@ def _view_of(upstream: Upstream, host: Host, client: ConnectionInfo, name: str, 
         if not service or service.startswith("*"):
             raise upstream.usage.overflow("names", MAX_SERVER_NAMES)
         # The server has a configured name, so all requests can share its connections.
-        return _view_of(upstream, host, client, "", http2=http2) if client_key or http2 else host
+        if client_key or http2 or http1:
+            return _view_of(upstream, host, client, "", http2=http2, http1=http1)
+        return host
     proxy_header = _proxy_protocol_header(version, client) if version else b""
-    created = HostView(host, client_key, proxy_header, name, http2=http2)
+    created = HostView(host, client_key, proxy_header, name, http2=http2, http1=http1)
     upstream.hosts[key] = created
     return created
 

@@ -33,9 +33,10 @@ from tests.support.builders.snapshots import (
     route,
     service_cluster,
 )
-from tests.support.fakes.backends import answer, upper_case
+from tests.support.fakes.backends import answer, call_websocket, upper_case, websocket
+from tests.support.fakes.backends import reset as reset_stream
 from tests.support.fakes.connections import begin_request, outcome, receive_all, receive_body
-from tests.support.mesh.engine import RunningProxy, send_raw, with_backend
+from tests.support.mesh.engine import RunningProxy, active_requests, send_raw, with_backend
 
 THERE = "192.0.2.1:443"
 
@@ -346,7 +347,22 @@ async def test_an_http2_client_that_demands_another_protocol_is_refused(nursery,
     assert (await ask(proxy, b"connect-udp"))[0] == 403
 
 
-async def test_a_backend_without_rfc_8441_is_told_of(nursery, autojump_clock) -> None:
-    """Its HTTP/2 takes no upgrades."""
-    proxy = await RunningProxy.start(nursery, gateway_to(A, http2=True), backends=[A])
-    assert await ask(proxy) == (502, "UPE")
+@pytest.mark.parametrize("client_http2", [False, True])
+@pytest.mark.parametrize("setting", ["http2", "client_protocol"])
+async def test_an_upgrade_uses_http1_with_a_server_without_rfc_8441(nursery, autojump_clock, setting, client_http2):
+    proxy, backend = await with_backend(nursery, gateway_to(A, **{setting: True}))
+    # The first upgrade has to open a connection, and the second one finds an open one.
+    for _ in range(2):
+        backend.script(websocket())
+        client = await proxy.client.connection(proxy.address(), http2=client_http2)
+        assert await call_websocket(client, key=not client_http2) == (101, b"PING")
+        assert (await proxy.get(http2=True)).status == 200
+    assert [each.version for each in backend.requests] == ["HTTP/1.1", "HTTP/2"] * 2
+    await trio.sleep(10)
+    assert active_requests(proxy.engine) == 0
+
+
+async def test_the_reason_names_rfc_8441_if_http1_fails_too(nursery, autojump_clock):
+    proxy, _ = await with_backend(nursery, gateway_to(A, http2=True), reset_stream(after_body=False))
+    assert await ask(proxy) == (503, "UC")
+    assert "HTTP/2 has no upgrades (RFC 8441)" in str(await proxy.logs())

@@ -28,7 +28,7 @@ from meshd.net.http.abc import ClientConnection, ClientStream, ServerStream
 from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.http.handler import Drain
-from meshd.net.http.headers import Headers, RequestHead, ResponseHead
+from meshd.net.http.headers import Headers, RequestHead, ResponseHead, websocket_accept
 from meshd.net.http.server import serve_connection
 from meshd.net.timers import Timers
 from meshd.net.tls.connection import Verify, wrap_client, wrap_server
@@ -139,6 +139,47 @@ def reset(*, after_body: bool = True) -> Behaviour:
         if after_body:
             await read_body(stream, received)
         stream.abort(ConnectionLost("reset"))
+
+    return behave
+
+
+def websocket() -> Behaviour:
+    """Accept a WebSocket with HTTP/1.1, and return its first bytes in upper case."""
+
+    async def behave(stream: ServerStream, received: Received) -> None:
+        accept = websocket_accept(received.headers.get(b"sec-websocket-key") or b"")
+        head = ResponseHead(101, Headers.of([(b"sec-websocket-accept", accept)]), length=None, upgrade=b"websocket")
+        await stream.respond(head, end=False)
+        await stream.send((await stream.body.receive()).upper(), end=True)
+
+    return behave
+
+
+async def call_websocket(client: ClientConnection, authority: bytes = b"h", *, key: bool = True) -> tuple[int, bytes]:
+    """The status, and the reply to ``ping``. Browsers send a ``key`` only with HTTP/1.1."""
+    headers = Headers.of([(b"sec-websocket-key", b"dGhlIHNhbXBsZSBub25jZQ==")] if key else [])
+    stream = client.open()
+    try:
+        await stream.send_head(RequestHead(b"GET", b"/", authority, headers, upgrade=b"websocket"), end=False)
+        head = await stream.receive_head()
+        if head.status != 101:
+            return head.status, head.headers.get(b"x-meshd-reason") or b""
+        await stream.send(b"ping")
+        return head.status, await stream.body.receive()
+    finally:
+        stream.finish()
+
+
+def without_close_notify(context: ssl.SSLContext, reply: bytes) -> Callable[[Connection, RawUpstream], Awaitable[None]]:
+    """For a ``RawUpstream``: reply over TLS, and end only the transport, as Python's ``http.server`` does."""
+
+    async def behave(connection: Connection, upstream: RawUpstream) -> None:
+        secured = await wrap_server(connection, context)
+        upstream.received += await secured.receive()
+        await secured.send(reply)
+        await connection.send_eof()
+        while await connection.receive():
+            pass
 
     return behave
 

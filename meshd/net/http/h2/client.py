@@ -250,6 +250,10 @@ class H2ClientConnection(Side):
         self.requests += 1
         return H2ClientStream(self)
 
+    def has_upgrades(self) -> bool:
+        """Whether the server accepts upgrades, such as WebSockets (RFC 8441)."""
+        return self.engine.codec.peer_extended_connect
+
     def open_for(self, size: int) -> H2ClientStream:
         """The same as ``open``, and reserve the part of the window that a body of this size can use up."""
         stream = self.open()
