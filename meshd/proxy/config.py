@@ -14,16 +14,19 @@ import attrs
 from meshd.caches import put_or_reset
 from meshd.errors import ConfigError, Denied
 from meshd.net.address import Address
+from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, canonical_ip
 from meshd.protocol.snapshot.chains import (
+    ConnectionProperties,
     needs_inspection,
+    select_chain,
     select_listener,
     service_listeners_by_address,
     terminates_tls,
 )
 from meshd.protocol.snapshot.cluster import Cluster, Peer
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
-from meshd.protocol.snapshot.names import service_listener
+from meshd.protocol.snapshot.names import BLACK_HOLE, BLOCK_ALL, service_listener
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.dns.records import (
     Names,
@@ -32,7 +35,7 @@ from meshd.proxy.dns.records import (
     unreachable_address_reason,
     unreachable_port_reason,
 )
-from meshd.proxy.http.router import Router, Selector
+from meshd.proxy.http.router import RouteEntry, Router, Selector
 from meshd.proxy.isolation import Isolation
 from meshd.proxy.reasons import missing_destination_reason
 from meshd.proxy.upstream.cluster import Upstream
@@ -230,6 +233,22 @@ class CompiledSnapshot:
         self.services.add_server_name(name, server_name)
         return self.listeners[name]
 
+    def blocks_name(self, request: RequestHead, target: Address) -> bool:
+        """Whether ``REGISTRY_ONLY`` refuses all that a CONNECT to a name could carry. Raises as ``listener_for``."""
+        listener = self.listener_for(Address("", target.port))
+        if listener is None:
+            return False
+        if listener.partial:
+            listener = self.with_server_name(listener, target.host)
+        if any(chain.match.prefix_ranges for chain in listener.listener.chains):
+            # The name may have an address in one of these ranges.
+            return False
+        opaque = ConnectionProperties(target.port)
+        tls = attrs.evolve(opaque, server_name=target.host, transport_protocol="tls")
+        http = attrs.evolve(opaque, application_protocols=("http/1.1",))
+        chains = (select_chain(listener.listener, each) for each in (opaque, tls, http))
+        return all(chain is None or _is_blocked(listener.chains_by_id[id(chain)], request) for chain in chains)
+
     def names(self) -> Names:
         """The names of the mesh, computed when they are first needed."""
         if self._names is None:
@@ -301,3 +320,10 @@ class CompiledSnapshot:
         """Report that an on-demand service cannot be read. Returns the reason for refusing the call."""
         assert self.services is not None
         return self.services.report(error)
+
+
+def _is_blocked(chain: CompiledFilterChain, connect: RequestHead) -> bool:
+    if chain.manager is not None:
+        entry = chain.manager.select(RequestHead(b"GET", b"/", connect.authority))
+        return isinstance(entry, RouteEntry) and entry.virtual_host == BLOCK_ALL
+    return chain.tcp is not None and all(cluster == BLACK_HOLE for cluster, _ in chain.tcp.clusters)

@@ -56,6 +56,7 @@ from meshd.policy.headers.edits import ResponseEdits
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import strip_trailing_dot
+from meshd.protocol.snapshot.names import BLACK_HOLE
 from meshd.proxy.config import CompiledConnectionManager, CompiledSnapshot
 from meshd.proxy.downstream.context import DownstreamContext
 from meshd.proxy.downstream.detection import find_tcp_chain
@@ -78,6 +79,7 @@ from meshd.proxy.http.router import RouteEntry, not_found
 from meshd.proxy.http.upload import finish_upload, is_upload_wanted
 from meshd.proxy.overload import NEW_WORK_SIZE
 from meshd.proxy.passthrough import cancelled_with, dns_error
+from meshd.proxy.reasons import blocked_host_reason
 from meshd.request.exchange import ConnectionInfo, Exchange, Reply, Response, record_removed_headers
 from meshd.request.tries import dropped_websocket
 from meshd.telemetry import peers
@@ -683,8 +685,8 @@ async def open_tunnel(exchange: ProxyExchange, connect: Callable[[Address, str],
 
     Raises:
         ProtocolError: its authority is not an address (400).
-        UpstreamError: DNS does not know the name (DF), the destination is this proxy (UH), or there are too many
-            connections (UO).
+        UpstreamError: DNS does not know the name (DF), the destination is blocked or this proxy (UH), or there are
+            too many connections (UO).
     """
     connection = exchange.connection
     try:
@@ -693,7 +695,7 @@ async def open_tunnel(exchange: ProxyExchange, connect: Callable[[Address, str],
         raise ProtocolError(
             f"CONNECT needs a destination HOST:PORT: {error}", detail="invalid_connect_authority"
         ) from error
-    destination = Address(await _resolve(exchange, target.host), target.port)
+    destination = Address(await _resolve(exchange, target), target.port)
     is_own_port = destination.port in (connection.destination_port, connection.local.port)
     if is_own_port or exchange.runtime.listen_addresses.is_own(destination):
         raise no_healthy_upstream_error(f"{destination} is this proxy's own port: use the address of the service")
@@ -726,17 +728,24 @@ def _report_tunnel(exchange: ProxyExchange) -> None:
     observe(exchange, exchange.runtime.now())
 
 
-async def _resolve(exchange: ProxyExchange, host: str) -> str:
+async def _resolve(exchange: ProxyExchange, target: Address) -> str:
     """Resolve a name. Names of the mesh come first, because DNS may not know them."""
+    host = target.host
     if is_ip_literal(host):
         return host
     config = exchange.config
+    name = host.lower().rstrip(".")
     try:
-        addresses = config.names().find(host.lower().rstrip("."))
+        addresses = config.names().find(name)
     except ConfigError as error:
         raise UpstreamError("no cluster", ResponseFlag.NO_CLUSTER, cause=config.unreadable_reason(error)) from error
     if addresses:
         return addresses[0]
+    if config.blocks_name(exchange.request, Address(name, target.port)):
+        # A query would already take the name to a server outside the mesh.
+        exchange.cluster = BLACK_HOLE
+        namespace = config.snapshot.telemetry.node.namespace
+        raise no_healthy_upstream_error(blocked_host_reason(config.clusters_like(name), exchange.request, namespace))
     cause = f"{host}: DNS did not answer within {DNS_TIMEOUT:g} s"
     is_unavailable = True
     with cancelled_with(exchange, DNS_TIMEOUT):
