@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Callable
 from itertools import filterfalse
@@ -14,15 +13,15 @@ from meshd.app.settings import MeshFiles
 from meshd.config.documents.input import read_file
 from meshd.config.documents.settings import apply_settings
 from meshd.config.documents.source import Entry, Pending, SourceSet
+from meshd.config.kinds.mesh.reader import SETTINGS
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
+from meshd.config.yaml.parser import parse
 from meshd.control.sources.files import Store
 from meshd.errors import UNUSABLE, StartError
 from meshd.incremental.persistent import ChunkCache, concatenate
 from meshd.reloader import EDIT, REMOVAL, Change, Reloader
-
-_FIELD = re.compile(rb"^[ \t]*+(-|[\w\"']++(?=:))", re.MULTILINE)
 
 
 @attrs.define(eq=False)
@@ -84,9 +83,28 @@ class MeshConfigOverrideStore:
 
 
 def _classify_settings(active: bytes, new: bytes) -> Change:
-    missing_fields = Counter(_FIELD.findall(active)) - Counter(_FIELD.findall(new))
+    missing_fields = _count_fields(active) - _count_fields(new)
     is_cut = len(new) < len(active.rstrip()) and active.startswith(new)
     return REMOVAL if missing_fields or is_cut else EDIT
+
+
+def _count_fields(text: bytes | str) -> Counter[str]:
+    """How often each field occurs, and "-" for the items of lists."""
+    counts: Counter[str] = Counter()
+    values = [tree.value for tree in parse(text).trees]
+    while values:
+        value = values.pop()
+        if isinstance(value, list):
+            counts["-"] += len(value)
+            values += value
+        elif isinstance(value, dict):
+            counts.update(map(str, value))
+            for name, item in value.items():
+                # A ConfigMap has the settings as a text.
+                if name in SETTINGS and isinstance(item, str):
+                    counts += _count_fields(item)
+                values.append(item)
+    return counts
 
 
 def _is_config_map(entry: Entry) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
 from pathlib import Path
@@ -41,10 +42,25 @@ def read_yaml_files(paths: Iterable[str | Path], beside: Path | None) -> list[tu
 
 
 def yaml_files(path: Path) -> list[Path]:
-    """A file, or the YAML files in a directory and its subdirectories, in order."""
+    """A file, or the YAML files and the JSON files with resources in a directory and its subdirectories, in order."""
     if not path.is_dir():
         return [path]
-    return sorted(each for each in path.rglob("*") if has_suffix(each, YAML_SUFFIXES) and each.is_file())
+    files = (each for each in path.rglob("*") if has_suffix(each) and each.is_file())
+    return sorted(each for each in files if has_suffix(each, YAML_SUFFIXES) or not _is_other_json(each))
+
+
+def _is_other_json(file: Path) -> bool:
+    """Whether a file belongs to another program, as ``package.json`` does. The caller reports an unreadable one."""
+    try:
+        text = file.read_bytes()
+    except OSError:
+        return False
+    try:
+        value = json.loads(text)
+    except (ValueError, RecursionError):
+        # Some programs allow comments.
+        return b"apiVersion" not in text
+    return not (isinstance(value, dict) and "apiVersion" in value and "kind" in value)
 
 
 def raise_for_findings(findings: Sequence[Finding]) -> None:

@@ -41,7 +41,7 @@ def test_a_file_takes_the_place_of_the_store_s_settings(tmp_path: Path) -> None:
     before, after = store.read(), store.read()
     assert [id(entry) for entry in before.entries] == [id(entry) for entry in after.entries], "it is no news"
     # What cannot be used replaces nothing, and is told.
-    for broken in ("rootNamespace: [", "rootNamespaces: other"):
+    for broken in ("rootNamespace: [", "rootNamespaces: other", ""):
         own.write_text(broken)
         namespace, codes = root(store)
         assert (namespace, len(codes)) == ("mine", 1)
@@ -51,7 +51,7 @@ def test_a_file_takes_the_place_of_the_store_s_settings(tmp_path: Path) -> None:
     assert root(store) == ("other", [])
 
 
-@pytest.mark.parametrize("half", ["", "trustDomain: b\n", "trustDomain: a\nrootNamespace: mi"])
+@pytest.mark.parametrize("half", ["{}", "trustDomain: b\n", "trustDomain: a\nrootNamespace: mi"])
 def test_a_half_written_file_waits(tmp_path, half):
     file, clock = tmp_path / "mesh", ManualClock()
     file.write_text("trustDomain: a\nrootNamespace: mine\n")
@@ -61,6 +61,29 @@ def test_a_half_written_file_waits(tmp_path, half):
     for seconds, is_unchanged in ((0, True), (2.5, True), (1, False)):
         clock.now += seconds
         assert (list(store.read().entries) == before) is is_unchanged
+
+
+@pytest.mark.parametrize("form", [str, mesh_config])
+def test_a_removed_field_waits_in_flow_style_too(tmp_path, form):
+    file, clock = tmp_path / "mesh", ManualClock()
+    file.write_text(form("{rootNamespace: mine, trustDomain: a}"))
+    store = with_settings_of(DirectoryStore([], Loader(), wall_clock=clock), MeshFiles(file), clock)
+    before = list(store.read().entries)
+    file.write_text(form("{rootNamespace: mine}"))
+    for seconds, is_unchanged in ((0, True), (2.5, True), (1, False)):
+        clock.now += seconds
+        assert (list(store.read().entries) == before) is is_unchanged
+
+
+@pytest.mark.parametrize("flag", ["mesh_config", "mesh_networks"])
+@pytest.mark.parametrize("text", ["", "# later\n", "---\n", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: istio}"])
+def test_an_empty_file_does_not_mean_the_defaults(tmp_path, flag, text):
+    file, store = tmp_path / "mesh", DirectoryStore([], Loader(), wall_clock=lambda: math.inf)
+    file.write_text(text)
+    with pytest.raises(StartError, match="has no settings"):
+        with_settings_of(store, MeshFiles(**{flag: file}))
+    file.write_text("{}")
+    assert root(with_settings_of(store, MeshFiles(**{flag: file}), itertools.count().__next__)) == ("istio-system", [])
 
 
 def test_a_file_that_cannot_be_used_from_the_start(tmp_path: Path) -> None:

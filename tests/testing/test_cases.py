@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -410,3 +411,56 @@ def test_cases_saved_on_windows(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "cases.yaml"
     file.write_bytes(file.read_text().replace("\n", "\r\n").encode(encoding))
     assert [suite.name for suite in read_suites([tmp_path]).suites] == ["mine"]
+
+
+TEST = {
+    "apiVersion": "meshd.dev/v1",
+    "kind": "MeshTest",
+    "cases": [{"name": "a", "from": "page", "call": "GET http://reviews/", "expect": {"status": 200}}],
+}
+COMPACT = json.dumps(TEST, separators=(",", ":"))
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.yaml", COMPACT),
+        ("a.json", COMPACT),
+        ("a.yaml", f"--- {json.dumps(TEST)}"),
+        ("a.yaml", json.dumps(TEST).replace("MeshTest", "\\u004deshTest")),
+        ("a.yaml", json.dumps({"apiVersion": "v1", "kind": "List", "items": [TEST]})),
+        ("a.yaml", f"apiVersion: meshd.dev/v1\nkind:\n  MeshTest\ncases: {json.dumps(TEST['cases'])}"),
+    ],
+)
+def test_a_directory_has_its_tests_in_any_style(tmp_path, name, text):
+    (tmp_path / name).write_text(text)
+    (tmp_path / "template.yaml").write_text("{{- if .Values.a }}\na: [")
+    (tmp_path / "package.json").write_text('{"name": "a"} // comment')
+    result = read_suites([tmp_path])
+    assert ([suite.name for suite in result.suites], result.findings) == (["a"], ())
+
+
+@pytest.mark.parametrize(
+    "text", [COMPACT[:-1], COMPACT.replace("MeshTest", "Meshtest"), COMPACT.replace("kind", "knd")]
+)
+def test_a_damaged_test_in_a_directory_is_an_error(tmp_path, text):
+    (tmp_path / "a.yaml").write_text(text)
+    assert read_suites([tmp_path]).findings
+
+
+@pytest.mark.parametrize(
+    "field",
+    [
+        "status: []",
+        "status: {}",
+        "status: {shares: {}}",
+        "servedBy: []",
+        "took: {}",
+        "body: {}",
+        "route: {}",
+        "retries: {}",
+    ],
+)
+def test_an_expectation_that_always_passes_is_an_error(tmp_path, field):
+    (problem,) = problems(tmp_path, f"cases: [{{name: a, from: page, call: 'GET http://a/', expect: {{{field}}}}}]")
+    assert "every result would pass" in problem

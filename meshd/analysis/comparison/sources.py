@@ -26,7 +26,7 @@ from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.parser import parse
 from meshd.grouping import grouped
 
-_SEPARATOR: Final = re.compile(rb"^(?=---\s*$)", re.MULTILINE)
+_SEPARATOR: Final = re.compile(rb"^(?=---(?:\s|$))", re.MULTILINE)
 _UNUSED_KIND: Final = re.compile(
     rb"^kind: *(?:CustomResourceDefinition|(?:Cluster)?Role(?:Binding)?|HelmRelease)\s*$", re.MULTILINE
 )

@@ -9,11 +9,13 @@ import attrs
 
 from meshd.config.documents.input import read_file
 from meshd.config.documents.source import Entry
-from meshd.config.kinds.problems import SYNTAX_ERROR, Level, limit_problems
+from meshd.config.kinds.mesh.reader import SETTINGS
+from meshd.config.kinds.problems import SCHEMA_ERROR, SYNTAX_ERROR, Level, limit_problems
 from meshd.config.model.findings import CANNOT_BE_READ, Finding, load_findings, problem_finding
 from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Origin
 from meshd.config.yaml.loader import Loader, LoadResult
+from meshd.config.yaml.parser import parse
 from meshd.text import NotText, read_text
 
 
@@ -41,6 +43,11 @@ def apply_settings(
     document = loaded.document
     if document is None:
         return
+    if not any(_has_settings(document.resource.data.get(key, "")) for key in SETTINGS):
+        # A failed command leaves such a file, and the defaults allow more than most settings.
+        reason = "the file is empty or has no settings: write them, or write {} for the defaults"
+        findings.append(Finding(SCHEMA_ERROR, Level.ERROR, reason, origin=Origin(file)))
+        return
     previous = [entry.document for entry in entries if entry.key == document.key and entry.document is not None]
     if previous and name == "meshNetworks":
         # The other key keeps its value.
@@ -52,6 +59,10 @@ def apply_settings(
     findings += [problem_finding(problem, document) for problem in limit_problems(validate(document))]
     entries[:] = [entry for entry in entries if entry.key != document.key]
     entries.append(Entry(document.key, document, (), math.inf, document.origin.file))
+
+
+def _has_settings(text: str) -> bool:
+    return any(tree.value is not None for tree in parse(text).trees)
 
 
 def _settings(loader: Loader, text: str, file: str, name: str) -> LoadResult:

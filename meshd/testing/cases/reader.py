@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -17,7 +16,8 @@ from meshd.config.model.findings import CANNOT_BE_READ, Finding
 from meshd.config.validation.fields import check_with
 from meshd.config.yaml.document import Origin, format_path
 from meshd.config.yaml.document import Path as FieldPath
-from meshd.config.yaml.parser import Tree, parse
+from meshd.config.yaml.loader import objects_of
+from meshd.config.yaml.parser import SyntaxProblem, Tree, parse
 from meshd.protocol.snapshot.regex import full_match
 from meshd.testing import topology
 from meshd.testing.cases.schema import (
@@ -29,20 +29,32 @@ from meshd.testing.cases.schema import (
     Case,
     Expect,
     MeshTest,
+    Retries,
+    Route,
+    Served,
+    Span,
+    Status,
     expand,
     fields_with_values,
 )
 from meshd.testing.client import PROTOCOLS, Call
 from meshd.testing.config import yaml_files
 from meshd.testing.responses import Text
-from meshd.text import NotText, read_text
 
 ENVELOPE_FIELDS: Final = frozenset({"apiVersion", "kind", "metadata"})
 VERDICTS: Final = tuple(each.value for each in Verdict)
 SERVED_PROTOCOLS: Final = ("http", "http2", "grpc")
 MODES: Final = ("mutual", "simple", "disable")
 MAX_REPETITIONS: Final = 100_000
-_KIND_LINE: Final = re.compile(r"^\s*[\"']?kind[\"']?:\s*[\"']?MeshTest\b", re.MULTILINE)
+_EMPTY_EXPECTATIONS: Final = {
+    "status": Status(),
+    "servedBy": Served(),
+    "took": Span(),
+    "body": Text(),
+    "route": Route(),
+    "retries": Retries(),
+}
+"""Other empty values check something: ``flags: []`` means no flag, and ``error: {}`` any error."""
 
 
 @attrs.frozen(eq=False)
@@ -87,29 +99,38 @@ def read_suites(paths: Iterable[Path]) -> ReadResult:
                 reason = f"cannot be read: {failure.strerror}"
                 findings.append(Finding(CANNOT_BE_READ, Level.ERROR, reason, origin=Origin(str(file))))
                 continue
-            # Most files in a directory of configuration are not test files.
-            if path.is_dir() and not _has_mesh_test(text):
-                continue
-            _read_file(file, text, converter, suites, findings)
+            parsed = parse(text)
+            # A directory may have templates and the files of other programs.
+            if not path.is_dir() or _mentions_kind(text):
+                findings += _syntax_findings(parsed.problems, file)
+            _read_tests(file, parsed.trees, converter, suites, findings)
     return ReadResult(tuple(suites), tuple(findings))
 
 
-def _has_mesh_test(source: bytes) -> bool:
-    try:
-        text = read_text(source)
-    except NotText:  # The kind is ASCII in every encoding. Errors in the rest are reported later.
-        text = source.decode("ascii", "replace")
-    return _KIND_LINE.search(text) is not None
+def _mentions_kind(source: bytes) -> bool:
+    """Whether a part that the parser cannot read may be a test. The zeros are those of UTF-16."""
+    return KIND.encode() in source.replace(b"\0", b"")
 
 
-def _read_file(file: Path, text: bytes, converter: Converter, suites: list[Suite], findings: list[Finding]) -> None:
-    parsed = parse(text)
-    for syntax_problem in parsed.problems:
-        origin = Origin(str(file), syntax_problem.line, syntax_problem.column)
-        findings.append(Finding(SYNTAX_ERROR, Level.ERROR, str(syntax_problem), origin=origin))
-    for tree in parsed.trees:
-        if not isinstance(tree.value, dict) or tree.value.get("kind") != KIND:
+def _syntax_findings(problems: Iterable[SyntaxProblem], file: Path) -> Iterator[Finding]:
+    for problem in problems:
+        yield Finding(SYNTAX_ERROR, Level.ERROR, str(problem), origin=Origin(str(file), problem.line, problem.column))
+
+
+def _is_meant_as_test(value: Any) -> bool:
+    """A wrong or missing kind must not hide the cases."""
+    if not isinstance(value, dict):
+        return False
+    return value.get("kind") == KIND or (value.get("apiVersion") == API_VERSION and "cases" in value)
+
+
+def _read_tests(
+    file: Path, trees: Iterable[Tree], converter: Converter, suites: list[Suite], findings: list[Finding]
+) -> None:
+    for value, marks, origin in objects_of(trees, str(file)):
+        if not _is_meant_as_test(value):
             continue
+        tree = Tree(value, marks, (origin.line, origin.column))
         test, problems = _structure(tree.value, converter)
         if test is not None:
             problems = (*_check_paths(test, file), *_check_test(test))
@@ -125,6 +146,8 @@ def _structure(value: dict[str, Any], converter: Converter) -> tuple[MeshTest | 
     problems: list[Problem] = []
     if version != API_VERSION:
         problems.append(error(("apiVersion",), f"{KIND} needs {API_VERSION}, found {version!r}"))
+    if value.get("kind") != KIND:
+        problems.append(error(("kind",), f"a document with cases needs the kind {KIND}, found {value.get('kind')!r}"))
     _, new_problems = converter.structure(value.get("metadata"), Metadata, ("metadata",))
     problems += new_problems
     body = {name: each for name, each in value.items() if name not in ENVELOPE_FIELDS}
@@ -196,6 +219,9 @@ def _check_case(case: Case, path: FieldPath) -> Iterator[Problem]:
 
 def _check_expect(case: Case, path: FieldPath) -> Iterator[Problem]:
     expect = case.expect
+    for name, empty in _EMPTY_EXPECTATIONS.items():
+        if getattr(expect, name) == empty:
+            yield error((*path, name), "it is empty, so every result would pass: write what you expect, or remove it")
     for name, choices, value in (("verdict", VERDICTS, expect.verdict), ("mtls", MODES, expect.mtls)):
         if value is not None and value not in choices:
             hint = suggestion(value, choices, f"; it must be one of {', '.join(choices)}")
