@@ -46,6 +46,11 @@ def paths_overlap(first: str, second: str) -> bool:
     return includes_path(first, second) or includes_path(second, first)
 
 
+def has_dot_segment(path: str) -> bool:
+    """Whether a path has ``.`` or ``..``. No request has such a path."""
+    return not {".", ".."}.isdisjoint(path.split("/"))
+
+
 def share_paths(first: Iterable[str], second: Iterable[str]) -> bool:
     """Whether a request can need both of the passwords with these paths. Scopes ignore case."""
     return any(paths_overlap(one.lower(), other.lower()) for one, other in product(first, second))
@@ -69,7 +74,7 @@ def parse_password(text: str, sites: Iterable[Site]) -> SitePassword:
     if any("{" in each or "}" in each for each in (*paths, *published)):
         raise ConfigError("a path has a pattern: write a path such as /admin, which includes all below it")
     for path in paths:
-        if not {".", ".."}.isdisjoint(path.split("/")):
+        if has_dot_segment(path):
             raise ConfigError(f"no request has the path {path}: write it without . and ..")
         if not any(paths_overlap(path, each) for each in published):
             raise ConfigError(f"only the gateway checks it, but {path or 'the service'} is not published there")

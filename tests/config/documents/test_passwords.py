@@ -219,3 +219,13 @@ def test_each_site_gets_a_valid_name_of_its_own():
     names = [each["metadata"]["name"] for each in resources]
     assert len(set(names)) == len(names)
     assert all(re.fullmatch(r"[a-z0-9]([a-z0-9.-]{0,200}[a-z0-9])", name) for name in names)
+
+
+@pytest.mark.parametrize(("paths", "closed"), [("/api/admin /api/a/../b", "a.test/api/admin"), ("/api/..", "")])
+def test_a_stored_label_with_dots_keeps_its_other_paths(paths, closed):
+    (site,) = parse_sites(["a.test"])
+    claim = Claim("default", "shop", site, 1.0, 1.0, stopped_at=2.0, passwords=(f"{paths} {ENTRY}",))
+    sites = PublishedSites(lambda *_: True, claims=[claim])
+    entries = sites.entries([container("other", "a.test/api")])
+    assert closed_urls(entries, "a.test/api/admin a.test/api/public") == closed
+    assert [line.details for line in sites.check()] == [(f"shop.default.svc.cluster.local: {paths.split()[-1]}",)]

@@ -14,6 +14,7 @@ import attrs
 
 from meshd.config.documents.passwords import (
     SitePassword,
+    has_dot_segment,
     includes_path,
     parse_password,
     password_resource,
@@ -47,11 +48,31 @@ def read_label(text: str, sites: Iterable[Site] = (Site("*"),)) -> SitePassword 
         return None
 
 
+def _read_stored_label(text: str) -> SitePassword | None:
+    """Release 0.6.0 accepted paths with ``..``, which protect nothing. The other paths of such a label stay protected."""
+    items = text.replace(",", " ").split()
+    paths = [each for each in items if each.startswith("/")]
+    void_paths = [path for path in paths if has_dot_segment(path)]
+    if paths and void_paths == paths:
+        # A label without paths would protect the whole site.
+        return None
+    return read_label(" ".join(each for each in items if each not in void_paths))
+
+
+def find_void_paths(labels: Mapping[str, Iterable[str]]) -> list[str]:
+    """A text for each path that protects nothing, from the labels by service."""
+    found: set[str] = set()
+    for service, texts in labels.items():
+        items = " ".join(texts).replace(",", " ").split()
+        found.update(f"{service}: {each}" for each in items if each.startswith("/") and has_dot_segment(each))
+    return sorted(found)
+
+
 def merge_labels(labels: Iterable[tuple[Site, str, str]]) -> list[Protection]:
     """The protections for labels, each given with a site and its service, the oldest instance first."""
     by_owner: dict[tuple[Site, str], list[Protection]] = {}
     for site, service, text in dict.fromkeys(labels):
-        password = read_label(text) if text else None
+        password = _read_stored_label(text) if text else None
         if password is not None and (paths := password.paths_at(site)):
             protection = Protection(site, service, SitePassword(tuple(sorted(password.users)), tuple(sorted({*paths}))))
             by_owner[site, service] = _add_instance(by_owner.get((site, service), []), protection)

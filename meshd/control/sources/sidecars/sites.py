@@ -40,6 +40,7 @@ from meshd.control.sources.sidecars.passwords import (
     Protection,
     find_conflicts,
     find_unfinished_changes,
+    find_void_paths,
     keep_shared_entries,
     merge_labels,
     protection_resources,
@@ -189,6 +190,9 @@ class PublishedSites:
         yield from report(PROXIES, WARNING, "some hosts have no redirect from www", sorted(self._www_problems), hint)
         hint = "only users of both get in: write the same users, or separate paths, in the labels meshd.dev/password"
         yield from report(PROXIES, WARNING, "some paths have two passwords", find_conflicts(self._protections), hint)
+        hint = "write the paths without . and .. in the label meshd.dev/password, and start the service"
+        void_paths = find_void_paths(self._password_labels)
+        yield from report(PROXIES, WARNING, "some paths of passwords match no request", void_paths, hint)
         hint = "finish the release, and write the new label meshd.dev/password for each service that shares it"
         unfinished = find_unfinished_changes(self._protections)
         yield from report(PROXIES, WARNING, "some new passwords do not work yet", unfinished, hint)
