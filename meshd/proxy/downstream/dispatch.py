@@ -60,6 +60,7 @@ from meshd.proxy.downstream.inspector import (
     call_path,
     closed_without_data,
     inspect_until,
+    peek_nowait,
     sends_request,
     sends_within,
     sniff,
@@ -268,7 +269,7 @@ def _refuse_without_chain(
 ) -> None:
     connection = accepted.connection
     properties = _connection_properties(matched, connection.local.host, sniffed)
-    refusal = no_chain_reason(matched.listener.listener, properties)
+    refusal = no_chain_reason(matched.listener.listener, properties, peek_nowait(connection) or b"")
     if refusal.is_strict_mtls:
         context.refused_callers.add(connection.peer.host, matched.port)
     context.refuse(connection, accepted.listener, "no_filter_chain", refusal.text)
@@ -524,6 +525,9 @@ async def _handshake(
     assert tls is not None
     if CONFIRMATION_ALPN in sniffed.application_protocols:
         tls = announce_confirmation(tls, chain.chain.http, matched.listener.listener.direction)
+    first_bytes = None
+    if sniffed.hello is None and not tls.of_the_mesh and not closed_without_data(connection):
+        first_bytes = peek_nowait(connection) or b""
     timeout = context.deps.limits.handshake_timeout
     # A timer costs much less than a cancel scope.
     timer = context.deps.timers.after(timeout, connection.close, connection)
@@ -543,7 +547,7 @@ async def _handshake(
         fault = None
     finally:
         timer.cancel()
-    refusal = handshake_reason(reason, fault, chain.chain, matched.port)
+    refusal = handshake_reason(reason, fault, chain.chain, matched.port, first_bytes)
     if refusal.is_strict_mtls:
         context.refused_callers.add(connection.peer.host, matched.port)
     context.refuse(connection, accepted.listener, "tls_handshake", refusal.text)

@@ -52,13 +52,18 @@ def call_path(connection: Connection, matched: ListenerConnection) -> CallPath:
 
 def closed_without_data(connection: Connection) -> bool:
     """Whether the client sent nothing and closed the connection, as load balancers do for a health check."""
+    return peek_nowait(connection) == b""
+
+
+def peek_nowait(connection: Connection) -> bytes | None:
+    """The data that has arrived, which stays unread. b"" if the connection has ended, None if the client is silent."""
     try:
         data = connection.receive_nowait()
     except ConnectionLost:
-        return True
+        return b""
     if data:
         connection.unread(data)
-    return data == b""
+    return data
 
 
 async def sends_request(connection: Connection) -> bool:

@@ -15,6 +15,10 @@ PLAIN: Final = "raw_buffer"
 TLS: Final = "tls"
 MAX_LISTED_NAMES: Final = 3
 """Maximum number of server names in one text."""
+_TLS_HANDSHAKE: Final = b"\x16"
+"""The first byte of TLS (RFC 8446, section 5.1)."""
+_POSTGRES_REQUESTS: Final = (bytes.fromhex("0000000804d2162f"), bytes.fromhex("0000000804d21630"))
+"""PostgreSQL's SSLRequest and GSSENCRequest, with which a client asks for encryption in plaintext."""
 _HINTS: Final = {
     TlsFault.EXPIRED: "renew the client's certificate",
     TlsFault.NOT_YET_VALID: "compare the clocks of both hosts",
@@ -39,8 +43,8 @@ class RefusalReason:
     """The client has no certificate, and the port requires mutual TLS of the mesh."""
 
 
-def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> RefusalReason:
-    """Why no filter chain accepts a connection, and how to change that."""
+def no_chain_reason(listener: Listener, properties: ConnectionProperties, first_bytes: bytes) -> RefusalReason:
+    """Why no filter chain accepts a connection that begins with these bytes, and how to change that."""
     port = properties.destination_port
     chains = [each for each in listener.chains if each.match.destination_port == port] or [
         each for each in listener.chains if not each.match.destination_port
@@ -51,21 +55,38 @@ def no_chain_reason(listener: Listener, properties: ConnectionProperties) -> Ref
         has_own_tls = any(each.tls is not None and not each.tls.of_the_mesh for each in chains)
         if listener.direction is Direction.INBOUND and not has_own_tls:
             return _strict_mtls_reason("plaintext", port, strict)
-        return RefusalReason(f"the client sent plaintext, but port {port} accepts only TLS: use https://")
+        return _plaintext_reason(port, first_bytes)
     if listener.direction is Direction.INBOUND:
         return RefusalReason(
             f"the client sent its own TLS, but port {port} accepts only plaintext and the mesh's mutual TLS:"
             " send plaintext, or call the service through a sidecar"
         )
     if plaintext:
-        return RefusalReason(
-            f"port {port} has no server for plaintext: use https://, or add a server with the protocol HTTP"
-        )
+        return _plaintext_reason(port, first_bytes)
     if not any(_accepts_tls(each) for each in chains):
+        hint = "use http://" if any(each.http is not None for each in chains) else "connect without TLS"
         return RefusalReason(
-            f"the client sent TLS, but port {port} accepts only plaintext: use http://, or add `tls` to the server"
+            f"the client sent TLS, but port {port} accepts only plaintext: {hint}, or add `tls` to the server"
         )
     return RefusalReason(_wrong_name_reason(listener, chains, properties))
+
+
+def _plaintext_reason(port: int, first_bytes: bytes) -> RefusalReason:
+    problem = f"port {port} accepts only TLS"
+    plain_port = "use a port with the protocol TCP"
+    if first_bytes.startswith(_POSTGRES_REQUESTS):
+        return RefusalReason(
+            f"the client began with PostgreSQL's request for encryption, but {problem}: {plain_port}, or set"
+            " sslnegotiation=direct (libpq and PostgreSQL 17) at a port with PASSTHROUGH"
+        )
+    if not first_bytes:
+        return RefusalReason(
+            f"the client sent nothing, but {problem}: if it waits for a greeting (MySQL, SMTP), {plain_port}"
+        )
+    is_http = first_bytes.startswith(b"PRI * ") or b" HTTP/1." in first_bytes
+    if is_http:
+        return RefusalReason(f"the client sent plaintext, but {problem}: use https://")
+    return RefusalReason(f"the client sent plaintext, but {problem}: let it begin with TLS, or {plain_port}")
 
 
 def _accepts_tls(chain: FilterChain) -> bool:
@@ -78,16 +99,22 @@ def _wrong_name_reason(listener: Listener, chains: list[FilterChain], properties
     if offered and select_chain(listener, without_alpn) is not None:
         return f"no server of port {properties.destination_port} uses one of the client's protocols {offered} (ALPN)"
     names = list(dict.fromkeys(name for each in chains for name in each.match.server_names))
-    requested = f"for the host {properties.server_name!r}" if properties.server_name else "without a server name (SNI)"
+    requested = f"for the host {properties.server_name!r}"
+    hint = "use one of them, or add the host to the Gateway"
+    if not properties.server_name:
+        requested = "without a server name (SNI), as clients do for an IP address"
+        hint = "connect with one of these names"
+        if any(each.tls is not None for each in chains):
+            hint += ", or add the IP address to the hosts of a server whose certificate has it"
     if not names:
-        return (
-            f"the client sent TLS {requested}, but no route of port {properties.destination_port} accepts it: add a rule for this"
-            " host to a VirtualService of the Gateway"
-        )
+        hint = "add a rule for this host to a VirtualService of the Gateway"
+        if not properties.server_name:
+            hint = "connect with a name that a VirtualService of the Gateway has"
+        return f"the client sent TLS {requested}, but no route of port {properties.destination_port} accepts it: {hint}"
     listed = ", ".join(names[:MAX_LISTED_NAMES]) + (", ..." if len(names) > MAX_LISTED_NAMES else "")
     return (
-        f"the client sent TLS {requested}, but the servers of port {properties.destination_port} have only the hosts {listed}: use"
-        " one of them, or add the host to the Gateway"
+        f"the client sent TLS {requested}, but the servers of port {properties.destination_port} have only the hosts"
+        f" {listed}: {hint}"
     )
 
 
@@ -108,7 +135,9 @@ def _mesh_handshake_reason(sent: str, port: int, chain: FilterChain) -> RefusalR
     )
 
 
-def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, port: int) -> RefusalReason:
+def handshake_reason(
+    error: str, fault: TlsFault | None, chain: FilterChain, port: int, first_bytes: bytes | None = None
+) -> RefusalReason:
     """Why a TLS handshake with a client failed, and how to change that.
 
     Args:
@@ -116,9 +145,14 @@ def handshake_reason(error: str, fault: TlsFault | None, chain: FilterChain, por
         fault: Its cause, if that is known.
         chain: The filter chain of the connection.
         port: The port of the connection.
+        first_bytes: What the client has begun with, if that is known.
     """
     tls = chain.tls
     assert tls is not None
+    # A client that was silent at first may still have begun a handshake.
+    stayed_silent = first_bytes == b"" and fault in {None, TlsFault.CLOSED}
+    if stayed_silent or (first_bytes and not first_bytes.startswith(_TLS_HANDSHAKE)):
+        return _plaintext_reason(port, first_bytes or b"")
     if fault is TlsFault.PLAIN_TEXT:
         if tls.of_the_mesh:
             return _mesh_handshake_reason("plaintext", port, chain)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import ssl
 
 import pytest
+import trio
 
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import IdentityError, TlsFault
@@ -14,8 +16,12 @@ from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listene
 from meshd.protocol.snapshot.names import HTTP1_OFFER
 from meshd.proxy.downstream.reasons import handshake_reason, no_chain_reason
 from tests.support.builders.compiled import compiled
-from tests.support.builders.resources import app_service, resource
+from tests.support.builders.resources import app_service, gateway, resource
+from tests.support.builders.tls import web_secret
+from tests.support.mesh import proxies
 
+REQUEST = b"GET / HTTP/1.1\r\n"
+SSL_REQUEST = bytes.fromhex("0000000804d2162f")
 STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}", namespace="istio-system")
 SERVICE = app_service("web", "{name: http, port: 80, targetPort: 8080}")
 OWN_TLS = resource("PeerAuthentication", "default", "{mtls: {mode: DISABLE}}") + resource(
@@ -80,14 +86,15 @@ def listener(text: str, kind: str = "sidecar", name: str = "virtualInbound") -> 
             ConnectionProperties(443, "other.example", "tls"),
             ("'other.example'", "have only the hosts shop.example", "add the host to the Gateway"),
         ),
-        (GATEWAY, ConnectionProperties(443, "", "tls"), ("without a server name (SNI)",)),
+        (GATEWAY, ConnectionProperties(443, "", "tls"), ("without a server name (SNI)", "add the IP address")),
+        (GATEWAY, ConnectionProperties(9443, "", "tls"), ("for an IP address", "connect with one of these names")),
         (GATEWAY, ConnectionProperties(9443, "x.example", "tls"), ("'x.example'", "only the hosts db.example")),
     ],
 )
 def test_no_filter_chain(text: str, properties: ConnectionProperties, parts: tuple[str, ...]) -> None:
     found = listener(text, "gateway", f"0.0.0.0_{properties.destination_port}") if text is GATEWAY else listener(text)
     assert select_chain(found, properties) is None, "the test is about refused connections"
-    reason = no_chain_reason(found, properties)
+    reason = no_chain_reason(found, properties, REQUEST)
     assert [part for part in parts if part not in reason.text] == [], reason
     assert reason.is_strict_mtls == any("STRICT" in part for part in parts)
     assert len(reason.text) < 300
@@ -148,3 +155,28 @@ def test_a_permissive_port_is_not_called_strict() -> None:
     assert "requires a mesh certificate" in reason.text
     assert "STRICT" not in reason.text
     assert not reason.is_strict_mtls
+
+
+@pytest.mark.parametrize("host", ["shop.example", "*"])
+@pytest.mark.parametrize(
+    ("data", "advice"),
+    [
+        (REQUEST, "use https://"),
+        (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "use https://"),
+        (SSL_REQUEST, "sslnegotiation=direct"),
+        (b"*1\r\n$4\r\nPING\r\n", "let it begin with TLS"),
+        (b"", "waits for a greeting"),
+    ],
+)
+async def test_the_advice_fits_the_first_bytes(nursery, autojump_clock, caplog, host, data, advice):
+    """A port with names refuses the client before a handshake, and a port for all names in it."""
+    caplog.set_level(logging.DEBUG)
+    tls = "tls: {mode: SIMPLE, credentialName: shop}"
+    text = gateway(f"{{port: {{number: 443, name: https, protocol: HTTPS}}, hosts: ['{host}'], {tls}}}")
+    proxy = await proxies.start_proxy(nursery, text, proxies.GATEWAY, {"kubernetes://shop": web_secret("shop.example")})
+    connection = await proxy.running.network.network.machine(proxies.CLIENT).connect(proxy.address(443))
+    await connection.send(data)
+    await trio.sleep(60)
+    logged = str([vars(record) for record in caplog.records])
+    assert advice in logged
+    assert ("https://" in logged) == ("https://" in advice)
