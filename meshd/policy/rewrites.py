@@ -91,7 +91,7 @@ def _change_path(target: bytes, change: Callable[[bytes], bytes]) -> bytes:
 # The targets of redirects, compiled.
 
 _DEFAULT_PORTS = {b"http": b"80", b"https": b"443"}
-_STATUSES = frozenset((301, 302, 303, 307, 308))
+REDIRECT_STATUSES = frozenset((301, 302, 303, 307, 308))
 
 
 def redirector(match: RouteMatch, redirect: Redirect, reason: str = "") -> Callable[[Exchange], Reply]:
@@ -100,7 +100,7 @@ def redirector(match: RouteMatch, redirect: Redirect, reason: str = "") -> Calla
     Raises:
         ConfigError: the status is not one of a redirect, or the new host or path is not valid in a URL.
     """
-    if redirect.status not in _STATUSES:
+    if redirect.status not in REDIRECT_STATUSES:
         raise ConfigError(f"{redirect.status} is not a redirect status; expected 301, 302, 303, 307 or 308")
     check_host(redirect.host)
     path = _path_change(match, redirect)

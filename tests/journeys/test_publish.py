@@ -104,7 +104,7 @@ def test_from_an_empty_server(home: Path) -> None:
         command = [sys.executable, "-m", *shlex.split(publish)[1:]]
         done = run_command(command, input="secret\n", env=environment(home), cwd=home)
         assert (done.returncode, done.stderr.splitlines()[-1]) == (0, f"meshd: https://{HOST}/ is published"), done
-        assert [status("/"), status("/admin"), status("/admin/users"), status("/", port=80)] == [200, 401, 401, 301]
+        assert [status("/"), status("/admin"), status("/admin/users"), status("/", port=80)] == [200, 401, 401, 308]
         assert status("/admin", authorization="Basic YWRtaW46c2VjcmV0") == 200
         expect_green(home)
         assert [line for each in programs for line in logged_warnings(each.text)] == []

@@ -127,7 +127,7 @@ def test_urls_have_the_ports_of_the_gateway(machine: Machine) -> None:
     machine.start("meshd gateway --port 80=:9080 --port 443=:9443")
     output = machine.run(f"meshd publish shop https://shop.localhost --password {USER} --password-path /admin")
     assert output.endswith("https://shop.localhost:9443/ is published\n")
-    for url, status in (("https://shop.localhost:9443/admin", "401"), ("http://shop.localhost:9080/admin", "301")):
+    for url, status in (("https://shop.localhost:9443/admin", "401"), ("http://shop.localhost:9080/admin", "308")):
         answer = machine.curl(f"-k -o /dev/null -w '%{{http_code}} %{{redirect_url}}' {url}").split()
         explained = json.loads(finished(machine.home, "explain", url, "-o", "json")[1])
         assert answer[0] == status

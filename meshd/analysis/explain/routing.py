@@ -35,6 +35,7 @@ from meshd.policy.chain import build_connection_filters, build_filters, registra
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
 from meshd.policy.nginx.client import ClientFinder
+from meshd.policy.rewrites import REDIRECT_STATUSES
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, canonical_ip, virtual_addresses
 from meshd.protocol.snapshot.chains import (
     ConnectionProperties,
@@ -338,7 +339,7 @@ def decide_http_request(
     if reply is not None:
         return _with_reply(decision, _verdict_of(reply), reply), exchange
     if isinstance(entry, Reply):
-        verdict = Verdict.REDIRECT if entry.status == 301 else Verdict.NO_ROUTE
+        verdict = Verdict.REDIRECT if entry.status in REDIRECT_STATUSES else Verdict.NO_ROUTE
         return _with_reply(decision, verdict, entry), exchange
     return _apply_route(entry, late, exchange, decision, record), exchange
 
@@ -367,7 +368,7 @@ def _early_reply(
 
 def _passwords_after(reply: Reply, manager: HttpManager) -> list[FilterSpec]:
     """A Password sends the redirect to HTTPS instead of its 401."""
-    filters = manager.filters if reply.status == 301 else ()
+    filters = manager.filters if reply.status in REDIRECT_STATUSES else ()
     return [each for each in filters if isinstance(each, Scoped) and isinstance(each.filter, Password)]
 
 

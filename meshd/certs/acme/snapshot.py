@@ -203,7 +203,7 @@ def _with_redirect(snapshot: Snapshot, secure: Listener, additions: SnapshotAddi
     name = chain.http.route_table if listener is not None else f"http.{PLAIN_PORT}"
     table = next((each for each in snapshot.route_tables if each.name == name), RouteTable(name, ()))
     added = tuple(
-        VirtualHost(f"{host}:{PLAIN_PORT}", (host,), (), require_tls=True)
+        VirtualHost(f"{host}:{PLAIN_PORT}", (host,), (), require_tls=True, tls_status=308)
         for host in hosts
         if not _is_served(table, host)
     )

@@ -34,7 +34,7 @@ from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.discovery.services import Service, protocol_of
 from meshd.config.model.gateway_api.annotations import BACKEND_CERTIFICATE
-from meshd.config.model.hosts import NameIndex, covers, specificity
+from meshd.config.model.hosts import NameIndex, covers, is_ip, specificity
 from meshd.config.model.resource import LAST_ROUTE, NamedResource, ServerAdditions
 from meshd.config.model.routing.rules import VisibleVirtualService, gateways_of, virtual_services
 from meshd.grouping import grouped
@@ -44,6 +44,7 @@ from meshd.protocol.snapshot.filters import FilterSpec, RouteAuthorization
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import MESH_ALPN
+from meshd.protocol.snapshot.root import certificate_files
 from meshd.protocol.snapshot.route import Forward, Route, RouteTable, VirtualHost
 
 
@@ -314,7 +315,7 @@ def compile_listeners(
     for (address, port), placed in by_address.items():
         binds = {each.server.bind for each in placed}
         bind = binds.pop() if len(binds) == 1 else address
-        chains = _separate_by_transport(_chains(context, placed), placed)
+        chains = _separate_by_transport(_serve_addresses(_chains(context, placed)), placed)
         if chains:
             numbers = tuple(sorted({each.server.port.number for each in placed} - {port}))
             settings = (context.connection_settings, *_server_additions(placed))
@@ -343,6 +344,33 @@ def _certificate(placed: Iterable[GatewayServerOnPort]) -> str:
     named = [each.gateway for each in placed if BACKEND_CERTIFICATE in each.gateway.annotations]
     oldest = min(named, key=lambda gateway: gateway.age_key, default=None)
     return "" if oldest is None else oldest.annotations[BACKEND_CERTIFICATE]
+
+
+def _serve_addresses(chains: tuple[FilterChain, ...]) -> tuple[FilterChain, ...]:
+    """A client sends no server name for an IP address. The first server with such a host gets these connections.
+
+    A chain cannot match only the lack of a name, so it also gets unknown names. A server for all hosts keeps both.
+    """
+    if any(not chain.match.server_names and _expects_tls(chain) for chain in chains):
+        return chains
+    for index, chain in enumerate(chains):
+        host_names = tuple(name for name in chain.match.server_names if not is_ip(name))
+        if chain.tls is None or host_names == chain.match.server_names:
+            continue
+        if chain.tls.certificate == certificate_files("", ""):
+            # Automatic certificates are only for names.
+            continue
+        nameless = attrs.evolve(chain, match=attrs.evolve(chain.match, server_names=()))
+        if not host_names:
+            return (*chains[:index], nameless, *chains[index + 1 :])
+        named = attrs.evolve(chain, match=attrs.evolve(chain.match, server_names=host_names))
+        # A connection finds its chain in the next configuration by its name, so each chain needs its own.
+        return (*chains[:index], named, attrs.evolve(nameless, name=f"{chain.name}.address"), *chains[index + 1 :])
+    return chains
+
+
+def _expects_tls(chain: FilterChain) -> bool:
+    return chain.tls is not None or chain.name.startswith(f"{servers.SNI}.")
 
 
 def _separate_by_transport(
@@ -460,13 +488,14 @@ class _Host:
     """The routes of its VirtualServices, each with its Gateway, in order."""
     generated: dict[str, tuple[Route, ...]] = attrs.field(factory=dict)
     """The same for the VirtualServices that meshd has generated."""
-    requires_tls: bool = False
+    redirect_status: int = 0
+    """The status of its redirect to HTTPS; 0 if it has none."""
     cookies: tuple[VersionCookie, ...] = ()
 
     @property
-    def key(self) -> tuple[tuple[str, ...], bool]:
+    def key(self) -> tuple[tuple[str, ...], int]:
         """Equal for hosts with the same VirtualServices, which have the same routes."""
-        return (*self.parts, *self.generated), self.requires_tls
+        return (*self.parts, *self.generated), self.redirect_status
 
 
 def route_table(rules: BoundRules, name: str, table: TableServers) -> RouteTable:
@@ -482,7 +511,6 @@ def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, 
     hosts: dict[str, _Host] = {}
     for server in table.servers:
         port = table.port or server.server.port.number
-        redirected = server.server.tls is not None and server.server.tls.httpsRedirect
         for bound in rules(server):
             host_names = tuple(dict.fromkeys(host.lower() for host in server.common_hosts(bound)))
             if not host_names:
@@ -499,10 +527,11 @@ def virtual_hosts(rules: BoundRules, table: TableServers) -> tuple[VirtualHost, 
                 parts.setdefault(source, routes[source])
                 cookies = rules.view.destinations(bound.rule).cookies
                 host.cookies += tuple(attrs.evolve(cookie, is_https=table.is_https) for cookie in cookies)
-                host.requires_tls = host.requires_tls or redirected
-        if redirected:
+                host.redirect_status = host.redirect_status or server.redirect_status
+        if server.redirect_status:
             for _, name in server.hosts:
-                hosts.setdefault(name.lower(), _Host(port)).requires_tls = True
+                host = hosts.setdefault(name.lower(), _Host(port))
+                host.redirect_status = host.redirect_status or server.redirect_status
     return tuple(sorted(_merge_hosts(hosts, rules.view.flow, table), key=lambda host: host.name))
 
 
@@ -521,9 +550,9 @@ def _merge_hosts(hosts: dict[str, _Host], flow: MeshDataflow, table: TableServer
     merged = []
     for domains in by_routes.values():
         host = hosts[domains[0]]
-        empty = VirtualHost(
-            names.virtual_host(domains[0], host.port), tuple(domains), routes=(), require_tls=host.requires_tls
-        )
+        empty = VirtualHost(names.virtual_host(domains[0], host.port), tuple(domains), routes=())
+        if host.redirect_status:
+            empty = attrs.evolve(empty, require_tls=True, tls_status=host.redirect_status)
         merged.append(flow.call(_with_routes, empty, tuple(host.parts.values()), tuple(host.generated.values())))
         if host.cookies:
             merged[-1] = flow.call(with_browser_routes, merged[-1], host.cookies)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from http import HTTPStatus
 from typing import Final
 
 import attrs
@@ -29,7 +30,7 @@ from meshd.config.model.replacement import (
 )
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.routing.rules import VisibleVirtualService
-from meshd.config.yaml.document import Document
+from meshd.config.yaml.document import REDIRECT_CODE_ANNOTATION, Document
 from meshd.protocol.snapshot.chains import is_any_address
 
 PLAIN_HTTP: Final = frozenset({"HTTP", "HTTP2", "GRPC", "GRPC-WEB"})
@@ -90,6 +91,13 @@ class GatewayServerOnPort:
         """The server names of its TLS connections, () for any."""
         names = sorted({host.lower() for _, host in self.hosts})
         return () if "*" in names else tuple(names)
+
+    @property
+    def redirect_status(self) -> int:
+        """The status of its redirect to HTTPS; 0 if it has none."""
+        if self.server.tls is None or not self.server.tls.httpsRedirect:
+            return 0
+        return int(self.gateway.annotations.get(REDIRECT_CODE_ANNOTATION, HTTPStatus.MOVED_PERMANENTLY))
 
     def common_hosts(self, bound: VisibleVirtualService) -> Iterator[str]:
         """The hosts of a VirtualService on this server: the more specific of its hosts and those of the server."""

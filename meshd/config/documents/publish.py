@@ -16,6 +16,7 @@ import attrs
 from meshd.certs.local.names import LOCAL_DOMAINS, LOCALHOST, is_local_name
 from meshd.config.model.hosts import is_ip, is_wildcard
 from meshd.config.validation.fields import check_fqdn, check_uri_path, check_wildcard_host, is_partial_wildcard
+from meshd.config.yaml.document import REDIRECT_CODE_ANNOTATION
 from meshd.config.yaml.writer import to_yaml
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
@@ -327,9 +328,14 @@ def _resource(kind: str, name: str, namespace: str, spec: Mapping[str, Any]) -> 
 
 def _gateway(name: str, namespace: str, selector: Mapping[str, str], servers: list[dict[str, Any]]) -> Resource:
     gateway = _resource("Gateway", name, namespace, {"selector": dict(selector), "servers": servers})
+    annotations = {}
+    if any("httpsRedirect" in server.get("tls", ()) for server in servers):
+        annotations[REDIRECT_CODE_ANNOTATION] = str(HTTPStatus.PERMANENT_REDIRECT.value)
     if any("serverCertificate" in server.get("tls", ()) for server in servers):
         # Sites may share a certificate: a browser that reuses the connection of another one gets 421, and retries.
-        gateway["metadata"]["annotations"] = {"galley.istio.io/analyze-suppress": "IST0138"}
+        annotations["galley.istio.io/analyze-suppress"] = "IST0138"
+    if annotations:
+        gateway["metadata"]["annotations"] = annotations
     return gateway
 
 

@@ -14,9 +14,10 @@ from meshd.config.kinds.problems import Problem, error, no_effect, not_supported
 from meshd.config.model.hosts import is_ip
 from meshd.config.validation import fields
 from meshd.config.validation.services import UNIX
-from meshd.config.yaml.document import Document, Path
+from meshd.config.yaml.document import REDIRECT_CODE_ANNOTATION, Document, Path
 
 SERVER_WITHOUT_CERTIFICATE = "MD0147"
+_REDIRECT_CODES = ("301", "302", "303", "307", "308")
 _OLD_VERSIONS = (TLSProtocol.TLSV1_0, TLSProtocol.TLSV1_1)
 _VERSIONS = (*_OLD_VERSIONS, TLSProtocol.TLSV1_2, TLSProtocol.TLSV1_3)
 _CERTIFICATE_MODES = (ServerTLSmode.SIMPLE, ServerTLSmode.MUTUAL, ServerTLSmode.OPTIONAL_MUTUAL)
@@ -223,6 +224,9 @@ def validate(document: Document) -> Iterator[Problem]:
         )
     if not gateway.servers:
         yield error(path, "there are no servers: a gateway needs at least one server", at_value=False)
+    if document.annotations.get(REDIRECT_CODE_ANNOTATION, "301") not in _REDIRECT_CODES:
+        message = f"it is not a redirect status: use one of {', '.join(_REDIRECT_CODES)}"
+        yield error(("metadata", "annotations", REDIRECT_CODE_ANNOTATION), message, at_value=True)
     port_names: set[str] = set()
     names: set[str] = set()
     for server_path, server in with_paths(gateway.servers, *path, "servers"):

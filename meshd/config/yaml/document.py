@@ -31,6 +31,8 @@ SHARED_GATEWAY_ANNOTATION = "meshd.dev/shared-gateway"
 """On routes of `meshd publish` at a user's Gateway. They count as written, so a rule for all requests follows them."""
 PUBLISHED_ANNOTATION = "meshd.dev/published"
 """From ``meshd publish``: on a VirtualService ``SITE=SERVICE:PORT`` for each site, and on a Password its site."""
+REDIRECT_CODE_ANNOTATION = "meshd.dev/https-redirect-code"
+"""On a Gateway: the status for ``httpsRedirect``. After Istio's 301, clients repeat a POST as a GET."""
 GENERATED_AGE = "~~"
 """In place of a creation time, it sorts after every object that a user wrote."""
 

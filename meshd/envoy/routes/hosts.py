@@ -296,12 +296,13 @@ def configuration(name: str, virtual_hosts: list[Json]) -> Json:
 
 
 def _tls_redirects(host: VirtualHost) -> Iterator[Route]:
+    redirect = Redirect(scheme="https", status=host.tls_status)
     if host.tls_ports is not None:
         plain_port, tls_port = host.tls_ports
         match = attrs.evolve(TLS_REDIRECT.match, authority=StringMatch(MatchKind.SUFFIX, f":{plain_port}"))
-        yield Route("", match, Redirect(scheme="https", port=tls_port))
+        yield Route("", match, attrs.evolve(redirect, port=tls_port))
     if host.require_tls:
-        yield TLS_REDIRECT
+        yield attrs.evolve(TLS_REDIRECT, action=redirect)
 
 
 def virtual_host(host: VirtualHost, domains: list[str], context: RouteContext) -> Json:

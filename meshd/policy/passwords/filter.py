@@ -18,7 +18,7 @@ from meshd.policy.limits.rules import local_counter, seconds_to_wait
 from meshd.policy.lists.loader import ListReader, keep_list
 from meshd.policy.lists.parser import SearchableList, Steps, decode_list
 from meshd.policy.passwords.verifier import Credentials, Verifier, client_address, credentials_of
-from meshd.policy.rewrites import redirector
+from meshd.policy.rewrites import REDIRECT_STATUSES, redirector
 from meshd.protocol.snapshot.filters import Password, RateLimit
 from meshd.protocol.snapshot.matches import Recorder, Redirect
 from meshd.request.exchange import Exchange, Next, Reply, Response
@@ -46,7 +46,7 @@ def _https_redirect(exchange: Exchange) -> Reply | None:
     if route is None:
         # Only the exchange of a proxy has this attribute.
         reply: Reply | None = getattr(exchange, "no_route", None)
-        return reply if reply is not None and reply.status == 301 else None
+        return reply if reply is not None and reply.status in REDIRECT_STATUSES else None
     action = route.action
     if not isinstance(action, Redirect) or action.scheme != "https" or action.host or action.path or action.prefix:
         return None

@@ -248,11 +248,13 @@ class VirtualHost:
     domains: tuple[str, ...]
     routes: tuple[Route, ...]
     require_tls: bool = False
-    """Redirect every plaintext request to https with the status 301 (``httpsRedirect``)."""
+    """Redirect every plaintext request to https (``httpsRedirect``)."""
     service: str = ""
     """The host name of the service; "" at gateways."""
     tls_ports: tuple[int, int] | None = None
     """For ``require_tls``: a URL with the first port is redirected to the second one."""
+    tls_status: int = 301
+    """For ``require_tls``: the status of the redirect."""
 
 
 @attrs.frozen

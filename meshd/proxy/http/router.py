@@ -31,6 +31,7 @@ import attrs
 
 from meshd.caches import put_or_reset
 from meshd.errors import ConfigError, ResponseFlag
+from meshd.net.address import is_ip_literal
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.context import Randomness
 from meshd.policy.headers.edits import check_host, compile_request, compile_response
@@ -296,7 +297,7 @@ class CompiledVirtualHost:
     def select(self, request: RequestHead) -> RouteEntry | Reply:
         """The first route that matches, or the reply."""
         if self.require_tls and request.scheme != b"https":
-            return _https_reply(request, self.virtual_host.tls_ports)
+            return _https_reply(request, self.virtual_host)
         path = request.target.partition(b"?")[0]
         try:
             for matches_path, matches_rest, entry in self._entries:
@@ -484,10 +485,10 @@ def not_found(reason: str, *, has_hint: bool = False) -> Reply:
     return Reply(404, flags=(ResponseFlag.NO_ROUTE,), detail="route_not_found", reason=reason, has_hint=has_hint)
 
 
-def _https_reply(request: RequestHead, ports: tuple[int, int] | None) -> Reply:
-    location = https_location(request, ports)
+def _https_reply(request: RequestHead, host: VirtualHost) -> Reply:
+    location = https_location(request, host.tls_ports)
     return Reply(
-        301,
+        host.tls_status,
         headers=((b"location", location),),
         detail="direct_response",
         reason="this gateway server redirects plaintext requests to https",
@@ -540,11 +541,13 @@ def misdirected_reply(listener: Listener, chain: FilterChain, authority: bytes) 
     owner = other_owner(listener, chain, host)
     if owner is None or _share_hosts(chain, owner):
         return None
+    hint = "open a connection with that server name"
+    if owner.match.server_names and is_ip_literal(host.strip("[]")):
+        hint = "clients send no server name for an IP address, so list it in the server of this connection"
     return Reply(
         421,
         b"Misdirected Request",
         flags=(ResponseFlag.NO_ROUTE,),
         detail="misdirected_request",
-        reason=f"{host!r} belongs to {owner.name}, but this connection was made to {chain.name}: "
-        "open a connection with that server name",
+        reason=f"{host!r} belongs to {owner.name}, but this connection was made to {chain.name}: {hint}",
     )

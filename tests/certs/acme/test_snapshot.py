@@ -95,7 +95,7 @@ def test_port_80_redirects() -> None:
     found = with_additions(gateway(f"{HTTPS}, hosts: [a.example], tls: {{mode: SIMPLE}}"), SnapshotAdditions())
     host = plain_host(found, "a.example")
     assert host is not None
-    assert host.require_tls
+    assert (host.require_tls, host.tls_status) == (True, 308)
     assert plain_host(found, "b.example") is None
     assert serves_plain_http(found)
 

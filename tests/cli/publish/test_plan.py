@@ -240,8 +240,8 @@ async def test_a_gateway_serves_the_sites(mesh: Mesh) -> None:
     (await edge.call("GET https://a.com/admin")).expect(status=401)
     (await edge.call("GET https://a.com/admin", headers=LOGIN)).expect(served_by="shop")
     (await edge.call("GET https://b.com/admin")).expect(served_by="api")
-    (await edge.call("GET http://a.com/admin")).expect(status=301)
-    (await edge.call("GET http://www.a.com/admin")).expect(status=301)
+    (await edge.call("GET http://a.com/admin")).expect(status=308)
+    (await edge.call("GET http://www.a.com/admin")).expect(status=308)
     redirect = await edge.call("GET https://www.a.com/admin?b")
     assert (redirect.status, redirect.headers["location"]) == (308, "https://a.com/admin?b")
     assert not mesh.control.findings

@@ -7,7 +7,7 @@ import pytest
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
+from meshd.protocol.snapshot.chains import ConnectionProperties, other_owner, select_chain
 from meshd.protocol.snapshot.root import Snapshot
 from tests.support.builders.compiled import GATEWAY, cluster, compiled, endpoints, listener, routes, virtual_host
 from tests.support.builders.documents import documents
@@ -305,3 +305,36 @@ def work(count: int) -> int:
 def test_twice_as_much_takes_about_twice_as_long() -> None:
     small, large = work(40), work(160)
     assert large < small * 4 * 1.3
+
+
+def tls_server(name: str, hosts: str) -> str:
+    tls = f"tls: {{mode: SIMPLE, credentialName: {name}}}"
+    return f"{{port: {{number: 443, name: {name}, protocol: HTTPS}}, hosts: [{hosts}], {tls}}}"
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "certificates"),
+    [
+        ("a.test", "b.test", ["first", None]),
+        ("a.test", "192.0.2.1", ["first", "second"]),
+        ("a.test", "'2001:db8::1'", ["first", "second"]),
+        ("a.test, 192.0.2.1", "'*.test'", ["first", "first"]),
+        ("192.0.2.2", "a.test, 192.0.2.1", ["second", "first"]),
+        ("a.test, 192.0.2.1", "'*'", ["first", "second"]),
+    ],
+)
+def test_a_server_for_an_address_gets_the_clients_without_a_name(first, second, certificates):
+    snapshot = compiled(gateway(f"{tls_server('first', first)}, {tls_server('second', second)}"), GATEWAY)
+    port = listener(snapshot, "0.0.0.0_443")
+    chains = [select_chain(port, ConnectionProperties(443, name, "tls")) for name in ("a.test", "")]
+    assert [chain and chain.tls.certificate.removeprefix("kubernetes://") for chain in chains] == certificates
+    assert len({chain.kind for chain in port.chains}) == len(port.chains)
+
+
+def test_a_request_for_an_address_cannot_use_the_connection_of_another_server():
+    snapshot = compiled(gateway(f"{tls_server('first', 'a.test')}, {tls_server('second', '192.0.2.1')}"), GATEWAY)
+    port = listener(snapshot, "0.0.0.0_443")
+    named, nameless = port.chains
+    assert other_owner(port, named, "192.0.2.1") is nameless
+    assert other_owner(port, nameless, "a.test") is named
+    assert other_owner(port, nameless, "192.0.2.1") is None

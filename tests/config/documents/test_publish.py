@@ -6,7 +6,9 @@ import pytest
 import yaml
 
 from meshd.config.documents.publish import (
+    CertificateFiles,
     Destination,
+    Server,
     Site,
     is_public_name,
     parse_server,
@@ -17,6 +19,7 @@ from meshd.config.documents.publish import (
 from meshd.config.documents.source import read_entries
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError
+from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.system.commands import invoke
 
 ACME = ("--acme", "you@example.com")
@@ -99,6 +102,18 @@ def test_acme_gives_https_to_all_hosts_without_a_scheme():
         (80, [long]),
         (443, [long]),
     ]
+
+
+@pytest.mark.parametrize(("code", "status"), [("308", 308), ("200", None), ("x", None)])
+def test_the_redirect_to_https_keeps_the_method(code, status):
+    site = Site("a.com", https=True, server=Server(files=CertificateFiles("/a.crt", "/a.key")))
+    text = resources_text(route_resources({site: Destination("shop", 8080)}, redirect=True)).replace("308", code)
+    gateway, _ = read_entries(Loader(), text, "a.yaml")
+    if status is None:
+        assert "it is not a redirect status" in gateway.findings[0].message
+    else:
+        (host,) = next(each for each in compiled(text, GATEWAY).route_tables if each.name == "http.80").virtual_hosts
+        assert (host.require_tls, host.tls_status) == (True, status)
 
 
 def test_services_of_a_mesh_get_a_redirect():

@@ -20,7 +20,7 @@ from meshd.net.http.headers import Headers
 from meshd.net.tls.connection import wrap_client
 from tests.interop.modes.mesh import Mesh
 from tests.interop.modes.servers import CLIENT, GATEWAY
-from tests.support.fakes.backends import Answer, FakeClient, Received
+from tests.support.fakes.backends import Answer, FakeClient, Received, call_websocket
 
 Observations = dict[str, Any]
 SIDECAR = Address("127.0.0.1", 15001)
@@ -153,6 +153,26 @@ class Outbound(Request):
 
 
 @attrs.frozen
+class WebSocket(Call):
+    """Its target is a ``Request``. The client observes the ``status`` and the ``reply`` to its data."""
+
+    async def observe(self, mesh: Mesh) -> Observations:
+        request, start = self.target, len(mesh.servers.requests)
+        url = urlsplit(request.target)
+        context = request.tls_context(mesh) if url.scheme == "https" else None
+        status, reply = 0, b""
+        async with trio.open_nursery() as nursery:
+            with suppress(MeshdError), closing(await request.connect(mesh)) as connection:
+                client = await FakeClient(_Connected(connection), nursery).connection(
+                    connection.peer, http2=request.http2, context=context, server_name=url.hostname
+                )
+                status, reply = await call_websocket(client, url.netloc.encode(), key=not request.http2)
+            nursery.cancel_scope.cancel()
+        versions = [received.version for received, _ in mesh.servers.requests[start:]]
+        return {"status": status, "reply": reply.decode(), "versions": versions}
+
+
+@attrs.frozen
 class Tcp(Call):
     """A connection to an ``Address``. The client observes the ``greeting``, and the ``reply`` to its data."""
 
@@ -164,6 +184,7 @@ class Tcp(Call):
     server_name: str = ""
     """Use TLS."""
     source: str = ""
+    sends_close_notify: bool = True
 
     async def observe(self, mesh: Mesh) -> Observations:
         greeting = reply = b""
@@ -178,7 +199,7 @@ class Tcp(Call):
             if self.waits_for_end:
                 greeting += await connection.receive()
             await connection.send(self.data)
-            await connection.send_eof()
+            await (connection if self.sends_close_notify else plain).send_eof()
             while data := await connection.receive():
                 reply += data
         return {"greeting": greeting.decode(), "reply": reply.decode("latin-1")}

@@ -5,6 +5,7 @@ Each name in ``OUTSIDE`` is a machine, ``NAME.example.com`` with its subdomains.
 - 80: HTTP/1.1 and HTTP/2
 - 443: the same over TLS, with a certificate for its name from a CA in ``SSL_CERT_FILE``
 - 8443: the same with the CA in ``private-ca.pem``. It accepts ``client.crt``.
+- 9443, 9444, 9445, only at ``api``: TLS without close_notify, with the responses in ``ABRUPT_RESPONSES``
 - 7000: TCP, which returns all bytes in upper case, and ``BYE`` at the end
 - 7001: the same, but it sends ``HELLO`` first
 - 7002: TCP, which ends its own direction first, and then receives
@@ -41,6 +42,8 @@ from tests.support.fakes.backends import (
     hang,
     reset,
     upper_case,
+    websocket,
+    without_close_notify,
 )
 
 CLIENT, GATEWAY, WORKLOADS, REMOTE = "198.51.100.7", "192.0.2.1", "192.0.2.2", "192.0.2.3"
@@ -55,6 +58,11 @@ ADDRESSES = (CLIENT, GATEWAY, WORKLOADS, REMOTE, *OUTSIDE.values())
 APPLICATIONS = {"shop": 8080, "v2": 8081}
 FIRST_PIECE = b"data: first\n\n"
 DOMAIN = ".example.com"
+ABRUPT_RESPONSES = {
+    9443: b"HTTP/1.0 200 OK\r\n\r\nwhole",
+    9444: b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf",
+    9445: b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n",
+}
 
 
 class Certificates:
@@ -62,7 +70,7 @@ class Certificates:
 
     def __init__(self) -> None:
         self.public, self.private = trustme.CA(), trustme.CA()
-        self.site = self.public.issue_cert(f"*{DOMAIN}", "example.com")
+        self.site = self.public.issue_cert(f"*{DOMAIN}", "example.com", GATEWAY)
         self.client = self.private.issue_cert(f"client{DOMAIN}")
 
     def write(self, home: Path) -> None:
@@ -92,7 +100,9 @@ async def follow_headers(stream: ServerStream, request: Received) -> None:
     for name, value in request.headers.items():
         if name.startswith(b"x-set-"):
             headers[name.removeprefix(b"x-set-")] = value
-    if b"x-stream" in request.headers:
+    if stream.request.upgrade:
+        behaviour = websocket()
+    elif b"x-stream" in request.headers:
         behaviour = partial(_stream, headers)
     elif status == b"hang":
         behaviour = hang()
@@ -121,10 +131,11 @@ class Servers:
         self.behaviours: Mapping[str, Behaviour] = {}
         self.requests: list[tuple[Received, dict[str, object]]] = []
         self.uploads: list[bytes] = []
+        self.queries: list[str] = []
         self._server_names: WeakKeyDictionary[ssl.SSLObject, str | None] = WeakKeyDictionary()
 
     async def start(self, nursery: trio.Nursery, network: Network) -> None:
-        await nursery.start(_serve_names)
+        await nursery.start(_serve_names, self.queries)
         for name, port in APPLICATIONS.items():
             await nursery.start(FakeUpstream(name, self._respond).run, network, Address("127.0.0.1", port))
         for name, host in OUTSIDE.items():
@@ -132,6 +143,10 @@ class Servers:
             for port, authority in ((443, self.certificates.public), (8443, self.certificates.private)):
                 server = FakeUpstream(name, self._respond, context=partial(self._tls_context, authority, name))
                 await nursery.start(server.run, network, Address(host, port))
+        context = self.certificates.server_context(self.certificates.public, "api")
+        for port, response in ABRUPT_RESPONSES.items():
+            abrupt = RawUpstream(without_close_notify(context, response))
+            await nursery.start(abrupt.run, network, Address(OUTSIDE["api"], port))
         for host in ("127.0.0.1", *OUTSIDE.values()):
             for port, behaviour in ((7000, upper_case()), (7001, upper_case(b"HELLO")), (7002, self._receive_upload)):
                 await nursery.start(RawUpstream(behaviour).run, network, Address(host, port))
@@ -164,7 +179,7 @@ class Servers:
             self.uploads.append(upload)
 
 
-async def _serve_names(task_status: trio.TaskStatus[None]) -> None:
+async def _serve_names(queries: list[str], task_status: trio.TaskStatus[None]) -> None:
     with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as server:
         await server.bind(("127.0.0.1", 53))
         task_status.started()
@@ -173,6 +188,7 @@ async def _serve_names(task_status: trio.TaskStatus[None]) -> None:
             response = dns.message.make_response(dns.message.from_wire(data), recursion_available=True)
             question = response.question[0]
             name = question.name.to_text(omit_final_dot=True).lower()
+            queries.append(name)
             if not name.endswith(DOMAIN):
                 response.set_rcode(dns.rcode.NXDOMAIN)
             elif question.rdtype == dns.rdatatype.A:
