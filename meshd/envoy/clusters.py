@@ -18,7 +18,6 @@ from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.sans import AcceptedIdentities
 from meshd.envoy.tls import mesh_client_socket, web_client_socket
 from meshd.envoy.unsupported import check_cluster
-from meshd.envoy.upgrades import HTTP1_SUFFIX
 from meshd.envoy.values import Json, any_match, duration, extension, non_empty, typed
 from meshd.protocol.snapshot.cluster import (
     THRESHOLDS,
@@ -35,7 +34,7 @@ from meshd.protocol.snapshot.cluster import (
     names_of,
 )
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
-from meshd.protocol.snapshot.names import ANY_HTTP_OFFER, H2_OFFER, HTTP1_OFFER
+from meshd.protocol.snapshot.names import ANY_HTTP_OFFER, H2_OFFER, HTTP1_OFFER, HTTP1_SUFFIX
 
 HTTP_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 

@@ -27,7 +27,7 @@ from meshd.envoy.routes.tables import Routing, routing
 from meshd.envoy.routes.tunnels import own_port_cluster
 from meshd.envoy.stats import add_endpoint_identities
 from meshd.envoy.unsupported import check_server_names
-from meshd.envoy.upgrades import HTTP1_SUFFIX, http1_copy, with_upgrade_routes
+from meshd.envoy.upgrades import http1_copy, with_upgrade_routes
 from meshd.envoy.values import Json, typed
 from meshd.envoy.withdrawals import with_refusals
 from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
@@ -35,7 +35,7 @@ from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Pe
 from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.filters import FilterSpec
 from meshd.protocol.snapshot.listener import FilterChain
-from meshd.protocol.snapshot.names import VIRTUAL_OUTBOUND
+from meshd.protocol.snapshot.names import HTTP1_SUFFIX, VIRTUAL_OUTBOUND
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Route
 

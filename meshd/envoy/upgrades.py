@@ -15,9 +15,8 @@ import attrs
 from meshd.envoy.tls import has_mesh_tls
 from meshd.envoy.values import Json, header_option
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
+from meshd.protocol.snapshot.names import HTTP1_SUFFIX
 
-HTTP1_SUFFIX: Final = "-upgrades"
-"""The suffix after the name of the original cluster."""
 WEBSOCKET_KEY: Final = header_option("sec-websocket-key", "bWVzaGQgd2l0aCBFbnZveQ==", "ADD_IF_ABSENT")
 """HTTP/2 clients send no key, and HTTP/1.1 servers need one. It can be constant, because no client checks its answer."""
 _IS_UPGRADE: Final = {"name": "upgrade", "present_match": True}

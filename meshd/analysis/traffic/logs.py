@@ -32,6 +32,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import ANY_PATH, MAX_TEXT_LENGTH, CallKind, Pairs, RecordedCalls
 from meshd.protocol.messages.graph import NOT_SENT, upper_bound
 from meshd.protocol.messages.outcomes import REFUSALS
+from meshd.protocol.snapshot.names import HTTP1_SUFFIX
 from meshd.telemetry.calls.counter import DENIALS
 from meshd.telemetry.calls.paths import PLACEHOLDER, fold_path, fold_value
 from meshd.telemetry.calls.service import called_service, other_host
@@ -426,7 +427,7 @@ _fold_cached: Final = lru_cache(maxsize=_CACHE_SIZE)(fold_path)
 
 def _parse_cluster(name: str) -> tuple[str, int, str]:
     """The direction, the port and the host of a cluster. The direction is "" without a cluster."""
-    match = _CLUSTER.fullmatch(name)
+    match = _CLUSTER.fullmatch(name.removesuffix(HTTP1_SUFFIX))
     if match is not None:
         return match[1], int(match[2] or 0), match[3] if match[1] == "outbound" else ""
     return ("inbound" if name.startswith("InboundPassthrough") else "outbound" if name else ""), 0, ""

@@ -21,13 +21,13 @@ from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.resources import EndpointIdentity
 from meshd.envoy.routes.tunnels import OWN_PORT_PREFIX
 from meshd.envoy.runtime.admin import EnvoyAdmin
-from meshd.envoy.upgrades import HTTP1_SUFFIX
 from meshd.errors import MeshdError, ResponseFlag
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.names import HTTP1_SUFFIX
 from meshd.protocol.snapshot.root import BothMeasures, Snapshot
 from meshd.proxy.admin.server import STATS, Action, Page, Query, json_page, metrics_page
 from meshd.proxy.engine import Engine

@@ -10,11 +10,10 @@ from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.patches.attempt import MERGES, PatchAttempt, value_of
 from meshd.envoy.patches.merge import merge, merge_extension
 from meshd.envoy.resources import encode_resource
-from meshd.envoy.upgrades import HTTP1_SUFFIX
 from meshd.envoy.values import Json, get, key_of
 from meshd.protocol.snapshot.envoy import ClusterCondition, EnvoyPatch
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import parse_cluster_name, without_rollout
+from meshd.protocol.snapshot.names import HTTP1_SUFFIX, parse_cluster_name, without_rollout
 from meshd.protocol.snapshot.root import ServedPort
 
 

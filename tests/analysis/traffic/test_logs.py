@@ -33,6 +33,7 @@ EXPECTED = CallKind(LOGGED_HOST, 80, LOGGED_PAGE, "GET", "/reviews/*", status=20
     [
         INBOUND,
         OUTBOUND,
+        OUTBOUND | {"upstream_cluster": f"{OUTBOUND['upstream_cluster']}-upgrades"},
         TEXT_LINE,
         {"log": json.dumps(INBOUND) + "\n", "stream": "stdout"},
         {"kubernetes": {}, "jsonPayload": INBOUND},
