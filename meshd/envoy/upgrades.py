@@ -1,4 +1,4 @@
-"""Upgrades, such as WebSockets, in clusters that use the HTTP version of the client. Pure.
+"""Upgrades, such as WebSockets, in clusters whose servers speak both versions of HTTP. Pure.
 
 Envoy sends an upgrade with HTTP/2 without checking that the server supports this (RFC 8441), and most servers do not.
 Only the cluster decides the version. So such a cluster has a copy with HTTP/1.1, and its routes have a copy for upgrades.
@@ -25,11 +25,11 @@ _IS_UPGRADE: Final = {"name": "upgrade", "present_match": True}
 
 def http1_copy(cluster: Cluster, group: EndpointGroup | None) -> tuple[Cluster, EndpointGroup | None] | None:
     """The cluster for the upgrades of another one, with its endpoints. None if it needs none."""
-    if not cluster.client_protocol:
+    if not (cluster.client_protocol or cluster.is_upgraded):
         return None
     if has_mesh_tls(cluster) and all(map(cluster.uses_mesh_mtls, group.endpoints if group else ())):
         return None
-    copy = attrs.evolve(cluster, name=cluster.name + HTTP1_SUFFIX, client_protocol=False)
+    copy = attrs.evolve(cluster, name=cluster.name + HTTP1_SUFFIX, http2=False, client_protocol=False)
     if copy.follows_clients:
         return None
     return copy, None if group is None else attrs.evolve(group, cluster=copy.name)

@@ -64,7 +64,7 @@ MESH_HEAD = """
 
 [MeshConfig](fields/meshconfig.md) and [MeshNetworks](fields/meshnetworks.md) hold the mesh-wide settings.
 Istio keeps these settings as text in the ConfigMap `istio` of the root namespace, with the keys `mesh` and `meshNetworks`.
-`--mesh-config` and `--mesh-networks` read them from files.
+`--mesh-config` and `--mesh-networks` read them from files. An empty file is an error: write `{}` for the defaults.
 Kubernetes does not check this text. So meshd reads it as Istio does, and also accepts original field names (`trust_domain`) and numbers in quotes.
 """
 

@@ -386,6 +386,7 @@ class _ClusterBuilder:
             utilization=_utilization(balancer),
             http2=http2 and not client_protocol,
             client_protocol=client_protocol,
+            is_upgraded=http2 and not (port.http2 or client_protocol),
             opaque=not (port.protocol.may_be_http or service.external),
             tls=tls,
             limits=connection_limits(pool, self.client.connect_timeout, budget=policy.retryBudget),

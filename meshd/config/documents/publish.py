@@ -203,7 +203,8 @@ def is_public_name(host: str) -> bool:
 def https_problem(site: Site) -> str:
     """Why a gateway cannot select a certificate for a host, or the local CA cannot issue one; "" if it can."""
     if is_ip(site.host):
-        return f"clients send no server name for {site.host}: publish localhost or a name with a dot, or write http://"
+        hint = "add --cert FILE, publish localhost or a name with a dot, or write http://"
+        return "" if site.server.files else f"meshd issues no certificate for the address {site.host}: {hint}"
     if site.host != LOCALHOST and "." not in site.host:
         return "only localhost or a DNS name with a dot can get a certificate: write http://"
     domain = site.host.removeprefix("*.")

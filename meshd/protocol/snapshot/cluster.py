@@ -403,6 +403,8 @@ class Cluster:
     """Use HTTP/2 (the port of the service is grpc or http2)."""
     client_protocol: bool = False
     """Use HTTP/2 for requests that arrived over HTTP/2, and HTTP/1.1 for others; ``http2`` is then False."""
+    is_upgraded: bool = False
+    """``http2`` comes from ``h2UpgradePolicy``, and not from the port, so its servers also speak HTTP/1.1."""
     opaque: bool = False
     """The port is declared as TCP or TLS, so the sidecars of its endpoints forward HTTP without reading it."""
     tls: UpstreamTls | None = None

@@ -216,6 +216,7 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("", 13, "Registration.long_polls", protects=False),
     # A gateway sets the second one itself, from its flags.
     Feature("", 13, "Registration.listen_ports", "VirtualHost.tls_ports", protects=False),
+    Feature("", 13, "Cluster.is_upgraded", protects=False),
     Feature("redirects to HTTPS that keep the method", 13, "VirtualHost.tls_status", protects=False),
     Feature("sticky sessions without cookies", 12, "Session.by_visitor", protects=False),
     Feature(

@@ -64,10 +64,7 @@ def no_chain_reason(listener: Listener, properties: ConnectionProperties, first_
     if plaintext:
         return _plaintext_reason(port, first_bytes)
     if not any(_accepts_tls(each) for each in chains):
-        hint = "use http://" if any(each.http is not None for each in chains) else "connect without TLS"
-        return RefusalReason(
-            f"the client sent TLS, but port {port} accepts only plaintext: {hint}, or add `tls` to the server"
-        )
+        return _unexpected_tls_reason(port, chains)
     return RefusalReason(_wrong_name_reason(listener, chains, properties))
 
 
@@ -87,6 +84,13 @@ def _plaintext_reason(port: int, first_bytes: bytes) -> RefusalReason:
     if is_http:
         return RefusalReason(f"the client sent plaintext, but {problem}: use https://")
     return RefusalReason(f"the client sent plaintext, but {problem}: let it begin with TLS, or {plain_port}")
+
+
+def _unexpected_tls_reason(port: int, chains: list[FilterChain]) -> RefusalReason:
+    hint = "use http://" if any(each.http is not None for each in chains) else "connect without TLS"
+    return RefusalReason(
+        f"the client sent TLS, but port {port} accepts only plaintext: {hint}, or add `tls` to the server"
+    )
 
 
 def _accepts_tls(chain: FilterChain) -> bool:

@@ -183,10 +183,8 @@ async def make_attempts(attempts: UpstreamAttempts) -> ResponseHead:
             size = _body_size(attempts) if host.pool.multiplexed else 0
             lease = upstream.lease_nowait(host, size) or await _wait_for_stream(attempts, host)
             exchange.lease = lease
-            if exchange.request.upgrade and lease.pooled.multiplexed and not lease.pooled.h2.has_upgrades():
-                host = attempts.switch_to_http1(host)
-                lease = upstream.lease_nowait(host) or await _wait_for_stream(attempts, host)
-                exchange.lease = lease
+            if exchange.request.upgrade:
+                host, lease = await _lease_for_upgrade(attempts, host, lease)
             stream = lease.stream
             exchange.current = stream
             if exchange.failure is not None:
@@ -392,6 +390,15 @@ async def _wait_for_stream(attempts: UpstreamAttempts, host: Host) -> StreamHand
     if exchange.failure is not None:
         raise exchange.failure
     return await attempts.upstream.lease(host, waiter)
+
+
+async def _lease_for_upgrade(attempts: UpstreamAttempts, host: Host, lease: StreamHandle) -> tuple[Host, StreamHandle]:
+    """The same stream, or one with HTTP/1.1 if the server's HTTP/2 has no upgrades (RFC 8441)."""
+    if lease.pooled.multiplexed and not lease.pooled.h2.has_upgrades():
+        host = attempts.switch_to_http1(host)
+        lease = attempts.upstream.lease_nowait(host) or await _wait_for_stream(attempts, host)
+        attempts.exchange.lease = lease
+    return host, lease
 
 
 def make_upstream_response(exchange: ProxyExchange, head: ResponseHead, body: Body) -> Response:

@@ -212,6 +212,10 @@ def _check_case(case: Case, path: FieldPath) -> Iterator[Problem]:
         )
     if not fields_with_values(case.expect, (*BEHAVIOUR_FIELDS, *DECISION_FIELDS)):
         yield error((*path, "expect"), "this case has no expectations")
+    for name, empty in _EMPTY_EXPECTATIONS.items():
+        if getattr(case.expect, name) == empty:
+            message = "it is empty, so every result would pass: write what you expect, or remove it"
+            yield error((*path, "expect", name), message)
     yield from _check_expect(case, (*path, "expect"))
     for name, given in case.given.items():
         yield from _check_responses(given.answers, (*path, "given", name, "answers"))
@@ -219,9 +223,6 @@ def _check_case(case: Case, path: FieldPath) -> Iterator[Problem]:
 
 def _check_expect(case: Case, path: FieldPath) -> Iterator[Problem]:
     expect = case.expect
-    for name, empty in _EMPTY_EXPECTATIONS.items():
-        if getattr(expect, name) == empty:
-            yield error((*path, name), "it is empty, so every result would pass: write what you expect, or remove it")
     for name, choices, value in (("verdict", VERDICTS, expect.verdict), ("mtls", MODES, expect.mtls)):
         if value is not None and value not in choices:
             hint = suggestion(value, choices, f"; it must be one of {', '.join(choices)}")

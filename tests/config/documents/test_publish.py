@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 import yaml
 
@@ -10,6 +11,7 @@ from meshd.config.documents.publish import (
     Destination,
     Server,
     Site,
+    https_problem,
     is_public_name,
     parse_server,
     parse_site,
@@ -114,6 +116,12 @@ def test_the_redirect_to_https_keeps_the_method(code, status):
     else:
         (host,) = next(each for each in compiled(text, GATEWAY).route_tables if each.name == "http.80").virtual_hosts
         assert (host.require_tls, host.tls_status) == (True, status)
+
+
+def test_an_address_has_https_only_with_a_certificate_from_files():
+    site = Site("192.0.2.1", https=True)
+    assert "--cert FILE" in https_problem(site)
+    assert not https_problem(attrs.evolve(site, server=Server(files=CertificateFiles("/a.crt", "/a.key"))))
 
 
 def test_services_of_a_mesh_get_a_redirect():

@@ -53,6 +53,9 @@ CASES = [
     Case("WebSocket to a server", with_client_protocol("api") + site(TO_API),
          [*WEBSOCKETS, *both("/", {"api.version": "HTTP/2"}, http2=True)]),
     Case("WebSocket to several servers", with_client_protocol("api") + with_client_protocol("backup") + site(HALVES), WEBSOCKETS),
+    Case("WebSocket with h2UpgradePolicy", outside("api", 80, tls="") + site(TO_API)
+         + traffic_policy("api.example.com", "connectionPool: {http: {h2UpgradePolicy: UPGRADE}}"),
+         [*WEBSOCKETS, *both("/", {"api.version": "HTTP/2"})]),
     Case("WebSocket over TLS", outside("api", tls="") + traffic_policy("api.example.com", f"tls: {{{TO_SERVER}}}, {CLIENT_PROTOCOL}")
          + site(TO_API), WEBSOCKETS),
     Case("WebSocket to an application", traffic_policy("shop", CLIENT_PROTOCOL) + site(),
