@@ -6,14 +6,14 @@ moments, and a new one knows no past. So an incident that one of them does not s
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import attrs
 
 from meshd.control.health.incidents.entries import Entry
 from meshd.control.health.incidents.text import clock_text
-from meshd.control.health.notifications.outbox import add_notices
+from meshd.control.health.notifications.outbox import add_notices, without_start
 from meshd.control.health.notifications.state import (
     BEGAN,
     ENDED,
@@ -58,50 +58,48 @@ def with_incidents(
     """
     announced = {incident.service: incident for incident in state.incidents}
     continuing = {entry.service: entry for entry in entries if not entry.has_ended}
-    notices = []
+    outbox = state.outbox
     for entry in continuing.values():
-        notices += _follow_continuing(announced, entry, continuing, state.outbox, now)
+        before = announced.get(entry.service)
+        incident = announced[entry.service] = _follow(before, entry, now)
+        if incident.has_ended:
+            continue
+        if before is None or before.has_ended:
+            outbox = add_notices(outbox, [_notice(BEGAN, entry.name, _start_text(entry), now)])
+        for service in entry.callers:
+            caller = announced.get(service)
+            if caller is not None and service not in continuing and _may_be_withdrawn(caller, now):
+                announced[entry.service], outbox = _merge(announced[entry.service], caller, outbox)
+                announced[service] = attrs.evolve(_ended(caller, now), was_withdrawn=True)
     for incident in tuple(announced.values()):
         if incident.has_ended or incident.service in continuing:
             continue
         if text := _end_text(incident, entries, now, watching_since):
             announced[incident.service] = _ended(incident, now)
-            notices.append(_end_notice(incident, text, now))
-    return attrs.evolve(state, incidents=_retained(announced.values(), now), outbox=add_notices(state.outbox, notices))
+            outbox = add_notices(outbox, [_end_notice(incident, text, now)])
+    return attrs.evolve(state, incidents=_retained(announced.values(), now), outbox=outbox)
 
 
-def _follow_continuing(
-    announced: dict[str, AnnouncedIncident], entry: Entry, continuing: Mapping[str, Entry], outbox: Outbox, now: float
-) -> list[Notice]:
-    """Update ``announced`` for an entry, and return the notice for its start if one is due."""
-    incident = announced.get(entry.service)
-    if incident is not None and incident.has_ended and entry.last_bad <= incident.old_until:
-        return []
-    is_new = incident is None or incident.has_ended
+def _follow(incident: AnnouncedIncident | None, entry: Entry, now: float) -> AnnouncedIncident:
+    """Return the incident of a service after a control plane has seen a continuing entry."""
     if incident is None:
-        incident = AnnouncedIncident(entry.service, entry.name, now, now)
-    elif is_new:
-        incident = attrs.evolve(incident, announced_at=now, seen_at=now, has_ended=False)
-    elif now - incident.seen_at >= CONFIRM_INTERVAL:
-        incident = attrs.evolve(incident, seen_at=now)
-
-    callers = [announced[caller] for caller in entry.callers if caller in announced and caller not in continuing]
-    withdrawn = [caller for caller in callers if _may_be_withdrawn(caller, now)]
-    for caller in withdrawn:
-        announced[caller.service] = attrs.evolve(_ended(caller, now), was_withdrawn=True)
-        names = dict.fromkeys((*incident.earlier_names, *caller.earlier_names, caller.name))
-        incident = attrs.evolve(incident, earlier_names=tuple(names))
-    announced[entry.service] = incident
-    # The cause joins the message about its callers, but one outage gets no second message.
-    if is_new and all(_is_waiting(caller, outbox) for caller in withdrawn):
-        return [_notice(BEGAN, entry.name, _start_text(entry), now)]
-    return []
+        return AnnouncedIncident(entry.service, entry.name, now, now)
+    if incident.has_ended:
+        if entry.last_bad <= incident.old_until:
+            return incident
+        return attrs.evolve(incident, announced_at=now, seen_at=now, has_ended=False)
+    if now - incident.seen_at >= CONFIRM_INTERVAL:
+        return attrs.evolve(incident, seen_at=now)
+    return incident
 
 
-def _is_waiting(incident: AnnouncedIncident, outbox: Outbox) -> bool:
-    """Whether the next message will have the start of an incident."""
-    start = (BEGAN, incident.name, incident.announced_at)
-    return not outbox.sender and any((notice.kind, notice.name, notice.at) == start for notice in outbox.notices)
+def _merge(cause: AnnouncedIncident, caller: AnnouncedIncident, outbox: Outbox) -> tuple[AnnouncedIncident, Outbox]:
+    """Make the incident of a caller a part of its cause. Of their starts, the receiver gets only the first."""
+    remaining = without_start(outbox, caller)
+    if remaining != outbox:
+        return cause, remaining
+    names = dict.fromkeys((*cause.earlier_names, *caller.earlier_names, caller.name))
+    return attrs.evolve(cause, earlier_names=tuple(names)), without_start(outbox, cause)
 
 
 def _may_be_withdrawn(incident: AnnouncedIncident, now: float) -> bool:

@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from meshd.control.health.notifications.state import Notice, Outbox
+from meshd.control.health.notifications.state import BEGAN, AnnouncedIncident, Notice, Outbox
 from meshd.units import SECONDS
 
 MAX_NOTICES: Final = 100
@@ -16,8 +16,8 @@ QUIET_TIME: Final = 6 * SECONDS
 """Notices wait for more until none has come for this time. A large outage is found in rounds of five seconds."""
 MAX_DELAY: Final = 30 * SECONDS
 """The first notice waits no longer for more."""
-POST_INTERVAL: Final = 30 * SECONDS
-"""The shortest time between two messages."""
+POST_INTERVAL: Final = 60 * SECONDS
+"""The shortest time between two messages. Within it, the rules find out whether two incidents are one outage."""
 CLAIM_TIME: Final = 60 * SECONDS
 """After this time, a sender counts as crashed. It covers a post, and the attempts to store its result."""
 MAX_PAUSE: Final = 600 * SECONDS
@@ -31,6 +31,15 @@ def add_notices(outbox: Outbox, notices: Sequence[Notice]) -> Outbox:
     return attrs.evolve(
         outbox, notices=waiting[excess:], first_number=outbox.first_number + excess, dropped=outbox.dropped + excess
     )
+
+
+def without_start(outbox: Outbox, incident: AnnouncedIncident) -> Outbox:
+    """Return the outbox without the notice for the start of an incident, unless it is being posted."""
+    if outbox.sender:
+        return outbox
+    start = (BEGAN, incident.name, incident.announced_at)
+    notices = tuple(notice for notice in outbox.notices if (notice.kind, notice.name, notice.at) != start)
+    return attrs.evolve(outbox, notices=notices)
 
 
 def claim(outbox: Outbox, sender: str, now: float) -> Outbox:

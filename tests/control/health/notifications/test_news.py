@@ -84,10 +84,18 @@ def test_a_deeper_cause_gets_no_second_message_and_ends_its_callers(channel):
     assert channel.sees(2000) == []
 
 
-def test_a_cause_joins_the_message_that_still_waits(channel):
+def test_a_cause_replaces_the_notice_that_still_waits(channel):
     channel.sees(100, entry("web", 95), posts=False)
-    assert channel.sees(105, entry("db", 100, callers=("web",))) == [(BEGAN, "web"), (BEGAN, "db")]
-    assert channel.sees(300, entry("db", 260, ended=True)) == [(ENDED, "db (with web)")]
+    assert channel.sees(105, entry("db", 100, callers=("web",))) == [(BEGAN, "db")]
+    assert channel.sees(300, entry("db", 260, ended=True)) == [(ENDED, "db")]
+
+
+@pytest.mark.parametrize(("first", "end"), [("web", "db (with web)"), ("db", "db")])
+def test_two_incidents_that_turn_out_to_be_one(channel, first, end):
+    assert channel.sees(100, entry(first, 95)) == [(BEGAN, first)]
+    assert channel.sees(120, entry("web", 115), entry("db", 115), posts=False)
+    assert channel.sees(140, entry("db", 135, callers=("web",))) == []
+    assert channel.sees(300, entry("db", 260, ended=True)) == [(ENDED, end)]
 
 
 def test_a_caller_with_its_own_incident_hides_no_other(channel):

@@ -3,6 +3,7 @@
 import json
 import logging
 
+import attrs
 import pytest
 import trio
 
@@ -13,6 +14,7 @@ from meshd.control.health.notifications.settings import NotifySettings
 from meshd.control.health.notifications.store import STATE_FILE, NotificationStore
 from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.net.address import Address
+from meshd.net.forward_proxy import ForwardProxy
 from tests.control.health.notifications.values import entry, failed_rollout
 from tests.control.replicas.nodes import ReplicaNode
 from tests.support.fakes.backends import FakeUpstream, answer, hang
@@ -53,7 +55,7 @@ class Site:
     def crash(self, notifier):
         self.scopes[notifier].cancel()
 
-    async def shows(self, *names, seconds=40, ended=False):
+    async def shows(self, *names, seconds=70, ended=False):
         self.entries = [entry(name, trio.current_time(), ended=ended) for name in names]
         await trio.sleep(seconds)
 
@@ -77,6 +79,7 @@ async def replicas(nursery, tmp_path):
 BOTH = ["meshd: Incident began", "meshd: Incident ended"]
 
 
+@pytest.mark.slow
 async def test_two_control_planes_with_one_directory(site, autojump_clock):
     site.start()
     site.start()
@@ -86,7 +89,7 @@ async def test_two_control_planes_with_one_directory(site, autojump_clock):
     assert request.headers.get(b"content-type") == b"application/json"
     await site.shows("db", ended=True)
     site.rows = [failed_rollout(trio.current_time())]
-    await trio.sleep(30)
+    await trio.sleep(60)
     assert site.headings == [*BOTH, "meshd: Rollout failed"]
 
 
@@ -109,7 +112,7 @@ async def test_a_restart_neither_loses_nor_repeats_a_message(site, autojump_cloc
     site.start()
     await site.shows(seconds=20)
     await site.shows("db")
-    await site.shows("db", ended=True, seconds=150)
+    await site.shows("db", ended=True, seconds=170)
     assert site.headings == BOTH
 
 
@@ -228,3 +231,11 @@ async def test_no_error_repeats_the_url(site, autojump_clock, behaviour, reason,
     shown = f"{raised.value} {receiver.settings} {[vars(record) for record in caplog.records]}"
     assert "topsecret" not in shown
     assert "private" not in shown
+
+
+async def test_the_forward_proxy_is_used(site, autojump_clock):
+    context = attrs.evolve(site.context, forward_proxy=ForwardProxy(f"{HOST}:80"))
+    site.webhook.default = answer(407)
+    with pytest.raises(PostFailed, match="HTTPS_PROXY") as raised:
+        await Receiver(NotifySettings(f"https://chat.test{PATH}"), context).post(b"{}")
+    assert "topsecret" not in str(raised.value)
