@@ -8,6 +8,7 @@ import pytest
 from tests.support.servers.docker import reason_against, started
 from tests.support.servers.incidents import REPLICAS, SERVER, VISITOR, Timeline, expect_three_incidents
 from tests.support.servers.node import RELEASE
+from tests.support.servers.webhook import PATH, RECEIVER, SEARCH_VISITOR, Webhook, crashing_server
 
 REASON = reason_against(RELEASE)
 pytestmark = [
@@ -78,3 +79,23 @@ def test_the_facts_of_the_engine_need_no_calls(tmp_path):
         timeline.until(lambda: not any(map(timeline.of, services)), timeout=300)
         assert timeline.changes == {name: ["begin", "end"] for name in ("loop", "hungry", "closed")}
         assert re.search(r"([5-9]|\d\d)\s+restarts", engine.run(f"{meshd} describe loop"))
+
+
+@pytest.mark.timeout(900)
+def test_a_crash_loop_is_posted_at_its_start_and_at_its_end(tmp_path):
+    services = {
+        "receiver": service(RECEIVER, labels={}),
+        "web": service(SERVER, expose=["8080"]),
+        # Docker's pause grows to 25 seconds.
+        "search": service(crashing_server(9), expose=["8080"]),
+        "visitor": service(SEARCH_VISITOR),
+    }
+    (tmp_path / "compose.yaml").write_text(json.dumps({"services": services}))
+    with started(tmp_path, RELEASE) as engine:
+        engine.run(f"echo MESHD_NOTIFY=http://receiver:8080{PATH} >> .env; docker compose up --detach")
+        webhook = Webhook(engine, "docker exec store-mesh-1 meshd", lambda name: f"docker exec store-{name}-1")
+        webhook.start_crash_loop()
+        webhook.expect_end(timeout=400)
+        log = engine.run("docker compose logs mesh")
+        assert re.findall(r"an incident has (\w+) service=search", log) == ["begun", "ended"], log
+        assert PATH not in log

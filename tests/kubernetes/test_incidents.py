@@ -8,6 +8,7 @@ import pytest
 from tests.kubernetes.workloads import CONTROL, workload
 from tests.support.servers.incidents import REPLICAS, SERVER, VISITOR, Timeline, expect_three_incidents
 from tests.support.servers.node import IMAGE, REASON, blocks, started
+from tests.support.servers.webhook import PATH, RECEIVER, SEARCH_VISITOR, Webhook, crashing_server
 
 pytestmark = [
     pytest.mark.slow,
@@ -27,8 +28,8 @@ def deployment(name, script, replicas=1, **fields):
     return workload("Deployment", name, pod, replicas=replicas)
 
 
-def install(node):
-    values = {"image": IMAGE, "control": {"replicas": 1}, "gateway": {"replicas": 1}}
+def install(node, **control):
+    values = {"image": IMAGE, "control": {"replicas": 1, **control}, "gateway": {"replicas": 1}}
     (node.directory / "meshd-values.yaml").write_text(json.dumps(values))
     for step in blocks("install", "2. Install the mesh"):
         node.run(step)
@@ -79,3 +80,26 @@ def test_the_facts_of_the_kubelet_need_no_calls(tmp_path):
         node.run("kubectl exec deployment/unready -c app -- rm /tmp/unready")
         timeline.until(lambda: not any(map(timeline.of, deployments)))
         assert timeline.changes == {name: ["begin", "end"] for name in ("loop", "typo", "unready")}
+
+
+@pytest.mark.timeout(1500)
+def test_two_control_planes_post_a_crash_loop_at_its_start_and_at_its_end(tmp_path):
+    with started(tmp_path) as node:
+        node.apply(deployment("receiver", RECEIVER), "default")
+        node.run("kubectl expose deployment receiver --port 8080")
+        install(node, replicas=2, notifySecret="meshd-notify")
+        # The control planes have started without the Secret.
+        (tmp_path / "url").write_text(f"http://receiver.default.svc.cluster.local:8080{PATH}\n")
+        node.run(blocks("../observe/notifications", "Set the webhook")[1])
+        # The kubelet's pause grows to 80 seconds.
+        for name, script in {"web": SERVER, "search": crashing_server(5)}.items():
+            node.apply(deployment(name, script), "default")
+            node.run(f"kubectl expose deployment {name} --port 8080")
+        node.until("kubectl rollout status deployment")
+        node.apply(deployment("visitor", SEARCH_VISITOR), "default")
+        webhook = Webhook(node, f"{CONTROL} meshd", lambda name: f"kubectl exec deployment/{name} -c app --")
+        webhook.start_crash_loop()
+        # The sender's successor knows no calls from before the incident.
+        deleted = node.run(f"kubectl -n meshd-system delete pod --field-selector status.podIP={webhook.senders[-1]}")
+        assert "meshd-control" in deleted
+        webhook.expect_end(timeout=700)

@@ -1,6 +1,7 @@
 """A real control plane posts to a webhook with HTTPS, and shows its URL nowhere."""
 
 import json
+import logging
 import re
 import ssl
 import tarfile
@@ -8,6 +9,7 @@ import tarfile
 import pytest
 import trustme
 
+from meshd.testing import Mesh
 from tests.support.builders.resources import resource
 from tests.support.system.http import Handler, ThreadedServer, application, fetch, get
 from tests.support.system.ports import free_port
@@ -96,3 +98,22 @@ def test_a_failed_rollout_waits_for_a_receiver_that_fails(tmp_path, webhook):
         control.wait_for("a notification was delivered")
         assert "meshd: Rollout failed\n```\nRollout default/shop: v2 was rolled back to v1: " in webhook.texts[-1]
         until(lambda: "not delivered" not in finished(tmp_path, "check")[1])
+
+
+async def test_an_incident_has_a_gauge_and_two_log_lines(mesh: Mesh, caplog):
+    caplog.set_level(logging.INFO)
+    components = mesh.control.components
+
+    async def gauges_after(seconds):
+        for _ in range(2 * seconds):
+            await mesh.call("web", "GET http://stock/")
+            await mesh.sleep(0.5)
+        await components.api_context.health.update_metrics()
+        return re.findall(r"(?m)^meshd_control_incident(.*)", b"".join(components.registry.render()).decode())
+
+    await mesh.service("stock", [200] * 80 + [500] * 80 + [200])
+    await mesh.service("web")
+    assert await gauges_after(40) == []
+    assert await gauges_after(40) == ['{destination_service="stock.default.svc.cluster.local"} 1']
+    assert await gauges_after(90) == []
+    assert re.findall(r"an incident has (\w+)", caplog.text) == ["begun", "ended"]

@@ -59,6 +59,7 @@ COVERAGE = {
     ),
     Check.REQUESTS: "DNS and applications fail together with their requests: tests/control/health/test_checker.py",
     Check.ROLLOUTS: "the stable version and the disk: tests/control/releases/test_rollouts.py",
+    Check.NOTIFICATIONS: "only a message shows an outage of the receiver: tests/control/health/notifications/",
     Check.WEBHOOKS: "they need only the API server, which is the store",
     **dict.fromkeys(
         (Check.CA, Check.STATE_DIRECTORY, Check.CONSOLE, Check.CONFIGURATION), "files and settings: no process"
