@@ -18,7 +18,7 @@ from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, Repor
 from meshd.protocol.snapshot.filters import ExternalAuthorization, TokenRule
 from meshd.protocol.snapshot.listener import HttpManager, Listener
 from meshd.protocol.snapshot.matches import MatchKind
-from meshd.protocol.snapshot.names import CANARY_SUBSET, without_rollout
+from meshd.protocol.snapshot.names import CANARY_SUBSET, rollout_subset, without_rollout
 from meshd.protocol.snapshot.root import LogTarget
 from meshd.protocol.snapshot.route import RESET_CONDITIONS, Forward, Route, RouteTable
 
@@ -110,7 +110,7 @@ def check_cluster(cluster: Cluster, report: ReportDifference) -> None:
     if cluster.utilization is not None and cluster.headless:
         problem = "Envoy ignores backendUtilization for a headless service"
         report(Difference(problem, f"remove backendUtilization, or {WITHOUT_ENVOY}", resource))
-    if cluster.subset == CANARY_SUBSET:
+    if rollout_subset(cluster.name) == CANARY_SUBSET:
         problem = (
             "Envoy reports only totals to a Rollout, which then misses failing routes, retries, hanging requests and "
             "dropped WebSockets, and counts all errors of one busy visitor"

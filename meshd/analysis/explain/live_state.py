@@ -18,7 +18,7 @@ from meshd.analysis.explain.request import Call, Tls
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.protocol.messages.reports import EjectedHost
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import parse_cluster_name, rollout_subset
+from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.text import format_count
 
 STEPS_BEFORE_HANDSHAKE: Final = frozenset({"listener", "gateway", "chain"})
@@ -48,7 +48,7 @@ def with_rollout(config: MeshConfiguration, mode: Direction, scope: ProxyAttribu
     if mode is Direction.INBOUND or (name := parse_cluster_name(decision.cluster)) is None:
         return decision
     service = config.mesh.service(name.host, scope.namespace)
-    if service is None or service.split is None or (name.subset and not rollout_subset(decision.cluster)):
+    if service is None or service.split is None:
         return decision
     return attrs.evolve(decision, rollout=service.split.summary)
 

@@ -243,7 +243,8 @@ def compile_clusters(
     )
     versions = {subset.name: dict(subset.labels).get("version", "") for subset in merged.subsets}
     if service.split is not None and service.split.subsets:
-        versions |= {"": names.EITHER_VERSION, **service.split.subsets}
+        # The calls to all subsets count for the release.
+        versions = dict.fromkeys(("", *versions), names.EITHER_VERSION) | service.split.subsets
     builder = _ClusterBuilder(service, client, tls_client, rules, versions)
     return tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
 
@@ -286,7 +287,8 @@ def split_clusters(service: Service, rules: tuple[NamedResource[DestinationRule]
     if service.split is None or service.split.canary is None:
         return ()
     kept = {*hashed_clusters(service, rules), *passthrough_clusters(service, rules)}
-    clusters = (names.outbound_cluster(port.number, "", service.host) for port in service.ports)
+    subsets = ["", *(each.name for each in rules_of(rules).subsets if service.split.subsets_within(each.labels))]
+    clusters = (names.outbound_cluster(port.number, each, service.host) for port in service.ports for each in subsets)
     return tuple((name, service.split.percent) for name in clusters if name not in kept)
 
 
@@ -302,20 +304,23 @@ def balancers(
 ) -> tuple[tuple[str, LoadBalancerSettings | None], ...]:
     """The names of a service's clusters, with their load balancer settings."""
     return tuple(
-        (names.outbound_cluster(port.number, subset, service.host), policy.loadBalancer)
-        for port, subset, policy in _cluster_policies(service, rules_of(rules))
+        (names.with_rollout(names.outbound_cluster(port.number, subset, service.host), part), policy.loadBalancer)
+        for port, subset, policy, part in _cluster_policies(service, rules_of(rules))
     )
 
 
-def _cluster_policies(service: Service, rules: MergedRules) -> Iterator[tuple[Port, str, TrafficPolicy]]:
-    """The port, the subset and the policy of each cluster of a service."""
+def _cluster_policies(service: Service, rules: MergedRules) -> Iterator[tuple[Port, str, TrafficPolicy, str]]:
+    """The port, the subset and the policy of each cluster of a service, and the Rollout's subset within that subset."""
+    split = service.split
     for port in service.ports:
         base = _subset_policy(_NO_POLICY, rules.policy, port.number)
-        yield port, "", base
+        yield port, "", base, ""
         for subset in rules.subsets:
-            yield port, subset.name, _subset_policy(base, subset.trafficPolicy, port.number)
-        if service.split is not None:
-            yield from ((port, name, base) for name in service.split.subsets)
+            policy = _subset_policy(base, subset.trafficPolicy, port.number)
+            parts = () if split is None else split.subsets_within(subset.labels)
+            yield from ((port, subset.name, policy, part) for part in ("", *parts))
+        if split is not None:
+            yield from ((port, name, base, "") for name in split.subsets)
 
 
 def connection_pool(rules: tuple[NamedResource[DestinationRule], ...], port: int) -> ConnectionPoolSettings | None:
@@ -356,7 +361,7 @@ class _ClusterBuilder:
     versions: Mapping[str, str]
     """The label ``version`` of each subset."""
 
-    def cluster(self, port: Port, subset: str, policy: TrafficPolicy) -> Cluster:
+    def cluster(self, port: Port, subset: str, policy: TrafficPolicy, part: str) -> Cluster:
         service = self.service
         balancer = policy.loadBalancer or _NO_BALANCER
         simple, consistent = balancer.simple, balancer.consistentHash
@@ -371,7 +376,7 @@ class _ClusterBuilder:
         http2 = port.http2 or self._upgrades_to_http2(port, pool)
         client_protocol = keeps_protocol(pool) or (self._uses_client_version(port) and not http2)
         return Cluster(
-            name=names.outbound_cluster(port.number, subset, service.host),
+            name=names.with_rollout(names.outbound_cluster(port.number, subset, service.host), part),
             discovery=discovery,
             service=service.host,
             service_name=service.name,

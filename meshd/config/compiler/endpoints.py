@@ -125,7 +125,6 @@ def compile_endpoints(
     # One service alone can exceed the limit many times.
     groups, usage = [], Usage()
     localities, split = dict(caller.localities), service.split
-    of_rollout = {} if split is None else split.subsets
     for number, listed in backends:
         if service.port(number) is None:
             # A Sidecar may import only some of a service's ports.
@@ -140,15 +139,15 @@ def compile_endpoints(
         if network_access is not None:
             endpoints = distinguish_instances(endpoints, network_access)
         by_label = grouped((pair, each) for each in endpoints for pair in each[0].labels.items()) if subsets else {}
-        for subset, labels in (("", ()), *subsets, *((each, ()) for each in of_rollout)):
+        for subset, labels, part in _with_rollout_subsets(subsets, split):
             candidates = min((by_label.get(pair, []) for pair in labels), key=len) if labels else endpoints
             chosen = [each for each in candidates if selects(labels, each[0].labels)]
             unready = [each for each in chosen if each[0].unready and caller.knows_unready]
             chosen = [each for each in chosen if not each[0].unready]
             chosen = [each for each in chosen if not each[0].last_choice] or chosen
-            name = names.outbound_cluster(number, subset, service.host)
-            if split is not None and (not subset or subset in of_rollout) and name not in caller.passthrough:
-                chosen = _split_endpoints(chosen, split, subset)
+            name = names.with_rollout(names.outbound_cluster(number, subset, service.host), part)
+            if split is not None and name not in caller.passthrough:
+                chosen = _split_endpoints(chosen, split, part)
             access = network_access
             if access is not None:
                 if name in caller.passthrough:
@@ -157,10 +156,22 @@ def compile_endpoints(
                 chosen = reachable_endpoints(chosen, access, headless=service.headless)
                 chosen = with_unknown_versions(chosen, endpoints, split, access.networks)
                 unready = reachable_endpoints(unready, access)
-            ordered = _order_endpoints(chosen, localities.get(name), access, [] if subset else endpoints)
+            ordered = _order_endpoints(chosen, localities.get(name), access, [] if subset or part else endpoints)
             groups.append(EndpointGroup(name, (*ordered, *(each for _, each in unready if each.unready))))
             usage.add(name, groups[-1], len(ordered))
     return tuple(groups)
+
+
+def _with_rollout_subsets(
+    subsets: SubsetLabels, split: Split | None
+) -> Iterable[tuple[str, tuple[tuple[str, str], ...], str]]:
+    """The subset of each cluster with its labels, and the Rollout's subset within it."""
+    yield "", (), ""
+    for subset, labels in subsets:
+        parts = () if split is None else split.subsets_within(dict(labels))
+        yield from ((subset, labels, part) for part in ("", *parts))
+    if split is not None:
+        yield from (("", (), part) for part in split.subsets)
 
 
 def _order_endpoints(

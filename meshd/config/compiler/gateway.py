@@ -126,11 +126,10 @@ def compile_auto_passthrough_clusters(view: ProxyView, placed: Iterable[GatewayS
     clusters: list[Cluster] = []
     groups: list[EndpointGroup] = []
     for service in _matching_services(view, hosts):
-        renamed = {cluster.name: _passthrough_name(cluster, service) for cluster in view.clusters(service)}
-        clusters += [
-            attrs.evolve(cluster, name=renamed[cluster.name], tls=None, http2=False)
-            for cluster in view.clusters(service)
-        ]
+        # The two parts of a subset in a release have its server name.
+        named = [each for each in view.clusters(service) if f"|{each.subset}|" in each.name]
+        renamed = {cluster.name: _passthrough_name(cluster, service) for cluster in named}
+        clusters += [attrs.evolve(cluster, name=renamed[cluster.name], tls=None, http2=False) for cluster in named]
         for group in view.endpoints(service, is_entry=True):
             if group.cluster in renamed:
                 with_mtls = tuple(each for each in group.endpoints if each.mtls)

@@ -199,7 +199,11 @@ def _matches_cluster(patch: Patch, cluster: Cluster) -> bool:
         return match.name in {cluster.name, without_rollout(cluster.name)} or match == Clusters()
     # Istio ignores the service for inbound clusters, whose names have none.
     services = {"", name.host, match.service if name.direction == "inbound" else ""}
-    return match.service in services and match.subset in {"", name.subset} and str(match.port) in {"0", name.port}
+    return (
+        match.service in services
+        and match.subset in {"", name.subset, cluster.subset}
+        and str(match.port) in {"0", name.port}
+    )
 
 
 def _changes_part(effect: object, part: type) -> bool:

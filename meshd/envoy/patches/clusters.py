@@ -59,7 +59,7 @@ def _matches(condition: ClusterCondition, name: str, services: set[str]) -> bool
         return condition == ClusterCondition()
     return (
         condition.service in {"", parsed.host, *services}
-        and condition.subset in {"", parsed.subset}
+        and (condition.subset in {"", parsed.subset} or f"|{condition.subset}|" in without_rollout(name))
         and str(condition.port) in {"0", parsed.port}
     )
 

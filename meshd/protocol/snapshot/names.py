@@ -36,7 +36,7 @@ STABLE_SUBSET: Final = "rollout_stable"
 CANARY_SUBSET: Final = "rollout_canary"
 """The subsets of a Rollout during a release. No DestinationRule can have a subset with an underscore."""
 EITHER_VERSION: Final = "unknown"
-"""The version of the service's own cluster during a release, which tells a proxy to report the outcomes of its calls.
+"""The version of the service's other clusters during a release, which tells a proxy to report the outcomes of its calls.
 Metrics have the same value for a missing version, so it changes nothing for older proxies."""
 SPECIAL: Final = {
     BLACK_HOLE: "no destination",
@@ -77,7 +77,7 @@ def outbound_cluster(port: int, subset: str, host: str) -> str:
 
 
 def with_rollout(cluster: str, subset: str) -> str:
-    """The cluster that stands for another one during a release. A cluster of ingress-nginx keeps its own subset too."""
+    """The cluster that stands for another one during a release. It keeps its own subset too."""
     name = parse_cluster_name(cluster)
     if name is None or not subset:
         return cluster

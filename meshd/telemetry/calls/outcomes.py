@@ -1,7 +1,6 @@
 """Counts what metrics cannot tell about the calls that a proxy sends: routes, retried attempts, and open calls. Pure.
 
-While a service has a release, its calls are counted by version, route and outcome. Calls that a route sends to a
-subset of its own are left out, because they could not have gone to the other version. Of all other calls, only the
+While a service has a release, its calls are counted by version, route and outcome. Of all other calls, only the
 hanging ones are counted, so each costs one search in a dictionary.
 
 meshd's own probes count only in a release, and on routes of their own.

@@ -1,7 +1,8 @@
 """How a Rollout divides the traffic of a service between its versions. Pure.
 
 The service's own clusters get the split as weights of their endpoints, so it applies to all traffic, and a sticky
-session stays with its endpoint. Other HTTP routes get it as weights of two subsets.
+session stays with its endpoint. Other HTTP routes get it as weights of two subsets. A subset of a DestinationRule is
+divided in the same way.
 
 The control plane passes its decision to the model as the status of the Rollout.
 """
@@ -81,6 +82,14 @@ class Split:
     def subsets(self) -> dict[str, str]:
         """The version of each subset that routes use."""
         return {} if self.canary is None else {STABLE_SUBSET: self.stable, CANARY_SUBSET: self.canary}
+
+    def subsets_within(self, labels: Mapping[str, str]) -> tuple[str, ...]:
+        """The subsets that divide one with these labels; none if its label ``version`` excludes one of the versions."""
+        for version in self.subsets.values():
+            own = {label for (label, _), name in self.builds if name == version} or {version}
+            if "version" in labels and labels["version"] not in own:
+                return ()
+        return tuple(self.subsets)
 
     def to_status(self) -> Map[str, Any]:
         return Map(attrs.asdict(self, recurse=False))
