@@ -294,7 +294,7 @@ def test_five_helm_releases_change_only_the_tag(node):
     release("1.3.0")
     node.run("kubectl -n shop rollout restart deployment/till")
     node.run("kubectl -n shop rollout status deployment/till")
-    node.until(f"kubectl get {till.ROLLOUT}", r"Promoted +1\.3\.0 ")
+    node.until(f"kubectl get {till.ROLLOUT}", r"Unjudged +1\.3\.0-")
     node.run("helm uninstall till -n shop")
     node.until("kubectl -n shop get pods -l app=till -o name", r"\A\Z")
 

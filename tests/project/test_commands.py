@@ -93,3 +93,11 @@ def test_the_commands_of_a_page_are_valid(page):
 def test_mistakes_are_found(text, expected):
     [(command, is_complete)] = commands(text)
     assert expected in mistake(command, is_complete=is_complete)
+
+
+def test_each_helm_command_that_waits_has_a_timeout():
+    """Helm's default is shorter than a release with slow starts."""
+    lines = (line for page in PAGES for line in page.read_text(encoding="utf-8").replace("\\\n", " ").splitlines())
+    waiting = [line for line in lines if re.match(r" *helm [^|]*--(wait|atomic|rollback-on-failure)", line)]
+    assert waiting
+    assert [line for line in waiting if "--timeout" not in line] == []

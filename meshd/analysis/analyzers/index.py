@@ -260,6 +260,12 @@ class HostIndex:
         subsets = (item for each in reversed(rules) if rule_host(each) == host for item in each.resource.subsets[::-1])
         return next((each.labels for each in subsets if each.name == subset), None)
 
+    def subset_versions(self, host: str) -> set[str]:
+        """The values of the label ``version`` in the subsets of exactly this host."""
+        rules = self._resources.documents.by(_rules_by_host, DestinationRule).get(host_key(host))
+        subsets = (subset for rule in rules if rule_host(rule) == host for subset in rule.resource.subsets)
+        return {subset.labels["version"] for subset in subsets if "version" in subset.labels}
+
     def is_routed(self, host: str, subset: str) -> bool:
         """Whether a subset gets requests from a VirtualService."""
         return self._resources.documents.by(_routed_subsets, VirtualService).has((host, subset))

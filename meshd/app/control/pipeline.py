@@ -165,10 +165,20 @@ class ConfigPipeline:
         await self.published.wait()
         rollouts = self._rollouts
         reporter = RolloutReporter(
-            server, rollouts.summaries, rollouts.may_decide, assess, rollouts.set_intents, wall_clock
+            server,
+            rollouts.summaries,
+            rollouts.may_decide,
+            assess,
+            rollouts.set_intents,
+            wall_clock,
+            self.cross_findings,
         )
         self._deployment_findings = reporter.findings
         await reporter.run()
+
+    def cross_findings(self) -> tuple[Finding, ...]:
+        """The results of the last analysis of all resources."""
+        return self._analysis.cross_findings or ()
 
     async def _merge_sources(self) -> None:
         await self._components.required_state.wait_loaded()

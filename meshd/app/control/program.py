@@ -248,7 +248,9 @@ class ControlPlane:
 
     async def _serve(self, listeners: Listeners) -> None:
         components, pipeline, deps = self.components, self.pipeline, self._deps
-        rollouts = open_rollouts(self.settings, components, pipeline.on_rollout, self._shared_state_problem)
+        rollouts = open_rollouts(
+            self.settings, components, pipeline.on_rollout, self._shared_state_problem, pipeline.cross_findings
+        )
         pipeline.attach(components, rollouts, deps)
         replica = self._shared.replica if self._shared is not None else None
         gate = self._gate = open_gate(components, pipeline, rollouts, replica)

@@ -2,28 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache, partial
 
 import attrs
 
+from meshd.analysis.analyzers.meshd.rollouts import BYPASSED, CANNOT_SHIFT
 from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import is_etcd
-from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.graph.builder import report_interval
+from meshd.config.model.findings import Finding
+from meshd.control.graph.activity import ServiceActivity
+from meshd.control.graph.builder import CallReports, report_interval
 from meshd.control.registry.status import Node
+from meshd.control.releases.builds import Registered
+from meshd.control.releases.causes import CallGraph
+from meshd.control.releases.rises import accounts_by_caller
 from meshd.control.releases.rollout_files import DIRECTORY, ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
+from meshd.grouping import grouped
 from meshd.protocol.messages.builds import BUILD
 from meshd.protocol.messages.rollouts import RolloutRow
 from meshd.telemetry.metrics.prometheus import Registry
 
 
 def open_rollouts(
-    settings: ControlSettings, components: Components, publish: Callable[[], None], shared_problem: Callable[[], str]
+    settings: ControlSettings,
+    components: Components,
+    publish: Callable[[], None],
+    shared_problem: Callable[[], str],
+    analyzed: Callable[[], Iterable[Finding]],
 ) -> Rollouts:
-    """Create the Rollouts. ``shared_problem`` returns why the shared state cannot be used."""
+    """Create the Rollouts. ``shared_problem`` returns why the shared state cannot be used, and ``analyzed`` the findings."""
     context = components.api_context
     # Control planes with a directory as their store know each other only through a common state directory.
     shares_state = settings.shares_state or not (is_etcd(settings.store) or is_kubernetes(settings.store))
@@ -45,23 +56,51 @@ def open_rollouts(
         mesh=lambda: components.publisher.mesh,
         publish=publish,
         may_decide=may_decide,
-        instances=lambda: _instances(context.nodes.local_and_remote),
+        instances=lambda: _instances(context.nodes.local_and_remote, context.activity),
+        callers=partial(_callers, context.graph),
         report_interval=lambda: report_interval(len(context.nodes)),
     )
     rollouts = Rollouts(deps)
     context.graph.listeners.append(rollouts.add_report)
-    context.rollouts.rows, context.rollouts.command = rollouts.rows, rollouts.command
+    context.rollouts.rows = lambda: _with_findings(rollouts.rows(), analyzed())
+    context.rollouts.command = rollouts.command
     return rollouts
 
 
-def _instances(nodes: Iterable[Node]) -> Iterator[ProxyAttributes]:
+def _callers(reports: CallReports, host: str) -> set[str]:
+    graph = CallGraph(accounts_by_caller(reports.accounts, reports.nodes), reports.nodes)
+    return graph.services_above(edge for edge in graph.edges if edge[1] == host)
+
+
+def _with_findings(rows: Sequence[RolloutRow], findings: Iterable[Finding]) -> tuple[RolloutRow, ...]:
+    """Add why a Rollout has no effect. It is no warning of the row, because `meshd check` already shows the finding."""
+    codes = CANNOT_SHIFT.code, BYPASSED.code
+    reasons = grouped((each.resource, each.message) for each in findings if each.code in codes) if rows else {}
+    return tuple(
+        attrs.evolve(row, message="; ".join((row.message, *reasons.get(f"Rollout {row.namespace}/{row.name}", ()))))
+        for row in rows
+    )
+
+
+def _instances(nodes: Iterable[Node], activity: ServiceActivity | None) -> Iterator[Registered]:
+    @cache
+    def restarts_by_proxy() -> dict[object, int]:
+        services = activity.by_service().values() if activity is not None else ()
+        return {instance.key: instance.restarts for instances in services for instance in instances}
+
+    def restarts_of(node: Node) -> int | None:
+        return restarts_by_proxy().get(node.key)
+
     for node in nodes:
-        has_build = BUILD in dict(node.scope.labels)
-        if node.workload.registration.ports and not has_build:
+        scope, registration = node.scope, node.workload.registration
+        labels = dict(scope.labels)
+        if registration.ports and BUILD not in labels:
             # The container has a build, but a sidecar up to 0.4.0 does not report it.
-            yield attrs.evolve(node.scope, labels=(*node.scope.labels, (BUILD, "")))
-        elif node.workload.serves or node.pod or has_build:
-            yield node.scope
+            scope = attrs.evolve(scope, labels=(*scope.labels, (BUILD, "")))
+        elif not (node.workload.serves or node.pod or BUILD in labels):
+            continue
+        is_serving = registration.healthy and not registration.problem
+        yield Registered(scope, node.key.name, is_serving, partial(restarts_of, node))
 
 
 class RolloutMetrics:

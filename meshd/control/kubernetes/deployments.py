@@ -5,6 +5,8 @@ Only a ReplicaSet has the hash of a pod template. The current one has the highes
 
 from __future__ import annotations
 
+import hashlib
+import json
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
@@ -14,6 +16,7 @@ from meshd.config.kinds.fields import freeze
 from meshd.control.kubernetes.injection.selection import object_at
 from meshd.control.releases.intent import DEFAULT_DEADLINE
 from meshd.grouping import grouped
+from meshd.protocol.messages.builds import RESTARTED_AT, TEMPLATE_HASH
 
 REVISION: Final = "deployment.kubernetes.io/revision"
 
@@ -33,6 +36,8 @@ class Deployment:
     """Why these pods cannot be created."""
     replica_sets: tuple[str, ...] = ()
     """The names of all that it owns."""
+    restart_of: tuple[str, ...] = ()
+    """As in ``Intent``."""
 
 
 def trim_controller(value: Mapping[str, Any]) -> dict[str, Any]:
@@ -52,7 +57,16 @@ def trim_controller(value: Mapping[str, Any]) -> dict[str, Any]:
         "labels": object_at(spec, "template", "metadata", "labels"),
         "spec": freeze({name: field for name, field in spec.items() if name != "template"}),
         "problem": problem,
+        "template": _template_digest(object_at(spec, "template")),
     }
+
+
+def _template_digest(template: Mapping[str, Any]) -> str:
+    """The digest is the same before and after ``kubectl rollout restart``."""
+    labels = {name: text for name, text in object_at(template, "metadata", "labels").items() if name != TEMPLATE_HASH}
+    annotations = dict(object_at(template, "metadata", "annotations"))
+    annotations.pop(RESTARTED_AT, None)
+    return hashlib.sha256(json.dumps((labels, annotations, template.get("spec")), sort_keys=True).encode()).hexdigest()
 
 
 def current_deployments(
@@ -65,6 +79,8 @@ def current_deployments(
             continue
         current = max(by_owner[deployment["uid"]], key=lambda each: each["revision"])
         spec = deployment["spec"]
+        alike = (each for each in by_owner[deployment["uid"]] if each["template"] == current["template"])
+        hashes = sorted(each["labels"].get(TEMPLATE_HASH, "") for each in alike if each is not current)
         yield Deployment(
             deployment["name"],
             spec,
@@ -73,4 +89,5 @@ def current_deployments(
             deadline=float(spec.get("progressDeadlineSeconds", DEFAULT_DEADLINE)),
             problem=current["problem"],
             replica_sets=tuple(replica_set["name"] for replica_set in by_owner[deployment["uid"]]),
+            restart_of=tuple(hashes),
         )

@@ -9,6 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from meshd.config.kinds.fields import look_up_text
+from meshd.config.yaml.document import Document
+from meshd.control.releases.rollout_status import RolloutSummary
+from meshd.protocol.messages.builds import POD_UID, epoch_seconds
 from meshd.protocol.messages.rollouts import ERRORS, FAILED, HELD, PROGRESSING, PROMOTED, UNJUDGED, RolloutRow
 
 MAX_EVENT_LENGTH: Final = 1024
@@ -83,14 +87,42 @@ def events_of(existing: Mapping[str, Any], status: Mapping[str, Any], now: str) 
     news.extend(("Warning", "Problem", each) for each in status["warnings"] if each not in known)
     subject = {name: metadata.get(name) for name in ("name", "namespace", "uid")}
     for number, (level, reason, message) in enumerate(news):
-        yield {
-            "metadata": {"name": f"rollout-{metadata['uid']}.{metadata['resourceVersion']}.{number}"},
-            "involvedObject": {"apiVersion": "meshd.dev/v1", "kind": "Rollout", **subject},
-            "type": level,
-            "reason": reason,
-            "message": message[:MAX_EVENT_LENGTH],
-            "source": {"component": "meshd"},
-            "firstTimestamp": now,
-            "lastTimestamp": now,
-            "count": 1,
-        }
+        name = f"rollout-{metadata['uid']}.{metadata['resourceVersion']}.{number}"
+        fields = _event({"apiVersion": "meshd.dev/v1", "kind": "Rollout", **subject}, level, reason, message, now)
+        yield {"metadata": {"name": name}, **fields}
+
+
+def held_pods(summary: RolloutSummary) -> Iterator[tuple[Document, str, str]]:
+    """Yield the pods that only their Rollout keeps unready, each with its UID and the reason."""
+    split = summary.split
+    if split is None or summary.row.canary is None:
+        return
+    for pod in summary.pods:
+        uid = look_up_text(pod.status, POD_UID)
+        if uid and split.version_of(pod.labels) == summary.row.canary and (reason := split.unready_reason(pod.labels)):
+            yield pod, uid, reason
+
+
+def hold_event(pod: Document, uid: str, reason: str, row: RolloutRow, now: str) -> dict[str, Any]:
+    """Return the Event that explains the failed readiness probes of a held pod."""
+    command = f"kubectl describe rollouts.meshd.dev -n {row.namespace}"
+    message = f"The sidecar keeps this pod unready, because {reason}. See `{command}`."
+    level = "Normal"
+    if row.phase == FAILED:
+        level, message = "Warning", f"{message} {row.message}"
+    subject = {"apiVersion": "v1", "kind": "Pod", "name": pod.name, "namespace": pod.namespace, "uid": uid}
+    name = f"rollout-{uid}.{epoch_seconds(now)}"
+    return {"metadata": {"name": name}, **_event(subject, level, "HeldByRollout", message, now)}
+
+
+def _event(subject: Mapping[str, Any], level: str, reason: str, message: str, now: str) -> dict[str, Any]:
+    return {
+        "involvedObject": subject,
+        "type": level,
+        "reason": reason,
+        "message": message[:MAX_EVENT_LENGTH],
+        "source": {"component": "meshd"},
+        "firstTimestamp": now,
+        "lastTimestamp": now,
+        "count": 1,
+    }

@@ -12,20 +12,22 @@ import trio
 
 from meshd.certs.spiffe.svid import utc_text
 from meshd.config.extensions.rollout import service_key
+from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key
 from meshd.control.kubernetes.deployment_watch import DeploymentWatch
 from meshd.control.kubernetes.deployments import Deployment
-from meshd.control.kubernetes.rollout_status import events_of, status_of
+from meshd.control.kubernetes.rollout_status import events_of, held_pods, hold_event, status_of
 from meshd.control.kubernetes.status import path_of
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.rollout_status import RolloutSummary
 from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, MISSING, ApiServer
 from meshd.control.sources.kubernetes.kinds import collection_path
+from meshd.grouping import grouped
 from meshd.net.clients.service import ServiceError
 from meshd.net.log_limit import ProblemLog
-from meshd.units import SECONDS
+from meshd.units import MINUTES, SECONDS
 
 log = logging.getLogger(__name__)
 
@@ -33,6 +35,8 @@ CHECK_INTERVAL: Final = 1 * SECONDS
 RESYNC_INTERVAL: Final = 30 * SECONDS
 """For the figures in a message, which change with each report."""
 RETRY_INTERVAL: Final = 5 * SECONDS
+EVENT_INTERVAL: Final = 30 * MINUTES
+"""Between two Events about a pod that stays held. Kubernetes deletes an Event after an hour."""
 _FAILED: Final = "a Rollout cannot be shown in its cluster"
 _PERMISSIONS: Final = (
     'grant "get" on rollouts.meshd.dev, "update" on rollouts/status and "create" on events '
@@ -58,6 +62,8 @@ class _Report:
     state: object = None
     due: float = -math.inf
     findings: tuple[Finding, ...] = ()
+    explained: dict[tuple[str, str], float] = attrs.field(factory=dict)
+    """When each held pod has last got an Event, by its UID and the phase."""
     problems: ProblemLog = attrs.field(factory=lambda: ProblemLog(log, _FAILED))
 
 
@@ -72,6 +78,7 @@ class RolloutReporter:
         assess: Gets the Deployments of a Rollout's namespace, or None if they may not be read.
         set_intents: Gets the result.
         wall_clock: Seconds since 1970.
+        analyzed: Returns the findings of the analysis of all resources.
     """
 
     server: ApiServer
@@ -80,6 +87,7 @@ class RolloutReporter:
     assess: Callable[[RolloutSummary, Sequence[Deployment] | None], Assessment]
     set_intents: Callable[[ServiceKey, Sequence[Intent], Mapping[str, str]], None]
     wall_clock: Callable[[], float]
+    analyzed: Callable[[], Iterable[Finding]] = tuple
     _reports: dict[Key, _Report] = attrs.field(factory=dict, init=False)
     _watches: dict[str, DeploymentWatch] = attrs.field(factory=dict, init=False)
 
@@ -120,19 +128,41 @@ class RolloutReporter:
 
     async def _keep_writing(self) -> None:
         while True:
+            analyzed = self.analyzed() if self._reports else ()
+            findings = grouped((each.resource, each) for each in analyzed if each.level is not Level.INFO)
             for report in tuple(self._reports.values()):
-                if self.may_write() and not report.summary.document.derived:
-                    await self._update(report, report.summary)
+                document = report.summary.document
+                if self.may_write() and not document.derived:
+                    await self._update(report, report.summary, (*report.findings, *findings.get(str(document.key), ())))
+                if self.may_write():
+                    await self._explain_holds(report, report.summary)
             await trio.sleep(CHECK_INTERVAL / 2)
 
-    async def _update(self, report: _Report, summary: RolloutSummary) -> None:
-        state = summary.document, attrs.evolve(summary.row, message=""), report.findings
+    async def _explain_holds(self, report: _Report, summary: RolloutSummary) -> None:
+        """The kubelet shows only the status of a failed probe, so ``kubectl describe pod`` needs an Event."""
+        now, before, report.explained = trio.current_time(), report.explained, {}
+        for pod, uid, reason in held_pods(summary):
+            key = uid, summary.row.phase
+            report.explained[key] = before.get(key, -math.inf)
+            if now < report.explained[key] + EVENT_INTERVAL:
+                continue
+            report.explained[key] = now
+            event = hold_event(pod, uid, reason, summary.row, utc_text(self.wall_clock()))
+            try:
+                await self.server.exchange("POST", collection_path("v1", pod.namespace, "events"), event)
+            except ServiceError as error:
+                # The status reports a missing permission.
+                log.debug("a held pod cannot get its Event", extra={"object": str(pod), "error": str(error)})
+                report.explained[key] = now - EVENT_INTERVAL + RESYNC_INTERVAL
+
+    async def _update(self, report: _Report, summary: RolloutSummary, findings: Sequence[Finding]) -> None:
+        state = summary.document, attrs.evolve(summary.row, message=""), findings
         now = trio.current_time()
         if state == report.state and now < report.due:
             return
         report.state, report.due, problem = state, now + RESYNC_INTERVAL, ""
         try:
-            await self._write(report, summary)
+            await self._write(summary, findings)
         except ServiceError as error:
             if error.status == FORBIDDEN:
                 problem = _PERMISSIONS
@@ -141,9 +171,9 @@ class RolloutReporter:
                 problem = "" if error.status == CONFLICT else str(error)
         report.problems.set(problem, object=str(summary.document))
 
-    async def _write(self, report: _Report, summary: RolloutSummary) -> None:
+    async def _write(self, summary: RolloutSummary, findings: Sequence[Finding]) -> None:
         row, path = summary.row, path_of(summary.document)
-        warnings = [each.message for each in report.findings]
+        warnings = list(dict.fromkeys(each.message for each in findings))
         if row.warning:
             warnings.append(f"{row.warning}; {row.hint}")
         existing = await self.server.exchange("GET", path)

@@ -29,6 +29,7 @@ from meshd.text import mask_unprintable
 INJECTED_LABELS: Final = frozenset({NODE, WORKLOAD_NAME, CLUSTER, NETWORK})
 """The labels that the injection gives to a proxy, but not to its pod."""
 TERMINAL_PHASES: Final = frozenset({"Succeeded", "Failed"})
+_IMAGE_REASONS: Final = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
 MAX_HOSTNAME_LENGTH: Final = 63
 """The kubelet cuts longer names of pods."""
 _PROBLEM_FIELDS: Final = (POD_PROBLEM, POD_UNREADY, POD_LAST_CRASH)
@@ -55,6 +56,10 @@ class PodProblem:
     """The start and the end of the run that has crashed, in seconds since the epoch."""
     running_since: float = attrs.field(default=0.0, eq=False)
     """0 unless the container runs again."""
+
+    @property
+    def is_about_image(self) -> bool:
+        return self.reason in _IMAGE_REASONS
 
     def __str__(self) -> str:
         text = self.reason

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import attrs
 
@@ -14,14 +15,17 @@ from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
+from meshd.control.registry.pods import PodProblem, last_crash_of, problem_of
 from meshd.protocol.messages.builds import (
     BUILD,
     BUILD_MACHINE,
     BUILD_OWNER,
     BUILD_TAG,
     POD_CONTENT,
+    POD_HELD,
     POD_REPLICA_SET,
     POD_RESTARTS,
+    POD_SIDECAR_RESTARTS,
     RESTARTED_AT,
     TEMPLATE_HASH,
     BuildKey,
@@ -79,19 +83,31 @@ class Instance:
     """Seconds since the epoch; 0 if it is unknown."""
     has_build: bool = True
     """False if only its label can tell its version, as with systemd."""
-    is_ready_pod: bool = False
-    """Whether Kubernetes counts a pod as ready, which a held one is not."""
-    restarts: int = 0
-    """How often the application of a pod has crashed. An eviction is no crash."""
+    name: str = ""
+    is_serving: bool = False
+    """Whether its application is ready, even if its pod is held."""
+    restarts: int | None = None
+    """How often its application has crashed; None if that is unknown."""
+    last_crash: str = ""
+    problem: PodProblem | None = None
     has_port: bool = True
     """False for a pod that lacks the named ports of the service, so that it is no endpoint."""
+
+
+class Registered(NamedTuple):
+    """The proxy of an instance."""
+
+    scope: ProxyAttributes
+    name: str
+    is_serving: bool
+    count_restarts: Callable[[], int | None]
 
 
 def find_instances(
     mesh: Mesh,
     owners: Mapping[ServiceKey, Mapping[str, str]],
     pods: Iterable[Document],
-    proxies: Iterable[ProxyAttributes],
+    proxies: Iterable[Registered],
 ) -> dict[ServiceKey, Sequence[Instance]]:
     """Return the instances of some services, the oldest first. ``owners``: for each, its Deployments by ReplicaSet."""
     found: dict[ServiceKey, list[Instance]] = {key: [] for key in owners}
@@ -108,11 +124,11 @@ def find_instances(
         for key, service in selecting(pod.namespace, pod.labels):
             if TEMPLATE_HASH in pod.labels and not _is_ending(pod):
                 found[key].append(_of_pod(pod, service, owners[key]))
-    for namespace, pairs in {(each.namespace, each.labels) for each in proxies}:
-        labels = dict(pairs)
+    for proxy in proxies:
+        labels = dict(proxy.scope.labels)
         if TEMPLATE_HASH not in labels:
-            for key, _ in selecting(namespace, labels):
-                found[key].append(_of_labels(labels))
+            for key, _ in selecting(proxy.scope.namespace, labels):
+                found[key].append(_of_proxy(proxy, _of_labels(labels)))
     for key, instances in found.items():
         # A service needs no selector, and a silent sidecar is still an endpoint.
         seen = {each.build.key for each in instances}
@@ -153,11 +169,24 @@ def _of_pod(pod: Document, service: Service, owners: Mapping[str, str]) -> Insta
     is_ready = any(
         (look_up_text(each, "type"), look_up_text(each, "status")) == ("Ready", "True") for each in conditions
     )
-    restarts = pod.status.get(POD_RESTARTS)
-    if not isinstance(restarts, int):
-        restarts = 0
-    created = epoch_seconds(pod.creation_timestamp)
-    return Instance(build, created, is_ready_pod=is_ready, restarts=restarts, has_port=_has_port(pod, service))
+    restarts, crash = pod.status.get(POD_RESTARTS), last_crash_of(pod) or problem_of(pod)
+    return Instance(
+        build,
+        epoch_seconds(pod.creation_timestamp),
+        # A reboot of the node restarts the sidecar first.
+        name=f"{pod.name} {pod.status.get(POD_SIDECAR_RESTARTS)}",
+        is_serving=is_ready or POD_HELD in pod.status,
+        restarts=restarts if isinstance(restarts, int) else 0,
+        last_crash=f"{crash or 'a restart'} of the pod {pod.name}",
+        problem=problem_of(pod),
+        has_port=_has_port(pod, service),
+    )
+
+
+def _of_proxy(proxy: Registered, instance: Instance) -> Instance:
+    # A container that is created again has the name of the earlier one.
+    instance = attrs.evolve(instance, name=f"{proxy.name} {instance.created}", is_serving=proxy.is_serving)
+    return attrs.evolve(instance, restarts=proxy.count_restarts(), last_crash=f"{proxy.name} has restarted")
 
 
 def _of_labels(labels: Mapping[str, str]) -> Instance:

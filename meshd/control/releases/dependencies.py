@@ -5,12 +5,9 @@ One upgrade often changes several services, and a new frontend may need a route 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
-import attrs
-
-from meshd.caches import put_newest
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Failed, Held, Postponement, Replacing, Returning
 from meshd.control.releases.steps import CRASHES, LATENCY, MAX_START_TIME
@@ -18,33 +15,11 @@ from meshd.protocol.messages.rollouts import ERRORS
 
 MAX_REPORT_DELAY: Final = 30.0
 """Seconds after a failure in which the sidecars of a version may still report whom it has called."""
-MAX_CALLERS: Final = 10_000
 MAX_AWAITED_SERVICES: Final = 20
 
 
-@attrs.define
-class CalledServices:
-    """Which service has called which, by their hosts."""
-
-    _called: dict[str, set[str]] = attrs.field(factory=dict)
-
-    def add(self, callers: Iterable[str], called: Collection[str]) -> None:
-        for caller in callers:
-            put_newest(self._called, caller, self._called.get(caller, set()), MAX_CALLERS).update(called)
-
-    def needed_by(self, host: str) -> set[str]:
-        """Return the services that a service calls, also through others."""
-        needed: set[str] = set()
-        pending = [host]
-        while pending:
-            new = self._called.get(pending.pop(), set()) - needed
-            needed |= new
-            pending += new
-        return needed - {host}
-
-
 def follow_dependencies(
-    progress: Progress, started: float, others: Mapping[str, Progress], calls: CalledServices, now: float
+    progress: Progress, started: float, others: Mapping[str, Progress], callers: Callable[[str], set[str]], now: float
 ) -> Progress:
     """Return the state in which a failed version waits for the services that it calls, or has stopped waiting.
 
@@ -52,14 +27,16 @@ def follow_dependencies(
         progress: The result of ``decide``.
         started: The start of the release, if this decision has ended one; otherwise 0.
         others: The states of all Rollouts, by the host of their service.
-        calls: Who calls whom.
+        callers: Returns the services that call a service, also through others.
         now: Seconds since the epoch.
     """
     state = progress.state
     if isinstance(state, Failed) and _may_get_second_try(progress, state, now):
         since = started or progress.since - MAX_REPORT_DELAY
-        called = (others[host] for host in sorted(calls.needed_by(progress.host)) if host in others)
-        hosts = [other.host for other in called if _is_awaited(other, progress, now) or _is_updated(other, since)]
+        updated = (
+            host for host, other in others.items() if _is_awaited(other, progress, now) or _is_updated(other, since)
+        )
+        hosts = sorted(host for host in updated if host != progress.host and progress.host in callers(host))
         if hosts:
             return progress.postpone(
                 Postponement(state.cause, state.reason, since, tuple(hosts[:MAX_AWAITED_SERVICES]))

@@ -5,18 +5,19 @@ Nothing of this is stored, so each control plane collects its own facts, and a r
 
 from __future__ import annotations
 
-from collections import Counter
+import math
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 import attrs
 
 from meshd.config.extensions.rollout import Rollout
+from meshd.control.graph.builder import MIN_REPORT_INTERVAL
 from meshd.control.releases.builds import Instance
+from meshd.control.releases.crashes import Crashes
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.periods import Period
 from meshd.control.releases.progress import NO_INSTANCE, Progress
-from meshd.control.releases.reach import Reach
 from meshd.control.releases.reports import Report
 from meshd.control.releases.states import Comparing, Confirming
 from meshd.control.releases.verdict import Sample
@@ -48,11 +49,9 @@ class Facts:
     """The last calls of the version that has all requests."""
     unsuccessful: float = 0.0
     """How many of them came after the last period with a success."""
-    crashes: int = 0
-    """How often the new version has crashed. Outside Kubernetes, that is each loss of its last ready instance."""
-    crashed_at: float = 0.0
-    restarts: Mapping[str, int] = attrs.field(factory=dict)
-    """For each version with an instance, ready or not, how often its present pods have crashed."""
+    crashes: Crashes = Crashes()
+    existing: frozenset[str | None] = frozenset()
+    """The versions with an instance, ready or not."""
     now: float = 0.0
     step_start: float = 0.0
     """Since when both versions have been ready in this step."""
@@ -61,19 +60,19 @@ class Facts:
     """When each version last had a ready instance."""
     scaled_at: float = 0.0
     """When ``ready`` last changed."""
-    reach: Reach = Reach()
+    watched_since: float = 0.0
+    """Since when requests would have been reported."""
+    called_at: float = -math.inf
+    """When a proxy has last reported a request to the service."""
+    report_interval: float = MIN_REPORT_INTERVAL
 
     @classmethod
     def starting_at(cls, now: float) -> Facts:
-        return cls(now=now, step_start=now, stable_seen=now, canary_seen=now, reach=Reach(now))
+        return cls(now=now, step_start=now, stable_seen=now, canary_seen=now, watched_since=now)
 
     @property
     def is_settled(self) -> bool:
         return self.now - self.scaled_at >= SETTLE_TIME
-
-    @property
-    def has_just_crashed(self) -> bool:
-        return bool(self.crashes) and self.now - self.crashed_at < SETTLE_TIME
 
     @property
     def stable_absence(self) -> float:
@@ -99,36 +98,28 @@ class Facts:
             stable_seen = now
         if has_canary or not has_stable:
             canary_seen = now
-        reach = self.reach
-        if not ready:
-            # Calls that find no instance are not reported.
-            reach = attrs.evolve(reach, watched_since=now)
-        has_crashed = has_stable and not has_canary and progress.canary in self.ready
-        if any(build.is_of_deployment for build in progress.builds_of(progress.canary)):
-            # Its pods may have been evicted.
-            has_crashed = False
+        crashes, has_pods = self.crashes, any(build.is_of_deployment for build in progress.builds_of(progress.canary))
+        if has_stable and not has_canary and progress.canary in self.ready and not has_pods:
+            crashes = attrs.evolve(crashes, losses=crashes.losses + 1, last=now)
         return attrs.evolve(
             self._with_capacities(now, ready, progress),
             now=now,
             step_start=step_start,
             stable_seen=stable_seen,
             canary_seen=canary_seen,
-            crashes=self.crashes + has_crashed,
-            crashed_at=now if has_crashed else self.crashed_at,
-            reach=reach,
+            crashes=crashes,
+            # Calls that find no instance are not reported.
+            watched_since=self.watched_since if ready else now,
         )
 
     def with_instances(self, instances: Sequence[Instance], progress: Progress) -> Facts:
         """Return the facts that know which versions have instances, and which of those have crashed."""
-        restarts: Counter[str] = Counter()
-        for instance in instances:
-            if (version := progress.version_of(instance.build.key)) is not None:
-                restarts[version] += instance.restarts
-        crashes, candidate = self.crashes, progress.candidate
-        if candidate is not None and candidate in self.restarts and progress.stable in self.ready:
-            crashes += restarts[candidate] > self.restarts[candidate]
-        crashed_at = self.now if crashes > self.crashes else self.crashed_at
-        return attrs.evolve(self, restarts=restarts, crashes=crashes, crashed_at=crashed_at)
+        has_served = self.evidence.reported_calls.canary.good > 0
+        crashes = self.crashes.follow(instances, progress, self.now, has_served=has_served)
+        if progress.stable not in self.ready:
+            crashes = attrs.evolve(crashes, count=self.crashes.count)
+        existing = frozenset(map(progress.version_of, {instance.build.key for instance in instances}))
+        return attrs.evolve(self, crashes=crashes, existing=existing)
 
     def _with_capacities(self, now: float, ready: Mapping[str, int], progress: Progress) -> Facts:
         if ready != self.ready:
@@ -150,8 +141,9 @@ class Facts:
         if _release_of(progress) != _release_of(before):
             keeps_serving = progress.phase == UNJUDGED and progress.stable == before.canary
             recent = self.recent if keeps_serving else Sample()
-            is_interrupted = progress.canary == before.canary and NO_INSTANCE in (progress.cause, before.cause)
-            facts = attrs.evolve(facts, crashes=self.crashes if is_interrupted else 0)
+            if progress.canary != before.canary or NO_INSTANCE not in (progress.cause, before.cause):
+                crashes = Crashes(stable_last=self.crashes.stable_last, runs=self.crashes.runs)
+                facts = attrs.evolve(facts, crashes=crashes)
             return attrs.evolve(
                 facts, evidence=Evidence(), recent=recent, unsuccessful=0.0, step_start=now, canary_seen=now
             )

@@ -26,6 +26,8 @@ class Intent:
     """Whether its new pods stay unready until their promotion. Otherwise only those of a failed version do."""
     deadline: float = DEFAULT_DEADLINE
     """The seconds after which the platform gives up an update that makes no progress."""
+    restart_of: tuple[str, ...] = ()
+    """The IDs of the builds whose pod template differs only in the annotation of ``kubectl rollout restart``."""
     since: float = 0.0
     """When the control plane first saw that this build is wanted, in seconds since the epoch."""
     version: str | None = None

@@ -67,11 +67,12 @@ def _choose_version(
     if not build.id or (is_early and build.label in progress.versions) or _is_recreated(build, progress, instances):
         # The stored versions are labels, from before an upgrade.
         return build.label
-    originals = _possible_originals(build, progress, instances)
-    if originals and not build.content and not instance.is_ready_pod:
+    originals = _possible_originals(build, progress)
+    if originals and not build.content and not instance.is_serving:
         # Its tag may lead to another image, which the node has not pulled yet.
         return None
-    version = _copied_version(build, originals, progress)
+    copied = (each.version for each in reversed(originals) if build.content and each.content in ("", build.content))
+    version = next(copied, None)
     if version is None:
         version = _shared_version(build, progress, is_early=is_early)
     if version is None:
@@ -93,37 +94,22 @@ def _is_recreated(build: Build, progress: Progress, instances: Sequence[Instance
     return progress.phase == PROGRESSING or not is_beside_stable
 
 
-def _possible_originals(build: Build, progress: Progress, instances: Sequence[Instance]) -> list[Build]:
-    """Return the builds whose content a new pod template may repeat, because it is a restart or a further Deployment.
-
-    Pods get a new sidecar with ``kubectl rollout restart``, which changes their template.
-    """
-    own = [each for each in progress.builds if each.has_same_owner(build)]
-    tag = build.label, build.tag
-    if own:
-        # Kubernetes removes the pods of an unfinished update first, so later builds count even without pods.
-        keys = {each.build.key for each in instances}
-        oldest = next((index for index, each in enumerate(own) if each.key in keys), -1)
-        candidates = own[oldest:]
-        if all((known.label, known.tag) != tag for known in candidates):
-            # Helm and `kubectl apply` keep the annotation of a restart when they return to an earlier tag.
-            candidates = [known for known in own if known.content and (known.label, known.tag) == tag]
-        if any(each.restarted_at == build.restarted_at for each in candidates):
-            return []
-    else:
-        candidates = [each for each in progress.builds_of(progress.stable) if each.content and build.is_of_deployment]
-    return [each for each in candidates if (each.label, each.tag) == tag]
-
-
-def _copied_version(build: Build, originals: Sequence[Build], progress: Progress) -> str | None:
-    """Return the version with the content of a build, if there is only one. The content lacks some settings."""
-    versions = {each.version for each in originals if each.content in ("", build.content)}
-    if not build.content or len(versions) != 1:
-        return None
-    (version,) = versions
-    replaces_stable = any(map(build.has_same_owner, progress.builds_of(progress.stable)))
-    # The user may have repaired a Secret, or a service that the failed version needs.
-    return None if version in progress.failed_versions and replaces_stable else version
+def _possible_originals(build: Build, progress: Progress) -> list[Build]:
+    """Return the builds whose version a new pod template keeps, if it has their content."""
+    alike = [each for each in progress.builds if (each.label, each.tag) == (build.label, build.tag)]
+    if not any(map(build.has_same_owner, progress.builds)):
+        return [each for each in alike if each.version == progress.stable and each.content and build.is_of_deployment]
+    own = list(filter(build.has_same_owner, alike))
+    if any(each.restarted_at == build.restarted_at for each in own):
+        return []
+    if not any(map(build.has_same_owner, progress.builds_of(progress.stable))):
+        # A restart of the Deployment of an old version must not release it over the stable one.
+        return own
+    can_hold = any(intent.can_hold and intent.owns(build) for intent in progress.intents)
+    if any(each.version == progress.stable for each in own):
+        return [] if can_hold or own[-1].version != progress.stable else own[-1:]
+    # Helm and `kubectl apply` keep the annotation of a restart when they return to an earlier tag.
+    return [each for each in own if each.was_stable and each.version not in progress.failed_versions]
 
 
 def _shared_version(build: Build, progress: Progress, *, is_early: bool) -> str | None:

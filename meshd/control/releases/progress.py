@@ -198,6 +198,13 @@ class Progress:
         """Return the updates from the stable version to this one that wait for its promotion."""
         return [intent for intent in self.intents_for(self.stable) if intent.can_hold and intent.version == version]
 
+    def is_restart(self, version: str) -> bool:
+        """Whether a held version has the template and the images of the stable one."""
+        contents = {build.id: build.content for build in self.builds_of(self.stable)}
+        originals = {intent.build: [*map(contents.get, intent.restart_of)] for intent in self.held_updates(version)}
+        builds = self.builds_of(version)
+        return bool(builds) and all(build.content in originals.get(build.key, ()) for build in builds)
+
     def wanted_replicas(self, old: str | None, new: str) -> int:
         """Return the number of instances after the update from one version to another; 0 if it is unknown."""
         if len({build.place for build in self.builds_of(old) if build.id}) > 1:
@@ -274,6 +281,12 @@ class Progress:
 
     def accept(self, version: str, result: Result, now: float) -> Progress:
         """Return the end of a release in favour of a version."""
+        if self.is_restart(version):
+            # The earlier pods run the same, and those of other Deployments of the version must keep their requests.
+            builds = (
+                attrs.evolve(each, version=version) if each.version == self.stable else each for each in self.builds
+            )
+            return attrs.evolve(self._activate(version), builds=tuple(builds), stable=version).enter(result, now)
         progress = self.replace_stable(version, result, now)
         if self.stable is None or self.stable == version or not self.held_updates(version):
             return progress

@@ -39,11 +39,6 @@ def direct_calls(signals: Signals, hosts: Container[str]) -> dict[str, Sample]:
     return calls
 
 
-def requested_services(signals: Signals, way: str) -> set[str]:
-    """Return the services of the new calls that a proxy has received (``SERVER``), or has sent."""
-    return {row.service for row in signals.seen if row.requests and (row.way == SERVER) == (way == SERVER)}
-
-
 def _samples(
     signals: Signals, hosts: Container[str], released: Container[str]
 ) -> Iterator[tuple[str, tuple[str, str], Sample]]:

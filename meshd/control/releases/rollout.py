@@ -37,7 +37,7 @@ from meshd.control.releases.verdict import (
     compare_outcomes,
     percent,
 )
-from meshd.control.releases.waiting import MIN_STEP_REQUESTS
+from meshd.control.releases.waiting import MIN_STEP_REQUESTS, with_fitting_steps
 from meshd.protocol.messages.rollouts import ERRORS, NO_REQUESTS, PROGRESSING, SERVING, version_name
 
 MAX_STABLE_ABSENCE: Final = 20.0
@@ -57,17 +57,14 @@ def decide(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> De
     if progress.stable is None:
         stable = rollout.stable or _first_stable(progress, facts)
         return Decision(progress if stable is None else progress.with_stable(stable, now))
-    if isinstance(progress.state, Comparing):
-        # The steps may have been edited.
-        step = min(progress.state.step, len(rollout.percentages) - 1)
-        progress = progress.with_state(attrs.evolve(progress.state, step=step))
+    fitting = rollout if progress.candidate is None else with_fitting_steps(rollout, progress, progress.candidate)
     state = progress.state
     if (changed := _follow_versions(rollout, progress, facts, now)) is not None:
         decision = Decision(changed)
     elif isinstance(state, Held):
-        decision = Decision(_hold(rollout, progress, state.version, facts, now))
+        decision = Decision(_hold(fitting, progress, state.version, facts, now))
     elif isinstance(state, Comparing | Confirming):
-        decision = judge(rollout, progress, state, facts, now)
+        decision = judge(fitting, progress, state, facts, now)
     else:
         decision = Decision(_watch_stable(rollout, progress, facts, now))
     return attrs.evolve(decision, progress=with_shares(rollout, decision.progress, facts, now))
@@ -80,6 +77,8 @@ def with_shares(rollout: Rollout, progress: Progress, facts: Facts, now: float) 
         progress = progress.complete_return(progress.state.version, capacity, now)
     state = progress.state
     if isinstance(state, Comparing):
+        rollout = with_fitting_steps(rollout, progress, state.version)
+        # The steps may have been edited.
         step = min(state.step, len(rollout.percentages) - 1)
         state = attrs.evolve(state, step=step, capacity=max(state.capacity, capacity))
         return progress.with_state(attrs.evolve(state, percent=canary_percent(rollout, progress, state, facts)))
@@ -143,7 +142,7 @@ def _is_abandoned(progress: Progress, facts: Facts, now: float) -> bool:
     if not isinstance(state, Release | Returning):
         return False
     if isinstance(state, Returning) and not progress.is_wanted(state.version):
-        has_instances = state.version in facts.ready or state.version in facts.restarts
+        has_instances = state.version in facts.ready or state.version in facts.existing
         if not has_instances and now - progress.since >= MAX_CANARY_ABSENCE:
             return True
     return progress.is_unwanted(state.version)
@@ -218,7 +217,8 @@ def _release_newest(rollout: Rollout, progress: Progress, new: list[str], facts:
 
 
 def _begin(rollout: Rollout, progress: Progress, version: str, now: float) -> Progress:
-    return progress.hold(version, now) if rollout.manualStart else progress.begin(version, now)
+    is_manual = with_fitting_steps(rollout, progress, version).manualStart
+    return progress.hold(version, now) if is_manual else progress.begin(version, now)
 
 
 def _hold(rollout: Rollout, progress: Progress, version: str, facts: Facts, now: float) -> Progress:

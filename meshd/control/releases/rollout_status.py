@@ -8,13 +8,12 @@ from typing import Final
 import attrs
 
 from meshd.config.extensions.rollout import LABEL_PROBLEM
+from meshd.config.model.discovery.split import Split
 from meshd.config.yaml.document import Document
+from meshd.control.registry.pods import PodProblem
 from meshd.control.releases.evidence import OUTAGE_ERROR_RATE
 from meshd.control.releases.progress import Progress
-from meshd.control.releases.states import (
-    Confirming,
-    Replacing,
-)
+from meshd.control.releases.states import Confirming, Replacing
 from meshd.control.releases.steps import MAX_START_TIME, Decision
 from meshd.control.releases.verdict import Sample, percent
 from meshd.control.releases.waiting import MIN_STEP_REQUESTS
@@ -24,6 +23,8 @@ from meshd.text import first_names
 
 MIN_DIRECT_CALLS: Final = 20
 """The calls without a proxy from which they are no single test."""
+MAX_PULL_TIME: Final = 45.0
+"""Seconds after which a version without its image counts as failed. The kubelet has then tried three times."""
 
 
 @attrs.frozen
@@ -40,6 +41,7 @@ class RolloutSummary:
     """Whether one Deployment has had several versions."""
     portless: frozenset[str] = frozenset()
     """The Deployments that the selector matches, but whose pods have no port of the service."""
+    split: Split | None = None
 
 
 @attrs.frozen
@@ -121,19 +123,25 @@ def with_calls(row: RolloutRow, recent: Sample, direct: Sample) -> RolloutRow:
     )
 
 
-def with_unready(row: RolloutRow, waited: Mapping[str, float]) -> RolloutRow:
-    """Return the row with the new versions that are not ready. ``waited``: the seconds since each has registered."""
-    if not waited:
-        return row
-    message = f"{row.message}; no instance of {_names(waited)} has become ready"
-    row = attrs.evolve(row, message=message, unready=tuple(sorted(waited, key=lambda each: -waited[each])))
-    late = [version for version, seconds in waited.items() if seconds >= MAX_START_TIME]
-    reason = f"did not become ready within {MAX_START_TIME / 60:g} minutes"
-    if late and not row.warning:
-        hint = "see the log of its application, and repair or stop it"
-        row = attrs.evolve(row, warning=f"{_names(late)} {reason}", hint=hint)
-    failed = (InactiveVersion(each, f"it {reason}", failed=True) for each in late)
-    return attrs.evolve(row, inactive=(*row.inactive, *failed))
+def with_unready(row: RolloutRow, waited: Mapping[str, float], problems: Mapping[str | None, PodProblem]) -> RolloutRow:
+    """Return the row with the new versions that are not ready for some seconds, and with the problems of pods."""
+    notes = [f"no instance of {_names(waited)} has become ready"] if waited else []
+    notes += (f"a pod of {version or 'a new build'} has {problem}" for version, problem in problems.items())
+    unready = tuple(sorted(waited, key=lambda version: -waited[version]))
+    row = attrs.evolve(row, message="; ".join((row.message, *notes)), unready=unready)
+    for version, seconds in waited.items():
+        problem = problems.get(version)
+        reason, hint = f"did not become ready within {MAX_START_TIME / 60:g} minutes", "see the log of its application"
+        if problem and problem.is_about_image and seconds >= MAX_PULL_TIME:
+            reason, hint = f"cannot get its image: {problem}", "correct the image or its pull secret"
+        elif seconds < MAX_START_TIME:
+            continue
+        elif problem:
+            reason, hint = f"{reason}: {problem}", "see `kubectl describe pod` and `kubectl logs --previous`"
+        if not row.warning:
+            row = attrs.evolve(row, warning=f"{version_name(version)} {reason}", hint=f"{hint}, or undo the update")
+        row = attrs.evolve(row, inactive=(*row.inactive, InactiveVersion(version, f"it {reason}", failed=True)))
+    return row
 
 
 def with_deploy_failure(row: RolloutRow, failure: DeployFailure | None) -> RolloutRow:

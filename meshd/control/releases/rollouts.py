@@ -23,13 +23,12 @@ from meshd.config.model.discovery.split import Split
 from meshd.config.model.discovery.workloads import Backends, ready_versions, selects
 from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.audit import AuditWriteError
 from meshd.control.graph.builder import MIN_REPORT_INTERVAL
-from meshd.control.releases.builds import Instance, find_instances
+from meshd.control.releases.builds import Instance, Registered, find_instances
 from meshd.control.releases.commands import apply_request
-from meshd.control.releases.dependencies import CalledServices, follow_dependencies
+from meshd.control.releases.dependencies import follow_dependencies
 from meshd.control.releases.facts import RECENT_CALLS, Facts
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.naming import (
@@ -40,7 +39,7 @@ from meshd.control.releases.naming import (
 )
 from meshd.control.releases.periods import Periods
 from meshd.control.releases.progress import Progress
-from meshd.control.releases.reports import direct_calls, reports_by_service, requested_services
+from meshd.control.releases.reports import direct_calls, reports_by_service
 from meshd.control.releases.rollout import decide, with_shares
 from meshd.control.releases.rollout_files import DIRECTORY, ProgressFiles
 from meshd.control.releases.rollout_status import (
@@ -62,7 +61,7 @@ from meshd.errors import ConfigError
 from meshd.grouping import grouped
 from meshd.incremental.persistent import ChunkCache, concatenate
 from meshd.protocol.messages.builds import build_key
-from meshd.protocol.messages.graph import CLIENT, SERVER, Signals
+from meshd.protocol.messages.graph import SERVER, Signals
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.messages.rollouts import (
     DEPLOY,
@@ -141,9 +140,6 @@ class _Watch:
     def follow(self, progress: Progress) -> None:
         self.progress, self.facts = progress, self.facts.after(self.progress, progress)
 
-    def note_calls(self, now: float, *, are_shiftable: bool) -> None:
-        self.facts = attrs.evolve(self.facts, reach=self.facts.reach.with_calls(now, are_shiftable=are_shiftable))
-
     def note_direct_calls(self, calls: Sample) -> None:
         if self.direct is None:
             return
@@ -193,8 +189,9 @@ class RolloutDependencies:
     publish: Callable[[], None]
     """Builds the mesh again, with ``Rollouts.with_status``."""
     may_decide: Callable[[], bool]
-    instances: Callable[[], Iterable[ProxyAttributes]]
+    instances: Callable[[], Iterable[Registered]]
     """Returns the proxies of the instances, also of those that are not ready."""
+    callers: Callable[[str], set[str]] = lambda _host: set()
     report_interval: Callable[[], float] = lambda: MIN_REPORT_INTERVAL
 
 
@@ -229,7 +226,6 @@ class Rollouts:
     _pods: ChunkCache[Document, Document] = attrs.field(factory=lambda: ChunkCache(_pods_among), init=False)
     _instances_due: float = attrs.field(default=-math.inf, init=False)
     _seen_backends: Mapping[ServiceKey, Backends | None] = attrs.field(factory=dict, init=False)
-    _calls: CalledServices = attrs.field(factory=CalledServices, init=False)
 
     def with_status(self, documents: Sequence[Document]) -> Sequence[Document]:
         """Note the Rollouts among the resources, and return the resources with the decisions about them."""
@@ -268,12 +264,9 @@ class Rollouts:
         if not self._watches:
             return
         hosts = {host for host, _ in self._watches}
-        called = requested_services(signals, CLIENT)
-        if (mesh := self._deps.mesh()) is not None and len(hosts) > 1:
-            # An application may call any number of outside hosts.
-            self._calls.add(requested_services(signals, SERVER), [host for host in called if host in mesh.by_host])
         released = {host for (host, _), each in self._watches.items() if each.progress.phase == PROGRESSING}
         reports = reports_by_service(signals, hosts, released)
+        called = {row.service for row in signals.seen if row.requests and row.way != SERVER}
         direct, now = direct_calls(signals, hosts), trio.current_time()
         for (host, _), watch in self._watches.items():
             watch.periods.add(proxy, reports.get(host, {}), at - signals.seconds, now)
@@ -283,10 +276,8 @@ class Rollouts:
                 watch.direct = None
             elif host in direct:
                 watch.note_direct_calls(direct[host])
-            # Only in a release do proxies say which of their calls could have gone to either version.
-            is_shiftable = host in reports if host in released else host in called
-            if is_shiftable or host in called or host in direct:
-                watch.note_calls(now, are_shiftable=is_shiftable)
+            if host in reports or host in called:
+                watch.facts = attrs.evolve(watch.facts, called_at=now)
 
     async def run(self) -> None:
         """Decide about all Rollouts, until cancelled."""
@@ -319,10 +310,10 @@ class Rollouts:
             latest = stored if is_new else watch.progress
             facts = watch.facts.at(now, self._ready(key, latest), watch.progress)
             facts = facts.with_instances(watch.instances, latest)
-            reach = attrs.evolve(facts.reach, report_interval=self._deps.report_interval())
             if now < self._complete_at:
-                facts, reach = attrs.evolve(facts, canary_seen=now), attrs.evolve(reach, watched_since=now)
-            watch.facts = attrs.evolve(facts, restarting=restarting_versions(latest, self._backends(key)), reach=reach)
+                facts = attrs.evolve(facts, canary_seen=now, watched_since=now)
+            restarting = restarting_versions(latest, self._backends(key))
+            watch.facts = attrs.evolve(facts, restarting=restarting, report_interval=self._deps.report_interval())
             if is_new:
                 watch.stored, watch.problem = stored, ""
                 watch.follow(stored)
@@ -361,7 +352,7 @@ class Rollouts:
         if decision.progress.phase not in (FAILED, HELD):
             return decision
         others = {host: other.progress for (host, _), other in self._watches.items()}
-        progress = follow_dependencies(decision.progress, watch.progress.started, others, self._calls, now)
+        progress = follow_dependencies(decision.progress, watch.progress.started, others, self._deps.callers, now)
         return Decision(with_shares(watch.document.resource, progress, watch.facts, now))
 
     async def _advance(self, key: ServiceKey, watch: _Watch) -> None:
@@ -445,7 +436,7 @@ class Rollouts:
             versions = grouped({(build.owner, build.version) for build in watch.progress.builds})
             is_in_place = any(len(versions.get(instance.build.owner, ())) > 1 for instance in watch.instances)
             row = self._row(key, watch)
-            yield RolloutSummary(watch.document, row, selector, pods, is_in_place, watch.portless_owners)
+            yield RolloutSummary(watch.document, row, selector, pods, is_in_place, watch.portless_owners, watch.split)
 
     def may_decide(self) -> bool:
         """Whether this control plane is the one that decides."""
@@ -459,7 +450,9 @@ class Rollouts:
         row = rollout_row(watch.document, decision, ready, problem=watch.problem, exists=exists)
         row = attrs.evolve(row, builds=running_builds(watch.progress, watch.instances))
         new = watch.progress.new_versions(watch.unready_since) - set(ready)
-        row = with_unready(row, {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)})
+        waited = {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)}
+        problems = {watch.progress.version_of(each.build.key): each.problem for each in watch.instances if each.problem}
+        row = with_unready(row, waited, problems)
         row = attrs.evolve(row, pending=pending_updates(watch.progress, row.unready))
         row = with_displaced(row, displaced_owners(watch.progress, watch.instances))
         row = with_portless(row, watch.portless_owners)
@@ -489,7 +482,7 @@ class Rollouts:
         def change(stored: Progress) -> Progress:
             facts = attrs.evolve(watch.facts, ready=self._ready(key, stored))
             # A held pod may look unready only because of its probe.
-            held = set(watch.split.withheld if watch.split else ()) & facts.restarts.keys()
+            held = set(watch.split.withheld if watch.split else ()) & facts.existing
             ready, unjudgeable = {*facts.ready, *held}, self._decide(watch).unjudgeable
             progress = apply_request(stored, request, operator, ready=ready, now=now, unjudgeable=unjudgeable)
             return with_shares(watch.document.resource, progress, facts, now)

@@ -12,15 +12,10 @@ import attrs
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import Evidence, Samples
-from meshd.control.releases.facts import Facts
+from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.progress import DELIVERY_TIME, NO_INSTANCE, Progress
 from meshd.control.releases.repairs import compare_versions, is_repair
-from meshd.control.releases.states import (
-    Comparing,
-    Confirming,
-    Promoted,
-    Unjudged,
-)
+from meshd.control.releases.states import Comparing, Confirming, Promoted, Unjudged
 from meshd.control.releases.verdict import (
     Comparison,
     Limits,
@@ -38,9 +33,7 @@ from meshd.control.releases.waiting import (
     is_busy,
     is_out_of_time,
     lacks_callers,
-    missing_requests,
     unreachable_reason,
-    with_fitting_steps,
 )
 from meshd.protocol.messages.rollouts import ERRORS, NO_REQUESTS, version_name
 
@@ -51,6 +44,9 @@ MAX_CANARY_ABSENCE: Final = 10.0
 MAX_START_TIME: Final = 600.0
 """Seconds in which a new version must become ready. Source: ``progressDeadlineSeconds`` of Kubernetes."""
 MAX_CRASHES: Final = 3
+"""Those at the start are tolerated, because an application may wait for its database."""
+SHARED_CRASH_TIME: Final = 15.0
+"""Seconds in which a fault of a service that both versions need may also crash the stable one."""
 MAX_SLOW_TIME: Final = 60.0
 """Seconds for which the step to 100 % may be slow, as with cold caches. Taking it back ends the sessions of visitors."""
 MIN_LOST_SESSIONS: Final = 2
@@ -76,15 +72,19 @@ def judge(rollout: Rollout, progress: Progress, state: Comparing | Confirming, f
             return Decision(progress, f"waiting for an instance of {version_name(progress.stable)} to compare with")
         if facts.evidence.is_dead:
             return Decision(progress.fail(ERRORS, facts.evidence.death, now))
-    if facts.crashes >= MAX_CRASHES:
-        return Decision(progress.fail(CRASHES, f"it has crashed {facts.crashes} times", now))
+    if (crashes := max(facts.crashes.count, facts.crashes.losses)) >= MAX_CRASHES:
+        return Decision(progress.fail(CRASHES, f"it has crashed {crashes} times", now))
+    if fault := facts.crashes.fault:
+        if facts.now - facts.crashes.last < SHARED_CRASH_TIME:
+            return Decision(progress, "it has crashed; waiting to see whether the stable version crashes too")
+        return Decision(progress.fail(CRASHES, f"it has crashed after serving requests: {fault}", now))
     if state.version not in facts.ready:
         if is_gone(progress, state.version, facts):
             return Decision(progress.fail(NO_INSTANCE, "it has no ready instance", now))
         return Decision(progress, f"waiting for a ready instance of {version_name(state.version)}")
     if isinstance(state, Confirming):
         return _confirm(rollout, progress, state, facts, now)
-    decision = _compare(with_fitting_steps(rollout, progress, state.version), progress, state, facts, now)
+    decision = _compare(rollout, progress, state, facts, now)
     if decision.unjudgeable and progress.held_updates(state.version):
         return Decision(accept_unjudged(progress, decision.unjudgeable, now))
     return decision
@@ -98,7 +98,7 @@ def accept_unjudged(progress: Progress, reason: str, now: float) -> Progress:
 
 def is_gone(progress: Progress, version: str, facts: Facts) -> bool:
     """Whether the new version has had no ready instance for too long. An evicted pod needs time to start again."""
-    has_pods = version in facts.restarts and any(build.is_of_deployment for build in progress.builds_of(version))
+    has_pods = version in facts.existing and any(build.is_of_deployment for build in progress.builds_of(version))
     limit = MAX_START_TIME if has_pods or progress.is_wanted(version) else MAX_CANARY_ABSENCE
     return facts.now - facts.canary_seen >= limit
 
@@ -123,7 +123,8 @@ def _compare(rollout: Rollout, progress: Progress, state: Comparing, facts: Fact
         return Decision(progress.fail(ERRORS, _failure_reason(progress, evidence, outcomes), now))
     if outcomes.verdict < Verdict.SUSPECT and _is_proven_repair(progress, state, facts, limits):
         # Each further step would only send requests to a version that fails more of them.
-        return Decision(_pass(progress, state, _repair_proof(evidence, limits), calls.stable, now))
+        figures = compare_versions(evidence.swapped(), limits).reason or _figures(calls)
+        return Decision(_pass(progress, state, f"the old version was worse: {figures}", calls.stable, now))
     decision = _continue_step(rollout, progress, facts, outcomes, now)
     if decision.waiting and progress.usual and both_reject_more(evidence, progress.usual, MIN_STEP_REQUESTS):
         return attrs.evolve(decision, waiting=f"{decision.waiting}; {STICKY_HINT}")
@@ -158,8 +159,8 @@ def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes:
     is_step_over = facts.now - facts.step_start >= rollout.stepDuration
     is_late = is_out_of_time(rollout, progress, state, facts, now) and (is_step_over or not is_busy(facts))
     needs_callers = lacks_callers(rollout, state, facts, now)
-    figures = _figures(evidence.all_calls.total)
-    decision = Decision(progress, f"step {state.step + 1} of {len(rollout.percentages)}, {figures}")
+    steps = len(rollout.percentages)
+    decision = Decision(progress, f"step {min(state.step + 1, steps)} of {steps}, {_figures(evidence.all_calls.total)}")
     comparison = outcomes
     if is_step_over or is_late:
         latency = evidence.compare_latency(limits)
@@ -173,42 +174,43 @@ def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes:
     is_suspect = comparison.verdict >= Verdict.SUSPECT or has_unconfirmed_failures(evidence, limits)
     if not decision.waiting or _waits_for_instances(rollout, progress, state, facts):
         return decision
-    if is_suspect or evidence.has_never_worked or facts.has_just_crashed:
+    if is_suspect or evidence.has_never_worked or facts.now - facts.crashes.last < SETTLE_TIME:
         return attrs.evolve(decision, needs_probes=needs_callers)
+    if progress.is_restart(state.version):
+        return _end_restart(progress, state, evidence.all_calls.total, now) if is_step_over else decision
     unjudgeable = unreachable_reason(state, facts)
     if is_late and not unjudgeable:
-        unjudgeable = (
-            f"it had too few requests in time{_missing_text(evidence, limits)}; only callers with a proxy count"
-        )
+        unjudgeable = "it had too few requests in time; only callers with a proxy count"
     return attrs.evolve(decision, needs_probes=bool(unjudgeable) or needs_callers, unjudgeable=unjudgeable)
 
 
+def _end_restart(progress: Progress, state: Comparing, calls: Samples, now: float) -> Decision:
+    if calls.canary.good < MIN_STEP_REQUESTS:
+        return Decision(accept_unjudged(progress, "it is a restart, and had too few requests in its only step", now))
+    return Decision(_pass(progress, state, f"it is a restart, and {_proof(calls)}", calls.stable, now))
+
+
 def _waits_for_instances(rollout: Rollout, progress: Progress, state: Comparing, facts: Facts) -> bool:
-    return state.step + 1 == len(rollout.percentages) and bool(_missing_capacity(progress, state, facts))
-
-
-def _missing_text(evidence: Evidence, limits: Limits) -> str:
-    missing = missing_requests(evidence, limits)
-    return f" (a promotion needs about {missing} more to each version)" if missing else ""
+    return state.step + 1 >= len(rollout.percentages) and bool(_missing_capacity(progress, state, facts))
 
 
 def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Comparison, now: float) -> Decision:
     evidence, state = facts.evidence, progress.state
     assert isinstance(state, Comparing)
     calls = evidence.all_calls.total
-    is_last = state.step + 1 == len(rollout.percentages)
+    is_last = state.step + 1 >= len(rollout.percentages)
     needed = Verdict.GOOD if is_last else Verdict.TOO_FEW
     # Visitors move only when the share rises, so a step without any would never end.
     unvisited = _unvisited_version(progress, evidence.step_calls)
     if unvisited and is_last:
-        reason = f"the others stay with their version{_missing_text(evidence, _limits(rollout))}"
-        return Decision(progress, f"waiting for a new visitor at {unvisited}, because {reason}")
+        return Decision(
+            progress, f"waiting for a new visitor at {unvisited}, because the others stay with their version"
+        )
     has_too_few = evidence.step_requests < MIN_STEP_REQUESTS and not unvisited
     # An update of a Deployment ends in time even without a verdict, and only a higher share can still bring one.
     is_timed = not is_last and progress.held_updates(state.version) and not evidence.has_never_worked
     if (has_too_few and not is_timed) or comparison.verdict > needed:
-        reason = comparison.reason or _figures(calls) + _missing_text(evidence, _limits(rollout))
-        return Decision(progress, f"waiting for more requests: {reason}")
+        return Decision(progress, f"waiting for more requests: {comparison.reason or _figures(calls)}")
     if not is_last:
         return Decision(progress.enter(attrs.evolve(state, step=state.step + 1), now))
     if calls.canary.successes(progress.usual or calls.stable) < MIN_STEP_REQUESTS:
@@ -311,13 +313,6 @@ def _connection_figures(evidence: Evidence) -> str:
         return ""
     canary, stable = percent(calls.canary.bad / calls.requests), percent(calls.stable.bad / calls.requests)
     return f"{canary} of the connections got no data, against {stable}"
-
-
-def _repair_proof(evidence: Evidence, limits: Limits) -> str:
-    calls = evidence.all_calls.total
-    if possible_increase(calls.stable, calls.canary) <= 0:
-        return _proof(calls)
-    return f"the old version was worse: {compare_versions(evidence.swapped(), limits).reason or _figures(calls)}"
 
 
 def _proof(calls: Samples) -> str:

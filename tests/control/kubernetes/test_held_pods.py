@@ -94,3 +94,8 @@ def test_which_pods_are_held(labels, is_held):
 def test_only_crashes_of_the_application_count(container, reason, expected):
     restarted = {"restartCount": 2, "lastState": {"terminated": {"reason": reason}}}
     assert pod(**{container: restarted})["status"].get(POD_RESTARTS) == expected
+
+
+def test_a_crash_counts_before_the_kubelet_restarts_the_container():
+    crashed = {"restartCount": 2, "lastState": {"terminated": {"reason": "Error", "exitCode": 1}}}
+    assert pod(web=crashed | {"state": {"waiting": {"reason": "CrashLoopBackOff"}}})["status"][POD_RESTARTS] == 3

@@ -9,13 +9,17 @@ import pytest
 import trio
 
 from meshd.app.control.kubernetes.intents import assess
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
 from meshd.control.kubernetes.deployments import REVISION, Deployment, current_deployments, trim_controller
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.rollout_status import status_of
-from meshd.control.kubernetes.rollouts import RESYNC_INTERVAL, RolloutReporter
+from meshd.control.kubernetes.rollouts import EVENT_INTERVAL, RESYNC_INTERVAL, RolloutReporter
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.rollout_status import RolloutSummary
+from meshd.protocol.messages.builds import RESTARTED_AT
 from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow, RunningBuild
+from tests.control.kubernetes.test_held_pods import HOLDING, pod
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.fakes.objects import FakeCluster
@@ -45,7 +49,10 @@ class Cluster(FakeCluster):
         labels = {"app": app, "pod-template-hash": template}
         self.put(
             f"apis/apps/v1/namespaces/default/replicasets/{app}-{template}",
-            {"spec": {"template": {"metadata": {"labels": labels}}}, "status": {"conditions": conditions}},
+            {
+                "spec": {"template": {"metadata": {"labels": labels}, "spec": template}},
+                "status": {"conditions": conditions},
+            },
             annotations={REVISION: str(revision)},
             ownerReferences=[{"controller": True, "uid": app}],
         )
@@ -54,16 +61,17 @@ class Cluster(FakeCluster):
 class ControlPlane:
     def __init__(self, nursery, *, may_write=True):
         self.cluster, self.row = Cluster(), ROW
-        self.intents, self.pods = None, ()
+        self.intents, self.pods, self.split, self.findings = None, (), None, ()
         self.cluster.put(PATH, generation=1)
         (document,) = documents(resource("Rollout", "shop", "{}"))
         self.reporter = RolloutReporter(
             self.cluster,
-            lambda: [RolloutSummary(document, self.row, (("app", "shop"),), self.pods)],
+            lambda: [RolloutSummary(document, self.row, (("app", "shop"),), self.pods, split=self.split)],
             lambda: may_write,
             assess,
             lambda _key, intents, _owners: setattr(self, "intents", intents),
             trio.current_time,
+            lambda: self.findings,
         )
         nursery.start_soon(self.reporter.run)
 
@@ -177,8 +185,8 @@ async def test_the_status_survives_a_conflict(nursery, autojump_clock, caplog):
 @pytest.mark.parametrize(("namespace", "period"), [("default", 2), ("other", 15)])
 def test_the_sidecars_of_a_rollout_are_probed_often(namespace, period):
     sidecar = Sidecar("meshd", "https://control", "", released=(("default", (("app", "shop"),)),))
-    pod = {"metadata": {"labels": {"app": "shop"}}, "spec": {"containers": [{"name": "web"}]}}
-    proxy = inject(pod, sidecar, "shop", namespace)["spec"]["initContainers"][-1]
+    plain = {"metadata": {"labels": {"app": "shop"}}, "spec": {"containers": [{"name": "web"}]}}
+    proxy = inject(plain, sidecar, "shop", namespace)["spec"]["initContainers"][-1]
     assert proxy["readinessProbe"]["periodSeconds"] == period
 
 
@@ -197,3 +205,38 @@ def test_only_the_controller_of_a_replica_set_has_a_template():
 def test_a_service_without_a_selector_has_no_deployment():
     (document,) = documents(resource("Rollout", "shop", "{}"))
     assert not assess(RolloutSummary(document, ROW, (), ()), [Deployment("shop", {}, {"app": "shop"}, 1, 600)]).intents
+
+
+@pytest.mark.parametrize(
+    ("annotations", "spec", "restart_of"),
+    [({RESTARTED_AT: "now"}, {}, ("a",)), ({RESTARTED_AT: "now", "checksum": "2"}, {}, ()), ({}, {"priority": 1}, ())],
+)
+def test_a_restart_changes_only_its_annotation(annotations, spec, restart_of):
+    def replica_set(name, revision, annotations, spec):
+        metadata = {"ownerReferences": [{"uid": "shop", "controller": True}], "annotations": {REVISION: revision}}
+        template = {"metadata": {"labels": {"pod-template-hash": name}, "annotations": annotations}, "spec": spec}
+        return trim_controller({"metadata": metadata, "spec": {"template": template}})
+
+    deployment = trim_controller({"metadata": {"name": "shop", "uid": "shop"}})
+    (current,) = current_deployments(
+        [deployment], [replica_set("a", "1", {}, {}), replica_set("b", "2", annotations, spec)]
+    )
+    assert current.restart_of == restart_of
+
+
+async def test_the_status_has_the_findings_about_its_rollout(nursery, autojump_clock):
+    control = ControlPlane(nursery)
+    control.findings = [Finding("MD0213", Level.WARNING, name, f"Rollout default/{name}") for name in ("shop", "cart")]
+    await control.events()
+    assert control.cluster.objects[PATH]["status"]["warnings"] == ["shop"]
+
+
+async def test_an_event_of_a_held_pod_says_why_it_is_not_ready(nursery, autojump_clock):
+    control = ControlPlane(nursery)
+    control.pods, control.split = documents(json.dumps(pod(uid="1234"))), HOLDING
+    assert (await control.events(5)).count(("Normal", "HeldByRollout")) == 1
+    (event,) = (each for each in control.cluster.objects.values() if each.get("reason") == "HeldByRollout")
+    assert (event["involvedObject"]["uid"], "has not promoted the version 1.1" in event["message"]) == ("1234", True)
+    autojump_clock.jump(EVENT_INTERVAL)
+    assert (await control.events()).count(("Normal", "HeldByRollout")) == 2
+    assert ("Warning", "HeldByRollout") in await control.events(phase="failed")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections import Counter
 
@@ -27,10 +28,17 @@ class Pod:
     restarts: int = 0
     is_ready: bool = False
     """For Kubernetes."""
+    number: int = attrs.field(factory=itertools.count().__next__)
 
-    def instance(self):
-        build = Build("", f"hash-{self.tag}", self.tag, "shop", is_of_deployment=True)
-        return Instance(build, self.created, is_ready_pod=self.is_ready, restarts=self.restarts)
+    def instance(self, is_serving):
+        build = Build("", f"hash-{self.tag}", self.tag, "shop", is_of_deployment=True, content=original(self.tag))
+        state = {"name": str(self.number), "is_serving": is_serving, "restarts": self.restarts, "last_crash": "Error"}
+        return Instance(build, self.created, **state)
+
+
+def original(tag):
+    """The tag of a template without its restarts."""
+    return tag.partition("-restart")[0]
 
 
 class Deployment(Service):
@@ -46,6 +54,15 @@ class Deployment(Service):
         self.tag = tag
         self.sizes.setdefault(tag, 0)
         self.decide()
+
+    def restart(self):
+        """Return the name of the new template."""
+        self.apply(f"{original(self.tag)}-restart{len(self.sizes)}")
+        return self.tag
+
+    def version_of(self, tag):
+        """The promotion of a restart gives its name to the earlier templates."""
+        return self.progress.version_of(("", f"hash-{tag}")) if self.progress.builds else tag
 
     def resize(self, replicas):
         """Kubernetes scales the ReplicaSets of an unfinished update in proportion."""
@@ -70,13 +87,15 @@ class Deployment(Service):
         for _ in range(2):
             running = [pod for pod in self.pods if pod.started <= self.now and pod.tag != MISTYPED]
             for pod in self.pods:
-                pod.is_ready = pod in running and pod.tag not in self.withheld
+                pod.is_ready = pod in running and self.version_of(pod.tag) not in (None, *self.withheld)
             self._roll()
-            self.instances = dict(Counter(pod.tag for pod in running if pod in self.pods))
-            instances = [pod.instance() for pod in self.pods]
-            intent = Intent(
-                "shop", ("", f"hash-{self.tag}"), self.replicas, can_hold=self.can_hold, deadline=self.deadline
+            self.instances = dict(Counter(self.version_of(pod.tag) or pod.tag for pod in running if pod in self.pods))
+            instances = [pod.instance(pod in running) for pod in self.pods]
+            alike = tuple(
+                f"hash-{tag}" for tag in self.sizes if tag != self.tag and original(tag) == original(self.tag)
             )
+            options = {"can_hold": self.can_hold, "deadline": self.deadline, "restart_of": alike}
+            intent = Intent("shop", ("", f"hash-{self.tag}"), self.replicas, **options)
             self.facts = self.facts.at(self.now, self.instances, self.progress).with_instances(instances, self.progress)
             progress = follow_intents(follow_builds(self.progress, instances, self.now), [intent], self.now)
             self._follow(with_shares(self.rollout, progress, self.facts, self.now))

@@ -155,9 +155,6 @@ class Service:
                 shares[version] += share * percent / 100
         return +shares
 
-    def note_calls(self, *, are_shiftable):
-        self.facts = attrs.evolve(self.facts, reach=self.facts.reach.with_calls(self.now, are_shiftable=are_shiftable))
-
     def report(self, calls, seconds, caller=0):
         """Receive the calls of one caller, by version."""
         is_released = self.progress.phase == PROGRESSING
@@ -170,7 +167,7 @@ class Service:
         report = reports_by_service(signals, {HOST}, {HOST} if is_released else ()).get(HOST)
         self.periods.add(caller, report or {}, self.now - seconds, self.now)
         if report and any(report.values()):
-            self.note_calls(are_shiftable=True)
+            self.facts = attrs.evolve(self.facts, called_at=self.now)
         self.decide()
 
 

@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from meshd.control.releases.dependencies import CalledServices, follow_dependencies
+from meshd.control.releases.dependencies import follow_dependencies
 from meshd.control.releases.record import from_record, to_record
 from meshd.control.releases.states import Promoted
 from tests.control.releases.examples import RELEASE, STABLE, deployed
@@ -18,10 +18,10 @@ def promoted(at):
 
 
 def followed(progress, api, calls=(("shop", "api"),), now=NOW):
-    called = CalledServices()
-    for caller, host in calls:
-        called.add([caller], [host])
-    result = follow_dependencies(progress, STARTED, {"api": api, "shop": progress}, called, now)
+    def callers(host):
+        return {name for caller, called in calls if called == host for name in (caller, *callers(caller))}
+
+    result = follow_dependencies(progress, STARTED, {"api": api, "shop": progress}, callers, now)
     assert from_record(to_record(result)) == result
     return result
 
@@ -60,7 +60,8 @@ def test_other_failures_are_final(changes):
 
 
 def test_two_services_do_not_wait_for_each_other():
-    calls = CalledServices()
-    calls.add(["shop", "api"], ["shop", "api"])
     others = {"shop": followed(FAILED, API)}
-    assert follow_dependencies(API.fail("errors", "", NOW), STARTED, others, calls, NOW).phase == "failed"
+    assert (
+        follow_dependencies(API.fail("errors", "", NOW), STARTED, others, lambda _: {"shop", "api"}, NOW).phase
+        == "failed"
+    )

@@ -7,6 +7,7 @@ import pytest
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.builds import Build, Instance
+from meshd.control.releases.crashes import Crashes
 from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.periods import Period
 from meshd.control.releases.progress import NO_INSTANCE, Progress
@@ -27,7 +28,7 @@ REPORT = {("v1", "GET /"): Sample(7), ("v2", "GET /"): Sample(5), ("v3", "GET /"
 )
 def test_a_version_is_absent_only_beside_another(ready, stable_seen, canary_seen, crashes):
     facts = BOTH.at(9, ready, RELEASE)
-    assert (facts.stable_seen, facts.canary_seen, facts.crashes) == (stable_seen, canary_seen, crashes)
+    assert (facts.stable_seen, facts.canary_seen, facts.crashes.losses) == (stable_seen, canary_seen, crashes)
     assert facts.step_start == 9
 
 
@@ -99,8 +100,9 @@ def test_the_last_step_needs_no_stable_instance_and_omits_a_single_visitor():
 
 
 def test_neither_an_eviction_nor_an_outage_of_both_versions_is_a_crash():
-    assert not BOTH.at(9, {"v1": 1}, deployed(RELEASE)).crashes
-    assert not Facts(restarts={"v2": 0}).with_instances([Instance(Build("v2", ""), restarts=1)], RELEASE).crashes
+    assert not BOTH.at(9, {"v1": 1}, deployed(RELEASE)).crashes.losses
+    facts = Facts().with_instances([Instance(Build("v2", ""), restarts=0)], RELEASE)
+    assert not facts.with_instances([Instance(Build("v2", ""), restarts=1)], RELEASE).crashes.count
 
 
 @pytest.mark.parametrize(
@@ -108,7 +110,7 @@ def test_neither_an_eviction_nor_an_outage_of_both_versions_is_a_crash():
 )
 def test_crashes_still_count_only_for_a_version_that_was_absent(cause, version, crashes):
     failed = RELEASE.fail(cause, "", 1)
-    assert Facts(crashes=2).after(failed, failed.begin(version, 2)).crashes == crashes
+    assert Facts(crashes=Crashes(2)).after(failed, failed.begin(version, 2)).crashes.count == crashes
 
 
 def test_the_end_of_a_replacement_keeps_the_recent_calls():

@@ -151,6 +151,8 @@ class DeploymentLife(Life):
     """The team changes only the Deployment. In the end, it gets the good version that it has asked for."""
 
     def create(self, rollout):
+        self.have_crashed = set()
+        """The versions that have crashed after serving requests in their present release."""
         return Deployment(self.size, rollout)
 
     def call(self, caller, part):
@@ -159,18 +161,56 @@ class DeploymentLife(Life):
         super().call(caller, part)
         after = deployment.progress
         if after.stable != before.stable and after.cause == "passed":
-            assert after.stable == deployment.tag, "\n".join(self.log)
+            assert after.stable == deployment.version_of(deployment.tag), "\n".join(self.log)
         if after.phase == "failed" and before.phase != "failed":
-            assert after.canary in self.have_failed, "\n".join(self.log)
+            assert after.canary in self.have_failed | self.have_crashed, "\n".join(self.log)
 
     def update(self):
         self.service.apply(self.new_version())
+
+    def restart(self):
+        """With a changed ConfigMap, it may work or fail."""
+        if self.service.tag != MISTYPED:
+            outcome = self.rng.choice((GOOD, GOOD, FAILED, REJECTED))
+            self.outcomes[self.service.restart()] = outcome
+            self.log.append(f"{self.service.tag} is {outcome}")
+
+    def crash(self):
+        """A new version serves and crashes."""
+        deployment = self.service
+        version = f"v{len(self.outcomes) + 1}"
+        self.outcomes[version] = GOOD
+        deployment.apply(version)
+        for _ in range(10):
+            self.run(5)
+            if deployment.progress.candidate == version and any(
+                deployment.facts.crashes.runs[str(pod.number)].has_served for pod in deployment.pods_of(version)[:1]
+            ):
+                self.have_crashed.add(version)
+                deployment.crash(version)
+                self.run(60)
+                has_served_alone = deployment.progress.phase == "unjudged"
+                assert has_served_alone or version in deployment.progress.failed_versions, "\n".join(self.log)
+                deployment.apply(deployment.progress.stable)
+                return
+
+    def wait_for_database(self):
+        """The pods of a good version crash up to twice before they are ready."""
+        deployment, version = self.service, f"v{len(self.outcomes) + 1}"
+        self.outcomes[version] = GOOD
+        deployment.apply(version)
+        for pod in deployment.pods_of(version):
+            pod.started += 10 * self.rng.randint(1, 3)
+        for _ in range(2):
+            self.run(10)
+            for pod in deployment.pods_of(version):
+                pod.restarts += pod.started > deployment.now
 
     def mistype(self):
         self.service.apply(MISTYPED)
 
     def undo(self):
-        self.service.apply(self.rng.choice(list(self.outcomes)[-3:]))
+        self.service.apply(self.rng.choice([tag for tag in self.outcomes if tag not in self.have_crashed][-3:]))
 
     def evict(self):
         self.service.evict(self.rng.choice(self.service.pods).tag)
@@ -192,20 +232,20 @@ class DeploymentLife(Life):
     def settle(self):
         """A good version ends up stable without an operator, with any number of requests."""
         deployment, rate = self.service, self.rate
-        if self.outcomes.get(deployment.tag) == GOOD:
+        if self.outcomes.get(deployment.version_of(deployment.tag) or deployment.tag) == GOOD:
             self.rate = self.rng.choice((rate, 1, 0.001))
             self.log.append(f"{self.rate}/s")
             self.run(360)
             end = deployment.progress.stable, deployment.instances
-            assert end == (deployment.tag, {deployment.tag: deployment.replicas}), "\n".join(
-                (*self.log, deployment.waiting)
-            )
+            version = deployment.version_of(deployment.tag)
+            assert end == (version, {version: deployment.replicas}), "\n".join((*self.log, deployment.waiting))
             self.rate = rate
             self.run(10)
 
     def live(self):
         self.run(20)
         events = (self.update, self.update, self.mistype, self.undo, self.evict, self.scale, self.outage, self.settle)
+        events += (self.restart, self.crash, self.wait_for_database)
         for event in self.rng.choices(events, k=EVENTS):
             event()
             self.log.append(f"{event.__name__}: {self.service.replicas} of {self.service.tag}")

@@ -37,7 +37,7 @@ NEW = Progress(*KEY)
 
 
 def instance(build_id, tag="latest", label="", owner="web", created=200, **more):
-    return Instance(Build(label, build_id, tag, owner, is_of_deployment=True, **more), created, is_ready_pod=True)
+    return Instance(Build(label, build_id, tag, owner, is_of_deployment=True, **more), created, is_serving=True)
 
 
 def stable(*instances, progress=NEW):
@@ -105,14 +105,12 @@ def test_an_edit_of_the_old_deployment_does_not_release_it_over_the_new_one():
 
 
 @pytest.mark.parametrize("has_pods", [True, False])
-@pytest.mark.parametrize(
-    ("failed", "restarted", "expected"), [("1", "1", "latest-c"), ("2", "2", "latest-c"), ("2", "1", "latest")]
-)
-def test_a_restart_is_judged_if_it_may_have_the_failed_template(has_pods, failed, restarted, expected):
+@pytest.mark.parametrize(("failed", "restarted"), [("1", "1"), ("2", "2"), ("2", "1")])
+def test_a_restart_after_a_failure_is_judged_even_if_it_cannot_be_held(has_pods, failed, restarted):
     instances = instance("a", content="1"), instance("b", content=failed)
     progress = stable(*instances).begin("latest-b", 200).fail("errors", "", 200)
     restart = instance("c", content=restarted, restarted_at="now")
-    assert versions(progress, *instances[: 1 + has_pods], restart)[-1] == expected
+    assert versions(progress, *instances[: 1 + has_pods], restart)[-1] == "latest-c"
 
 
 @pytest.mark.parametrize(("content", "expected"), [("1", "1.0"), ("other", "1.0-d")])
@@ -231,7 +229,7 @@ class Cluster:
         )
         self.rollouts = Rollouts(deps)
 
-    def add(self, template, tag, *, ready=True, digest="1", restarted="", env=(), owner="shop", port="other"):
+    def add(self, template, tag, *, ready=True, digest="1", restarted="", env=(), owner="shop", port="other", **state):
         name = f"{owner}-{template}-"[:58] + "x2x5q"
         metadata = {"name": name, "creationTimestamp": utc_text(1000 + trio.current_time())}
         metadata["ownerReferences"] = [{"kind": "ReplicaSet", "name": f"{owner}-{template}", "controller": True}]
@@ -242,7 +240,7 @@ class Cluster:
         spec = {"containers": [sidecar, web]}
         status = {"phase": "Running", "podIP": f"10.0.1.{ord(template)}"}
         status["conditions"] = [{"type": "Ready", "status": str(ready)}]
-        status["containerStatuses"] = [{"name": "web", "imageID": digest}]
+        status["containerStatuses"] = [{"name": "web", "imageID": digest, "state": state}]
         self.pods[template] = trim_object("Pod", {"metadata": metadata, "spec": spec, "status": status})
 
     def publish(self):
@@ -291,10 +289,46 @@ async def test_a_new_template_is_released_through_older_proxies_too(cluster, aut
     assert (await cluster.rollouts.command(RolloutRequest("abort", "shop", version="1.0"), "anna")).phase == "failed"
 
 
+@pytest.mark.parametrize(("digest", "restart_of", "percent"), [("1", ("a",), 50), ("2", ("a",), 10), ("1", (), 10)])
+async def test_a_restart_is_held_and_is_short_only_with_the_same_template_and_image(
+    cluster, digest, restart_of, percent
+):
+    cluster.rollouts.set_intents(KEY, [Intent("shop", ("", "b"), 1, restart_of=restart_of)], {})
+    await cluster.run()
+    cluster.add("b", "1.0", restarted="now", digest=digest)
+    row = await cluster.run()
+    assert (row.canary, row.percent, cluster.is_withheld("b")) == ("1.0-b", percent, True)
+
+
+async def test_the_restart_of_one_deployment_takes_no_requests_from_the_other_zones(cluster):
+    cluster.add("w", "1.0", owner="west")
+    intents = [Intent("shop", ("", "b"), 1, restart_of=("a",)), Intent("west", ("", "w"), 1)]
+    cluster.rollouts.set_intents(KEY, intents, {})
+    await cluster.run()
+    cluster.add("b", "1.0", restarted="now")
+    await cluster.run()
+    row = await cluster.rollouts.command(RolloutRequest("promote", "shop"), "anna")
+    assert ({build.version for build in row.builds}, row.stable, row.inactive) == ({"1.0-b"}, "1.0-b", ())
+
+
+@pytest.mark.parametrize(("reason", "seconds"), [("ImagePullBackOff", 50), ("CreateContainerConfigError", 600)])
+async def test_the_status_has_the_reason_of_kubernetes(cluster, autojump_clock, reason, seconds):
+    cluster.add("b", "typo", ready=False, digest="", waiting={"reason": reason, "message": "not found"})
+    row = await cluster.run()
+    assert row.message.endswith(f"a pod of typo has {reason} in the container web (not found)")
+    autojump_clock.jump(seconds - 10)
+    assert not (await cluster.run()).warning
+    autojump_clock.jump(10)
+    row = await cluster.run()
+    assert (reason in row.warning, reason in row.inactive[-1].reason, "application" in row.hint) == (True, True, False)
+
+
 @pytest.mark.parametrize(
     ("change", "phase"), [({}, "stable"), ({"digest": "2"}, "progressing"), ({"env": [{"name": "A"}]}, "progressing")]
 )
-async def test_a_restart_is_a_release_only_with_another_content(cluster, autojump_clock, change, phase):
+async def test_a_restart_that_cannot_be_held_is_a_release_only_with_another_content(
+    cluster, autojump_clock, change, phase
+):
     cluster.add("b", "1.0", restarted="now", ready=False, digest="")
     await cluster.run()
     cluster.add("b", "1.0", restarted="now", **change)

@@ -33,7 +33,7 @@ UNCHANGED_CASES = {
     "a version that is still absent": (ABSENT, "v1", {}),
     "an absent version that is no longer wanted": (deployed(ABSENT, "v1"), "v1 v2", {}),
     "a return that a Deployment wants": (deployed(RETURNING, "v0"), "v1", {}),
-    "a return with an unready instance": (RETURNING, "v1", {"restarts": {"v0": 0}}),
+    "a return with an unready instance": (RETURNING, "v1", {"existing": {"v0"}}),
     "a return that has just begun": (attrs.evolve(RETURNING, since=NOW), "v1", {}),
     "only an unwanted version": (deployed(WITH_STANDBY, "v1"), "v0", {}),
     "a failed version that grows": (RELEASE.fail("errors", "", 0), "v1 v2", {"peak": 2}),
@@ -121,7 +121,7 @@ def test_one_of_two_clusters_can_ask_for_a_return():
 @pytest.mark.parametrize("ready", [1, 2])
 def test_either_version_of_a_replacement_holds_only_the_others(ready):
     progress = deployed(STABLE.with_state(Replacing("v2", "v1", 0, Stable())))
-    split = split_with_holds(progress, [Instance(progress.builds[ready], is_ready_pod=True)])
+    split = split_with_holds(progress, [Instance(progress.builds[ready], is_serving=True)])
     assert (split.withheld, split.withholds_unnamed) == ((), True)
 
 

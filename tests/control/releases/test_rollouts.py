@@ -409,7 +409,7 @@ async def test_a_version_that_hangs_without_a_timeout_is_rolled_back(mesh):
     assert (shop.row.phase, shop.row.cause) == ("failed", "errors")
 
 
-async def test_testers_try_a_held_version_and_decide_nothing(mesh):
+async def test_testers_try_a_held_version_and_count_in_its_release(mesh):
     rules = (
         "  - {match: [{uri: {prefix: /beta}}], route: [{destination: {host: shop, subset: v2}}]}\n"
         "  - {route: [{destination: {host: shop}}]}"
@@ -423,7 +423,54 @@ async def test_testers_try_a_held_version_and_decide_nothing(mesh):
     await shop.command("start")
     assert await shop.served() == {500: 20}
     await mesh.sleep(11)
-    assert (shop.row.phase, shop.row.percent) == ("progressing", 50)
+    assert (shop.row.phase, shop.row.cause) == ("failed", "errors")
+
+
+ZONE = (
+    resource("DestinationRule", "shop", "{host: shop, subsets: [{name: east, labels: {zone: east}}]}"),
+    virtual_service("  - {route: [{destination: {host: shop, subset: east}}]}", "shop"),
+)
+
+
+@pytest.mark.parametrize(("new", "phase", "serving"), [("v2", "promoted", "v2"), (500, "failed", "v1")])
+async def test_a_subset_with_both_versions_is_divided(mesh, new, phase, serving):
+    shop = await Shop.open(mesh, QUICK, *ZONE, labels={"zone": "east"}, v2=new)
+    await shop.start("v2")
+    assert 10 < (await shop.served(100))["v1"] - 50 < 45
+    await shop.load()
+    assert (shop.row.phase, await shop.served()) == (phase, {serving: 20})
+    assert not [each for each in mesh.control.findings if each.code == "MD0213"]
+
+
+async def test_the_status_names_routes_that_leave_a_rollout_without_effect(mesh):
+    routes = virtual_service(
+        "  - {match: [{uri: {prefix: /}}], route: [{destination: {host: shop, subset: v1}}]}", "shop"
+    )
+    shop = await Shop.open(mesh, QUICK, subsets("shop", "v1"), routes)
+    await mesh.sleep(5)
+    assert shop.row.message.startswith("v1 is stable; it cannot shift the requests that VirtualService default/shop")
+
+
+@pytest.mark.parametrize(("crashing", "phase"), [(["v2"], "failed"), (["v2", "v1"], "progressing")])
+async def test_an_application_on_a_plain_machine_crashes_after_serving(mesh, crashing, phase):
+    shop = await Shop.open(mesh, LONG)
+    await shop.start("v2")
+    await shop.load(20)
+    for version in crashing:
+        await shop.service[version].proxy.kill()
+        await shop.start(version)
+    await mesh.sleep(25)
+    assert (shop.row.phase, "crashed after serving" in shop.row.message) == (phase, phase == "failed")
+
+
+async def test_a_restart_by_an_operator_is_no_crash(mesh):
+    shop = await Shop.open(mesh, LONG)
+    await shop.start("v2")
+    await shop.load(20)
+    await shop.service["v2"].proxy.stop()
+    await shop.start("v2")
+    await mesh.sleep(25)
+    assert shop.row.phase == "progressing"
 
 
 @pytest.mark.parametrize(("behaviour", "cause"), [("v2", "serving"), (500, "errors")])

@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.control.releases.builds import Registered
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
@@ -23,6 +24,10 @@ from tests.support.builders.resources import app_service, resource, workload_ent
 KEY = ("shop.default.svc.cluster.local", "default")
 RUNNING = Progress(*KEY, Comparing("v2", 0, percent=10, capacity=1), "v1")
 ABORTED = RUNNING.fail(BY_OPERATOR, "anna has aborted the release", 1)
+
+
+def registered(*labels):
+    return Registered(ProxyAttributes(labels=labels), "shop", is_serving=False, count_restarts=lambda: 0)
 
 
 class ControlPlane:
@@ -119,7 +124,7 @@ async def test_with_a_full_disk_a_new_version_only_loses_requests(
 async def test_a_version_that_never_becomes_ready_fails(tmp_path, autojump_clock):
     control = ControlPlane(tmp_path, ABORTED)
     for app, version in (("shop", "v1"), ("shop", "v3"), ("blog", "v4")):
-        control.instances.append(ProxyAttributes(labels=(("app", app), ("version", version))))
+        control.instances.append(registered(("app", app), ("version", version)))
     row = await control.decide("good")
     assert (row.unready, row.warning, row.inactive) == (("v3",), "", ABORTED.inactive)
     assert row.message.endswith("no instance of v3 has become ready")
@@ -133,7 +138,7 @@ async def test_a_version_that_never_becomes_ready_fails(tmp_path, autojump_clock
 async def test_a_new_build_that_cannot_be_stored_delays_no_rollback(tmp_path, autojump_clock):
     control = ControlPlane(tmp_path)
     control.before_write = full_disk
-    control.instances.append(ProxyAttributes(labels=(("app", "shop"), ("meshd.dev/build", "3fa91c2"))))
+    control.instances.append(registered(("app", "shop"), ("meshd.dev/build", "3fa91c2")))
     assert (await control.decide("good")).percent == 10
     assert (await control.decide("failed")).percent == 0
 

@@ -8,10 +8,10 @@ import pytest
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
-from meshd.control.releases.reach import MIN_WATCH_TIME
 from meshd.control.releases.states import Comparing, Confirming, Promoted, Unjudged
 from meshd.control.releases.steps import MAX_CANARY_ABSENCE, is_gone, judge
 from meshd.control.releases.verdict import Sample
+from meshd.control.releases.waiting import MIN_WATCH_TIME
 from tests.control.releases.examples import BOTH, RELEASE, comparing, deployed, evidence_of
 
 STEP_TIME, DEADLINE = 100, 600
@@ -35,7 +35,7 @@ def judged(progress, evidence, elapsed=STEP_TIME, now=DEADLINE):
     ],
 )
 def test_only_a_deployment_gets_time_to_start_a_version_again(progress, restarts, expected):
-    assert is_gone(progress, "v2", Facts(restarts=restarts, now=MAX_CANARY_ABSENCE)) == expected
+    assert is_gone(progress, "v2", Facts(existing=frozenset(restarts), now=MAX_CANARY_ABSENCE)) == expected
 
 
 DEADLINE_CASES = {

@@ -17,7 +17,7 @@ from meshd.control.releases.updates import follow_intents, pending_updates, spli
 from meshd.errors import ConfigError
 from meshd.protocol.messages.outcomes import FAILED, ONE_VISITOR, REJECTED
 from tests.control.releases.deployment import MISTYPED, START_TIME, Deployment
-from tests.control.releases.simulation import QUICK, WORKS, Calls, Service, percents, serve
+from tests.control.releases.simulation import QUICK, WORKS, Calls, Service, percents, serve, with_errors
 
 DEAD = (Calls(outcome=FAILED),)
 MANUAL = attrs.evolve(QUICK, manualStart=True)
@@ -175,17 +175,13 @@ def test_a_longer_deadline_of_the_deployment_gives_more_time_for_requests():
     serve(deployment, 5, 20)
     assert serve(deployment, 810, 0)[0] == "progressing"
     assert serve(deployment, 15, 0)[0] == "unjudged"
-    assert "about 130 more to each version" in deployment.progress.reason
 
 
 @pytest.mark.parametrize(("rollout", "phase"), [(Rollout(), "unjudged"), (MANUAL, "held")])
-@pytest.mark.parametrize("has_outside_callers", [True, False])
-def test_a_pod_that_no_proxy_calls_goes_on_at_once(rollout, phase, has_outside_callers):
+def test_a_pod_that_no_proxy_calls_goes_on_at_once(rollout, phase):
     deployment = Deployment(1, rollout)
     serve(deployment, 5)
-    serve(deployment, 30 if has_outside_callers else 600, 0)
-    if has_outside_callers:
-        deployment.note_calls(are_shiftable=False)
+    serve(deployment, 600, 0)
     deployment.apply("v2")
     assert serve(deployment, START_TIME, 0)[0] == phase
     assert ("no proxy sends requests" in deployment.progress.summary) == (phase == "unjudged")
@@ -229,10 +225,77 @@ def test_the_default_steps_fit_into_a_short_deadline(requests, phase):
 
 def test_a_version_that_has_just_crashed_does_not_go_on_without_a_verdict():
     deployment = update(1, Rollout())
-    serve(deployment, 150, 2)
+    serve(deployment, 150, 2, v2=(Calls(0),))
     deployment.crash("v2")
     assert serve(deployment, 100, 2)[0] == "progressing"
     assert serve(deployment, 60, 2)[0] == "unjudged"
+
+
+@pytest.mark.parametrize("replicas", [1, 4])
+@pytest.mark.parametrize("seconds", [20, 175])
+def test_a_crash_after_serving_fails_the_release(replicas, seconds):
+    deployment = update(replicas, Rollout())
+    serve(deployment, seconds)
+    deployment.crash("v2")
+    assert serve(deployment, 20)[:2] == ("failed", "v1")
+    assert deployment.progress.reason == "it has crashed after serving requests: Error"
+
+
+@pytest.mark.parametrize("order", [("v1", "v2"), ("v2", "v1")])
+def test_a_crash_of_both_versions_says_nothing(order):
+    deployment = update(3, Rollout())
+    serve(deployment, 30)
+    for version in order:
+        deployment.crash(version)
+        serve(deployment, 10)
+    assert serve(deployment, 240)[:2] == ("promoted", "v2")
+
+
+def test_a_crash_at_the_start_of_a_stable_pod_excuses_nothing():
+    deployment = update(3, Rollout())
+    serve(deployment, 30)
+    deployment.evict("v1")
+    deployment.pods[-1].restarts += 1
+    deployment.crash("v2")
+    assert serve(deployment, 20)[0] == "failed"
+
+
+def test_a_second_pod_may_wait_for_its_database_while_the_first_one_serves():
+    deployment = update(4, Rollout())
+    deployment.evict("v2")
+    waiting = deployment.pods[-1]
+    for _ in range(2):
+        waiting.started = deployment.now + 35
+        serve(deployment, 30)
+        waiting.restarts += 1
+    assert serve(deployment, 200)[:2] == ("promoted", "v2")
+
+
+@pytest.mark.parametrize("rollout", [Rollout(), MANUAL])
+@pytest.mark.parametrize(("requests", "phase"), [(0, "unjudged"), (1, "unjudged"), (20, "promoted")])
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_a_restart_has_one_short_step(rollout, replicas, requests, phase):
+    deployment = Deployment(replicas, rollout)
+    serve(deployment, 700, requests)
+    version = deployment.restart()
+    assert (serve(deployment, START_TIME + 25, requests)[0], deployment.withheld) == ("progressing", (version,))
+    assert serve(deployment, 5, requests) == (phase, version, {version: 100})
+    assert (deployment.withheld, deployment.version_of("v1")) == ((), version)
+
+
+@pytest.mark.parametrize("calls", [DEAD, (Calls(outcome=REJECTED),), with_errors(WORKS, 0.3)])
+def test_a_restart_with_a_bad_setting_fails_and_can_be_repeated(calls):
+    deployment = Deployment(1, Rollout())
+    bad = deployment.restart()
+    assert serve(deployment, 120, 20, **{bad: calls})[:2] == ("failed", "v1")
+    good = deployment.restart()
+    assert serve(deployment, START_TIME + 35, 20)[:2] == ("promoted", good)
+
+
+def test_the_restart_of_a_new_template_gets_all_steps():
+    deployment = update(1, Rollout())
+    deployment.restart()
+    assert serve(deployment, START_TIME + 60)[:2] == ("progressing", "v1")
 
 
 def test_a_long_warm_up_is_no_failure():

@@ -25,6 +25,8 @@ from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import Finding, problem_finding
 from meshd.config.model.hosts import resolve
 from meshd.config.yaml.document import Document, Path
+from meshd.protocol.messages.builds import BUILD
+from meshd.text import first_names
 
 CANNOT_SHIFT: Final = Code(
     "MD0211",
@@ -44,8 +46,8 @@ BYPASSED: Final = Code(
     "MD0213",
     "RouteBypassesRollout",
     Level.WARNING,
-    "A route names a subset, so the Rollout of its service does not shift these requests, and does not roll them back.",
-    "Remove `subset` from the destination. Only a rule with a `match`, such as for testers, should name a version.",
+    "A route names a subset with only one version, so the Rollout of its service does not shift these requests, and does not roll them back.",
+    "Remove `subset` from the destination. Only a rule for some callers, such as testers, should name a version.",
 )
 
 
@@ -100,6 +102,7 @@ def _check_service(context: AnalyzerContext, document: Document) -> Iterator[Pro
             f"{host} has no HTTP or gRPC port, so a release sees no error responses, and needs many new connections"
         )
         yield CANNOT_MEASURE.problem(path, reason)
+    yield from _check_effect(context, document)
     yield from controller_problems(document.resource, list(_controllers(context, local)))
 
 
@@ -123,20 +126,80 @@ def _rules(resource: VirtualService) -> Iterator[tuple[Path, HTTPRoute | TCPRout
     yield from with_paths(resource.tls, "spec", "tls")
 
 
-def _may_be_for_testers(rule: HTTPRoute | TCPRoute | TLSRoute) -> bool:
-    """Rules for connections usually match a port or a server name, which all callers have in common."""
-    if isinstance(rule, HTTPRoute):
-        return bool(rule.match)
+def _is_for_some_callers(rule: HTTPRoute | TCPRoute | TLSRoute) -> bool:
+    """A path, a port and a server name are the same for all callers."""
+    if isinstance(rule, HTTPRoute) and any(each.headers or each.queryParams for each in rule.match):
+        return True
     return any(each.sourceLabels or each.sourceNamespace for each in rule.match)
 
 
-def _check_routes(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
-    for rule_path, rule in _rules(document.resource):
+def _by_destination(document: Document) -> Iterable[Hashable]:
+    targets = (each.destination for _, rule in _rules(document.resource) for each in rule.route)
+    return {resolve(target.host, document.namespace) for target in targets if target.subset}
+
+
+def _has_one_version(context: AnalyzerContext, host: str, subset: str) -> bool:
+    """Whether a subset selects by the label ``version``, and the next version will have another value.
+
+    Many Deployments never change that label, and a Rollout then tells their builds apart.
+    """
+    label = (context.hosts.subset_labels(host, subset) or {}).get("version")
+    if label is None:
+        return False
+    labels = {label, *context.hosts.subset_versions(host)}
+    for service in context.hosts.services(host):
+        for workload in context.workloads.of_service(service):
+            if workload.kind == "WorkloadEntry" and BUILD not in workload.mapping:
+                return True
+            labels.add(workload.mapping.get("version", label))
+    return len(labels) > 1
+
+
+def _unshifted(context: AnalyzerContext, routes: Document, host: str) -> Iterator[tuple[Path, str]]:
+    """Yield the destinations of a VirtualService that keep ordinary requests with one version, and their subsets."""
+    pinned, has_shifted = [], False
+    for rule_path, rule in _rules(routes.resource):
         for index, destination in enumerate(each.destination for each in rule.route):
-            host, subset = resolve(destination.host, document.namespace), destination.subset
-            rollouts = context.by(_by_host, Rollout).get(host) if subset else ()
-            if not rollouts:
+            if resolve(destination.host, routes.namespace) != host:
                 continue
-            if not (_may_be_for_testers(rule) and "version" in (context.hosts.subset_labels(host, subset) or {})):
-                reason = f"{rollouts[0]} does not shift these requests, because they go to the subset {subset}: remove the subset from this destination"
-                yield BYPASSED.problem((*rule_path, "route", index, "destination", "subset"), reason)
+            if destination.subset and _has_one_version(context, host, destination.subset):
+                pinned.append((rule, (*rule_path, "route", index, "destination", "subset"), destination.subset))
+            else:
+                has_shifted = True
+    for rule, path, subset in pinned:
+        is_extra_path = has_shifted and isinstance(rule, HTTPRoute) and bool(rule.match)
+        if not (is_extra_path or _is_for_some_callers(rule)):
+            yield path, subset
+
+
+def _check_routes(context: AnalyzerContext, document: Document) -> Iterator[Problem]:
+    for host in sorted(map(str, _by_destination(document))):
+        if rollouts := context.by(_by_host, Rollout).get(host):
+            for path, subset in _unshifted(context, document, host):
+                reason = (
+                    f"{rollouts[0]} does not shift these requests, because the subset {subset} has only one version"
+                )
+                yield BYPASSED.problem(path, f"{reason}: remove the subset from this destination")
+
+
+def _check_effect(context: AnalyzerContext, rollout: Document) -> Iterator[Problem]:
+    """The author of a Rollout sees only the findings about it."""
+    host, _ = service_key(rollout)
+    for routes in context.by(_by_destination, VirtualService).get(host):
+        if subsets := sorted({subset for _, subset in _unshifted(context, routes, host)}):
+            reason = f"it cannot shift the requests that {routes} sends to a subset with one version ({first_names(subsets)})"
+            yield BYPASSED.problem(("spec",), f"{reason}: remove `subset` from these destinations")
+
+
+def admission_findings(document: Document, cluster: Sequence[Document]) -> list[Finding]:
+    """The findings at `kubectl apply` about a Rollout, or about routes to the service of one."""
+    if not isinstance(document.resource, Rollout | VirtualService):
+        return []
+    if isinstance(document.resource, VirtualService):
+        hosts = set(_by_destination(document))
+        if not any(isinstance(each.resource, Rollout) and service_key(each)[0] in hosts for each in cluster):
+            return []
+    others = (each for each in cluster if each.key != document.key)
+    context = AnalyzerContext.of((*others, document), in_files=False)
+    check = _check_service if isinstance(document.resource, Rollout) else _check_routes
+    return [problem_finding(problem, document) for problem in check(context, document)]

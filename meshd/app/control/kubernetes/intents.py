@@ -49,9 +49,15 @@ def assess(summary: RolloutSummary, deployments: Sequence[Deployment] | None) ->
         controller = Controller(DEPLOYMENT, deployment.name, deployment.spec, version, has_sidecar)
         controllers.append(controller)
         is_held = can_hold(document.resource, controller)
-        intents.append(
-            Intent(deployment.name, build, deployment.replicas, can_hold=is_held, deadline=deployment.deadline)
+        intent = Intent(
+            deployment.name,
+            build,
+            deployment.replicas,
+            can_hold=is_held,
+            deadline=deployment.deadline,
+            restart_of=deployment.restart_of,
         )
+        intents.append(intent)
         if deployment.problem:
             reason = f"the Deployment {deployment.name} cannot create its pods: {deployment.problem}"
             problems.append(CANNOT_CREATE_PODS.problem(("spec",), reason))

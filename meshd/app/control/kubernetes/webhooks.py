@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from meshd.analysis.analyzers.admission import unsupported_findings
+from meshd.analysis.analyzers.meshd.rollouts import admission_findings
 from meshd.app.control.components import Components
-from meshd.app.control.envoy import EnvoyWarnings
+from meshd.app.control.envoy import MAX_ADMISSION_DOCUMENTS, EnvoyWarnings
 from meshd.app.control.kubernetes.remotes import RemoteClusters
 from meshd.app.control.kubernetes.store import own_cluster, server_for_access, server_for_url
 from meshd.app.control.protections import admission_warnings
@@ -19,6 +20,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.kinds.containers import DEFAULT_RESOURCES, parse_resources
 from meshd.config.kinds.mesh.config import MeshConfig
+from meshd.config.model.findings import Finding
 from meshd.config.model.settings import ProxyVariables, concurrency_values
 from meshd.config.yaml.document import Document
 from meshd.control.api.listener import ApiListener, ServingLimits, make_tls_handshaker
@@ -75,6 +77,7 @@ async def serve_webhooks(
             *unsupported_findings(document, documents()),
             *envoy.of_admission(document, documents()),
             *admission_warnings(components, document, documents()),
+            *_rollout_warnings(document, documents()),
         ],
     )
 
@@ -158,3 +161,7 @@ async def _update_remote_webhooks(
             await bundles[name].refresh()
             await environments[name].refresh()
         await trio.sleep(CHECK_INTERVAL)
+
+
+def _rollout_warnings(document: Document, cluster: tuple[Document, ...]) -> list[Finding]:
+    return admission_findings(document, cluster) if len(cluster) <= MAX_ADMISSION_DOCUMENTS else []

@@ -32,6 +32,8 @@ from meshd.protocol.messages.builds import (
     POD_PROBLEM,
     POD_REPLICA_SET,
     POD_RESTARTS,
+    POD_SIDECAR_RESTARTS,
+    POD_UID,
     POD_UNREADY,
     RESTARTED_AT,
     SINCE_START,
@@ -188,13 +190,24 @@ def _release_fields(metadata: Mapping[str, Any], spec: Mapping[str, Any], status
     listed = (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ()))
     containers = {container.get("name"): container for container in listed}
     sidecar = containers.pop(PROXY, {})
-    if restarts := sum(map(_crashes, containers.values())):
-        fields[POD_RESTARTS] = restarts
+    fields |= _restart_fields(containers.values(), sidecar)
     # An init container is ready once it has completed.
     is_application_ready = bool(containers) and all(container.get("ready") for container in containers.values())
     if is_application_ready and sidecar.get("started") and not sidecar.get("ready"):
         fields[POD_HELD] = AFTER_READY if _was_ready(sidecar, status) else SINCE_START
+        fields[POD_UID] = str(metadata.get("uid") or "")
     return fields
+
+
+def _restart_fields(containers: Iterable[Mapping[str, Any]], sidecar: Mapping[str, Any]) -> dict[str, int]:
+    restarts = sum(_crashes(container) + _waits_for_restart(container) for container in containers)
+    counts = {POD_RESTARTS: restarts, POD_SIDECAR_RESTARTS: int(sidecar.get("restartCount") or 0)}
+    return {name: count for name, count in counts.items() if count}
+
+
+def _waits_for_restart(container: Mapping[str, Any]) -> bool:
+    """The kubelet counts a crash only at the next start, which can be five minutes later."""
+    return _container_problem(container).get("reason") == "CrashLoopBackOff"
 
 
 def _crashes(container: Mapping[str, Any]) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.analyzers.meshd.rollouts import check_rollouts, without_control_plane
+from meshd.analysis.analyzers.meshd.rollouts import admission_findings, check_rollouts, without_control_plane
 from tests.analysis.analyzers.cases import codes
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, resource, subsets, virtual_service
@@ -13,6 +13,8 @@ ROLLOUT = resource("Rollout", "shop", "{}")
 SERVICE = app_service("shop", "{name: http, port: 80}")
 VERSIONS = subsets("shop", "v1", "v2")
 TO_V2 = "route: [{destination: {host: shop, subset: v2}}]"
+BYPASSED = ["MD0213"] * 2
+"""One finding is about the route, and one about the Rollout."""
 
 
 @pytest.mark.parametrize(
@@ -27,11 +29,7 @@ TO_V2 = "route: [{destination: {host: shop, subset: v2}}]"
             (resource("Rollout", "x", "{service: shop.default.svc.cluster.local}", namespace="other"), SERVICE),
             ["MD0211"],
         ),
-        ((ROLLOUT, SERVICE, VERSIONS, virtual_service(f"  - {{{TO_V2}}}", "shop")), ["MD0213"]),
-        (
-            (ROLLOUT, SERVICE, VERSIONS, virtual_service(f"  - {{match: [{{uri: {{exact: /a}}}}], {TO_V2}}}", "shop")),
-            [],
-        ),
+        ((ROLLOUT, SERVICE, VERSIONS, virtual_service(f"  - {{{TO_V2}}}", "shop")), BYPASSED),
         ((SERVICE, VERSIONS, virtual_service(f"  - {{{TO_V2}}}", "shop")), []),
     ],
 )
@@ -41,11 +39,36 @@ def test_findings(texts, expected):
 
 @pytest.mark.parametrize(
     ("protocol", "match", "expected"),
-    [("tcp", "port: 80", ["MD0213"]), ("tls", "sniHosts: [shop]", ["MD0213"]), ("tcp", "sourceLabels: {app: qa}", [])],
+    [("tcp", "port: 80", BYPASSED), ("tls", "sniHosts: [shop]", BYPASSED), ("tcp", "sourceLabels: {app: qa}", [])],
 )
 def test_connections_that_go_to_a_subset(protocol, match, expected):
     routes = resource("VirtualService", "shop", f"{{hosts: [shop], {protocol}: [{{match: [{{{match}}}], {TO_V2}}}]}}")
     assert codes(check_rollouts, ROLLOUT, SERVICE, VERSIONS, routes) == expected
+
+
+def pod(name, version):
+    return resource("Pod", name, "{}", labels={"app": "shop", "version": version, "pod-template-hash": name})
+
+
+BETA = f"  - {{match: [{{uri: {{prefix: /beta}}}}], {TO_V2}}}"
+
+
+@pytest.mark.parametrize(
+    ("rules", "others", "expected"),
+    [
+        (BETA, [VERSIONS], BYPASSED),
+        (f"{BETA}\n  - {{route: [{{destination: {{host: shop}}}}]}}", [VERSIONS], []),
+        (f"  - {{match: [{{headers: {{x-test: {{exact: a}}}}}}], {TO_V2}}}", [VERSIONS], []),
+        pytest.param(BETA, [subsets("shop", "v2"), pod("a", "v2")], [], id="the label never changes"),
+        (BETA, [subsets("shop", "v2"), pod("a", "v2"), pod("b", "v3")], BYPASSED),
+        (BETA, [resource("DestinationRule", "shop", "{host: shop, subsets: [{name: v2, labels: {zone: a}}]}")], []),
+    ],
+)
+def test_which_subsets_leave_a_rollout_without_effect(rules, others, expected):
+    texts = (ROLLOUT, SERVICE, virtual_service(rules, "shop"), *others)
+    assert codes(check_rollouts, *texts) == expected
+    cluster = documents("\n---\n".join(texts))
+    assert [each.code for document in cluster for each in admission_findings(document, cluster)] == expected
 
 
 def test_a_proxy_without_a_control_plane():
