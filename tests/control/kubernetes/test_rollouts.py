@@ -10,6 +10,7 @@ import trio
 
 from meshd.app.control.kubernetes.intents import assess
 from meshd.config.kinds.problems import Level
+from meshd.config.model.discovery.split import Split
 from meshd.config.model.findings import Finding
 from meshd.control.kubernetes.deployments import REVISION, Deployment, current_deployments, trim_controller
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
@@ -17,9 +18,8 @@ from meshd.control.kubernetes.rollout_status import status_of
 from meshd.control.kubernetes.rollouts import EVENT_INTERVAL, RESYNC_INTERVAL, RolloutReporter
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.rollout_status import RolloutSummary
-from meshd.protocol.messages.builds import RESTARTED_AT
+from meshd.protocol.messages.builds import POD_UID, RESTARTED_AT
 from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow, RunningBuild
-from tests.control.kubernetes.test_held_pods import HOLDING, pod
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.fakes.objects import FakeCluster
@@ -233,7 +233,11 @@ async def test_the_status_has_the_findings_about_its_rollout(nursery, autojump_c
 
 async def test_an_event_of_a_held_pod_says_why_it_is_not_ready(nursery, autojump_clock):
     control = ControlPlane(nursery)
-    control.pods, control.split = documents(json.dumps(pod(uid="1234"))), HOLDING
+    metadata = {"name": "shop-b-x2x5q", "labels": {"pod-template-hash": "b"}}
+    control.pods = documents(
+        json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "status": {POD_UID: "1234"}})
+    )
+    control.split = Split("1.0", "1.1", builds=((("", "b"), "1.1"),), withheld=("1.1",))
     assert (await control.events(5)).count(("Normal", "HeldByRollout")) == 1
     (event,) = (each for each in control.cluster.objects.values() if each.get("reason") == "HeldByRollout")
     assert (event["involvedObject"]["uid"], "has not promoted the version 1.1" in event["message"]) == ("1234", True)

@@ -9,8 +9,8 @@ from meshd.net.http.headers import Headers, RequestHead
 from meshd.protocol.snapshot.matches import Direction
 from meshd.request.exchange import PROBE_HEADER, ConnectionInfo, Exchange, is_probe
 from meshd.testing import hang, respond
-from tests.control.releases.test_rollouts import LONG, QUICK, Shop
-from tests.control.releases.test_visitors import open_site
+from tests.control.releases.shop import LONG, QUICK, Shop
+from tests.support.builders.resources import http_gateway, route_to
 
 PROBE = {PROBE_HEADER.decode(): "1"}
 
@@ -56,7 +56,9 @@ async def test_only_visitors_cause_the_advice_to_use_sticky_sessions(mesh, heade
 
 @pytest.mark.slow
 async def test_a_visitor_with_the_header_is_counted(mesh):
-    gateway, _ = await open_site(mesh)
+    gateway = mesh.gateway()
+    route = route_to("shop", "shop.test", "shop", gateway="istio-system/web", port=80)
+    await Shop.open(mesh, LONG, http_gateway("web", namespace="istio-system"), route, v1=500)
     await gateway.call("GET http://shop.test/broken", headers=PROBE | {"x-forwarded-for": "127.0.0.1"})
     await mesh.sleep(10)
     assert {key.way for key in reported_requests(mesh)} == {"client", "server"}
