@@ -300,6 +300,19 @@ async def test_a_guard_outlives_its_operator_and_a_restart(mesh: Mesh, open_site
         await site.state(file.stem)
 
 
+async def test_an_incident_lists_only_the_changes_of_its_services(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    await site.serve(200)
+    await site.shop.apply(OTHER)
+    await site.serve(5)
+    await site.shop.apply(KEYS)
+    await site.serve(50)
+    (line,) = await site.lines("just before")
+    (before,) = [detail for detail in line.details if detail.startswith("just before")]
+    assert ("/keys" in before, "/other" in before) == (True, False)
+    assert await site.lines("more calls have failed") == [line]
+
+
 async def test_check_names_the_edited_file_until_calls_succeed(mesh: Mesh, open_site: Any) -> None:
     site = await open_site(mesh)
     good = (await site.shop.apply(HARMLESS))["version"]

@@ -128,19 +128,29 @@ class CauseSearch:
             if subject.service in visited:
                 continue
             sent = self._compare(subject, Part(View.CALLER, caller.service), measures.FAILED)
-            yield from self._by_count(caller, above, subject, sent)
-            if explanation := _by_time(caller, above, subject, sent):
-                yield explanation
-            if above.measure.kind is Kind.SLOW and sent.calls[REQUESTS] >= MIN_EXPLAINED * above.excess:
+            by_totals = (*self._by_count(caller, above, subject, sent), _by_time(caller, above, subject, sent))
+            yield from (each for each in by_totals if each is not None and not self._is_other_mix(caller, each))
+            has_enough_calls = sent.calls[REQUESTS] + sent.calls[builder.HANGING] >= MIN_EXPLAINED * above.excess
+            if above.measure.kind in (Kind.SLOW, Kind.HANGING) and has_enough_calls:
                 yield from self._by_routes(above, subject)
             if self._was_down(subject):
                 yield from self._by_missing_calls(above, subject)
+
+    def _is_other_mix(self, caller: Subject, explanation: _Explanation) -> bool:
+        subject, comparison = explanation.subject, explanation.comparison
+        if subject.is_tcp or comparison.measure.kind not in (Kind.SLOW, Kind.HANGING):
+            return False
+        began = min(each.began for each in (self.symptom, *self.others.get(subject, ())))
+        excluded = (*self.episodes.get(subject.service, ()), (began - SLOT, self.history.end))
+        search = Search(self.history, subject, excluded)
+        return search.is_other_mix(Part(View.CALLER, caller.service), comparison, self._begin)
 
     def _by_routes(self, above: Comparison, subject: Subject) -> Iterator[_Explanation]:
         """Long polls, scanners and routes that have always been slow can hide slower calls in the totals."""
         for part in Search(self.history, subject).timed_routes(self.symptom.began):
             usual = self._usual(subject, part)
-            comparison = Comparison(_slow_measure_below(above, usual), usual, self._recent(subject, part))
+            measure = _slow_measure_below(above, usual) if above.measure.kind is Kind.SLOW else above.measure
+            comparison = Comparison(measure, usual, self._recent(subject, part))
             if comparison.excess >= max(MIN_EXCESS, MIN_EXPLAINED * above.excess) and comparison.is_suspect:
                 yield _Explanation(MIN_EXPLAINED, subject, comparison, part)
                 return

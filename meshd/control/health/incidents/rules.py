@@ -6,7 +6,7 @@ before its hour has passed. And an incident must not become usual only because i
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -25,6 +25,7 @@ from meshd.protocol.messages.graph import BLOCKED_PREFIX, NO_ROUTE_PREFIX
 WARM_UP_TIME: Final = 60.0
 """Seconds for which an instance that has just started may be slow."""
 ENOUGH_USUAL_CALLS: Final = 50
+MAX_MINOR_SHARE: Final = 0.5
 MAX_INCIDENTS: Final = 500
 
 
@@ -36,6 +37,10 @@ class Trace:
     cause: Cause
     since: float
     """When the symptom began, or when it got this cause."""
+
+
+_Symptoms = list[tuple[Symptom, Trace | None]]
+"""Each with its last trace, unless it is new."""
 
 
 @attrs.frozen
@@ -77,41 +82,59 @@ def assess(history: History, before: Assessment, services: Iterable[str]) -> Gen
         services: The services in which to search for new symptoms.
     """
     episodes = _episodes_of(before.incidents, history.end)
-    symptoms: list[tuple[Symptom, Trace | None]] = []
+    symptoms, endings = yield from _follow(history, before.traces)
+    symptoms = yield from _with_new(history, symptoms, services, before.incidents, episodes)
+    by_subject = grouped((symptom.subject, symptom) for symptom, _ in symptoms)
+    found = []
+    for symptom, earlier in symptoms:
+        if traced := _trace(CauseSearch(history, symptom, by_subject, episodes), earlier):
+            found.append(traced)
+        yield
+    traces: list[Trace] = []
+    current = []
+    continuing = {incident.subject: incident for incident in before.incidents if not incident.has_ended}
+    affected = {service for trace in found for service in trace.cause.callers}
+    for subject, own in grouped((trace.cause.subject, trace) for trace in found).items():
+        if all(is_settled(history, trace.symptom) for trace in own):
+            endings[subject] = Ending.NOT_RECOVERED
+        elif subject in continuing or not all(_is_side_effect(history, trace, affected) for trace in own):
+            traces += own
+            current.append(_describe(history, own, continuing.get(subject), episodes))
+        yield
+    ended = _ended(history, before.incidents, current, endings)
+    return Assessment(tuple(traces), (*current, *ended)[:MAX_INCIDENTS])
+
+
+def _follow(
+    history: History, traces: Sequence[Trace]
+) -> Generator[None, None, tuple[_Symptoms, dict[Subject, Ending]]]:
+    """Return the symptoms that continue, and how those of each cause have ended."""
+    symptoms: _Symptoms = []
     endings: dict[Subject, Ending] = {}
-    for trace in before.traces:
+    for trace in traces:
         symptom = follow_symptom(history, trace.symptom)
         if ending := ending_of(history, symptom, trace.cause.subject.service):
             endings[trace.cause.subject] = ending
         else:
             symptoms.append((symptom, trace))
         yield
+    return symptoms, endings
+
+
+def _with_new(
+    history: History, symptoms: _Symptoms, services: Iterable[str], incidents: Sequence[Incident], episodes: Episodes
+) -> Generator[None, None, _Symptoms]:
+    """Return the symptoms with the new ones of some services."""
     # The calls of a route stop when its whole service fails, which is another symptom of the same kind.
     active = [symptom for symptom, _ in symptoms if not is_idle(history, symptom)]
     kinds = grouped((symptom.subject, symptom.measure.kind) for symptom in active)
     for service in services:
-        for search in _searches(history, service, before.incidents, episodes):
+        for search in _searches(history, service, incidents, episodes):
             for symptom in search.find(kinds.get(search.subject, ())):
-                symptoms = [pair for pair in symptoms if not _is_same_kind(pair[0], symptom)]
-                symptoms.append((symptom, None))
+                others = [pair for pair in symptoms if not _is_same_kind(pair[0], symptom)]
+                symptoms = [*others, (symptom, None)]
         yield
-    by_subject = grouped((symptom.subject, symptom) for symptom, _ in symptoms)
-    found = []
-    for symptom, earlier in symptoms:
-        found.append(_trace(CauseSearch(history, symptom, by_subject, episodes), earlier))
-        yield
-    traces: list[Trace] = []
-    current = []
-    continuing = {incident.subject: incident for incident in before.incidents if not incident.has_ended}
-    for subject, own in grouped((trace.cause.subject, trace) for trace in found if trace is not None).items():
-        if all(is_settled(history, trace.symptom) for trace in own):
-            endings[subject] = Ending.NOT_RECOVERED
-        else:
-            traces += own
-            current.append(_describe(history, own, continuing.get(subject), episodes))
-        yield
-    ended = _ended(history, before.incidents, current, endings)
-    return Assessment(tuple(traces), (*current, *ended)[:MAX_INCIDENTS])
+    return symptoms
 
 
 def _is_same_kind(symptom: Symptom, other: Symptom) -> bool:
@@ -177,6 +200,16 @@ def _is_warming_up(history: History, cause: Cause, symptom: Symptom) -> bool:
     has_replaced = history.timeline(cause.subject).before(first_start, ())[REQUESTS] > 0
     at_new = sum(slow_calls(Part(View.INSTANCE, instance.key)) for instance in new)
     return has_replaced and at_new > slow_calls(SERVED) / 2
+
+
+def _is_side_effect(history: History, trace: Trace, affected: Collection[str]) -> bool:
+    """Whether a few calls are slow while another incident affects their caller, which may send them in bursts."""
+    symptom = trace.symptom
+    if symptom.measure.kind is not Kind.SLOW or trace.cause.callers:
+        return False
+    calls = history.timeline(symptom.subject, symptom.part).between(symptom.began, symptom.last_bad)
+    is_minor = symptom.measure.share(calls).value < MAX_MINOR_SHARE
+    return is_minor and any(caller in affected for caller in history.graph.callers.get(symptom.subject, ()))
 
 
 def _describe(history: History, traces: Sequence[Trace], earlier: Incident | None, episodes: Episodes) -> Incident:

@@ -17,7 +17,7 @@ from typing import Final
 
 import attrs
 
-from meshd.control.graph.builder import MINUTE, REQUESTS, SLOT, good_calls
+from meshd.control.graph.builder import MINUTE, REQUESTS, SLOT, duration_quantile, good_calls
 from meshd.control.graph.reasons import reasons_in
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.history import ALL, SERVED, Calls, History, Interval, Part, Subject, Timeline, View
@@ -135,8 +135,12 @@ class Search:
     def _judge_rise(self, part: Part, comparison: Comparison, begin: float) -> Symptom | None:
         if not self._has_risen(comparison):
             return None
-        if comparison.measure.kind is not Kind.FAILED and not self._are_routes_slower(part, comparison, begin):
-            return None
+        if comparison.measure.kind is not Kind.FAILED:
+            has_routes = part.view is View.ROUTE or self._knows_routes(begin)
+            if self.is_other_mix(part, comparison, begin) or not (
+                has_routes or comparison.increase >= WARNING_THRESHOLD
+            ):
+                return None
         return self._with_times(part, comparison, begin, max(self.history.end - WINDOWS[-1], self.earliest))
 
     def _has_risen(self, comparison: Comparison) -> bool:
@@ -155,17 +159,17 @@ class Search:
         usual_rate = comparison.usual_calls.per_second(usual.bad)
         return comparison.calls.per_second(recent.bad) >= MIN_RATE_FACTOR * usual_rate
 
-    def _are_routes_slower(self, part: Part, comparison: Comparison, begin: float) -> bool:
-        """Whether slow or hanging calls are more than another mix of routes."""
+    def is_other_mix(self, part: Part, comparison: Comparison, begin: float) -> bool:
+        """Whether slow or hanging calls are on routes that have always had them, that are new, or that may wait."""
         measure = comparison.measure
         routes = self.timed_routes(begin)[1:]
         if measure.kind is Kind.HANGING:
             routes = [route for route in routes if measure.share(self._usual(route, begin)).value < USUAL_HANGING]
         if part.view is View.ROUTE:
-            return part in routes
+            return part not in routes
         if self._knows_routes(begin):
-            return self._is_on_routes(part, comparison, begin, routes)
-        return comparison.increase >= WARNING_THRESHOLD and not self.history.long_polls(self.subject.service)
+            return not self._is_on_routes(part, comparison, begin, routes)
+        return bool(self.history.long_polls(self.subject.service))
 
     def _find_stops(self, found: Collection[Kind]) -> Iterator[Symptom]:
         if self.subject.is_tcp:
@@ -189,6 +193,8 @@ class Search:
         """Judge a part that has had no good call since a moment."""
         comparison = Comparison(measure, self._usual(part, begin), self._recent(part, begin))
         if comparison.recent.bad < MIN_BAD_CALLS or comparison.recent.value <= 0.5:
+            return None
+        if measure.kind is Kind.GIVEN_UP and not _has_waited_longer(comparison):
             return None
         # Routes do not have the status of gRPC.
         is_grpc = any(reason.startswith(GRPC_PREFIX) for reason in reasons_in(comparison.calls.counters))
@@ -291,6 +297,12 @@ def _together(routes: Sequence[Part]) -> Part:
 
 def _is_known(usual: Calls) -> bool:
     return usual[REQUESTS] >= MIN_USUAL_CALLS
+
+
+def _has_waited_longer(comparison: Comparison) -> bool:
+    """Whether clients have waited much longer than a response usually takes. A cancelled search has not."""
+    usual, recent = (duration_quantile(calls.counters, 0.5) for calls in (comparison.usual_calls, comparison.calls))
+    return recent >= measures.LATENCY_FACTOR * usual
 
 
 def _has_same_clients(comparison: Comparison, earlier: Calls) -> bool:

@@ -41,23 +41,13 @@ async def test_a_policy_that_denies_a_caller(mesh: Mesh):
     assert "anna" not in json.dumps(line)
 
 
-async def test_an_outage_after_a_change_has_one_line_with_only_that_change(mesh: Mesh):
-    for name in ("stock", "web", "blog"):
-        await mesh.service(name)
-    await send(mesh, 40)
-    for name, fault in (("stock", "abort: {httpStatus: 503, percentage: {value: 100}}"), ("blog", "")):
-        route = f"{{{f'fault: {{{fault}}}, ' if fault else ''}route: [{{destination: {{host: {name}}}}}]}}"
-        await mesh.apply(resource("VirtualService", name, f"{{hosts: [{name}], http: [{route}]}}"))
-        await send(mesh, 2)
-    await send(mesh, 40)
-    problems = [line for line in await verdict(mesh) if line["state"] != "ok" and line["check"] == "requests"]
-    assert len(problems) == 1, problems
-    (line,) = problems
-    assert (line["part"], line["state"]) == ("incidents", "error")
-    (before,) = [detail for detail in line["details"] if detail.startswith("just before")]
-    assert ("default/stock" in before, "default/blog" in before) == (True, False)
-    assert "`meshd rollback " in line["mend"]
-    assert "`meshd tap --mesh stock web --since 2m --status 5xx`" in line["mend"]
+async def test_an_outage_has_one_line_with_the_level_of_an_error(mesh: Mesh):
+    await mesh.service("stock", [200] * 120 + [500] * 1000)
+    await mesh.service("web")
+    await send(mesh, 80)
+    (line,) = [line for line in await verdict(mesh) if line["state"] != "ok"]
+    assert (line["part"], line["state"], line["service"]) == ("incidents", "error", STOCK)
+    assert line["mend"].startswith("`meshd tap --mesh stock --since 2m --status 500`")
 
 
 @pytest.mark.parametrize(("declared", "count"), [("/events", 0), ("/other", 1)])

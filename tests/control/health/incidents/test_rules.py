@@ -165,7 +165,7 @@ async def test_cancelled_requests_are_an_incident_only_if_no_response_arrives(ha
     assert not shop.warned
     shop.patience.clear()
     await shop.run(60)
-    shop.patience["orders", "/checkout"] = 0.06
+    shop.patience["orders", "/checkout"] = 0.09
     shop.faults["pay"].append(always(200, math.inf))
     await shop.run(45)
     assert {text.partition(":")[0] for text in shop.warned} == {"pay"}
@@ -416,6 +416,36 @@ async def test_two_incidents_have_two_entries():
     shop.faults["pay"].append(always(200, 2.0))
     await shop.run(60)
     assert sorted(shop.places()) == ["pay", "stock"]
+
+
+@pytest.mark.parametrize(("share", "places"), [(0.3, ["stock"]), (1.0, ["pay", "stock"])])
+async def test_a_few_slower_calls_beside_an_incident_are_none_until_it_ends(share, places):
+    shop = await usual_shop(rate=10)
+    shop.faults["stock"].append(always(200, 3.0))
+    shop.faults["pay"].append(lambda _call: (200, 0.5) if shop.rng.random() < share else None)
+    await shop.run(60)
+    assert sorted({text.partition(":")[0] for text in shop.warned}) == places
+    shop.faults["stock"].clear()
+    await shop.run(60)
+    assert shop.places() == ["pay"]
+
+
+async def test_searches_that_are_all_cancelled_at_once_are_no_incident():
+    shop = Shop()
+    shop.clients["gateway", "web", lambda: "/search"] = 2
+    shop.faults["web"].append(lambda call: (200, 0.4) if call.path == "/search" else None)
+    await shop.run(120)
+    shop.patience["gateway", "/search"] = 0.2
+    await shop.run(60)
+    assert not shop.warned
+
+
+async def test_long_polls_do_not_explain_another_slow_route():
+    shop = await idle_long_poll("/poll")
+    shop.faults["stock"].append(always(200, 0.5))
+    await shop.run(50)
+    assert {text.partition(":")[0] for text in shop.warned} == {"stock"}
+    assert shop.text().endswith("orders, web, shop.example.com")
 
 
 async def test_callers_that_recover_slowly_do_not_prolong_an_incident():
