@@ -87,6 +87,9 @@ def _join(downtime: Downtime, same: Sequence[Entry]) -> Entry:
     own = _entry_of(downtime)
     began = min(entry.began for entry in (own, *same))
     current = [entry for entry in same if entry.has_ended == downtime.has_ended]
+    if downtime.has_ended:
+        # The part that has lasted longest says how the incident has ended.
+        current = [entry for entry in current if entry.last_bad >= downtime.last_bad]
     if not current:
         return attrs.evolve(own, began=began)
     calls = max(current, key=lambda entry: entry.last_bad)

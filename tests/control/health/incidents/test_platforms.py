@@ -363,6 +363,8 @@ async def test_a_service_has_one_entry_for_its_calls_and_its_instances(mock_cloc
     for has_ended in (True, False):
         (entry,) = joined(calls_entry(db, 70, 10, has_ended=has_ended))
         assert (entry.has_ended, entry.text) == (has_ended, "db: calls fail")
+    (entry,) = joined(calls_entry(db, 70, 50, has_ended=True))
+    assert entry.text == "db: no instance worked from 14:00 to 14:01 UTC; this has ended"
 
 
 def test_another_control_plane_has_the_report_of_the_agent():
