@@ -25,7 +25,7 @@ def events_before(breakdown: Breakdown, affected: Sequence[str], *, has_named_in
     history, service = breakdown.history, breakdown.subject.service
     names = _names(breakdown, affected)
     changes = (event for event in history.events(service) if event.kind == CHANGE)
-    events = [event for event in _just_before(breakdown, changes) if history.concerns(event.version, names)]
+    events = [event for event in _just_before(breakdown, changes) if history.concerns(event.at, names)]
     events += _releases(breakdown, service)
     for other in affected:
         name = service_name(history.node(other))
@@ -86,7 +86,9 @@ def start_after_text(breakdown: Breakdown) -> str:
     """The failures of a deployment begin when the old instance stops, which is before the new one starts."""
     begin = breakdown.began + breakdown.history.lateness
     events = events_between(_own_instance_events(breakdown), begin, min(begin + MINUTE, breakdown.last_bad))
-    return f"just after: {_event_text(events[0])}" if events else ""
+    # Further events are the restarts of a crash loop, which has its own detail.
+    is_loop = sum(event.kind == RESTART for event in events) > 1
+    return f"just after: {_event_text(events[0])}" if events and not is_loop else ""
 
 
 def _event_text(event: Event) -> str:

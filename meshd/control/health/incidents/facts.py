@@ -22,7 +22,7 @@ from meshd.control.graph.instances import Instance
 from meshd.control.graph.routes import Route
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.causes import Cause
-from meshd.control.health.incidents.events import EVENT_PERIOD, before_text, events_before, start_after_text
+from meshd.control.health.incidents.events import before_text, events_before, start_after_text
 from meshd.control.health.incidents.hints import long_poll_hint, status_of, tap_hint
 from meshd.control.health.incidents.history import ALL, SERVED, History, Part, Subject, View
 from meshd.control.health.incidents.measures import MIN_EXCESS, MIN_USUAL_CALLS, Comparison, Kind, Measure
@@ -31,7 +31,6 @@ from meshd.control.health.incidents.reasons import Reason, main_reason
 from meshd.control.health.incidents.sites import affected_hosts
 from meshd.control.health.incidents.text import (
     Headline,
-    clock_text,
     headline,
     instance_text,
     latency_headline,
@@ -87,7 +86,6 @@ def describe_cause(breakdown: Breakdown, cause: Cause, callers: Sequence[str], f
     instances = parts.limited_to(View.INSTANCE, typical.excess)
     affected = _affected(breakdown, callers)
     events = events_before(breakdown, affected, has_named_instance=bool(instances))
-    restarts = list(_restarts(breakdown))
     details = (
         f"these figures are for {scope}" if scope else "",
         "; ".join(filter(None, (*_limits(parts, instances, typical), reason.text))),
@@ -95,11 +93,10 @@ def describe_cause(breakdown: Breakdown, cause: Cause, callers: Sequence[str], f
         "no request has ended in that time" if measures.STALLED.share(sent.calls).bad and not subject.is_tcp else "",
         "it had no running instance" if history.is_stopped(subject.service) else "",
         *_silent_instances(breakdown, sent, parts.compare(SERVED)),
-        *restarts,
         *_latency(breakdown, shown),
         *_rises(breakdown),
         before_text(events),
-        "" if restarts else start_after_text(breakdown),
+        start_after_text(breakdown),
         _failures_at(breakdown, failing) if failing is not None else "",
         _affected_text(breakdown, affected, callers),
     )
@@ -124,7 +121,9 @@ def _hints(breakdown: Breakdown, shown: Comparison, reason: Reason, affected: Se
     paths = {_route_of(part)[2] for part in _usual_routes(breakdown, shown)}
     path = paths.pop() if len(paths) == 1 else ""
     yield tap_hint(history, services, status_of(shown.measure.kind, reason), path)
-    yield from long_poll_hint(shown.measure, path)
+    # Long polls wait at all instances.
+    if not breakdown.limited_to(View.INSTANCE, shown.excess):
+        yield from long_poll_hint(shown.measure, path)
 
 
 def _shown_calls(breakdown: Breakdown, all_calls: Comparison, part: Part) -> tuple[Comparison, str]:
@@ -222,14 +221,6 @@ def _silent_instances(breakdown: Breakdown, sent: Comparison, served: Comparison
             silent.append(instance)
     if silent:
         yield f"no response was reported by {_name_instances(breakdown, silent)}"
-
-
-def _restarts(breakdown: Breakdown) -> Iterator[str]:
-    for instance in _instances_of(breakdown):
-        times = [moment for moment in instance.restart_times if moment >= breakdown.began - EVENT_PERIOD]
-        if len(times) > 1:
-            yield f"{_name_instances(breakdown, [instance])}: {len(times)} restarts since {clock_text(times[0])}"
-            return
 
 
 def _latency(breakdown: Breakdown, shown: Comparison) -> Iterator[str]:

@@ -223,8 +223,8 @@ class History:
     streams: Callable[[str], Container[Route]] = lambda _service: ()
     declared_polls: Callable[[str], Iterable[str]] = lambda _service: ()
     """Returns the paths that the owner of a service has declared as long polls."""
-    concerns: Callable[[str, Collection[str]], bool] = lambda _version, _names: True
-    """Returns whether a change of the configuration can affect some hosts or workloads."""
+    concerns: Callable[[float, Collection[str]], bool] = lambda _time, _names: True
+    """Returns whether the change of the configuration at a time can affect some hosts or workloads."""
     _long_polls: dict[str, frozenset[str]] = attrs.field(factory=dict, init=False)
     _timelines: dict[tuple[Subject, Part], Timeline] = attrs.field(factory=dict, init=False)
     _sources: dict[tuple[Subject, View], Mapping[object, Sequence[TrafficHistory]]] = attrs.field(

@@ -2,6 +2,7 @@
 
 import math
 
+import attrs
 import pytest
 
 from meshd.control.releases.rises import Scope
@@ -248,6 +249,9 @@ async def test_lists_the_changes_and_releases_of_its_services_and_no_others():
         change = Change(f"v{number}", shop.now - 9 + number, "", objects=objects, texts={"a": ("", "")})
         shop.changes.insert(0, change)
         shop.scopes.add(shop.changes, f"v{number - 1}", Scope(hosts=(host_of(name),)))
+    # This change restores the first version.
+    shop.changes.insert(0, attrs.evolve(change, version="v0", time=shop.now - 1))
+    shop.scopes.add(shop.changes, "v3", Scope(hosts=(host_of("batch"),)))
     shop.add("web", "v2"), shop.add("stock", "v3")
     shop.faults["pay"].append(always(500))
     await shop.run(40)
