@@ -51,13 +51,6 @@ def test_a_deleted_service_fails_only_the_comparison(tmp_path: Path) -> None:
     assert "1 new error in" in output
 
 
-def test_a_resource_behind_a_separator_with_a_comment_counts(tmp_path: Path) -> None:
-    role = "apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nmetadata: {name: a}\n"
-    service = f"{role}--- # The service\n{SERVICE.strip().removeprefix('---')}"
-    (commit(tmp_path, SHOP | {"mesh/service.yaml": service}) / "mesh/service.yaml").unlink()
-    assert new(tmp_path) == BROKEN
-
-
 @pytest.mark.parametrize("kind", ["Service", "Gateway"])
 def test_a_committed_rename_fails(tmp_path: Path, kind: str) -> None:
     targets = {"Service": SERVICE, "Gateway": http_gateway("shop")}

@@ -185,9 +185,12 @@ class Tcp(Call):
     """Use TLS."""
     source: str = ""
     sends_close_notify: bool = True
+    needs_clean_end: bool = False
+    """After a reset, the ``reply`` is empty."""
 
     async def observe(self, mesh: Mesh) -> Observations:
         greeting = reply = b""
+        has_ended = False
         with suppress(MeshdError), closing(await mesh.network.connect(self.target, source=self.source)) as plain:
             connection = plain
             if self.server_name:
@@ -202,6 +205,9 @@ class Tcp(Call):
             await (connection if self.sends_close_notify else plain).send_eof()
             while data := await connection.receive():
                 reply += data
+            has_ended = True
+        if self.needs_clean_end and not has_ended:
+            reply = b""
         return {"greeting": greeting.decode(), "reply": reply.decode("latin-1")}
 
 

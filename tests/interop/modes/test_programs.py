@@ -65,7 +65,7 @@ CASES = [
     *(Case(f"half a response from {port}", outside("api", port, tls=TO_SERVER) + site(TO_API), both("/", {"status": 0})) for port in (9444, 9445)),
     Case("TCP server without close_notify", outside("api", 9443, "TCP")
          + tcp_site("{port: {number: 3306, name: tcp, protocol: TCP}, hosts: ['*']}"),
-         [Tcp(Address(GATEWAY, 3306), {"reply": ABRUPT_RESPONSES[9443].decode()})]),
+         [Tcp(Address(GATEWAY, 3306), {"reply": ABRUPT_RESPONSES[9443].decode()}, needs_clean_end=True)]),
     Case("TCP client without close_notify", outside("api", 7000, "TCP", "") + tcp_site(server(8883, "TLS", "*")),
          [Tcp(Address(GATEWAY, 8883), {"reply": "PINGBYE"}, server_name="mqtt.example.com", sends_close_notify=False)]),
     Case("redirect that keeps the method", routes() + resource("Gateway", "public",
