@@ -32,7 +32,6 @@ from meshd.control.graph.builder import HOUR, MINUTE, CallReports
 from meshd.control.graph.routes import RouteReports
 from meshd.control.health.lines import first_details, report
 from meshd.control.releases.causes import CallGraph
-from meshd.control.releases.guard_states import UNDOING, Event, state_after
 from meshd.control.releases.rises import ALL, Baseline, CallerView, Result, Rise, Scope, accounts_by_caller, summarize
 from meshd.control.releases.routes import RouteBaseline, RouteView
 from meshd.control.releases.verdict import Verdict
@@ -108,11 +107,8 @@ class Guard:
     is_read_back: bool = True
     """Whether the control plane has seen the change in its store. The watch of a cluster can be late."""
 
-    def after(self, event: Event, reason: str, now: float) -> Guard:
-        """Return the guard in the state after an event (``guard_states.py``)."""
-        state = state_after(event, UNDOING if self.failing_since else self.state)
-        if state == UNDOING:
-            return attrs.evolve(self, reason=reason, failing_since=now)
+    def after(self, state: str, reason: str, now: float) -> Guard:
+        """Return the guard that has ended in this state."""
         watch = attrs.evolve(self.watch, baselines=(), routes=())
         return attrs.evolve(self, watch=watch, state=state, reason=reason, ended=now)
 
@@ -384,16 +380,16 @@ class ChangeGuards:
         deps, watch, now = self.changer.deps, guard.watch, self.wall_clock()
         if guard.failing_since and all(digests.get(name, "") == old for name, (old, _) in guard.texts.items()):
             # The control plane has stopped during the undo, or the store's response was lost.
-            await self._end(guard, Event.UNDONE, guard.reason)
+            await self._end(guard, GuardState.TAKEN_BACK, guard.reason)
         elif changed and deps.settled() and not deps.source_problem():
-            await self._end(guard, Event.CHANGED_AGAIN, f"a later change has replaced {first_names(changed)}")
+            await self._end(guard, GuardState.REPLACED, f"a later change has replaced {first_names(changed)}")
         elif now > watch.ends + MAX_INTERRUPTION:
             reason = "the control plane did not run until long after the end of the guard, so the change stays in force"
-            await self._end(guard, Event.GIVE_UP, reason)
+            await self._end(guard, GuardState.FAILED, reason)
         elif guard.failing_since:
             await self._take_back(guard)
         elif reasons := await self._problems(guard):
-            guard = guard.after(Event.CALLS_FAIL, "; ".join(first_details(reasons)), now)
+            guard = attrs.evolve(guard, reason="; ".join(first_details(reasons)), failing_since=now)
             await self._store(guard)
             await self._take_back(guard)
         elif now >= watch.ends + self.interval():
@@ -403,8 +399,8 @@ class ChangeGuards:
                 results += [view.compare(each, watch.started) for each in baselines]
                 await trio.lowlevel.checkpoint()
             summary = summarize(results, watch.scope, self._gaps(guard))
-            event = Event.CALLS_SUCCEED if summary.verdict is Verdict.GOOD else Event.NOT_OBSERVED
-            await self._end(guard, event, summary.reason)
+            state = GuardState.PASSED if summary.verdict is Verdict.GOOD else GuardState.UNCERTAIN
+            await self._end(guard, state, summary.reason)
 
     def _gaps(self, guard: Guard) -> Iterator[str]:
         """Yield what a guard could not observe."""
@@ -461,13 +457,13 @@ class ChangeGuards:
                 errors = (each for each in error.findings if each.level is Level.ERROR)
                 problem = f"that would cause errors: {first_names(each.message for each in errors)}"
             if isinstance(error, ChangeNotPossible) or self.wall_clock() >= guard.failing_since + UNDO_PERIOD:
-                await self._end(guard, Event.GIVE_UP, f"{guard.reason}; it cannot be rolled back: {problem}")
+                await self._end(guard, GuardState.FAILED, f"{guard.reason}; it cannot be rolled back: {problem}")
         else:
-            await self._end(guard, Event.UNDONE, guard.reason)
+            await self._end(guard, GuardState.TAKEN_BACK, guard.reason)
 
-    async def _end(self, guard: Guard, event: Event, reason: str) -> None:
-        guard = guard.after(event, reason, self.wall_clock())
-        state, watch = guard.state, guard.watch
+    async def _end(self, guard: Guard, state: str, reason: str) -> None:
+        guard = guard.after(state, reason, self.wall_clock())
+        watch = guard.watch
         level = logging.WARNING if state in (GuardState.TAKEN_BACK, GuardState.FAILED) else logging.INFO
         log.log(level, "a guard has ended", extra={"change": watch.version, "result": str(state), "reason": reason})
         self._audit("guard_ended", guard, result=str(state), reason=reason)

@@ -6,7 +6,6 @@ import pytest
 
 from meshd.control.releases import states
 from meshd.control.releases.builds import Build
-from meshd.control.releases.guard_states import Event
 from meshd.control.releases.guards import Guard
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.record import Record, from_record, to_record
@@ -49,14 +48,14 @@ def test_a_version_from_which_0_5_0_has_returned_must_pass_a_release():
     assert (service.progress.stable, service.progress.candidate) == ("v1", "v2")
 
 
-def test_a_guard_of_0_4_0_finishes_its_undo():
+def test_a_guard_of_0_4_0_keeps_its_undo():
     stored = b"""{"id": "a", "owner": "cp", "by": "anna", "texts": {"a.yaml": ["", "1f"]}, "failing_since": 5.0,
         "watch": {"version": "b", "previous": "a", "started": 1.0, "ends": 9.0, "scope": {"hosts": ["shop"]},
         "baselines": [{"caller": "a/b", "service": "shop", "usual": {"requests": 9.0}, "latest": {}, "success_rate": 1.0}]}}"""
     guard = read_json(stored, Guard)
     # Its usual calls include the redirects.
     assert not guard.watch.baselines[0].counts_redirects
-    assert guard.after(Event.UNDONE, "", 6.0).state == "taken_back"
+    assert (guard.state, guard.failing_since) == ("watching", 5.0)
 
 
 @pytest.mark.parametrize(
