@@ -30,13 +30,7 @@ from meshd.control.releases.states import (
     Unjudged,
 )
 from meshd.control.releases.steps import MAX_CANARY_ABSENCE, Decision, compare_again, is_gone, judge
-from meshd.control.releases.verdict import (
-    Limits,
-    Sample,
-    Verdict,
-    compare_outcomes,
-    percent,
-)
+from meshd.control.releases.verdict import Limits, Sample, Verdict, compare_outcomes, percent
 from meshd.control.releases.waiting import MIN_STEP_REQUESTS, with_fitting_steps
 from meshd.protocol.messages.rollouts import ERRORS, NO_REQUESTS, PROGRESSING, SERVING, version_name
 

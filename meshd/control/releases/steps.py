@@ -33,6 +33,7 @@ from meshd.control.releases.waiting import (
     is_busy,
     is_out_of_time,
     lacks_callers,
+    missing_requests,
     unreachable_reason,
 )
 from meshd.protocol.messages.rollouts import ERRORS, NO_REQUESTS, version_name
@@ -180,7 +181,8 @@ def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes:
         return _end_restart(progress, state, evidence.all_calls.total, now) if is_step_over else decision
     unjudgeable = unreachable_reason(state, facts)
     if is_late and not unjudgeable:
-        unjudgeable = "it had too few requests in time; only callers with a proxy count"
+        missing = _missing_text(evidence, limits)
+        unjudgeable = f"it had too few requests in time{missing}; only callers with a proxy count"
     return attrs.evolve(decision, needs_probes=bool(unjudgeable) or needs_callers, unjudgeable=unjudgeable)
 
 
@@ -194,6 +196,11 @@ def _waits_for_instances(rollout: Rollout, progress: Progress, state: Comparing,
     return state.step + 1 >= len(rollout.percentages) and bool(_missing_capacity(progress, state, facts))
 
 
+def _missing_text(evidence: Evidence, limits: Limits) -> str:
+    missing = missing_requests(evidence, limits)
+    return f" (a promotion needs about {missing} more to each version)" if missing else ""
+
+
 def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Comparison, now: float) -> Decision:
     evidence, state = facts.evidence, progress.state
     assert isinstance(state, Comparing)
@@ -203,14 +210,14 @@ def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Co
     # Visitors move only when the share rises, so a step without any would never end.
     unvisited = _unvisited_version(progress, evidence.step_calls)
     if unvisited and is_last:
-        return Decision(
-            progress, f"waiting for a new visitor at {unvisited}, because the others stay with their version"
-        )
+        reason = f"the others stay with their version{_missing_text(evidence, _limits(rollout))}"
+        return Decision(progress, f"waiting for a new visitor at {unvisited}, because {reason}")
     has_too_few = evidence.step_requests < MIN_STEP_REQUESTS and not unvisited
     # An update of a Deployment ends in time even without a verdict, and only a higher share can still bring one.
     is_timed = not is_last and progress.held_updates(state.version) and not evidence.has_never_worked
     if (has_too_few and not is_timed) or comparison.verdict > needed:
-        return Decision(progress, f"waiting for more requests: {comparison.reason or _figures(calls)}")
+        reason = comparison.reason or _figures(calls) + _missing_text(evidence, _limits(rollout))
+        return Decision(progress, f"waiting for more requests: {reason}")
     if not is_last:
         return Decision(progress.enter(attrs.evolve(state, step=state.step + 1), now))
     if calls.canary.successes(progress.usual or calls.stable) < MIN_STEP_REQUESTS:

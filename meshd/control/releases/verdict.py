@@ -123,6 +123,10 @@ class Sample:
         failed, rejected = self.failed * factor, self.rejected * factor
         return Sample(requests, failed, rejected, durations, self.redirected * factor, self.hanging * factor)
 
+    def with_requests(self, requests: float) -> Sample:
+        """As ``scaled``, but the calls of an empty sample become good ones."""
+        return self.scaled(requests) if self.requests else Sample(requests)
+
     def without_durations(self) -> Sample:
         return Sample(self.requests, self.failed, self.rejected, (), self.redirected, self.hanging)
 

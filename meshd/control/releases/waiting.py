@@ -1,18 +1,21 @@
-"""Decides how long a release waits for requests. Pure."""
+"""Decides how long a release waits for requests, and says how many are missing. Pure."""
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import Final
 
 import attrs
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.config.kinds.fields import Duration
+from meshd.control.releases.evidence import Evidence
 from meshd.control.releases.facts import Facts
 from meshd.control.releases.intent import DEFAULT_DEADLINE, Intent
 from meshd.control.releases.periods import CALLER_MEMORY, MAX_SILENT_INTERVALS
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Comparing, Confirming
+from meshd.control.releases.verdict import Limits, Verdict, compare_outcomes
 
 MIN_STEP_REQUESTS: Final = 10
 """The calls of each version that a step needs. The promotion needs many more (``verdict.py``)."""
@@ -32,6 +35,10 @@ MIN_UNVISITED_TIME: Final = 15.0
 """Seconds in which the callers get a new share, use it, and report their calls."""
 MIN_BUSY_RATE: Final = 0.7
 """The requests a second to each version with which three steps of a minute are enough for a promotion."""
+MIN_TIMED_REQUESTS: Final = 90
+"""The requests after the warm-up with which equal latencies pass their check."""
+_ESTIMATES: Final = range(10, 2000, 10)
+"""The numbers of requests that the status can name."""
 
 
 def unreachable_reason(state: Comparing, facts: Facts) -> str:
@@ -85,3 +92,18 @@ def lacks_callers(rollout: Rollout, state: Comparing, facts: Facts, now: float) 
         return now - state.started >= max(rollout.stepDuration, MIN_UNVISITED_TIME)
     is_step_over = facts.now - facts.step_start >= rollout.stepDuration
     return is_step_over and now >= _planned_end(rollout, state) and not is_busy(facts)
+
+
+def missing_requests(evidence: Evidence, limits: Limits) -> int:
+    """Return the further requests of each version for a promotion, if they go like the earlier ones; 0 if unknown."""
+    calls = evidence.all_calls.total
+    lacks_durations = evidence.compare_latency(limits).verdict is not Verdict.GOOD
+
+    def is_enough(more: int) -> bool:
+        if lacks_durations and evidence.warm_calls.total.requests + more < MIN_TIMED_REQUESTS:
+            return False
+        stable, canary = (sample.with_requests(calls.requests + more) for sample in (calls.stable, calls.canary))
+        return compare_outcomes(stable, canary, limits).verdict is Verdict.GOOD
+
+    index = bisect_left(_ESTIMATES, True, key=is_enough)  # noqa: FBT003 - the first number for which it is true
+    return _ESTIMATES[index] if index < len(_ESTIMATES) else 0

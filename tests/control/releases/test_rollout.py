@@ -578,6 +578,6 @@ def test_a_service_that_only_redirects_needs_no_earlier_calls():
 def test_the_messages_of_a_quiet_service_and_of_a_repair():
     service = release()
     serve(service, 20, requests=0)
-    assert service.waiting.endswith("to both versions yet")
+    assert service.waiting.endswith("to both versions yet (a promotion needs about 130 more to each version)")
     assert serve(service, 5, v1=DEAD) == CONFIRMING
     assert service.progress.state.proof.startswith("the old version was worse")

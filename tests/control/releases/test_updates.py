@@ -175,6 +175,7 @@ def test_a_longer_deadline_of_the_deployment_gives_more_time_for_requests():
     serve(deployment, 5, 20)
     assert serve(deployment, 810, 0)[0] == "progressing"
     assert serve(deployment, 15, 0)[0] == "unjudged"
+    assert "about 130 more to each version" in deployment.progress.reason
 
 
 @pytest.mark.parametrize(("rollout", "phase"), [(Rollout(), "unjudged"), (MANUAL, "held")])
