@@ -160,3 +160,31 @@ def test_a_quiet_project_with_replicas_volumes_and_a_migration(engine):
     assert volumes <= set(engine.run("docker volume ls --quiet").split())
     migrations = run_in(engine, "blog", f"docker compose {BLOG_FLAGS} exec web uniq /data/migrations")
     assert migrations.split() == ["v1", "v2"]
+
+
+API = """
+services:
+  web:
+    image: busybox:local
+    init: true
+    restart: unless-stopped
+    expose: [80]
+    command: [sh, -c, "cd /tmp; echo ${VERSION} >items; httpd; sleep ${LIFE}; exit 1"]
+    labels: {sidecar.istio.io/inject: "true", meshd.dev/host: api.localhost, meshd.dev/rollout: "${STEP}"}
+"""
+
+
+@pytest.mark.timeout(900)
+def test_probes_of_an_api_cause_no_advice_and_a_single_crash_counts(engine):
+    def deploy(version, life, step):
+        return f"VERSION={version} LIFE={life} STEP={step} meshd rollout deploy web"
+
+    engine.run("mkdir -p api; cat >api/compose.yaml", API)
+    run_in(engine, "api", deploy("v1", 9000, "5s"))
+    visit = "curl --silent http://api.localhost/items"
+    engine.until(visit, "v1")
+    output = run_in(engine, "api", f"while sleep 20; do {visit}; done >/dev/null & {deploy('v2', 9000, '5s')}")
+    assert ("sends some to its site" in output, "sticky" in output) == (True, False), output
+    assert "404" not in engine.attempt("docker exec meshd-mesh-1 meshd check").stdout
+    assert "crashed after serving requests" in run_in(engine, "api", f"{deploy('v3', 40, '2m')} --probe /items", 1)
+    assert engine.run(visit).strip() == "v2"
