@@ -107,10 +107,13 @@ class CauseSearch:
         return self.history.timeline(subject, part).between(self._begin, self.symptom.last_bad)
 
     def _usual(self, subject: Subject, part: Part) -> Calls:
-        # A called service may have got worse before its callers did.
+        return self.history.timeline(subject, part).before(self._onset(subject), self.episodes.get(subject.service, ()))
+
+    def _onset(self, subject: Subject) -> float:
+        """Return the end of a subject's baseline. A called service may have got worse before its callers did."""
         began = min(each.began for each in (self.symptom, *self.others.get(subject, ())))
         # The slot before it can have the first few bad calls.
-        return self.history.timeline(subject, part).before(began - SLOT, self.episodes.get(subject.service, ()))
+        return began - SLOT
 
     def _compare(self, subject: Subject, part: Part, measure: Measure) -> Comparison:
         return Comparison(measure, self._usual(subject, part), self._recent(subject, part))
@@ -140,20 +143,20 @@ class CauseSearch:
         subject, comparison = explanation.subject, explanation.comparison
         if subject.is_tcp or comparison.measure.kind not in (Kind.SLOW, Kind.HANGING):
             return False
-        began = min(each.began for each in (self.symptom, *self.others.get(subject, ())))
-        excluded = (*self.episodes.get(subject.service, ()), (began - SLOT, self.history.end))
-        search = Search(self.history, subject, excluded)
-        return search.is_other_mix(Part(View.CALLER, caller.service), comparison, self._begin)
+        search = Search(self.history, subject, self.episodes.get(subject.service, ()))
+        return search.is_other_mix(Part(View.CALLER, caller.service), comparison, self._onset(subject), self._begin)
 
     def _by_routes(self, above: Comparison, subject: Subject) -> Iterator[_Explanation]:
         """Long polls, scanners and routes that have always been slow can hide slower calls in the totals."""
         for part in Search(self.history, subject).timed_routes(self.symptom.began):
             usual = self._usual(subject, part)
-            measure = _slow_measure_below(above, usual) if above.measure.kind is Kind.SLOW else above.measure
-            comparison = Comparison(measure, usual, self._recent(subject, part))
-            if comparison.excess >= max(MIN_EXCESS, MIN_EXPLAINED * above.excess) and comparison.is_suspect:
-                yield _Explanation(MIN_EXPLAINED, subject, comparison, part)
-                return
+            # A called service needs only a part of the time. But a lower limit also counts more of its usual calls.
+            lower = (_slow_measure_below(above, usual),) if above.measure.kind is Kind.SLOW else ()
+            for measure in (*lower, above.measure):
+                comparison = Comparison(measure, usual, self._recent(subject, part))
+                if comparison.excess >= max(MIN_EXCESS, MIN_EXPLAINED * above.excess) and comparison.is_suspect:
+                    yield _Explanation(MIN_EXPLAINED, subject, comparison, part)
+                    return
 
     def _was_down(self, subject: Subject) -> bool:
         """Whether all its instances have stopped, or have started only a moment ago and after the symptom."""

@@ -135,12 +135,8 @@ class Search:
     def _judge_rise(self, part: Part, comparison: Comparison, begin: float) -> Symptom | None:
         if not self._has_risen(comparison):
             return None
-        if comparison.measure.kind is not Kind.FAILED:
-            has_routes = part.view is View.ROUTE or self._knows_routes(begin)
-            if self.is_other_mix(part, comparison, begin) or not (
-                has_routes or comparison.increase >= WARNING_THRESHOLD
-            ):
-                return None
+        if comparison.measure.kind is not Kind.FAILED and not self._are_routes_slower(part, comparison, begin):
+            return None
         return self._with_times(part, comparison, begin, max(self.history.end - WINDOWS[-1], self.earliest))
 
     def _has_risen(self, comparison: Comparison) -> bool:
@@ -159,8 +155,21 @@ class Search:
         usual_rate = comparison.usual_calls.per_second(usual.bad)
         return comparison.calls.per_second(recent.bad) >= MIN_RATE_FACTOR * usual_rate
 
-    def is_other_mix(self, part: Part, comparison: Comparison, begin: float) -> bool:
-        """Whether slow or hanging calls are on routes that have always had them, that are new, or that may wait."""
+    def _are_routes_slower(self, part: Part, comparison: Comparison, begin: float) -> bool:
+        """The latest calls must show it too. Otherwise a usually slow route could prolong a short delay of others."""
+        if part.view is not View.ROUTE and not self._knows_routes(begin) and comparison.increase < WARNING_THRESHOLD:
+            return False
+        since = max(begin, self.history.end - self.history.span)
+        latest = attrs.evolve(comparison, calls=self._recent(part, since))
+        if latest.excess <= 0 or self.is_other_mix(part, latest, begin, since):
+            return False
+        return not self.is_other_mix(part, comparison, begin, begin)
+
+    def is_other_mix(self, part: Part, comparison: Comparison, begin: float, since: float) -> bool:
+        """Whether slow or hanging calls are on routes that have always had them, that are new, or that may wait.
+
+        The baseline ends at ``begin``, and the compared calls start at ``since``.
+        """
         measure = comparison.measure
         routes = self.timed_routes(begin)[1:]
         if measure.kind is Kind.HANGING:
@@ -168,7 +177,7 @@ class Search:
         if part.view is View.ROUTE:
             return part not in routes
         if self._knows_routes(begin):
-            return not self._is_on_routes(part, comparison, begin, routes)
+            return not self._is_on_routes(part, comparison, routes, begin, since)
         return bool(self.history.long_polls(self.subject.service))
 
     def _find_stops(self, found: Collection[Kind]) -> Iterator[Symptom]:
@@ -199,7 +208,7 @@ class Search:
         # Routes do not have the status of gRPC.
         is_grpc = any(reason.startswith(GRPC_PREFIX) for reason in reasons_in(comparison.calls.counters))
         has_routes = part.view is View.ROUTE or (self._knows_routes(begin) and not is_grpc)
-        if has_routes and not self._is_on_routes(part, comparison, begin, self._usual_routes(begin)):
+        if has_routes and not self._is_on_routes(part, comparison, self._usual_routes(begin), begin, begin):
             return None
         has_lasted = has_routes and self.history.end - begin >= MIN_MIXED_TIME
         if not (has_lasted or _has_same_clients(comparison, calls_just_before(self._timeline(part), begin - SLOT))):
@@ -222,16 +231,18 @@ class Search:
         known_calls = sum(good_calls(self._usual(route, begin).counters) for route in self._usual_routes(begin))
         return known_calls > 0 and known_calls >= MIN_KNOWN_SHARE * good_calls(self._usual(ALL, begin).counters)
 
-    def _is_on_routes(self, part: Part, comparison: Comparison, begin: float, routes: Sequence[Part]) -> bool:
+    def _is_on_routes(
+        self, part: Part, comparison: Comparison, routes: Sequence[Part], begin: float, since: float
+    ) -> bool:
         """Whether these routes have the additional bad calls, each compared with itself."""
         measure = comparison.measure
-        compared = (Comparison(measure, self._usual(route, begin), self._recent(route, begin)) for route in routes)
+        compared = (Comparison(measure, self._usual(route, begin), self._recent(route, since)) for route in routes)
         if sum(max(0.0, each.excess) for each in compared) >= MIN_ROUTE_SHARE * comparison.excess:
             return True
         if part.view not in (View.ALL, View.CALLER) or measure.kind is Kind.HANGING:
             return False
         # The routes do not show what happens in the network, or in the proxy of a caller.
-        served = Comparison(measure, self._usual(SERVED, begin), self._recent(SERVED, begin))
+        served = Comparison(measure, self._usual(SERVED, begin), self._recent(SERVED, since))
         has_own_reports = _is_known(served.usual_calls)
         return has_own_reports and served.excess < comparison.excess / 2
 
