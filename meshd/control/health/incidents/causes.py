@@ -17,7 +17,7 @@ from meshd.control.graph import builder
 from meshd.control.graph.builder import FIRST_BUCKET, OPEN, REQUESTS, SLOT, WAITING, duration_quantile
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.history import ALL, SERVED, Calls, History, Interval, Part, Subject, View
-from meshd.control.health.incidents.measures import LATENCY_FACTOR, MIN_EXCESS, Comparison, Kind, Measure
+from meshd.control.health.incidents.measures import MIN_EXCESS, Comparison, Kind, Measure
 from meshd.control.health.incidents.reasons import main_reason
 from meshd.control.health.incidents.symptoms import NEARLY_ALL, WINDOWS, Search, Symptom, calls_just_before
 from meshd.protocol.messages.graph import BOUNDS
@@ -244,8 +244,8 @@ def _by_time(caller: Subject, above: Comparison, subject: Subject, sent: Compari
 
 
 def _slow_measure(usual: Calls) -> Measure:
-    """Many fast calls in a row can slow their caller, so this has no minimum."""
-    return measures.slower_than(LATENCY_FACTOR * duration_quantile(usual.counters, 0.5))
+    """Many fast calls in a row can slow their caller, so this has no minimum. A slow rise has raised the baseline."""
+    return measures.slower_than(MIN_TIME_FACTOR * duration_quantile(usual.counters, 0.5))
 
 
 def _slow_measure_below(above: Comparison, usual: Calls) -> Measure:

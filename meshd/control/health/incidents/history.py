@@ -178,15 +178,17 @@ class CallGraph:
     """One workload of each service."""
 
     @classmethod
-    def of(cls, edges: Iterable[ReportedGraphEdge]) -> CallGraph:
+    def of(cls, edges: Iterable[ReportedGraphEdge], owners: Mapping[str, str]) -> CallGraph:
+        """``owners``: the services of pods and containers by their IP addresses."""
         nodes: dict[str, GraphNode] = {}
         accounts = []
         for edge in edges:
             if edge.target in (NO_ROUTE, BLOCKED):
                 continue
-            caller, subject = service_of(edge.source), Subject(service_of(edge.target), edge.protocol == "tcp")
+            target = _with_owner(edge.target, owners)
+            caller, subject = service_of(edge.source), Subject(service_of(target), edge.protocol == "tcp")
             nodes.setdefault(caller, edge.source)
-            nodes.setdefault(subject.service, edge.target)
+            nodes.setdefault(subject.service, target)
             accounts += [((subject, caller), account) for account in edge.accounts]
         callers: dict[Subject, dict[str, list[TrafficHistory]]] = {}
         for (subject, caller), own in grouped(accounts).items():
@@ -200,6 +202,21 @@ class CallGraph:
                 by_caller.pop(UNKNOWN_CALLERS.id, None)
         called = grouped((caller, subject) for subject, by_caller in callers.items() for caller in by_caller)
         return cls(callers, called, nodes)
+
+
+def _with_owner(target: GraphNode, owners: Mapping[str, str]) -> GraphNode:
+    """A call to a container whose sidecar has left has only its address as the target."""
+    host = target.service.rpartition(":")[0].strip("[]")
+    if target.kind != "outside" or host not in owners:
+        return target
+    return GraphNode(owners[host], owners[host], "", "service", owners[host])
+
+
+def owners_of(instances: Mapping[str, Sequence[Instance]]) -> dict[str, str]:
+    """Return the service that has last had each address of a pod or container."""
+    pairs = [(each, service) for service, own in instances.items() for each in own if each.location.has_platform]
+    pairs.sort(key=lambda pair: pair[0].reported_at)
+    return {instance.location.host: service for instance, service in pairs if instance.location.host}
 
 
 def service_of(node: GraphNode) -> str:

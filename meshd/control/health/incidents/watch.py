@@ -15,7 +15,7 @@ from meshd.control.graph.routes import RouteReports
 from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.downtime_entries import join_downtimes
 from meshd.control.health.incidents.entries import Entry, incident_entries
-from meshd.control.health.incidents.history import CallGraph, History, service_of
+from meshd.control.health.incidents.history import CallGraph, History, owners_of, service_of
 from meshd.control.health.incidents.lines import incident_lines
 from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.rules import Assessment, assess
@@ -49,7 +49,7 @@ class IncidentWatch:
     _scopes: ChangeScopes = attrs.field(factory=ChangeScopes, kw_only=True)
     _screening: Screening = attrs.field(factory=Screening, init=False)
     _assessment: Assessment = attrs.field(factory=Assessment, init=False)
-    _graph: CallGraph = attrs.field(factory=lambda: CallGraph.of(()), init=False)
+    _graph: CallGraph = attrs.field(factory=lambda: CallGraph.of((), {}), init=False)
     _generation: int = attrs.field(default=0, init=False)
     _searched_at: dict[str, float] = attrs.field(factory=dict, init=False)
     _reported: trio.Event = attrs.field(factory=trio.Event, init=False)
@@ -110,14 +110,15 @@ class IncidentWatch:
 
     def _history(self) -> History:
         reports, activity = self._reports, self._activity
+        instances = activity.by_service()
         if reports.generation != self._generation:
             self._generation = reports.generation
-            self._graph = CallGraph.of(build_graph_edges(reports.accounts, reports.nodes))
+            self._graph = CallGraph.of(build_graph_edges(reports.accounts, reports.nodes), owners_of(instances))
         return History(
             self._graph,
             self._wall_clock(),
             activity.lateness,
-            instances=activity.by_service(),
+            instances=instances,
             routes=self._routes.histories,
             events=activity.mesh_events,
             has_left=activity.instances.has_left,

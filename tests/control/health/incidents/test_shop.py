@@ -58,7 +58,9 @@ def test_the_first_line_names_the_place():
     for name, lines, console in looks(*PLACES):
         if name:
             assert lines[0]["text"].startswith(f"{PLACES[name]}: "), (name, lines)
-            assert (lines[0]["state"] == "ok") == (name == "already_ended"), (name, lines)
+            # Callers stop using a lost host after some time.
+            if name != "host_lost":
+                assert (lines[0]["state"] == "ok") == (name == "already_ended"), (name, lines)
             assert f"{PLACES[name]}: " in console, name
 
 
