@@ -69,8 +69,8 @@ class Webhook:
         time.sleep(SILENCE)
         self.wait_for(3)
         events = [re.findall(r"meshd: Incident (.*)\n```\n(\w+)", text) for text in self.texts[1:]]
-        # The errors of web can be found before their cause.
-        starts = ([("began", "search")], [("began", "web")])
-        assert events[0] in starts, self.texts
+        # The errors of web can be found before the rules join them with their cause.
+        assert events[0], self.texts
+        assert set(events[0]) <= {("began", "search"), ("began", "web")}, self.texts
         assert events[1:] == [[("ended", "search")]], self.texts
         assert "is unknown" not in self.texts[-1]
