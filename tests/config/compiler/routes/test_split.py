@@ -101,6 +101,39 @@ def test_other_destinations_keep_their_share():
     assert shop_shares(snapshot) == {STABLE: 18, CANARY: 2, V1: 5}
 
 
+ALL, STABLE_PART, CANARY_PART = (
+    SHOP.replace("||", f"|{part}all|") for part in ("", "rollout_stable_", "rollout_canary_")
+)
+WITH_BOTH = resource(
+    "DestinationRule",
+    "shop",
+    "{host: shop, subsets: [{name: all, labels: {app: shop}, trafficPolicy: {connectionPool: {tcp: {maxConnections: 7}}}}]}",
+)
+
+
+@pytest.mark.parametrize("scope", [SIDECAR, attrs.evolve(SIDECAR, envoy=True), attrs.evolve(SIDECAR, reads=9)])
+def test_a_subset_with_both_versions_is_split_and_keeps_its_settings(scope):
+    route = virtual_service("  - route: [{destination: {host: shop, subset: all}}]", "shop")
+    route += "\n---\n"
+    patch = {"operation": "MERGE", "value": {"connect_timeout": "3s"}}
+    match = {"context": "SIDECAR_OUTBOUND", "cluster": {"subset": "all"}}
+    snapshot = snapshot_of(
+        WITH_BOTH, route, envoy_filter({"applyTo": "CLUSTER", "match": match, "patch": patch}), scope=scope
+    )
+    assert shop_shares(snapshot) == {STABLE_PART: 9, CANARY_PART: 1}
+    assert [versions_of(snapshot, each) for each in (STABLE_PART, CANARY_PART, ALL)] == [{"v1"}, {"v2"}, {"v1", "v2"}]
+    whole, part = cluster(snapshot, ALL), cluster(snapshot, CANARY_PART)
+    assert (part.limits, part.tls) == (whole.limits, whole.tls)
+    assert part.limits != cluster(snapshot, CANARY).limits
+
+
+def test_a_gateway_between_networks_has_each_server_name_once():
+    server = "{port: {number: 15443, name: tls, protocol: TLS}, hosts: ['*.local'], tls: {mode: AUTO_PASSTHROUGH}}"
+    gateway = resource("Gateway", "entry", f"{{selector: {{istio: ingressgateway}}, servers: [{server}]}}")
+    names = [each.name for each in snapshot_of(WITH_BOTH, gateway, scope=GATEWAY).clusters]
+    assert names.count("outbound_.80_.all_.shop.default.svc.cluster.local") == 1
+
+
 def test_the_own_cluster_has_the_split_as_weights():
     snapshot = snapshot_of()
     weights = {each.host: each.weight for each in endpoints(snapshot, SHOP)}
