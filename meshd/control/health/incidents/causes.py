@@ -143,7 +143,8 @@ class CauseSearch:
         subject, comparison = explanation.subject, explanation.comparison
         if subject.is_tcp or comparison.measure.kind not in (Kind.SLOW, Kind.HANGING):
             return False
-        search = Search(self.history, subject, self.episodes.get(subject.service, ()))
+        # A route that has only become a little slower can explain its caller.
+        search = Search(self.history, subject, self.episodes.get(subject.service, ()), latency_factor=1.0)
         return search.is_other_mix(Part(View.CALLER, caller.service), comparison, self._onset(subject), self._begin)
 
     def _by_routes(self, above: Comparison, subject: Subject) -> Iterator[_Explanation]:

@@ -199,7 +199,7 @@ def _is_warming_up(history: History, cause: Cause, symptom: Symptom) -> bool:
     new = [each for each in history.instances.get(cause.subject.service, ()) if each.serving_since >= first_start]
     has_replaced = history.timeline(cause.subject).before(first_start, ())[REQUESTS] > 0
     at_new = sum(slow_calls(Part(View.INSTANCE, instance.key)) for instance in new)
-    return has_replaced and at_new > slow_calls(SERVED) / 2
+    return has_replaced and bool(new) and at_new >= slow_calls(SERVED) / 2
 
 
 def _is_side_effect(history: History, trace: Trace, affected: Collection[str]) -> bool:

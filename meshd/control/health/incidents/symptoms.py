@@ -84,6 +84,8 @@ class Search:
     """The times that are not usual, such as those of its incidents."""
     earliest: float = 0.0
     """The end of its last incident."""
+    latency_factor: float = measures.LATENCY_FACTOR
+    """How many times as long as its usual median a call of a route must take to count as slow."""
     _usual_calls: dict[tuple[Part, float], Calls] = attrs.field(factory=dict, init=False)
     _recent_calls: dict[tuple[Part, float], Calls] = attrs.field(factory=dict, init=False)
     _routes: dict[float, list[Part]] = attrs.field(factory=dict, init=False)
@@ -236,7 +238,7 @@ class Search:
     ) -> bool:
         """Whether these routes have the additional bad calls, each compared with itself."""
         measure = comparison.measure
-        compared = (Comparison(measure, self._usual(route, begin), self._recent(route, since)) for route in routes)
+        compared = (self._compare_route(measure, route, begin, since) for route in routes)
         if sum(max(0.0, each.excess) for each in compared) >= MIN_ROUTE_SHARE * comparison.excess:
             return True
         if part.view not in (View.ALL, View.CALLER) or measure.kind is Kind.HANGING:
@@ -245,6 +247,13 @@ class Search:
         served = Comparison(measure, self._usual(SERVED, begin), self._recent(SERVED, since))
         has_own_reports = _is_known(served.usual_calls)
         return has_own_reports and served.excess < comparison.excess / 2
+
+    def _compare_route(self, measure: Measure, route: Part, begin: float, since: float) -> Comparison:
+        usual = self._usual(route, begin)
+        if measure.kind is Kind.SLOW:
+            own_limit = self.latency_factor * duration_quantile(usual.counters, 0.5)
+            measure = measures.slower_than(max(measure.limit_ms, own_limit))
+        return Comparison(measure, usual, self._recent(route, since))
 
     def _with_times(self, part: Part, comparison: Comparison, begin: float, earliest: float) -> Symptom | None:
         """Return the symptom since its first bad period; None if it is too short, or is over."""

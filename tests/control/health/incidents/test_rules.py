@@ -444,6 +444,17 @@ async def test_searches_that_are_all_cancelled_at_once_are_no_incident():
     assert not shop.warned
 
 
+async def test_a_route_may_pass_the_limit_of_faster_routes():
+    shop, seconds = Shop(), [0.2]
+    shop.faults["pay"].append(always(200, 0.06))
+    shop.clients["gateway", "web", lambda: "/search"] = 2
+    shop.faults["web"].append(lambda call: (200, seconds[0]) if call.path == "/search" else None)
+    await shop.run(120)
+    seconds[0] = 0.4
+    await shop.run(90)
+    assert not shop.warned
+
+
 async def test_long_polls_do_not_explain_another_slow_route():
     shop = await idle_long_poll("/poll")
     shop.faults["stock"].append(always(200, 0.5))
