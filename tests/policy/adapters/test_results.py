@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from itertools import product
 from textwrap import indent
 
@@ -95,6 +96,9 @@ async def test_timeouts(nursery, autojump_clock, start, form, place, mode):
         # On a busy machine, the other method can time out too.
         status, _, failures = await observe(proxy, f"/{number}")
         assert (status, failures > 0) == (failure_of(form, mode)[0], True), statement
+    # A signal that arrives while Trio closes its wakeup socket is a warning.
+    while 0 < signal.getitimer(signal.ITIMER_REAL)[0] < 1:
+        await trio.lowlevel.checkpoint()
 
 
 @table("async response", threaded=())

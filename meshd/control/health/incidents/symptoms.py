@@ -326,10 +326,12 @@ def _has_waited_longer(comparison: Comparison) -> bool:
 
 
 def _has_same_clients(comparison: Comparison, earlier: Calls) -> bool:
-    """Whether the bad calls began when the good ones stopped, and are not many more than those."""
+    """Whether the bad calls began when the good ones stopped, and are about as many as those."""
     rate = comparison.calls.per_second(comparison.recent.bad)
     bad_rate = earlier.per_second(comparison.measure.share(earlier).bad)
-    return MIN_RATE_FACTOR * bad_rate <= rate <= MIN_RATE_FACTOR * earlier.per_second(earlier[REQUESTS])
+    total_rate = earlier.per_second(earlier[REQUESTS])
+    is_new = rate >= MIN_RATE_FACTOR * bad_rate
+    return is_new and total_rate / MIN_RATE_FACTOR <= rate <= total_rate * MIN_RATE_FACTOR
 
 
 def calls_just_before(timeline: Timeline, moment: float) -> Calls:

@@ -142,6 +142,15 @@ async def test_a_scanner_may_continue_when_the_visitors_leave():
     assert not shop.warned
 
 
+@pytest.mark.parametrize("guesses", [0.7, 20])
+async def test_other_clients_may_begin_to_use_a_route_when_its_visitors_leave(guesses):
+    shop = await usual_shop()
+    shop.faults["web"].append(lambda call: (401, 0) if call.path == "/checkout?wrong" else None)
+    shop.rate, shop.clients["gateway", "web", lambda: "/checkout?wrong"] = 0, guesses
+    await shop.run(120)
+    assert not shop.warned
+
+
 @pytest.mark.parametrize("status", [401, 404, 302])
 async def test_a_route_whose_good_calls_stop_is_an_incident_and_a_part_of_them_is_none(status):
     shop, share = await usual_shop(), [0.5]
