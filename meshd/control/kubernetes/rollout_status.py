@@ -27,13 +27,14 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
     starting = _starting_version(row)
     is_starting = starting is not None
     is_late = any(each.version == starting for each in row.inactive)
-    has_failed = row.phase == FAILED or (row.phase, row.cause) == (UNJUDGED, ERRORS)
+    has_failed = row.phase == FAILED or (row.phase == UNJUDGED and (row.cause == ERRORS or bool(row.failing)))
     values = {
         "Progressing": not is_late if is_starting else row.phase in (HELD, PROGRESSING),
         "Promoted": row.phase == PROMOTED and not is_starting,
         "Failed": is_late if is_starting else has_failed,
     }
     phase = _STARTING if is_starting else row.phase.capitalize()
+    message = f"{starting} has no release yet; the state so far: {row.message}" if is_starting else row.message
     earlier = (existing.get("status") or {}).get("conditions") or ()
     times = {(each.get("type"), each.get("status")): each.get("lastTransitionTime") for each in earlier}
     conditions = [
@@ -41,7 +42,7 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
             "type": name,
             "status": str(value),
             "reason": phase,
-            "message": row.message,
+            "message": message,
             "lastTransitionTime": times.get((name, str(value))) or now,
             "observedGeneration": existing["metadata"].get("generation", 0),
         }
@@ -53,7 +54,7 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
         "canary": starting if is_starting else row.canary or "",
         "percent": 0 if is_starting else row.percent,
         "cause": "" if is_starting else row.cause,
-        "message": row.message,
+        "message": message,
         "warnings": list(warnings),
         "conditions": conditions,
     }

@@ -186,7 +186,8 @@ def _of_pod(pod: Document, service: Service, owners: Mapping[str, str]) -> Insta
 def _of_proxy(proxy: Registered, instance: Instance) -> Instance:
     # A container that is created again has the name of the earlier one.
     instance = attrs.evolve(instance, name=f"{proxy.name} {instance.created}", is_serving=proxy.is_serving)
-    return attrs.evolve(instance, restarts=proxy.count_restarts(), last_crash=f"{proxy.name} has restarted")
+    crash = f"a container of {instance.build.owner}" if instance.build.owner else proxy.name
+    return attrs.evolve(instance, restarts=proxy.count_restarts(), last_crash=f"{crash} has restarted")
 
 
 def _of_labels(labels: Mapping[str, str]) -> Instance:

@@ -25,7 +25,7 @@ from meshd.control.releases.verdict import (
     compare_latency,
     compare_outcomes,
 )
-from meshd.protocol.messages.outcomes import ONE_VISITOR
+from meshd.protocol.messages.outcomes import ONE_VISITOR, PROBED
 
 MIN_PERIOD_REQUESTS: Final = 10
 """The calls of each version after which a period ends. Scaling loses more of a shorter one."""
@@ -224,9 +224,18 @@ class Evidence:
     personal: Samples = Samples()
     """The outcomes that a single visitor may have caused. They are part of no other field."""
     last_calls: LastCalls = LastCalls()
+    unprobed: Evidence | None = None
+    """The same without probes, which dilute the faults of real calls; None until there is a probe."""
+
+    @property
+    def real(self) -> Evidence:
+        return self.unprobed or self
 
     def add(self, reports: Mapping[str, Samples], *, is_warm: bool) -> Evidence:
         """Add the calls in the report of one caller, by route."""
+        real = {name: each for name, each in reports.items() if not name.endswith(PROBED)}
+        has_probes = self.unprobed is not None or len(real) < len(reports)
+        unprobed = self.real.add(real, is_warm=is_warm) if has_probes else None
         reports = dict(reports)
         personal = self.personal + reports.pop(ONE_VISITOR, Samples())
         routes, report, telling = dict(self.routes), Samples(), Sample()
@@ -255,6 +264,7 @@ class Evidence:
             stable_streak=_extend_streak(self.stable_streak, report.swapped()),
             personal=personal,
             last_calls=self.last_calls.add(sum(reports.values(), Samples())) if is_warm else self.last_calls,
+            unprobed=unprobed,
         )
 
     def _was_broken_before(self, route: RouteEvidence) -> bool:
@@ -278,7 +288,8 @@ class Evidence:
         """Return the same evidence for another share of the calls."""
         routes = {name: attrs.evolve(each, durations=each.durations.end_period()) for name, each in self.routes.items()}
         all_calls, warm_calls = self.all_calls.end_period(), self.warm_calls.end_period()
-        return attrs.evolve(self, all_calls=all_calls, warm_calls=warm_calls, routes=routes)
+        unprobed = self.unprobed and self.unprobed.next_share()
+        return attrs.evolve(self, all_calls=all_calls, warm_calls=warm_calls, routes=routes, unprobed=unprobed)
 
     def next_step(self) -> Evidence:
         return attrs.evolve(self.next_share(), earlier_requests=self.all_calls.total.requests, step_calls=Samples())
@@ -352,6 +363,8 @@ class Evidence:
 
     def compare_latency(self, limits: Limits) -> Comparison:
         """Compare the durations of the successful calls of the routes that both versions serve."""
+        if self.unprobed and (real := self.unprobed.compare_latency(limits)).verdict >= Verdict.SUSPECT:
+            return real
         timed = Samples()
         for name, route in self.routes.items():
             # Totals include the durations of errors, which are often faster than their repair.

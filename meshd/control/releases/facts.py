@@ -1,6 +1,6 @@
 """What one control plane has seen of the instances and calls of a service. Pure.
 
-Nothing of this is stored, so each control plane collects its own facts, and a restart begins with none.
+Each control plane collects its own facts, and a restart begins with only the stored ``Doubt``.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.periods import Period
 from meshd.control.releases.progress import NO_INSTANCE, Progress
 from meshd.control.releases.reports import Report
-from meshd.control.releases.states import Comparing, Confirming
+from meshd.control.releases.states import Comparing, Confirming, Doubt
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.outcomes import ONE_VISITOR
 from meshd.protocol.messages.rollouts import UNJUDGED
@@ -67,8 +67,9 @@ class Facts:
     report_interval: float = MIN_REPORT_INTERVAL
 
     @classmethod
-    def starting_at(cls, now: float) -> Facts:
-        return cls(now=now, step_start=now, stable_seen=now, canary_seen=now, watched_since=now)
+    def starting_at(cls, now: float, doubt: Doubt = Doubt()) -> Facts:
+        crashes = Crashes(doubt.setbacks, doubt.setbacks, doubt.setbacks, last=now, after_serving=doubt.fault)
+        return cls(crashes=crashes, now=now, step_start=now, stable_seen=now, canary_seen=now, watched_since=now)
 
     @property
     def is_settled(self) -> bool:
@@ -117,7 +118,7 @@ class Facts:
         has_served = self.evidence.reported_calls.canary.good > 0
         crashes = self.crashes.follow(instances, progress, self.now, has_served=has_served)
         if progress.stable not in self.ready:
-            crashes = attrs.evolve(crashes, count=self.crashes.count)
+            crashes = attrs.evolve(crashes, count=min(crashes.count, self.crashes.count))
         existing = frozenset(map(progress.version_of, {instance.build.key for instance in instances}))
         return attrs.evolve(self, crashes=crashes, existing=existing)
 

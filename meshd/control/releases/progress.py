@@ -13,6 +13,7 @@ from meshd.control.releases.intent import Deployed, Intent
 from meshd.control.releases.states import (
     Comparing,
     Confirming,
+    Doubt,
     Failed,
     Held,
     Postponement,
@@ -59,6 +60,7 @@ class Progress:
     builds_since: float = 0.0
     retried: str | None = None
     """The version that has used its second try (``dependencies.py``)."""
+    doubt: Doubt = Doubt()
 
     # The state.
 
@@ -270,7 +272,9 @@ class Progress:
             state = attrs.evolve(state, capacity=self.state.capacity)
         elif version == self.canary and (isinstance(self.state, Failed) or self.postponement):
             state = attrs.evolve(state, counts_from=self.since + DELIVERY_TIME)
-        return self._make_room_for(version).enter(state, now)
+        is_resumed = version == self.canary and self.cause == NO_INSTANCE
+        progress = self if is_resumed else attrs.evolve(self, doubt=Doubt())
+        return progress._make_room_for(version).enter(state, now)
 
     def withdraw(self, now: float) -> Progress:
         """Return the state without the version that was about to become stable."""

@@ -10,6 +10,7 @@ from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import (
     Comparing,
     Confirming,
+    Doubt,
     Failed,
     Held,
     Postponement,
@@ -60,6 +61,7 @@ class Record:
     completed: float = 0.0
     postponement: Postponement | None = None
     retried: str | None = None
+    doubt: Doubt = Doubt()
 
 
 def to_record(progress: Progress) -> Record:
@@ -83,6 +85,7 @@ def to_record(progress: Progress) -> Record:
         deployed=progress.deployed,
         postponement=progress.postponement,
         retried=progress.retried,
+        doubt=progress.doubt,
     )
     if isinstance(progress.result, Unjudged):
         record = attrs.evolve(record, previous=progress.result.absent)
@@ -117,6 +120,7 @@ def from_record(record: Record) -> Progress:
         builds=tuple(attrs.evolve(build, is_restored=False) for build in record.builds),
         builds_since=record.builds_since,
         retried=record.retried,
+        doubt=record.doubt,
     )
     for build in record.builds:
         if build.is_restored and build.version not in progress.failed_versions:

@@ -12,7 +12,10 @@ from meshd.control.releases.visitors import compare_same_routes
 
 def compare_versions(evidence: Evidence, limits: Limits) -> Comparison:
     """Return how much worse the outcomes of the new version are: in total, or on one route."""
-    return max(compare_same_routes(evidence, limits), evidence.compare_routes())
+    comparison = max(compare_same_routes(evidence, limits), evidence.compare_routes())
+    if evidence.unprobed and (real := compare_same_routes(evidence.unprobed, limits)).verdict >= Verdict.SUSPECT:
+        return max(real, comparison)
+    return comparison
 
 
 def is_repair(evidence: Evidence, limits: Limits) -> bool:

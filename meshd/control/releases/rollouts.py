@@ -241,7 +241,7 @@ class Rollouts:
         for key, candidates in found.items():
             document, stored = deciding_rollout(candidates), self._stored.get(key, Progress(*key))
             assert document is not None
-            facts = Facts.starting_at(now)
+            facts = Facts.starting_at(now, stored.doubt)
             watch = self._watches[key] = before.get(key) or _Watch(document, stored, facts, stored)
             watch.document = document
             replaced[id(document)] = watch.with_status()
@@ -443,7 +443,9 @@ class Rollouts:
         return self._deps.mesh() is not None and self._deps.may_decide()
 
     def _row(self, key: ServiceKey, watch: _Watch) -> RolloutRow:
-        decision = attrs.evolve(self._decide(watch), progress=watch.progress)
+        # Before the first look at the instances, both versions seem to have none.
+        decision = self._decide(watch) if watch.has_instances else Decision(watch.progress)
+        decision = attrs.evolve(decision, progress=watch.progress)
         mesh = self._deps.mesh()
         exists = mesh is None or key in mesh.backends
         ready = self._ready(key, watch.progress)
@@ -453,6 +455,8 @@ class Rollouts:
         waited = {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)}
         problems = {watch.progress.version_of(each.build.key): each.problem for each in watch.instances if each.problem}
         row = with_unready(row, waited, problems)
+        if row.stable is not None and row.stable not in ready and (problem := problems.get(row.stable)):
+            row = attrs.evolve(row, failing=f"it has no ready pod: {problem}")
         row = attrs.evolve(row, pending=pending_updates(watch.progress, row.unready))
         row = with_displaced(row, displaced_owners(watch.progress, watch.instances))
         row = with_portless(row, watch.portless_owners)

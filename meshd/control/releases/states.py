@@ -85,6 +85,17 @@ class Held:
 
 
 @attrs.frozen
+class Doubt:
+    """What speaks against a new version, for a control plane that has not seen it."""
+
+    requests: int = 0
+    """The requests without a bad sign that clear it."""
+    setbacks: int = 0
+    fault: str = ""
+    """Both as in ``Crashes``."""
+
+
+@attrs.frozen
 class Comparing:
     """Both versions get requests."""
 

@@ -15,7 +15,7 @@ from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.progress import DELIVERY_TIME, NO_INSTANCE, Progress
 from meshd.control.releases.repairs import compare_versions, is_repair
-from meshd.control.releases.states import Comparing, Confirming, Promoted, Unjudged
+from meshd.control.releases.states import Comparing, Confirming, Doubt, Promoted, Unjudged
 from meshd.control.releases.verdict import (
     Comparison,
     Limits,
@@ -26,10 +26,17 @@ from meshd.control.releases.verdict import (
     percent,
     possible_increase,
 )
-from meshd.control.releases.visitors import STICKY_HINT, both_reject_more, has_unconfirmed_failures, lacks_visitors
+from meshd.control.releases.visitors import (
+    STICKY_HINT,
+    both_reject_more,
+    exceeds_bound,
+    has_unconfirmed_failures,
+    lacks_visitors,
+)
 from meshd.control.releases.waiting import (
     MIN_STEP_REQUESTS,
     MIN_UNVISITED_TIME,
+    MIN_WATCH_TIME,
     is_busy,
     is_out_of_time,
     lacks_callers,
@@ -52,6 +59,8 @@ MAX_SLOW_TIME: Final = 60.0
 """Seconds for which the step to 100 % may be slow, as with cold caches. Taking it back ends the sessions of visitors."""
 MIN_LOST_SESSIONS: Final = 2
 """The additional 4xx responses of each version from which a rollback for them names sticky sessions."""
+MAX_DOUBT: Final = 30
+"""The requests that clear any stored doubt. Each change of the number is a write."""
 
 
 @attrs.frozen
@@ -68,13 +77,16 @@ class Decision:
 
 def judge(rollout: Rollout, progress: Progress, state: Comparing | Confirming, facts: Facts, now: float) -> Decision:
     """Return the next state of a release. ``now``: seconds since the epoch."""
+    progress = attrs.evolve(progress, doubt=_doubt(progress.doubt, facts, _limits(rollout)))
     if isinstance(state, Comparing):
         if progress.stable not in facts.ready:
             return Decision(progress, f"waiting for an instance of {version_name(progress.stable)} to compare with")
         if facts.evidence.is_dead:
             return Decision(progress.fail(ERRORS, facts.evidence.death, now))
-    if (crashes := max(facts.crashes.count, facts.crashes.losses)) >= MAX_CRASHES:
-        return Decision(progress.fail(CRASHES, f"it has crashed {crashes} times", now))
+    if facts.crashes.setbacks >= MAX_CRASHES:
+        cause = facts.crashes.last_crash or "see the log of its application"
+        reason = f"it has crashed or lost its readiness {facts.crashes.setbacks} times: {cause}"
+        return Decision(progress.fail(CRASHES, reason, now))
     if fault := facts.crashes.fault:
         if facts.now - facts.crashes.last < SHARED_CRASH_TIME:
             return Decision(progress, "it has crashed; waiting to see whether the stable version crashes too")
@@ -89,6 +101,38 @@ def judge(rollout: Rollout, progress: Progress, state: Comparing | Confirming, f
     if decision.unjudgeable and progress.held_updates(state.version):
         return Decision(accept_unjudged(progress, decision.unjudgeable, now))
     return decision
+
+
+def _doubt(stored: Doubt, facts: Facts, limits: Limits) -> Doubt:
+    """A bad sign counts until a control plane has seen as many real requests without one."""
+    calls = facts.evidence.real.reported_calls.canary + facts.evidence.personal.canary
+    seen = min(round(calls.requests + calls.hanging), MAX_DOUBT)
+    requests = max(seen, stored.requests)
+    if seen >= stored.requests and not _has_bad_sign(facts.evidence, limits):
+        requests = 0
+    return Doubt(requests, facts.crashes.setbacks, facts.crashes.fault)
+
+
+def _has_bad_sign(evidence: Evidence, limits: Limits) -> bool:
+    if evidence.is_failing or evidence.has_never_worked or has_unconfirmed_failures(evidence, limits):
+        return True
+    if evidence.real.reported_calls.canary.failed > 1 and exceeds_bound(
+        evidence.real, limits, lambda each: each.failed
+    ):
+        return True
+    return max(compare_versions(evidence, limits), evidence.compare_latency(limits)).verdict >= Verdict.SUSPECT
+
+
+def _objection(progress: Progress, facts: Facts, limits: Limits, *, is_late: bool) -> str:
+    """Return why a release must not end in favour of its version yet; "" if it may."""
+    real = facts.evidence.real
+    if facts.crashes.setbacks and facts.now - facts.crashes.last < SETTLE_TIME:
+        return "waiting to see whether it crashes or loses its readiness again"
+    # A single failure can be chance, and everybody can cause a 4xx status, so these delay only until the time limit.
+    has_risen = not is_late and exceeds_bound(real, limits, lambda each: each.bad)
+    if has_risen or progress.doubt.requests or _has_bad_sign(facts.evidence, limits):
+        return f"waiting for more requests, because earlier ones were worse: {_figures(real.all_calls.total)}"
+    return ""
 
 
 def accept_unjudged(progress: Progress, reason: str, now: float) -> Progress:
@@ -170,26 +214,39 @@ def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes:
         if evidence.is_failing:
             return Decision(progress, "waiting, because its last requests failed", needs_callers)
         comparison = max(outcomes, latency)
+    objection = _objection(progress, facts, limits, is_late=is_late)
     if is_step_over:
-        decision = _end_step(rollout, progress, facts, comparison, now)
-    is_suspect = comparison.verdict >= Verdict.SUSPECT or has_unconfirmed_failures(evidence, limits)
+        decision = _end_step(rollout, progress, facts, comparison, now, objection=objection)
     if not decision.waiting or _waits_for_instances(rollout, progress, state, facts):
         return decision
-    if is_suspect or evidence.has_never_worked or facts.now - facts.crashes.last < SETTLE_TIME:
-        return attrs.evolve(decision, needs_probes=needs_callers)
+    if objection:
+        is_explained = comparison.reason or not is_late or has_unconfirmed_failures(evidence, limits)
+        return Decision(progress, decision.waiting if is_explained else objection, needs_callers)
     if progress.is_restart(state.version):
-        return _end_restart(progress, state, evidence.all_calls.total, now) if is_step_over else decision
-    unjudgeable = unreachable_reason(state, facts)
+        return _end_restart(progress, state, evidence, now) if is_step_over else decision
+    unreachable = unreachable_reason(state, facts)
+    # A crash needs no requests.
+    unjudgeable = unreachable if facts.now - facts.step_start >= MIN_WATCH_TIME else ""
     if is_late and not unjudgeable:
         missing = _missing_text(evidence, limits)
-        unjudgeable = f"it had too few requests in time{missing}; only callers with a proxy count"
-    return attrs.evolve(decision, needs_probes=bool(unjudgeable) or needs_callers, unjudgeable=unjudgeable)
+        unjudgeable = f"it had too few requests in time{missing}; only callers with a proxy count{_failures(evidence)}"
+    return attrs.evolve(
+        decision, needs_probes=bool(unreachable or unjudgeable) or needs_callers, unjudgeable=unjudgeable
+    )
 
 
-def _end_restart(progress: Progress, state: Comparing, calls: Samples, now: float) -> Decision:
+def _end_restart(progress: Progress, state: Comparing, evidence: Evidence, now: float) -> Decision:
+    calls = evidence.all_calls.total
     if calls.canary.good < MIN_STEP_REQUESTS:
-        return Decision(accept_unjudged(progress, "it is a restart, and had too few requests in its only step", now))
-    return Decision(_pass(progress, state, f"it is a restart, and {_proof(calls)}", calls.stable, now))
+        reason = f"it is a restart, and had too few requests in its only step{_failures(evidence)}"
+        return Decision(accept_unjudged(progress, reason, now))
+    proof = f"it is a restart, and {_proof(evidence)}; its latency was not compared"
+    return Decision(_pass(progress, state, proof, calls.stable, now))
+
+
+def _failures(evidence: Evidence) -> str:
+    calls = evidence.real.all_calls.total
+    return f"; {_figures(calls)}" if calls.canary.failed else ""
 
 
 def _waits_for_instances(rollout: Rollout, progress: Progress, state: Comparing, facts: Facts) -> bool:
@@ -201,7 +258,9 @@ def _missing_text(evidence: Evidence, limits: Limits) -> str:
     return f" (a promotion needs about {missing} more to each version)" if missing else ""
 
 
-def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Comparison, now: float) -> Decision:
+def _end_step(
+    rollout: Rollout, progress: Progress, facts: Facts, comparison: Comparison, now: float, *, objection: str
+) -> Decision:
     evidence, state = facts.evidence, progress.state
     assert isinstance(state, Comparing)
     calls = evidence.all_calls.total
@@ -215,7 +274,7 @@ def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Co
     has_too_few = evidence.step_requests < MIN_STEP_REQUESTS and not unvisited
     # An update of a Deployment ends in time even without a verdict, and only a higher share can still bring one.
     is_timed = not is_last and progress.held_updates(state.version) and not evidence.has_never_worked
-    if (has_too_few and not is_timed) or comparison.verdict > needed:
+    if (has_too_few and (not is_timed or unreachable_reason(state, facts))) or comparison.verdict > needed:
         reason = comparison.reason or _figures(calls) + _missing_text(evidence, _limits(rollout))
         return Decision(progress, f"waiting for more requests: {reason}")
     if not is_last:
@@ -228,7 +287,9 @@ def _end_step(rollout: Rollout, progress: Progress, facts: Facts, comparison: Co
         return Decision(progress, f"waiting for more visitors, because {figures}")
     if reason := _missing_capacity(progress, state, facts):
         return Decision(progress, f"waiting for more instances of {version_name(state.version)}, because {reason}")
-    proof = _proof(calls)
+    if objection:
+        return Decision(progress, objection)
+    proof = _proof(evidence)
     if errors := evidence.personal.canary.bad:
         proof += f" (without {errors:g} errors of a single visitor)"
     return Decision(_pass(progress, state, proof, evidence.usual_calls, now))
@@ -284,7 +345,7 @@ def _confirm(rollout: Rollout, progress: Progress, state: Confirming, facts: Fac
     if evidence.is_failing or facts.recent.successes(progress.usual or state.expected) < MIN_STEP_REQUESTS:
         is_quiet = not evidence.is_failing and comparison.verdict < Verdict.SUSPECT
         unjudgeable = ""
-        if is_quiet and is_out_of_time(rollout, progress, state, facts, now):
+        if is_quiet and not progress.doubt.requests and is_out_of_time(rollout, progress, state, facts, now):
             unjudgeable = "it has passed the comparison, but had too few requests in the last step"
         needs_probes = is_quiet and facts.now - facts.step_start >= duration + MIN_UNVISITED_TIME
         return Decision(progress, "waiting for more successful requests", needs_probes, unjudgeable)
@@ -322,8 +383,12 @@ def _connection_figures(evidence: Evidence) -> str:
     return f"{canary} of the connections got no data, against {stable}"
 
 
-def _proof(calls: Samples) -> str:
-    """Return the figures of a promotion, and what they prove."""
+def _proof(evidence: Evidence) -> str:
+    """Return the figures of a promotion, and what they prove about real requests."""
+    calls = evidence.all_calls.total
+    if evidence.unprobed:
+        real = _proof(evidence.unprobed) if evidence.unprobed.all_calls.total.requests else "nothing was compared"
+        return f"{_figures(calls)}; without the probes, {real}"
     points = 100 * possible_increase(calls.stable, calls.canary)
     if points <= 0:
         return f"{_figures(calls)}, so its error rate is lower"

@@ -6,14 +6,14 @@ that a single visitor may have caused (``telemetry/calls/visitors.py``).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import attrs
 
 from meshd.config.model.discovery.services import STICKY_LABEL
-from meshd.control.releases.evidence import FOLDER, MIN_PERIOD_REQUESTS, MIN_ROUTE_CALLS, Evidence, Samples
-from meshd.control.releases.verdict import Comparison, Limits, Sample, Verdict, compare_outcomes
-from meshd.protocol.messages.outcomes import PROBED
+from meshd.control.releases.evidence import FOLDER, MIN_PERIOD_REQUESTS, MIN_ROUTE_CALLS, Evidence
+from meshd.control.releases.verdict import ERROR_MARGIN, Comparison, Limits, Sample, Verdict, compare_outcomes
 
 MAX_SHORTFALL: Final = 3
 """A version that gets less than its share by this factor lacks visitors, and not only luck."""
@@ -31,6 +31,13 @@ def compare_same_routes(evidence: Evidence, limits: Limits) -> Comparison:
         return comparison
     verdict = min(comparison.verdict, compare_outcomes(_expected_calls(evidence), calls.canary, limits).verdict)
     return Comparison(verdict, comparison.reason if verdict >= Verdict.SUSPECT else "")
+
+
+def exceeds_bound(evidence: Evidence, limits: Limits, count: Callable[[Sample], float]) -> bool:
+    """Whether some outcomes have risen by more than a promotion would rule out, even if that can be chance."""
+    calls = evidence.all_calls.total
+    allowed = (limits.error_increase + ERROR_MARGIN) * calls.requests
+    return count(calls.canary) > allowed and count(calls.canary) - count(_expected_calls(evidence)) > allowed
 
 
 def _expected_calls(evidence: Evidence) -> Sample:
@@ -60,8 +67,7 @@ def lacks_visitors(own: Sample, other: Sample, percent: int) -> bool:
 
 def both_reject_more(evidence: Evidence, usual: Sample, min_calls: int) -> bool:
     """Whether each version has this many 4xx responses above twice the usual share, as for sessions of the other."""
-    visited = (route.calls for name, route in evidence.routes.items() if not name.endswith((FOLDER, PROBED)))
-    calls, usual_share = sum(visited, Samples()), usual.scaled(1.0).rejected
+    calls, usual_share = evidence.real.reported_calls, usual.scaled(1.0).rejected
     samples = (calls.stable, calls.canary)
     return all(sample.rejected - 2 * usual_share * sample.requests >= min_calls for sample in samples)
 

@@ -101,7 +101,7 @@ class RolloutRow:
     deploy_failed_at: float = 0.0
     """The time of the last ``REPORT_FAILURE``; 0 if the phase or step has changed since."""
     failing: str = ""
-    """The figures, if most of the last calls of the stable version have failed."""
+    """The figures, if most of the last calls of the stable version have failed, or why none of its pods runs."""
     blind: str = ""
     """Why the Rollout cannot judge a new version."""
     wanted: str | None = None

@@ -89,6 +89,7 @@ class ControlPlane:
         ({"phase": "failed"}, ["Failed"]),
         ({"phase": "unjudged", "cause": "serving"}, []),
         ({"phase": "unjudged", "cause": "errors"}, ["Failed"]),
+        ({"phase": "unjudged", "cause": "no_requests", "failing": "it has no ready pod"}, ["Failed"]),
         ({"phase": "promoted", "unready": ("1.2",)}, ["Progressing"]),
         ({"phase": "promoted", "builds": (RunningBuild("a", "1.2"),)}, ["Progressing"]),
         ({"phase": "failed", "unready": ("1.2",)}, ["Progressing"]),
@@ -98,6 +99,11 @@ class ControlPlane:
 def test_the_true_conditions(changes, expected):
     status = status_of(attrs.evolve(ROW, **changes), (), {"metadata": {}}, "")
     assert [each["type"] for each in status["conditions"] if each["status"] == "True"] == expected
+
+
+def test_the_message_of_a_starting_version_does_not_begin_with_the_last_verdict():
+    status = status_of(attrs.evolve(ROW, phase="failed", unready=("1.2",)), (), {"metadata": {}}, "")
+    assert status["message"] == f"1.2 has no release yet; the state so far: {ROW.message}"
 
 
 async def test_each_state_is_written_once(nursery, autojump_clock):

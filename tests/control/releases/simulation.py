@@ -127,6 +127,11 @@ class Service:
         self.instances = {version: count for version, count in (self.instances | instances).items() if count}
         self.decide()
 
+    def restart_control_plane(self):
+        self.progress = from_record(to_record(self.progress))
+        self.facts, self.periods = Facts.starting_at(self.now, self.progress.doubt), Periods()
+        self.decide()
+
     def command(self, action, version=None, **fields):
         request = RolloutRequest(action, HOST, version=version, **fields)
         progress = apply_request(

@@ -206,6 +206,9 @@ class DeploymentLife(Life):
             for pod in deployment.pods_of(version):
                 pod.restarts += pod.started > deployment.now
 
+    def restart_control_plane(self):
+        self.service.restart_control_plane()
+
     def mistype(self):
         self.service.apply(MISTYPED)
 
@@ -245,7 +248,7 @@ class DeploymentLife(Life):
     def live(self):
         self.run(20)
         events = (self.update, self.update, self.mistype, self.undo, self.evict, self.scale, self.outage, self.settle)
-        events += (self.restart, self.crash, self.wait_for_database)
+        events += (self.restart, self.crash, self.wait_for_database, self.restart_control_plane)
         for event in self.rng.choices(events, k=EVENTS):
             event()
             self.log.append(f"{event.__name__}: {self.service.replicas} of {self.service.tag}")

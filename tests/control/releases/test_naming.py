@@ -311,6 +311,12 @@ async def test_the_restart_of_one_deployment_takes_no_requests_from_the_other_zo
     assert ({build.version for build in row.builds}, row.stable, row.inactive) == ({"1.0-b"}, "1.0-b", ())
 
 
+async def test_a_stable_version_without_a_running_pod_is_failing(cluster):
+    assert not (await cluster.run()).failing
+    cluster.add("a", "1.0", ready=False, waiting={"reason": "CrashLoopBackOff"})
+    assert "no ready pod: CrashLoopBackOff" in (await cluster.run()).failing
+
+
 @pytest.mark.parametrize(("reason", "seconds"), [("ImagePullBackOff", 50), ("CreateContainerConfigError", 600)])
 async def test_the_status_has_the_reason_of_kubernetes(cluster, autojump_clock, reason, seconds):
     cluster.add("b", "typo", ready=False, digest="", waiting={"reason": reason, "message": "not found"})

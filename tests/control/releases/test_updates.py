@@ -179,12 +179,12 @@ def test_a_longer_deadline_of_the_deployment_gives_more_time_for_requests():
 
 
 @pytest.mark.parametrize(("rollout", "phase"), [(Rollout(), "unjudged"), (MANUAL, "held")])
-def test_a_pod_that_no_proxy_calls_goes_on_at_once(rollout, phase):
+def test_a_pod_that_no_proxy_calls_goes_on_after_half_a_minute(rollout, phase):
     deployment = Deployment(1, rollout)
     serve(deployment, 5)
     serve(deployment, 600, 0)
     deployment.apply("v2")
-    assert serve(deployment, START_TIME, 0)[0] == phase
+    assert serve(deployment, START_TIME + 30, 0)[0] == phase
     assert ("no proxy sends requests" in deployment.progress.summary) == (phase == "unjudged")
 
 
