@@ -224,15 +224,19 @@ def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes:
         return Decision(progress, decision.waiting if is_explained else objection, needs_callers)
     if progress.is_restart(state.version):
         return _end_restart(progress, state, evidence, now) if is_step_over else decision
-    unreachable = unreachable_reason(state, facts)
-    # A crash needs no requests.
-    unjudgeable = unreachable if facts.now - facts.step_start >= MIN_WATCH_TIME else ""
-    if is_late and not unjudgeable:
-        missing = _missing_text(evidence, limits)
-        unjudgeable = f"it had too few requests in time{missing}; only callers with a proxy count{_failures(evidence)}"
-    return attrs.evolve(
-        decision, needs_probes=bool(unreachable or unjudgeable) or needs_callers, unjudgeable=unjudgeable
-    )
+    unjudgeable = _unjudgeable_reason(state, facts, limits, is_late=is_late)
+    needs_probes = needs_callers or bool(unjudgeable or unreachable_reason(state, facts))
+    return attrs.evolve(decision, needs_probes=needs_probes, unjudgeable=unjudgeable)
+
+
+def _unjudgeable_reason(state: Comparing, facts: Facts, limits: Limits, *, is_late: bool) -> str:
+    # A crash needs no requests, so even a version without callers is watched.
+    if facts.now - facts.step_start >= MIN_WATCH_TIME and (reason := unreachable_reason(state, facts)):
+        return reason
+    if not is_late:
+        return ""
+    missing = _missing_text(facts.evidence, limits)
+    return f"it had too few requests in time{missing}; only callers with a proxy count{_failures(facts.evidence)}"
 
 
 def _end_restart(progress: Progress, state: Comparing, evidence: Evidence, now: float) -> Decision:
