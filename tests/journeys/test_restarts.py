@@ -14,8 +14,11 @@ from meshd.control.api.operator.roles import Role
 from meshd.control.autosave import save_json
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
 from meshd.control.ca.site_permits import SitePermits
+from meshd.control.health.notifications.state import BEGAN, Notice, NotificationState, Outbox
+from meshd.control.health.notifications.store import STATE_FILE, NotificationStore
 from meshd.control.releases.guards import Guard, Watch
 from meshd.control.releases.rises import Scope
+from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.control.replicas.checkpoint import ETCD_NAMES, NAMES
 from meshd.control.replicas.state import SHARED_DIRECTORIES
 from meshd.disk.files import ensure_directory
@@ -278,6 +281,23 @@ async def test_a_guard_continues(mesh: Mesh, last_part: LastPart) -> None:
         assert (await mesh.control.components.api_context.guards.status("a", 0)).state == "watching"
 
     await last_part.require_finally(is_watching)
+
+
+@slow
+@state("sent and waiting notifications")
+@pytest.mark.undisturbed("restore", reason="a backup omits them, as the page says")
+async def test_a_waiting_notification_is_kept(mesh: Mesh, last_part: LastPart) -> None:
+    waiting = NotificationState(1, outbox=Outbox((Notice(BEGAN, "shop", "shop: no instance works", 1.0),)))
+    await mesh.control.stop()
+    ensure_directory((mesh.control.state / STATE_FILE).parent)
+    save_json(mesh.control.state / STATE_FILE, NotificationState, waiting)
+    await mesh.control.restart()
+
+    async def is_waiting() -> None:
+        store = NotificationStore(mesh.control.state / STATE_FILE, SingleControlPlane(), mesh.wall_clock)
+        assert await store.change(lambda stored, _now: stored) == waiting
+
+    await last_part.require_finally(is_waiting)
 
 
 @slow
