@@ -31,6 +31,8 @@ class Entry:
     """The services whose symptoms it explains."""
     is_unconfirmed: bool = attrs.field(default=False, kw_only=True)
     """Whether it has ended without good calls."""
+    is_outage: bool = attrs.field(default=False, kw_only=True)
+    """Whether nearly all calls fail now, or no instance works."""
     change_hint: str = attrs.field(default="", kw_only=True)
     """What to do about a change just before it."""
     state: str = WARNING
@@ -81,5 +83,6 @@ def _entry_of(incident: Incident) -> Entry:
         incident.has_ended,
         incident.callers,
         change_hint=f"`meshd history {facts.change}` shows the change" if facts.change else "",
+        is_outage=incident.is_outage,
         is_unconfirmed=ending in (Ending.STOPPED, Ending.NOT_RECOVERED),
     )

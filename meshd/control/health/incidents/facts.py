@@ -123,7 +123,18 @@ def _hints(breakdown: Breakdown, shown: Comparison, reason: Reason, affected: Se
     yield tap_hint(history, services, status_of(shown.measure.kind, reason), path)
     # Long polls wait at all instances.
     if not breakdown.limited_to(View.INSTANCE, shown.excess):
-        yield from long_poll_hint(shown.measure, path)
+        yield from long_poll_hint(shown.measure, path or _worst_path(breakdown))
+
+
+def _worst_path(breakdown: Breakdown) -> str:
+    """Return the path of the usual route with the most additional bad calls; "" if no route has any."""
+    compared = breakdown.compare_each(View.ROUTE).items()
+    worse = {part: each.excess for part, each in compared if each.excess > 0 and _is_usual_route(each)}
+    return _route_of(max(worse, key=worse.__getitem__))[2] if worse else ""
+
+
+def _is_usual_route(comparison: Comparison) -> bool:
+    return good_calls(comparison.usual_calls.counters) >= MIN_USUAL_CALLS
 
 
 def _shown_calls(breakdown: Breakdown, all_calls: Comparison, part: Part) -> tuple[Comparison, str]:
@@ -183,8 +194,7 @@ def _limits(breakdown: Breakdown, instances: Sequence[Part], shown: Comparison) 
 def _usual_routes(breakdown: Breakdown, shown: Comparison) -> list[Part]:
     """Return the routes to which the bad calls are limited. Any client can send other paths, with any text in them."""
     routes = breakdown.limited_to(View.ROUTE, shown.excess)
-    are_usual = all(good_calls(breakdown.compare(part).usual_calls.counters) >= MIN_USUAL_CALLS for part in routes)
-    return routes if are_usual else []
+    return routes if all(_is_usual_route(breakdown.compare(part)) for part in routes) else []
 
 
 def _route_text(breakdown: Breakdown, part: Part) -> str:

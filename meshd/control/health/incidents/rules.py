@@ -6,6 +6,7 @@ before its hour has passed. And an incident must not become usual only because i
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
@@ -13,12 +14,19 @@ import attrs
 
 from meshd.control.graph.builder import HOUR, MINUTE, REQUESTS
 from meshd.control.health.incidents.causes import Cause, CauseSearch, Episodes
-from meshd.control.health.incidents.endings import Ending, ending_of, follow_symptom, is_idle, is_settled
+from meshd.control.health.incidents.endings import (
+    MAX_QUIET_TIME,
+    Ending,
+    ending_of,
+    follow_symptom,
+    is_idle,
+    is_settled,
+)
 from meshd.control.health.incidents.facts import Facts, describe_cause
 from meshd.control.health.incidents.history import ALL, SERVED, History, Part, Subject, View
-from meshd.control.health.incidents.measures import Kind
+from meshd.control.health.incidents.measures import MIN_EXCESS, Kind, Measure
 from meshd.control.health.incidents.parts import Breakdown
-from meshd.control.health.incidents.symptoms import Search, Symptom
+from meshd.control.health.incidents.symptoms import NEARLY_ALL, Search, Symptom
 from meshd.grouping import grouped
 from meshd.protocol.messages.graph import BLOCKED_PREFIX, NO_ROUTE_PREFIX
 
@@ -58,6 +66,8 @@ class Incident:
     """The services whose symptoms it explains."""
     is_idle: bool = False
     """Whether its calls have stopped, so that nothing shows a recovery."""
+    is_outage: bool = False
+    """Whether nearly all of the latest calls to its service, or to an affected one, have failed."""
     ending: Ending | None = None
 
     @property
@@ -97,10 +107,11 @@ def assess(history: History, before: Assessment, services: Iterable[str]) -> Gen
     for subject, own in grouped((trace.cause.subject, trace) for trace in found).items():
         if all(is_settled(history, trace.symptom) for trace in own):
             endings[subject] = Ending.NOT_RECOVERED
-        elif subject in continuing or not all(_is_side_effect(history, trace, affected) for trace in own):
+        elif subject in continuing or any(_starts_incident(history, trace, affected) for trace in own):
             traces += own
             current.append(_describe(history, own, continuing.get(subject), episodes))
         yield
+    current += _hidden(history, continuing.values(), current, affected)
     ended = _ended(history, before.incidents, current, endings)
     return Assessment(tuple(traces), (*current, *ended)[:MAX_INCIDENTS])
 
@@ -132,9 +143,16 @@ def _with_new(
         for search in _searches(history, service, incidents, episodes):
             for symptom in search.find(kinds.get(search.subject, ())):
                 others = [pair for pair in symptoms if not _is_same_kind(pair[0], symptom)]
-                symptoms = [*others, (symptom, None)]
+                symptoms = [*others, (_with_relapse(symptom, incidents), None)]
         yield
     return symptoms
+
+
+def _with_relapse(symptom: Symptom, incidents: Sequence[Incident]) -> Symptom:
+    """Count the time since an incident of the same kind as a pause, so that the next one does not end it again."""
+    alike = (each for each in incidents if (each.subject, each.kind) == (symptom.subject, symptom.measure.kind))
+    pause = min((symptom.began - each.last_bad for each in alike if each.has_ended), default=math.inf)
+    return attrs.evolve(symptom, longest_pause=max(symptom.longest_pause, pause)) if pause < MAX_QUIET_TIME else symptom
 
 
 def _is_same_kind(symptom: Symptom, other: Symptom) -> bool:
@@ -202,10 +220,19 @@ def _is_warming_up(history: History, cause: Cause, symptom: Symptom) -> bool:
     return has_replaced and bool(new) and at_new >= slow_calls(SERVED) / 2
 
 
+def _starts_incident(history: History, trace: Trace, affected: Collection[str]) -> bool:
+    cause = trace.cause
+    if cause.measure.kind is Kind.SLOW:
+        return not _is_side_effect(history, trace, affected)
+    # The symptom of a gateway can continue through another site, after this service has recovered.
+    calls = (history.timeline(cause.subject, part).between(trace.since, history.end) for part in (ALL, SERVED))
+    return any(cause.measure.share(each).bad for each in calls)
+
+
 def _is_side_effect(history: History, trace: Trace, affected: Collection[str]) -> bool:
     """Whether a few calls are slow while another incident affects their caller, which may send them in bursts."""
     symptom = trace.symptom
-    if symptom.measure.kind is not Kind.SLOW or trace.cause.callers:
+    if trace.cause.callers:
         return False
     calls = history.timeline(symptom.subject, symptom.part).between(symptom.began, symptom.last_bad)
     is_minor = symptom.measure.share(calls).value < MAX_MINOR_SHARE
@@ -234,7 +261,16 @@ def _describe(history: History, traces: Sequence[Trace], earlier: Incident | Non
         history, subject, measure, since, last_bad, (*episodes.get(subject.service, ()), (began, last_bad))
     )
     facts = describe_cause(breakdown, main.cause, callers, _nearest_failing(history, traces))
-    return Incident(subject, began, last_bad, facts, measure.kind, since, callers, has_no_calls)
+    is_outage = any(
+        _fails_completely(history, each) for each in {subject, *(trace.symptom.subject for trace in traces)}
+    )
+    return Incident(subject, began, last_bad, facts, measure.kind, since, callers, has_no_calls, is_outage)
+
+
+def _fails_completely(history: History, subject: Subject) -> bool:
+    calls = history.timeline(subject).between(history.end - history.span, history.end)
+    failed = Measure(Kind.FAILED, with_given_up=True).share(calls)
+    return failed.bad >= MIN_EXCESS and failed.value >= NEARLY_ALL
 
 
 def _nearest_failing(history: History, traces: Sequence[Trace]) -> Subject | None:
@@ -258,18 +294,33 @@ def _last_bad_period(history: History, cause: Cause, began: float, end: float) -
     return min(end, max(ends, default=end))
 
 
+def _hidden(
+    history: History, before: Iterable[Incident], current: Sequence[Incident], affected: Collection[str]
+) -> list[Incident]:
+    """Return the incidents whose bad calls now have a later cause. They cannot have shown a recovery."""
+    explained = {incident.subject for incident in current}
+    candidates = (each for each in before if each.subject not in explained and each.subject.service in affected)
+    return [each for each in candidates if not _was_only_affected(history, each, current)]
+
+
+def _was_only_affected(history: History, incident: Incident, current: Sequence[Incident]) -> bool:
+    """A latency that grows slowly passes the limit at the callers first."""
+    deeper = (other for other in current if incident.subject.service in other.callers)
+    is_slow = incident.kind is Kind.SLOW
+    return any(
+        other.began <= incident.began + history.span or (is_slow and other.kind is Kind.SLOW) for other in deeper
+    )
+
+
 def _ended(
     history: History, before: Sequence[Incident], current: Sequence[Incident], endings: Mapping[Subject, Ending]
 ) -> list[Incident]:
     """Return the earlier incidents that stay visible, the latest first."""
     continuing = {incident.subject for incident in current}
-    explained_since = grouped((service, incident.began) for incident in current for service in incident.callers)
     ended = []
     for incident in before:
         if not incident.has_ended:
-            deeper = explained_since.get(incident.subject.service, ())
-            was_only_affected = any(began <= incident.began + history.span for began in deeper)
-            if was_only_affected or incident.subject in continuing:
+            if incident.subject in continuing or _was_only_affected(history, incident, current):
                 continue
             ending = endings.get(incident.subject, Ending.RECOVERED)
             # It stays visible for an hour from this moment.

@@ -12,15 +12,21 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from meshd.control.health.notifications.state import BEGAN, ENDED, ROLLOUT_FAILED, Notice, Outbox
+from meshd.control.health.notifications.state import BEGAN, ENDED, ROLLOUT_FAILED, WORSENED, Notice, Outbox
 from meshd.grouping import grouped
 from meshd.text import first_names, format_count, mask_unprintable
 
 MAX_FULL_NOTICES: Final = 3
 """More notices become a summary. A message must stay below 4,000 characters, because a split would end its code block."""
-MAX_SUMMARY_NAMES: Final = 20
+MAX_SUMMARY_NAMES: Final = 14
 MAX_NAME_LENGTH: Final = 50
-_HEADINGS: Final = {BEGAN: "Incident began", ENDED: "Incident ended", ROLLOUT_FAILED: "Rollout failed"}
+MAX_LINE_LENGTH: Final = 200
+_HEADINGS: Final = {
+    BEGAN: "Incident began",
+    WORSENED: "Incident got worse",
+    ENDED: "Incident ended",
+    ROLLOUT_FAILED: "Rollout failed",
+}
 _REPLACEMENTS: Final = str.maketrans(
     {
         "`": "'",
@@ -32,15 +38,16 @@ _REPLACEMENTS: Final = str.maketrans(
 )
 
 
-def outbox_message(outbox: Outbox, continuing: int) -> bytes:
-    """Return the message with all waiting notices. ``continuing``: the number of incidents that have not ended."""
+def outbox_message(outbox: Outbox, continuing: Sequence[str]) -> bytes:
+    """Return the message with all waiting notices. ``continuing``: the services whose incidents have not ended."""
     if len(outbox.notices) <= MAX_FULL_NOTICES and not outbox.dropped:
         sections = [_section(_heading(notice.kind), notice.text) for notice in outbox.notices]
         return _encode("\n".join(sections))
     lines = list(_summary_lines(outbox.notices))
     if outbox.dropped:
         lines.append(f"Not listed: {format_count(outbox.dropped, 'earlier event')}")
-    lines.append(f"Incidents that continue: {continuing}; see 'meshd check'")
+    lines.append(f"Incidents that continue: {len(continuing)}; see 'meshd check'")
+    lines += _continuing_lines(outbox.notices, continuing)
     events = format_count(len(outbox.notices) + outbox.dropped, "event")
     return _encode(_section(f"Summary of {events}", "\n".join(lines)))
 
@@ -55,6 +62,13 @@ def _summary_lines(notices: Sequence[Notice]) -> Iterator[str]:
     by_kind = grouped((notice.kind, notice.name[:MAX_NAME_LENGTH]) for notice in notices)
     for kind, names in by_kind.items():
         yield f"{_heading(kind)} ({len(names)}): {first_names(dict.fromkeys(names), MAX_SUMMARY_NAMES)}"
+
+
+def _continuing_lines(notices: Sequence[Notice], continuing: Sequence[str]) -> list[str]:
+    """Return the first lines of the latest incidents that are still open."""
+    texts = {notice.name: notice.text for notice in notices if notice.kind in (BEGAN, WORSENED)}
+    lines = [text.partition("\n")[0][:MAX_LINE_LENGTH] for name, text in texts.items() if name in continuing]
+    return [f"  {line}" for line in lines[-MAX_FULL_NOTICES:]]
 
 
 def _heading(kind: str) -> str:

@@ -18,6 +18,7 @@ from meshd.control.health.notifications.state import (
     BEGAN,
     ENDED,
     ROLLOUT_FAILED,
+    WORSENED,
     AnnouncedIncident,
     Notice,
     NotificationState,
@@ -31,6 +32,8 @@ MAX_LAG: Final = 30 * SECONDS
 """How much later than one control plane another one may see the end of an incident."""
 WITHDRAWAL_PERIOD: Final = 120 * SECONDS
 """For how long after its notice an incident can turn out to be the effect of another one."""
+MIN_PARTIAL_TIME: Final = 60 * SECONDS
+"""An outage after a shorter time belongs to the start of its incident, or to the same crash loop."""
 CONFIRM_INTERVAL: Final = 120 * SECONDS
 """The time between two writes that say that an incident continues."""
 UNSEEN_TIMEOUT: Final = 600 * SECONDS
@@ -66,6 +69,8 @@ def with_incidents(
             continue
         if before is None or before.has_ended:
             outbox = add_notices(outbox, [_notice(BEGAN, entry.name, _start_text(entry), now)])
+        announced[entry.service], notices = _follow_outage(incident, entry, now)
+        outbox = add_notices(outbox, notices)
         for service in entry.callers:
             caller = announced.get(service)
             if caller is not None and service not in continuing and _may_be_withdrawn(caller, now):
@@ -91,6 +96,17 @@ def _follow(incident: AnnouncedIncident | None, entry: Entry, now: float) -> Ann
     if now - incident.seen_at >= CONFIRM_INTERVAL:
         return attrs.evolve(incident, seen_at=now)
     return incident
+
+
+def _follow_outage(incident: AnnouncedIncident, entry: Entry, now: float) -> tuple[AnnouncedIncident, list[Notice]]:
+    """A lesser incident must not hide an outage of its service, so that has a notice of its own, once."""
+    if incident.has_worsened:
+        return incident, []
+    if not entry.is_outage:
+        return attrs.evolve(incident, partial_since=incident.partial_since or now), []
+    if incident.partial_since and now - incident.partial_since >= MIN_PARTIAL_TIME:
+        return attrs.evolve(incident, has_worsened=True), [_notice(WORSENED, entry.name, _start_text(entry), now)]
+    return attrs.evolve(incident, partial_since=0.0), []
 
 
 def _merge(cause: AnnouncedIncident, caller: AnnouncedIncident, outbox: Outbox) -> tuple[AnnouncedIncident, Outbox]:

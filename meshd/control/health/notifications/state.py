@@ -10,6 +10,7 @@ from typing import Final
 import attrs
 
 BEGAN: Final = "began"
+WORSENED: Final = "worsened"
 ENDED: Final = "ended"
 ROLLOUT_FAILED: Final = "rollout_failed"
 
@@ -19,7 +20,7 @@ class Notice:
     """One event for the receiver."""
 
     kind: str
-    """``BEGAN``, ``ENDED`` or ``ROLLOUT_FAILED``."""
+    """``BEGAN``, ``WORSENED``, ``ENDED`` or ``ROLLOUT_FAILED``."""
     name: str
     """The short name of the service."""
     text: str
@@ -42,6 +43,10 @@ class AnnouncedIncident:
     """The callers that were announced before this service was found to be the cause."""
     was_withdrawn: bool = False
     """Whether the last incident of the service has become a part of another one."""
+    partial_since: float = 0.0
+    """Since when it has been no outage; 0 while it is one."""
+    has_worsened: bool = False
+    """Whether a notice says that it has become an outage."""
 
 
 @attrs.frozen
@@ -73,6 +78,6 @@ class NotificationState:
     outbox: Outbox = Outbox()
 
     @property
-    def continuing(self) -> int:
-        """The number of incidents that have not ended."""
-        return sum(not incident.has_ended for incident in self.incidents)
+    def continuing(self) -> list[str]:
+        """The names of the services whose incidents have not ended."""
+        return [incident.name for incident in self.incidents if not incident.has_ended]

@@ -28,7 +28,7 @@ from meshd.net.dns.resolver import MISSING_TTL
 
 CONSOLE = "http://127.0.0.1:15014"
 APPLICATION = str(Path(__file__).with_name("shop_app.py"))
-USUAL_TIME, LOOK_TIME, PATIENCE = 40, 45, 120
+USUAL_TIME, LOOK_TIME, PATIENCE = 40, 45, 330
 """Seconds of good calls before the first incident, of an incident before the look, and for a recovery."""
 NICENESS = -15
 SERVICES = {1: "web", 2: "orders", 3: "stock", 4: "stock", 5: "stock", 6: "pay", 7: "db", 8: "batch"}

@@ -1,6 +1,7 @@
 """Incidents in a simulated shop: the lines name the right place, and a healthy mesh has none."""
 
 import math
+from itertools import groupby
 
 import attrs
 import pytest
@@ -565,7 +566,7 @@ async def test_an_earlier_incident_is_not_usual():
         assert shop.text().startswith("pay: 100% of requests have failed")
         assert shop.lines()[0].text.endswith("(before: 0%)")
         shop.faults.clear()
-        await shop.run(180)
+        await shop.run(330)
     assert [line.state for line in shop.lines()] == ["ok", "ok"]
 
 
@@ -580,6 +581,47 @@ async def test_an_outage_stays_an_incident_and_a_constant_latency_ends_as_not_re
     failing, slow = shop.lines()
     assert failing.text.endswith("of requests have failed since 14:02 UTC (before: 0%)")
     assert slow.text.endswith("it has not recovered, but has not got worse for an hour")
+
+
+async def test_failures_that_return_after_their_end_stay_one_further_incident():
+    shop, states = await usual_shop(), []
+    shop.faults["pay"].append(lambda call: (503, 0) if call.at % 80 < 30 else None)
+    for _ in range(100):
+        await shop.run(5)
+        states.append(bool(shop.places()))
+    assert [state for state, _ in groupby(states)] == [False, True, False, True]
+
+
+async def test_a_later_cause_further_down_does_not_end_an_incident():
+    shop = await usual_shop()
+    shop.faults["orders"].append(lambda call: (500, 0) if call.path == "/product" else None)
+    await shop.run(120)
+    shop.faults["pay"].append(always(500))
+    for seconds in (60, 60):
+        await shop.run(seconds)
+        assert sorted(shop.places()) == ["orders", "pay"]
+        assert all(entry.is_outage for entry in shop.watch.entries() if entry.name == "pay")
+    shop.faults["pay"].clear()
+    await shop.run(60)
+    assert [(line.text.partition(":")[0], line.state) for line in shop.lines()] == [
+        ("orders", "warning"),
+        ("pay", "ok"),
+    ]
+    assert not any(entry.is_outage for entry in shop.watch.entries() if not entry.has_ended)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_site_that_recovers_when_another_one_fails_has_no_new_incident(seed):
+    shop = Shop(seed)
+    shop.add("blog")
+    shop.clients["gateway", "blog", lambda: "/blog"] = 1
+    await shop.run(120)
+    shop.stop(shop.instances("pay")[0])
+    await shop.run(70)
+    shop.add("pay")
+    shop.faults["blog"].append(always(500))
+    await shop.run(70)
+    assert {text.partition(":")[0] for text in shop.warned} == {"pay", "blog"}
 
 
 async def test_failures_that_come_and_go_are_one_incident():

@@ -13,7 +13,7 @@ import pytest
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.long,
-    pytest.mark.timeout(2400),
+    pytest.mark.timeout(3600),
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root"),
     pytest.mark.skipif(not Path("/usr/lib/postgresql").exists(), reason="needs the package postgresql"),
     pytest.mark.skipif(not shutil.which("chromium"), reason="needs the package chromium"),

@@ -8,13 +8,13 @@ import pytest
 from meshd.control.health.notifications.message import outbox_message
 from meshd.control.health.notifications.news import MAX_TEXT_LENGTH
 from meshd.control.health.notifications.outbox import MAX_NOTICES, add_notices, after_success
-from meshd.control.health.notifications.state import BEGAN, ENDED, ROLLOUT_FAILED, Notice, Outbox
+from meshd.control.health.notifications.state import BEGAN, ENDED, ROLLOUT_FAILED, WORSENED, Notice, Outbox
 
-KINDS = (BEGAN, ENDED, ROLLOUT_FAILED)
+KINDS = (BEGAN, WORSENED, ENDED, ROLLOUT_FAILED)
 
 
-def text_of(notices):
-    return json.loads(outbox_message(add_notices(Outbox(), notices), 7))["text"]
+def text_of(notices, continuing=tuple("abcdefg")):
+    return json.loads(outbox_message(add_notices(Outbox(), notices), continuing))["text"]
 
 
 def test_a_message():
@@ -45,14 +45,19 @@ def test_a_path_or_name_stays_inside_the_code_block(path, count):
 
 @pytest.mark.parametrize("count", [3, 4, 500])
 def test_no_message_is_split(count):
-    notices = [Notice(KINDS[number % 3], f"{number:<253}", "&" * (MAX_TEXT_LENGTH + 3), 0) for number in range(count)]
-    assert len(text_of(notices)) < 4000
+    notices = [Notice(KINDS[number % 4], f"{number:<253}", "&" * (MAX_TEXT_LENGTH + 3), 0) for number in range(count)]
+    assert len(text_of(notices, [notice.name for notice in notices])) < 4000
+
+
+def test_a_summary_describes_the_incidents_that_continue():
+    notices = [Notice(BEGAN, name, f"{name}: it fails\n  a detail", 0) for name in "abc"] + [Notice(ENDED, "a", "", 0)]
+    assert text_of(notices, ["c"]).endswith("Incidents that continue: 1; see 'meshd check'\n  c: it fails\n```")
 
 
 def test_a_summary_counts_what_it_does_not_name():
     text = text_of([Notice(BEGAN, f"s{number}", "", 0) for number in range(MAX_NOTICES + 5)])
     assert text.startswith("meshd: Summary of 105 events\n```\nIncident began (100): s5, s6, ")
-    assert text.endswith("80 more\nNot listed: 5 earlier events\nIncidents that continue: 7; see 'meshd check'\n```")
+    assert text.endswith("86 more\nNot listed: 5 earlier events\nIncidents that continue: 7; see 'meshd check'\n```")
 
 
 @pytest.mark.parametrize(("before", "during", "dropped"), [(2, 1, 0), (105, 10, 0), (2, 105, 5)])

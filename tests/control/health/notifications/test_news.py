@@ -4,7 +4,7 @@ import attrs
 import pytest
 
 from meshd.control.health.notifications import news
-from meshd.control.health.notifications.state import BEGAN, ENDED, ROLLOUT_FAILED, NotificationState, Outbox
+from meshd.control.health.notifications.state import BEGAN, ENDED, ROLLOUT_FAILED, WORSENED, NotificationState, Outbox
 from meshd.protocol.messages.rollouts import BY_OPERATOR, PROMOTED, STABLE, InactiveVersion
 from tests.control.health.notifications.values import entry, failed_rollout
 
@@ -50,6 +50,19 @@ def test_an_incident_begins_ends_and_returns(channel):
     assert channel.sees(4300, entry("db", 4260, ended=True), ended) == [(ENDED, "db")]
 
 
+def test_an_outage_during_a_lesser_incident_has_one_notice(channel):
+    def outage(now):
+        return attrs.evolve(entry("db", now), is_outage=True)
+
+    assert channel.sees(100, entry("db", 100)) == [(BEGAN, "db")]
+    # A crash loop alternates between the two.
+    for now in range(130, 600, 50):
+        assert channel.sees(now, outage(now)) == channel.sees(now + 10, entry("db", now)) == []
+    assert channel.sees(700, outage(700)) == [(WORSENED, "db")]
+    assert channel.sees(800, entry("db", 800)) == channel.sees(900, outage(900)) == []
+    assert channel.sees(950, entry("db", 900, ended=True)) == [(ENDED, "db")]
+
+
 def test_a_control_plane_that_sees_the_end_later_announces_nothing(channel):
     channel.sees(100, entry("db", 95))
     channel.sees(200, entry("db", 200, ended=True))
@@ -79,7 +92,7 @@ def test_a_deeper_cause_gets_no_second_message_and_ends_its_callers(channel):
     assert channel.sees(110, entry("shop", 105, callers=("web",))) == []
     assert channel.sees(112, entry("web", 110)) == [], "another control plane has not found the cause yet"
     assert channel.sees(120, entry("db", 115, callers=("web", "shop"))) == []
-    assert channel.state.continuing == 1
+    assert channel.state.continuing == ["db"]
     assert channel.sees(300, entry("db", 260, ended=True)) == [(ENDED, "db (with web, shop)")]
     assert channel.sees(2000) == []
 
