@@ -6,7 +6,7 @@ passed, also after a restart of the control plane. An injected proxy stays only 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -72,6 +72,9 @@ class SilentNodes:
         """Those of the proxies from the previous process."""
         self._changed = trio.Event()
         self.on_change: Callable[[], None] = lambda: None
+
+    def __iter__(self) -> Iterator[SilentProxy]:
+        return iter(self._silent.values())
 
     def get(self, key: NodeKey) -> SilentProxy | None:
         """Return a silent proxy."""

@@ -17,6 +17,7 @@ from meshd.control.health.containers import LOG_HINT, describe_container
 from meshd.control.health.incidents.restarts import current_crash_loop
 from meshd.control.health.incidents.text import clock_text, instance_text
 from meshd.control.registry.pods import PodProblem, last_crash_of, problem_of
+from meshd.control.registry.silent import SilentProxy
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.builds import POD_UNREADY, epoch_seconds
 from meshd.protocol.messages.docker import ContainerCondition, ContainerStatus
@@ -103,6 +104,13 @@ def sidecar_fault(workload: Workload) -> Fault | None:
     kind = FaultKind.STOPPED if registration.failure in {STOPPING, PAUSED} else FaultKind.FAILED
     text = f"the container {workload.hostname}: {registration.failure}"
     return Fault(workload.hostname, kind, text, LOG_HINT, is_unhealthy=True, needs_warning=False)
+
+
+def silence_fault(proxy: SilentProxy) -> Fault:
+    """Return the fault of a proxy that has stopped without unregistering, as after a power failure."""
+    text = f"the proxy {proxy.node.name} has not reported since {clock_text(proxy.since)}"
+    hint = "check its machine, and start it again, or remove it with `meshd forget NAME`"
+    return Fault(proxy.node.name, FaultKind.FAILED, text, hint, is_unhealthy=True, needs_warning=False)
 
 
 def process_fault(instance: Instance, siblings: Sequence[Instance], now: float) -> Fault | None:

@@ -15,9 +15,16 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.health.incidents.downtime import Downtime, ServiceState, follow_downtimes
-from meshd.control.health.incidents.faults import Fault, container_fault, pod_fault, process_fault, sidecar_fault
+from meshd.control.health.incidents.faults import (
+    Fault,
+    container_fault,
+    pod_fault,
+    process_fault,
+    sidecar_fault,
+    silence_fault,
+)
 from meshd.control.health.lines import first_details
-from meshd.control.registry.status import Node
+from meshd.control.registry.status import Node, workload_of
 from meshd.grouping import grouped
 from meshd.net.timers import next_tick
 
@@ -58,6 +65,9 @@ class PlatformWatch:
                 *_sidecar_faults(sidecars),
             )
         )
+        # An owner that still reports knows better why its instance is silent.
+        silent = grouped(self._silence_faults())
+        found = {**silent, **found}
         # A Service can publish the addresses of pods that are not ready.
         stopped = {pod.status.get("podIP") for _, fault, pod in pods if fault.last_crash is None}
         states = {}
@@ -65,7 +75,8 @@ class PlatformWatch:
             faults = _one_per_instance(found.get(service, ()))
             has_sidecar = _has_working_sidecar(sidecars.get(service, ()), faults)
             # Without a service, nothing tells which instances do the same work.
-            works = has_sidecar or "/" in service or _has_other_endpoint(mesh, service, stopped)
+            is_unknown = "/" in service and service not in silent
+            works = has_sidecar or is_unknown or _has_other_endpoint(mesh, service, stopped)
             states[service] = ServiceState(faults, works)
         self.states = states
         self.downtimes = follow_downtimes(self.downtimes, states, now)
@@ -80,6 +91,15 @@ class PlatformWatch:
             registration = node.workload.registration
             if registration.kind == "sidecar" and registration.service:
                 yield service_host(registration.service, node.workload.namespace), node
+
+    def _silence_faults(self) -> Iterator[tuple[str, Fault]]:
+        nodes = self._activity.nodes
+        for proxy in nodes.silent:
+            if proxy.endpoint and proxy.node.service and not proxy.injected:
+                yield service_host(proxy.node.service, proxy.node.namespace), silence_fault(proxy)
+        gateways = [proxy for proxy in nodes.silent if proxy.workload.kind == "gateway"]
+        running = {workload_of(node).id for node in nodes.local_and_remote} if gateways else set()
+        yield from ((proxy.workload.id, silence_fault(proxy)) for proxy in gateways if proxy.workload.id not in running)
 
     def _container_faults(self) -> Iterator[tuple[str, Fault]]:
         for machine, statuses in self._activity.containers().items():

@@ -138,7 +138,8 @@ def _end_text(incident: AnnouncedIncident, entries: Sequence[Entry], now: float,
         return ""
     for entry in entries:
         if entry.service == incident.service and entry.last_bad > incident.old_until:
-            return entry.text
+            first = f"\n  it was first reported at {clock_text(incident.announced_at)} UTC"
+            return entry.text + first if has_missed_start else entry.text
     if now - max(incident.seen_at, watching_since) < UNSEEN_TIMEOUT:
         return ""
     return (

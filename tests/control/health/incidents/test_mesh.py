@@ -139,3 +139,21 @@ async def test_an_application_that_does_not_listen_has_one_line_without_any_call
     stock.app.start()
     await mesh.sleep(30)
     assert [line["state"] for line in await incidents(mesh)] == ["ok"]
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+async def test_silent_proxies_are_an_incident_without_any_call_unless_another_one_works(mesh: Mesh, replicas):
+    stock = await mesh.service("stock", versions={f"v{number}": 200 for number in range(replicas)})
+    gateway = await mesh.gateway()
+    await mesh.sleep(40)
+    await stock.workloads[0].sidecar.kill()
+    await gateway.proxy.kill()
+    await mesh.sleep(120)
+    lines = await incidents(mesh)
+    names = sorted(line["text"].partition(":")[0] for line in lines)
+    assert names == ["istio-ingressgateway.istio-system", "stock"][: 3 - replicas]
+    assert {line["state"] for line in lines} == {"error"}
+    await stock.workloads[0].sidecar.restart()
+    await gateway.proxy.restart()
+    await mesh.sleep(40)
+    assert {line["state"] for line in await incidents(mesh)} == {"ok"}
