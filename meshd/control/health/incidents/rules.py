@@ -208,10 +208,12 @@ def _is_warming_up(history: History, cause: Cause, symptom: Symptom) -> bool:
     """Whether most slow calls are those of instances that have replaced others a moment ago."""
     if cause.measure.kind is not Kind.SLOW:
         return False
+    # The limit of a cause can be so low that the old instances always have some calls above it.
+    measure = Measure(Kind.SLOW, max(cause.measure.limit_ms, symptom.measure.limit_ms))
 
     def slow_calls(part: Part) -> float:
         calls = history.timeline(cause.subject, part).between(symptom.last_bad - history.span, symptom.last_bad)
-        return cause.measure.share(calls).bad
+        return measure.share(calls).bad
 
     first_start = max(symptom.began - history.span, symptom.last_bad - history.span - WARM_UP_TIME)
     new = [each for each in history.instances.get(cause.subject.service, ()) if each.serving_since >= first_start]

@@ -661,8 +661,8 @@ async def test_a_new_instance_may_be_slow_for_a_moment_only():
     assert "only instance 10.0.0.10 (v2" in shop.text()
 
 
-@WITH_AND_WITHOUT_ROUTES
-async def test_a_healthy_hour_has_no_incident(has_routes):
-    shop = Shop(has_routes=has_routes)
+@pytest.mark.parametrize(("seed", "has_routes"), [(4, True), (408, True), (0, False)])
+async def test_a_healthy_hour_has_no_incident(seed, has_routes):
+    shop = Shop(seed, has_routes=has_routes)
     await live_healthy(shop, hours=1)
     assert not shop.warned
