@@ -34,7 +34,7 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
         "Failed": is_late if is_starting else has_failed,
     }
     phase = _STARTING if is_starting else row.phase.capitalize()
-    message = f"{starting} has no release yet; the state so far: {row.message}" if is_starting else row.message
+    message = _message(row, starting, warnings)
     earlier = (existing.get("status") or {}).get("conditions") or ()
     times = {(each.get("type"), each.get("status")): each.get("lastTransitionTime") for each in earlier}
     conditions = [
@@ -58,6 +58,14 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
         "warnings": list(warnings),
         "conditions": conditions,
     }
+
+
+def _message(row: RolloutRow, starting: str | None, warnings: Sequence[str]) -> str:
+    if starting is not None:
+        return f"{starting} has no release yet; the state so far: {row.message}"
+    if row.pending:
+        return "; ".join((row.message, f"waiting for a new pod of the Deployment {row.pending[0]}", *warnings))
+    return row.message
 
 
 def _starting_version(row: RolloutRow) -> str | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -35,6 +35,9 @@ from meshd.protocol.messages.builds import (
     image_tag,
     to_label_value,
 )
+
+STOP_EXIT_CODES: Final = (0, 137, 143)
+"""Those of an application that the kubelet has stopped. The status of its pod does not say why."""
 
 
 @attrs.frozen
@@ -170,6 +173,9 @@ def _of_pod(pod: Document, service: Service, owners: Mapping[str, str]) -> Insta
         (look_up_text(each, "type"), look_up_text(each, "status")) == ("Ready", "True") for each in conditions
     )
     restarts, crash = pod.status.get(POD_RESTARTS), last_crash_of(pod) or problem_of(pod)
+    last_crash = f"{crash or 'a restart'} of the pod {pod.name}"
+    if crash and "OOMKilled" not in (crash.reason, crash.end_reason) and crash.exit_code in STOP_EXIT_CODES:
+        last_crash += "; `kubectl describe pod` shows whether a failed liveness probe has stopped it"
     return Instance(
         build,
         epoch_seconds(pod.creation_timestamp),
@@ -177,7 +183,7 @@ def _of_pod(pod: Document, service: Service, owners: Mapping[str, str]) -> Insta
         name=f"{pod.name} {pod.status.get(POD_SIDECAR_RESTARTS)}",
         is_serving=is_ready or POD_HELD in pod.status,
         restarts=restarts if isinstance(restarts, int) else 0,
-        last_crash=f"{crash or 'a restart'} of the pod {pod.name}",
+        last_crash=last_crash,
         problem=problem_of(pod),
         has_port=_has_port(pod, service),
     )

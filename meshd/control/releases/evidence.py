@@ -297,7 +297,7 @@ class Evidence:
     @property
     def is_failing(self) -> bool:
         """Whether most of the last calls of the new version failed. The cause may be an outage of both versions."""
-        return self.canary_error_rate > OUTAGE_ERROR_RATE
+        return max(self.canary_error_rate, self.real.canary_error_rate) > OUTAGE_ERROR_RATE
 
     @property
     def is_dead(self) -> bool:
@@ -326,7 +326,8 @@ class Evidence:
     @property
     def has_never_worked(self) -> bool:
         """Whether the new version has had only bad calls, also on a route that always works at the stable one."""
-        calls = [route.calls for route in self.routes.values() if route.calls.canary]
+        evidence = self.real if self.real.has_canary_calls else self
+        calls = [route.calls for route in evidence.routes.values() if route.calls.canary]
         if any(each.canary.bad < each.canary.requests for each in calls):
             return False
         return any(each.stable.requests and not each.stable.bad for each in calls)

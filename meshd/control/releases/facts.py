@@ -139,11 +139,12 @@ class Facts:
         facts, now = self, self.now
         if progress.stable != before.stable:
             facts = attrs.evolve(facts, stable_seen=now, settled=self.ready, peak=self.capacity(progress.stable))
+            facts = attrs.evolve(facts, crashes=attrs.evolve(self.crashes, stable_last=-math.inf))
         if _release_of(progress) != _release_of(before):
             keeps_serving = progress.phase == UNJUDGED and progress.stable == before.canary
             recent = self.recent if keeps_serving else Sample()
             if progress.canary != before.canary or NO_INSTANCE not in (progress.cause, before.cause):
-                crashes = Crashes(stable_last=self.crashes.stable_last, runs=self.crashes.runs)
+                crashes = Crashes(stable_last=facts.crashes.stable_last, runs=self.crashes.runs)
                 facts = attrs.evolve(facts, crashes=crashes)
             return attrs.evolve(
                 facts, evidence=Evidence(), recent=recent, unsuccessful=0.0, step_start=now, canary_seen=now

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import takewhile
 from typing import Final
 
 import attrs
@@ -36,6 +37,8 @@ MAX_INACTIVE_VERSIONS: Final = 100
 """An older version that starts again counts as new."""
 DELIVERY_TIME: Final = 2.0
 """Seconds until the callers have a new split."""
+MAX_DOUBT: Final = 30
+"""The requests that clear any stored doubt. Each change of the number is a write."""
 NO_INSTANCE: Final = "no_instance"
 
 
@@ -202,10 +205,23 @@ class Progress:
 
     def is_restart(self, version: str) -> bool:
         """Whether a held version has the template and the images of the stable one."""
-        contents = {build.id: build.content for build in self.builds_of(self.stable)}
-        originals = {intent.build: [*map(contents.get, intent.restart_of)] for intent in self.held_updates(version)}
-        builds = self.builds_of(version)
-        return bool(builds) and all(build.content in originals.get(build.key, ()) for build in builds)
+        originals = [self._originals(build) for build in self.builds_of(version)]
+        return bool(originals) and all(self.stable in versions for versions in originals)
+
+    def _originals(self, build: Build) -> list[str]:
+        """Return the versions with the template and the images of a held build, the newest first."""
+        intents = (intent for intent in self.held_updates(build.version) if intent.build == build.key)
+        ids = {each for intent in intents for each in intent.restart_of}
+        return [each.version for each in reversed(self.builds) if each.id in ids and each.content == build.content]
+
+    def _inherited_doubt(self, version: str) -> Doubt:
+        """A restart may repair a setting, but only requests can show that. A version that became stable has done so."""
+        tries: set[str] = set()
+        for build in self.builds_of(version):
+            tries.update(takewhile(lambda each: each != self.stable, self._originals(build)))
+        if any(each.failed and not each.standby for each in self.inactive if each.version in tries):
+            return Doubt(MAX_DOUBT)
+        return Doubt(self.doubt.requests if tries else 0)
 
     def wanted_replicas(self, old: str | None, new: str) -> int:
         """Return the number of instances after the update from one version to another; 0 if it is unknown."""
@@ -273,7 +289,7 @@ class Progress:
         elif version == self.canary and (isinstance(self.state, Failed) or self.postponement):
             state = attrs.evolve(state, counts_from=self.since + DELIVERY_TIME)
         is_resumed = version == self.canary and self.cause == NO_INSTANCE
-        progress = self if is_resumed else attrs.evolve(self, doubt=Doubt())
+        progress = self if is_resumed else attrs.evolve(self, doubt=self._inherited_doubt(version))
         return progress._make_room_for(version).enter(state, now)
 
     def withdraw(self, now: float) -> Progress:

@@ -180,12 +180,10 @@ def _take_over(progress: Progress, serving: str, now: float) -> Progress:
     # The absent version may have been stopped for a fault, so it counts as new when it starts again.
     changed = progress.with_stable(serving, now)
     match progress.state:
-        case Held():
+        case Held() | Returning():
             return changed.with_state(progress.state)
         case Comparing(version) | Confirming(version):
             return changed.begin(version, now)
-        case Returning():
-            return changed.with_state(progress.state)
     return changed.with_state(Unjudged())
 
 

@@ -13,7 +13,7 @@ import attrs
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import SETTLE_TIME, Facts
-from meshd.control.releases.progress import DELIVERY_TIME, NO_INSTANCE, Progress
+from meshd.control.releases.progress import DELIVERY_TIME, MAX_DOUBT, NO_INSTANCE, Progress
 from meshd.control.releases.repairs import compare_versions, is_repair
 from meshd.control.releases.states import Comparing, Confirming, Doubt, Promoted, Unjudged
 from meshd.control.releases.verdict import (
@@ -23,6 +23,7 @@ from meshd.control.releases.verdict import (
     Verdict,
     compare_latency,
     compare_outcomes,
+    describe_rise,
     percent,
     possible_increase,
 )
@@ -59,8 +60,6 @@ MAX_SLOW_TIME: Final = 60.0
 """Seconds for which the step to 100 % may be slow, as with cold caches. Taking it back ends the sessions of visitors."""
 MIN_LOST_SESSIONS: Final = 2
 """The additional 4xx responses of each version from which a rollback for them names sticky sessions."""
-MAX_DOUBT: Final = 30
-"""The requests that clear any stored doubt. Each change of the number is a write."""
 
 
 @attrs.frozen
@@ -96,42 +95,61 @@ def judge(rollout: Rollout, progress: Progress, state: Comparing | Confirming, f
             return Decision(progress.fail(NO_INSTANCE, "it has no ready instance", now))
         return Decision(progress, f"waiting for a ready instance of {version_name(state.version)}")
     if isinstance(state, Confirming):
-        return _confirm(rollout, progress, state, facts, now)
-    decision = _compare(rollout, progress, state, facts, now)
-    if decision.unjudgeable and progress.held_updates(state.version):
+        decision = _confirm(rollout, progress, state, facts, now)
+    else:
+        decision = _compare(rollout, progress, state, facts, now)
+    has_passed = decision.progress.stable == state.version or isinstance(decision.progress.state, Confirming)
+    is_recovering = facts.crashes.setbacks > 0 and facts.now - facts.crashes.last < SETTLE_TIME
+    if is_recovering and (has_passed or decision.unjudgeable):
+        return Decision(progress, "waiting to see whether it crashes or loses its readiness again")
+    if decision.unjudgeable and isinstance(state, Comparing) and progress.held_updates(state.version):
         return Decision(accept_unjudged(progress, decision.unjudgeable, now))
     return decision
 
 
 def _doubt(stored: Doubt, facts: Facts, limits: Limits) -> Doubt:
-    """A bad sign counts until a control plane has seen as many real requests without one."""
-    calls = facts.evidence.real.reported_calls.canary + facts.evidence.personal.canary
-    seen = min(round(calls.requests + calls.hanging), MAX_DOUBT)
-    requests = max(seen, stored.requests)
-    if seen >= stored.requests and not _has_bad_sign(facts.evidence, limits):
+    """A bad sign counts until a control plane has seen as many good real requests, and no sign."""
+    calls, requests = _real_calls(facts), stored.requests
+    if _bad_sign(facts.evidence, limits):
+        requests = max(requests, min(round(calls.requests + calls.hanging), MAX_DOUBT))
+    elif _missing_good_requests(stored, facts) <= 0:
         requests = 0
     return Doubt(requests, facts.crashes.setbacks, facts.crashes.fault)
 
 
-def _has_bad_sign(evidence: Evidence, limits: Limits) -> bool:
-    if evidence.is_failing or evidence.has_never_worked or has_unconfirmed_failures(evidence, limits):
-        return True
-    if evidence.real.reported_calls.canary.failed > 1 and exceeds_bound(
-        evidence.real, limits, lambda each: each.failed
-    ):
-        return True
-    return max(compare_versions(evidence, limits), evidence.compare_latency(limits)).verdict >= Verdict.SUSPECT
+def _real_calls(facts: Facts) -> Sample:
+    return facts.evidence.real.reported_calls.canary + facts.evidence.personal.canary
+
+
+def _missing_good_requests(doubt: Doubt, facts: Facts) -> int:
+    calls = _real_calls(facts)
+    return doubt.requests - round(calls.requests + calls.hanging - calls.bad)
+
+
+def _bad_sign(evidence: Evidence, limits: Limits) -> str:
+    """Return what the calls say against the new version; "" if nothing."""
+    real = evidence.real
+    if has_unconfirmed_failures(evidence, limits):
+        return f"waiting for more visitors, because {evidence.personal.canary.failed:g} requests of a single one failed"
+    if evidence.is_failing or evidence.has_never_worked:
+        return "waiting, because its last requests failed"
+    if real.reported_calls.canary.failed > 1 and exceeds_bound(real, limits, lambda each: each.failed):
+        return f"waiting for more requests: {_figures(real.all_calls.total)}"
+    comparison = max(compare_versions(evidence, limits), evidence.compare_latency(limits))
+    return f"waiting for more requests: {comparison.reason}" if comparison.verdict >= Verdict.SUSPECT else ""
 
 
 def _objection(progress: Progress, facts: Facts, limits: Limits, *, is_late: bool) -> str:
-    """Return why a release must not end in favour of its version yet; "" if it may."""
-    real = facts.evidence.real
-    if facts.crashes.setbacks and facts.now - facts.crashes.last < SETTLE_TIME:
-        return "waiting to see whether it crashes or loses its readiness again"
+    """Return why the calls do not let a comparison end in favour of the new version yet; "" if they do."""
+    if sign := _bad_sign(facts.evidence, limits):
+        return sign
+    if progress.doubt.requests:
+        missing = _missing_good_requests(progress.doubt, facts)
+        return f"waiting for {missing} more good requests, because it was worse earlier, or before its restart"
     # A single failure can be chance, and everybody can cause a 4xx status, so these delay only until the time limit.
-    has_risen = not is_late and exceeds_bound(real, limits, lambda each: each.bad)
-    if has_risen or progress.doubt.requests or _has_bad_sign(facts.evidence, limits):
-        return f"waiting for more requests, because earlier ones were worse: {_figures(real.all_calls.total)}"
+    if not is_late and exceeds_bound(facts.evidence.real, limits, lambda each: each.bad):
+        calls = facts.evidence.real.all_calls.total
+        return f"waiting for more requests: {describe_rise(calls.stable, calls.canary)}"
     return ""
 
 
@@ -166,7 +184,7 @@ def _compare(rollout: Rollout, progress: Progress, state: Comparing, facts: Fact
     # A rollback to a dead version would lose the last good outcomes.
     if outcomes.verdict is Verdict.WORSE and not evidence.is_stable_dead:
         return Decision(progress.fail(ERRORS, _failure_reason(progress, evidence, outcomes), now))
-    if outcomes.verdict < Verdict.SUSPECT and _is_proven_repair(progress, state, facts, limits):
+    if _is_proven_repair(progress, state, facts, limits):
         # Each further step would only send requests to a version that fails more of them.
         figures = compare_versions(evidence.swapped(), limits).reason or _figures(calls)
         return Decision(_pass(progress, state, f"the old version was worse: {figures}", calls.stable, now))
@@ -190,11 +208,10 @@ def _is_proven_repair(progress: Progress, state: Comparing, facts: Facts, limits
     evidence = facts.evidence
     if state.overloaded_at or evidence.all_calls.total.canary.good < MIN_STEP_REQUESTS:
         return False
-    if not is_repair(evidence, limits) or has_unconfirmed_failures(evidence, limits):
+    if not is_repair(evidence, limits) or _objection(progress, facts, limits, is_late=True):
         return False
     # Even too few instances serve more than a dead version.
-    has_capacity = evidence.is_stable_dead or not _missing_capacity(progress, state, facts)
-    return has_capacity and evidence.compare_latency(limits).verdict < Verdict.SUSPECT
+    return evidence.is_stable_dead or not _missing_capacity(progress, state, facts)
 
 
 def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes: Comparison, now: float) -> Decision:
@@ -220,8 +237,7 @@ def _continue_step(rollout: Rollout, progress: Progress, facts: Facts, outcomes:
     if not decision.waiting or _waits_for_instances(rollout, progress, state, facts):
         return decision
     if objection:
-        is_explained = comparison.reason or not is_late or has_unconfirmed_failures(evidence, limits)
-        return Decision(progress, decision.waiting if is_explained else objection, needs_callers)
+        return Decision(progress, objection if is_step_over or is_late else decision.waiting, needs_callers)
     if progress.is_restart(state.version):
         return _end_restart(progress, state, evidence, now) if is_step_over else decision
     unjudgeable = _unjudgeable_reason(state, facts, limits, is_late=is_late)
@@ -286,9 +302,6 @@ def _end_step(
     if calls.canary.successes(progress.usual or calls.stable) < MIN_STEP_REQUESTS:
         # A policy may have kept all requests from the application.
         return Decision(progress, "waiting for successful requests, because nearly all got an error status")
-    if has_unconfirmed_failures(evidence, _limits(rollout)):
-        figures = f"{evidence.personal.canary.failed:g} requests of a single one failed"
-        return Decision(progress, f"waiting for more visitors, because {figures}")
     if reason := _missing_capacity(progress, state, facts):
         return Decision(progress, f"waiting for more instances of {version_name(state.version)}, because {reason}")
     if objection:

@@ -106,6 +106,11 @@ def test_the_message_of_a_starting_version_does_not_begin_with_the_last_verdict(
     assert status["message"] == f"1.2 has no release yet; the state so far: {ROW.message}"
 
 
+def test_the_message_says_why_an_update_has_no_pod():
+    status = status_of(attrs.evolve(ROW, phase="stable", pending=("web",)), ("no quota",), {"metadata": {}}, "")
+    assert status["message"] == f"{ROW.message}; waiting for a new pod of the Deployment web; no quota"
+
+
 async def test_each_state_is_written_once(nursery, autojump_clock):
     control = ControlPlane(nursery)
     await control.events()

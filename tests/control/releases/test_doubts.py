@@ -175,3 +175,70 @@ def test_a_version_without_callers_is_watched_as_long_as_a_restart(rollout):
     assert serve(deployment, 25, 0)[0] == "progressing"
     assert serve(deployment, 5, 0)[0] == "unjudged"
     assert "no proxy sends requests" in deployment.progress.reason
+
+
+@pytest.mark.parametrize("is_restart", [False, True])
+@pytest.mark.parametrize("restarts", [1, 2])
+def test_a_restart_of_a_failed_version_needs_good_requests(is_restart, restarts):
+    deployment = release(is_restart=is_restart)
+    assert call(deployment, times(20, ERROR)) == "failed"
+    for _ in range(restarts):
+        tag = deployment.restart()
+        serve(deployment, 30, 0)
+    deployment.restart_control_plane()
+    assert serve(deployment, 900, 0)[:2] == ("progressing", "v1")
+    assert "30 more good requests" in deployment.waiting
+    assert serve(deployment, 300, 20)[1] == tag
+    tag = deployment.restart()
+    assert serve(deployment, 90, 0)[:2] == ("unjudged", tag)
+
+
+@pytest.mark.parametrize(("calls", "phase"), [(SIGNS["many errors"], "progressing"), ([OK], "unjudged")])
+def test_a_restart_during_a_release_keeps_its_doubt(calls, phase):
+    deployment = release()
+    call(deployment, calls)
+    deployment.restart()
+    assert serve(deployment, 900, 0)[0] == phase
+
+
+def test_a_crash_of_an_earlier_stable_version_excuses_nothing():
+    deployment = release()
+    deployment.crash("v1")
+    assert serve(deployment, 240)[1] == "v2"
+    deployment.apply("v3")
+    serve(deployment, 45)
+    deployment.crash("v3")
+    assert serve(deployment, 20)[:2] == ("failed", "v2")
+
+
+def test_probes_do_not_outweigh_the_only_real_request():
+    service = probed_release()
+    call(service, [ERROR], probes=150)
+    probes = (Calls(route=f"GET /{PROBED}"),)
+    assert serve(service, 400, v1=probes, v2=probes)[:2] == ("progressing", "v1")
+    assert call(service, times(30, OK), probes=150) == "promoted"
+
+
+def test_a_setback_in_the_last_step_delays_the_promotion():
+    service = probed_release()
+    while serve(service, 5)[0] != "confirming":
+        assert service.now < 300
+    service.scale(v2=0)
+    service.scale(v2=1)
+    assert serve(service, 115)[:2] == ("confirming", "v1")
+    assert serve(service, 10)[:2] == ("promoted", "v2")
+
+
+def test_a_setback_delays_a_repair():
+    deployment = release()
+    lose_readiness(deployment, 5, "v2")
+    assert serve(deployment, 110, v1=(ERROR,))[:2] == ("progressing", "v1")
+    assert serve(deployment, 20, v1=(ERROR,))[:2] == ("promoted", "v2")
+
+
+def test_a_stored_doubt_delays_a_repair():
+    deployment = release()
+    call(deployment, times(30, ERROR, *repeat(OK, 5)))
+    deployment.restart_control_plane()
+    assert serve(deployment, 60, 2, v1=(ERROR,))[:2] == ("progressing", "v1")
+    assert serve(deployment, 60, 200, v1=(ERROR,))[1] == "v2"
