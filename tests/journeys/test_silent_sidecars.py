@@ -18,11 +18,8 @@ ROUTES = virtual_service("""
 """)
 
 
-async def silence_v1(mesh: Mesh) -> None:
-    """Start two versions, and drop all packets between the first one and the control plane."""
-    await mesh.service("reviews", v1="v1", v2="v2")
-    await mesh.service("productpage")
-    await mesh.apply(subsets("reviews", "v1"), ROUTES)
+def cut_off_v1(mesh: Mesh) -> None:
+    """Drop all packets between the first version and the control plane."""
     ip, before = mesh.workload("reviews-v1").ip, mesh.network.on_wire
 
     def stall(wire: Wire) -> None:
@@ -37,6 +34,14 @@ async def silence_v1(mesh: Mesh) -> None:
     for wire in mesh.wires(ip):
         stall(wire)
     mesh.network.on_wire = on_wire
+
+
+async def silence_v1(mesh: Mesh) -> None:
+    """Start two versions, and wait until the first one is silent."""
+    await mesh.service("reviews", v1="v1", v2="v2")
+    await mesh.service("productpage")
+    await mesh.apply(subsets("reviews", "v1"), ROUTES)
+    cut_off_v1(mesh)
     await mesh.sleep(70)
     assert [each.node.service for each in mesh.control.components.nodes.silent.rows] == ["reviews"]
 
@@ -46,6 +51,18 @@ async def served(mesh: Mesh, path: str = "/") -> set[str]:
     caller = mesh.workload("productpage")
     answers = [await caller.call("GET", f"http://reviews{path}") for _ in range(10)]
     return {each.served_by if each.status == 200 else "".join(each.flags) for each in answers}
+
+
+@pytest.mark.parametrize("is_called", [True, False])
+async def test_it_is_an_incident_only_if_no_caller_sees_it_work(mesh: Mesh, is_called: bool) -> None:
+    await mesh.service("reviews", v1="v1")
+    await mesh.service("productpage")
+    cut_off_v1(mesh)
+    for _ in range(40):
+        assert not is_called or await served(mesh) == {"reviews-v1"}
+        await mesh.sleep(3)
+    texts = [entry.text for entry in mesh.control.components.api_context.incidents.entries()]
+    assert [text.startswith("reviews: no instance has reported") for text in texts] == [True] * (not is_called)
 
 
 async def test_it_gets_requests_only_if_nothing_else_can(mesh: Mesh) -> None:

@@ -68,6 +68,15 @@ class ServiceActivity:
 
         return grouped((service_of(instance), instance) for instance in self.instances)
 
+    def last_good_calls(self) -> dict[str, float]:
+        """Return when other proxies have last seen a good call to or from each workload."""
+        latest: dict[str, float] = {}
+        for account in self._reports.accounts:
+            key = account.key
+            other = key.source if key.reporter == key.target else key.target
+            latest[other] = max(latest.get(other, 0.0), account.history.last_good)
+        return latest
+
     def rows(self, service: str) -> tuple[InstanceTraffic, ...]:
         """Return the last minute of each instance of a service."""
         return self._rows_of(self.by_service().get(service, ()))

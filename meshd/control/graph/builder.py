@@ -415,6 +415,11 @@ class TrafficHistory:
         self._good_slots = (self.good_slots(newest) | added) & _ALL_SLOTS
         self._last_good_slot = newest
 
+    @property
+    def last_good(self) -> float:
+        """The beginning of the last slot with good calls; 0 if there is none."""
+        return float(self._last_good_slot * SLOT)
+
     def good_slots(self, last: int) -> int:
         """Return one bit for each slot with good calls. The lowest is for the slot ``last``, and for all later ones."""
         age = last - self._last_good_slot

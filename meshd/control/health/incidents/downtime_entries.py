@@ -119,7 +119,9 @@ def _with_faults(entry: Entry, state: ServiceState) -> Entry:
 
 def _entry_of(downtime: Downtime) -> Entry:
     name, faults = _name_of(downtime.service), downtime.faults
-    if not downtime.looping:
+    if all(fault.is_silent for fault in faults):
+        headline = Headline("no instance has reported", "no instance reported")
+    elif not downtime.looping:
         headline = Headline("no instance has worked", "no instance worked")
     elif len(downtime.looping) > 1:
         subject = f"{len(downtime.looping)} instances"

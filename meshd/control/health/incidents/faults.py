@@ -63,6 +63,8 @@ class Fault:
     """Whether its sidecar reports this, so that ``meshd check`` has an error about it anyway."""
     needs_warning: bool = True
     """Whether ``meshd check`` must show it also if its service has no incident."""
+    is_silent: bool = False
+    """Whether it is only known that its proxy does not report."""
 
 
 _CONTAINER_KINDS: Final[dict[str, FaultKind]] = {
@@ -109,8 +111,8 @@ def sidecar_fault(workload: Workload) -> Fault | None:
 def silence_fault(proxy: SilentProxy) -> Fault:
     """Return the fault of a proxy that has stopped without unregistering, as after a power failure."""
     text = f"the proxy {proxy.node.name} has not reported since {clock_text(proxy.since)}"
-    hint = "check its machine, and start it again, or remove it with `meshd forget NAME`"
-    return Fault(proxy.node.name, FaultKind.FAILED, text, hint, is_unhealthy=True, needs_warning=False)
+    hint = f"check its machine, and start it again, or remove it with `meshd forget {proxy.node.name}.{proxy.node.namespace}`"
+    return Fault(proxy.node.name, FaultKind.FAILED, text, hint, is_unhealthy=True, needs_warning=False, is_silent=True)
 
 
 def process_fault(instance: Instance, siblings: Sequence[Instance], now: float) -> Fault | None:

@@ -24,12 +24,15 @@ from meshd.control.health.incidents.faults import (
     silence_fault,
 )
 from meshd.control.health.lines import first_details
+from meshd.control.registry.silent import SilentProxy
 from meshd.control.registry.status import Node, workload_of
 from meshd.grouping import grouped
 from meshd.net.timers import next_tick
 
 INTERVAL: Final = 5.0
 """Seconds between two rounds. A round reads only the memory of the control plane."""
+NEW_SILENCE_TIME: Final = 60.0
+"""Seconds in which the silence of a proxy can start a downtime. Later, another instance has taken its place."""
 
 
 @attrs.define(eq=False)
@@ -66,7 +69,7 @@ class PlatformWatch:
             )
         )
         # An owner that still reports knows better why its instance is silent.
-        silent = grouped(self._silence_faults())
+        silent = grouped(self._silence_faults(now))
         found = {**silent, **found}
         # A Service can publish the addresses of pods that are not ready.
         stopped = {pod.status.get("podIP") for _, fault, pod in pods if fault.last_crash is None}
@@ -92,14 +95,27 @@ class PlatformWatch:
             if registration.kind == "sidecar" and registration.service:
                 yield service_host(registration.service, node.workload.namespace), node
 
-    def _silence_faults(self) -> Iterator[tuple[str, Fault]]:
+    def _silence_faults(self, now: float) -> Iterator[tuple[str, Fault]]:
+        """A proxy stays in the list for a day, and may only have lost its link to the control plane."""
+        continuing = {each.service for each in self.downtimes if not each.has_ended}
+        silent = [
+            (service, proxy)
+            for service, proxy in self._silent_proxies()
+            if service in continuing or now < proxy.listed_since + NEW_SILENCE_TIME
+        ]
+        seen_working = self._activity.last_good_calls() if silent else {}
+        for service, proxy in silent:
+            if seen_working.get(proxy.workload.id, 0.0) <= proxy.listed_since:
+                yield service, silence_fault(proxy)
+
+    def _silent_proxies(self) -> Iterator[tuple[str, SilentProxy]]:
         nodes = self._activity.nodes
         for proxy in nodes.silent:
             if proxy.endpoint and proxy.node.service and not proxy.injected:
-                yield service_host(proxy.node.service, proxy.node.namespace), silence_fault(proxy)
+                yield service_host(proxy.node.service, proxy.node.namespace), proxy
         gateways = [proxy for proxy in nodes.silent if proxy.workload.kind == "gateway"]
         running = {workload_of(node).id for node in nodes.local_and_remote} if gateways else set()
-        yield from ((proxy.workload.id, silence_fault(proxy)) for proxy in gateways if proxy.workload.id not in running)
+        yield from ((proxy.workload.id, proxy) for proxy in gateways if proxy.workload.id not in running)
 
     def _container_faults(self) -> Iterator[tuple[str, Fault]]:
         for machine, statuses in self._activity.containers().items():

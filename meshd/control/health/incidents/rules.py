@@ -263,16 +263,18 @@ def _describe(history: History, traces: Sequence[Trace], earlier: Incident | Non
         history, subject, measure, since, last_bad, (*episodes.get(subject.service, ()), (began, last_bad))
     )
     facts = describe_cause(breakdown, main.cause, callers, _nearest_failing(history, traces))
-    is_outage = any(
-        _fails_completely(history, each) for each in {subject, *(trace.symptom.subject for trace in traces)}
-    )
+    is_outage = _is_outage(history, traces, was_outage=earlier is not None and earlier.is_outage)
     return Incident(subject, began, last_bad, facts, measure.kind, since, callers, has_no_calls, is_outage)
 
 
-def _fails_completely(history: History, subject: Subject) -> bool:
-    calls = history.timeline(subject).between(history.end - history.span, history.end)
-    failed = Measure(Kind.FAILED, with_given_up=True).share(calls)
-    return failed.bad >= MIN_EXCESS and failed.value >= NEARLY_ALL
+def _is_outage(history: History, traces: Sequence[Trace], *, was_outage: bool) -> bool:
+    """A pause of the calls changes nothing."""
+    subjects = {subject for trace in traces for subject in (trace.cause.subject, trace.symptom.subject)}
+    latest = (history.timeline(each).between(history.end - history.span, history.end) for each in subjects)
+    shares = [
+        share for share in map(Measure(Kind.FAILED, with_given_up=True).share, latest) if share.total >= MIN_EXCESS
+    ]
+    return any(share.value >= NEARLY_ALL for share in shares) if shares else was_outage
 
 
 def _nearest_failing(history: History, traces: Sequence[Trace]) -> Subject | None:

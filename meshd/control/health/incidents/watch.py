@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import Final
 
@@ -16,11 +16,9 @@ from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.downtime_entries import join_downtimes
 from meshd.control.health.incidents.entries import Entry, incident_entries
 from meshd.control.health.incidents.history import CallGraph, History, owners_of, service_of
-from meshd.control.health.incidents.lines import incident_lines
 from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.rules import Assessment, assess
 from meshd.control.health.incidents.screening import Screening
-from meshd.protocol.messages.health import Line
 
 MAX_SEARCHES: Final = 20
 """The services that one round searches. Those that have waited longest come first."""
@@ -62,10 +60,6 @@ class IncidentWatch:
         self.platforms.update()
         entries = incident_entries(self._assessment.incidents, self._wall_clock())
         return join_downtimes(entries, self.platforms.downtimes, self.platforms.states)
-
-    def lines(self) -> Iterator[Line]:
-        """Yield the lines for the verdict."""
-        return incident_lines(self.entries())
 
     def _read(self, report: Report) -> None:
         self._screening.add(report)

@@ -142,10 +142,9 @@ def _end_text(incident: AnnouncedIncident, entries: Sequence[Entry], now: float,
             return entry.text + first if has_missed_start else entry.text
     if now - max(incident.seen_at, watching_since) < UNSEEN_TIMEOUT:
         return ""
-    return (
-        f"{incident.name}: the incident that was reported at {clock_text(incident.announced_at)} UTC is no longer seen,"
-        " and its recovery is unknown; a control plane forgets the earlier calls when it restarts"
-    )
+    reported = f"the incident that was reported at {clock_text(incident.announced_at)} UTC"
+    text = f"{incident.name}: {reported} is no longer seen, and its recovery is unknown"
+    return f"{text}; a control plane forgets the earlier calls when it restarts" if has_missed_start else text
 
 
 def _end_notice(incident: AnnouncedIncident, text: str, now: float) -> Notice:

@@ -13,6 +13,7 @@ from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import SLOT, CallReports
 from meshd.control.graph.routes import RouteReports
 from meshd.control.health.incidents.changes import ChangeScopes
+from meshd.control.health.incidents.lines import incident_lines
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import NodeKey, workload_of
@@ -119,7 +120,7 @@ class Shop:
         self.nodes.remove(proxy.key)
 
     def lines(self):
-        return list(self.watch.lines())
+        return list(incident_lines(self.watch.entries()))
 
     def text(self):
         return "\n".join("\n  ".join((line.text, *line.details)) for line in self.lines())

@@ -157,3 +157,12 @@ async def test_silent_proxies_are_an_incident_without_any_call_unless_another_on
     await gateway.proxy.restart()
     await mesh.sleep(40)
     assert {line["state"] for line in await incidents(mesh)} == {"ok"}
+
+
+async def test_a_stop_is_no_incident_because_of_a_proxy_that_was_replaced_earlier(mesh: Mesh):
+    stock = await mesh.service("stock", v1=200, v2=200)
+    await stock.workloads[0].sidecar.kill()
+    await mesh.sleep(200)
+    await stock.workloads[1].sidecar.stop()
+    await mesh.sleep(60)
+    assert not await incidents(mesh)

@@ -281,6 +281,7 @@ async def test_without_calls_an_incident_ends_after_an_hour_as_not_recovered():
     await shop.run(3540, assess_every=60)
     assert shop.places() == ["web"]
     assert "these calls have stopped" in shop.text()
+    assert shop.watch.entries()[0].is_outage
     await shop.run(180, assess_every=60)
     (line,) = shop.lines()
     assert (line.state, line.unobserved) == ("ok", True)
