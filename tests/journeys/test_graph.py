@@ -20,6 +20,7 @@ from meshd.testing import Action, Mesh, Received, hang, respond
 from tests.journeys.bookinfo import open_bookinfo
 from tests.support.builders.pki import make_ca
 from tests.support.builders.resources import gateway, ingress_policy, manifest, resource, route_to, virtual_service
+from tests.support.disturbances.plan import LastPart
 
 pytestmark = pytest.mark.slow
 
@@ -167,8 +168,12 @@ async def counts(mesh: Mesh, source: str) -> dict[str, tuple[int, int, int]]:
     [("never started", ""), ("stopped", "retries: {attempts: 3}"), ("killed", "timeout: 1s"), ("killed", "")],
 )
 @pytest.mark.sample(2)
-async def test_requests_for_a_dead_version_are_its_errors(mesh: Mesh, state: str, route: str) -> None:
+async def test_requests_for_a_dead_version_are_its_errors(
+    mesh: Mesh, last_part: LastPart, state: str, route: str
+) -> None:
     """They end in different ways: at once, after retries, in a wait for an instance, or at its end."""
+    # The version of each request is chosen at random.
+    last_part.repeats_requests = False
     mesh.service("shop", versions={"v1": 200} if state == "never started" else {"v1": 200, "v2": 200})
     await mesh.service("web")
     await mesh.apply(CANARY, split(route))
