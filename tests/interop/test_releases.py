@@ -125,6 +125,7 @@ RELEASES = (
     Release("0f1f5837c", None, None, bans_and_quotas=True),
     Release("3a17b2807", None, None, bans_and_quotas=True),
     Release("10d0978b0", None, None, bans_and_quotas=True),
+    Release("7263e8592", None, None, bans_and_quotas=True),
 )
 
 
