@@ -93,7 +93,7 @@ def main() -> int:
     parser.add_argument(
         "--baseline",
         type=lambda text: Path(text).resolve(),
-        help="a directory with the package of another release, whose sidecar pairs are measured too",
+        help="a directory with the package of another release, which is measured too in pairs and moderate loads",
     )
     parser.add_argument("--json", action="store_true", help="the figures for programs; tables go to stderr")
     arguments = parser.parse_args()

@@ -39,7 +39,7 @@ class Terms:
     mix: int = 0
     """The seed of the mixed traffic."""
     baseline: Path | None = None
-    """A directory with the package of another release, whose sidecar pair is measured too."""
+    """A directory with the package of another release, whose sidecar pair and gateway are measured too."""
 
     def wants(self, name: str) -> bool:
         """Is this one of them?"""

@@ -20,7 +20,7 @@ from benchmarks.lab import LOAD_CPU, Lab, cpu_seconds, free_port
 from benchmarks.load import TYPICAL_HEADERS, Door
 from benchmarks.pair import BASELINE, NO_REUSE, grpc_load, grpc_pairs, pairs
 from benchmarks.pki import Pki
-from benchmarks.targets import gateways
+from benchmarks.targets import gateways, variant
 
 TITLES: Final = {
     "api": "300 API requests/s",
@@ -145,8 +145,12 @@ def _backend(lab: Lab) -> int:
 
 
 def _gateway_doors(lab: Lab) -> dict[str, dict[str, Door]]:
-    running = gateways(lab, "https", "meshd", "envoy", "haproxy", port=_backend(lab))
+    backend = _backend(lab)
+    running = gateways(lab, "https", "meshd", "envoy", "haproxy", port=backend)
     del running["direct"]
+    if lab.terms.baseline is not None and lab.terms.wants(BASELINE):
+        prefix = ["env", f"PYTHONPATH={lab.terms.baseline}"]
+        running[BASELINE] = variant(lab, "meshd", BASELINE, backend, by=lambda command: [*prefix, *command])
     plain = {name: each.door for name, each in running.items()}
     secure = {name: Door(f"https://127.0.0.1:{each.ports['https']}", each.pids) for name, each in running.items()}
     return {"api": plain, "events": plain, "websockets": plain, "browsers": secure}

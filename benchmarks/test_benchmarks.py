@@ -106,6 +106,15 @@ def test_two_sidecars_are_measured(name: str) -> None:
 
 
 @pytest.mark.long
+def test_a_gateway_is_measured_beside_a_baseline() -> None:
+    arguments = ["--only=moderate-gateway", "--rounds=1", "--peers=meshd,baseline", f"--baseline={ROOT}", "--json"]
+    command = [sys.executable, "-m", "benchmarks", *arguments]
+    done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=2 * PATIENCE)
+    assert done.returncode == 0, done.stderr
+    assert [figure["unit"] for figure in json.loads(done.stdout)["moderate-gateway"]] == ["of baseline's"] * 4
+
+
+@pytest.mark.long
 def test_what_policies_cost_is_measured() -> None:
     command = [sys.executable, "-m", "benchmarks", "--only", "policies", "--rounds", "1", "--json"]
     done = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True, timeout=PATIENCE)
