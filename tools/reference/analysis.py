@@ -117,7 +117,7 @@ def _section(code: Code) -> Iterator[str]:
     yield ""
     yield f"*{code.level.value}.* {code.meaning}"
     if code.hint:
-        yield f"**How to fix it:** {code.hint}"
+        yield f"**Fix:** {code.hint}"
     if code.unused_reason:
         yield f"Not reported: {code.unused_reason}"
     found_by = _found_by(code)

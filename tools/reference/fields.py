@@ -38,7 +38,7 @@ Fields that are not in this table work as in Istio. The exception is settings fo
 
 ## Support
 
-The tables of the kinds show the support of each field:
+If meshd does not fully support all fields of a table, the table has the column *support*:
 
 | support | meaning |
 |---|---|
@@ -53,7 +53,7 @@ An unknown field is an error, and the message suggests similar names.
 
 Types are Istio's. `int32` and similar types have the range of their name, a duration has Go's format (`2s`, `1h30m`, `100ms`), and `bytes` is base64.
 You can write an integer with a decimal point (`1.0`) but not in quotes. `null` means the same as a missing field.
-If a default is empty, Istio's documentation describes the meaning of the missing field.
+If a field has no default in its table, Istio's documentation describes the meaning of the missing field.
 
 ## Kinds
 
@@ -70,7 +70,7 @@ Kubernetes does not check this text. So meshd reads it as Istio does, and also a
 
 KIND_HEAD = """# Fields of {}
 
-[Kinds and fields](../fields.md#support) explains the types and the last column.
+Fields are [supported](../fields.md#support) unless their table says otherwise.
 """
 
 
@@ -213,8 +213,19 @@ def section(resource: type[Any], *, has_effect: bool) -> str:
     text = f"\n## {resource.__name__}\n\n{about}\n"
     if not rows:
         return text
-    lines = "".join(f"| `{name}` | {kind} | {default} | {status} |\n" for name, kind, default, status in rows)
-    return f"{text}\n| field | type | default | |\n|---|---|---|---|\n{lines}"
+    return f"{text}\n{fields_table(rows)}"
+
+
+def fields_table(rows: list[tuple[str, str, str, str]]) -> str:
+    """The name, type, default and support of each field, without the columns that would say nothing."""
+    names, kinds, defaults, statuses = zip(*rows, strict=True)
+    columns = [("field", *(f"`{name}`" for name in names)), ("type", *kinds)]
+    if any(defaults):
+        columns.append(("default", *defaults))
+    if set(statuses) != {"supported"}:
+        columns.append(("support", *statuses))
+    heading, *lines = (f"| {' | '.join(cells)} |\n" for cells in zip(*columns, strict=True))
+    return f"{heading}{'|---' * len(columns)}|\n{''.join(lines)}"
 
 
 def unsupported_table(found: Mapping[type[Any], bool]) -> str:
