@@ -93,6 +93,7 @@ dpkg --force-unsafe-io --install second.deb 2>&1 | grep "meshd-gateway.service s
 call | grep Hello >&2
 
 echo MESHD_GATEWAY_WORKERS=2 >>/etc/meshd/gateway.env
+systemctl restart meshd-gateway
 dpkg --force-unsafe-io --install first.deb >&2
 for unit in $units; do until runs $unit $OLD; do sleep 0.2; done; done
 until call | grep Hello; do sleep 0.2; done
