@@ -185,7 +185,8 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     """Print what a published site still needs. Returns False if it does not work. Without a version, do not wait."""
     site = plan.site
     assert site is not None
-    if not change.planner.has_acme and is_public_name(site.host) and not plan.is_plain_by_choice:
+    wants_https = is_public_name(site.host) and not plan.is_plain_by_choice
+    if wants_https and not site.https and not change.planner.has_acme:
         print_message(f"{site.host} has no HTTPS: {https_hint(change.planner.rows)}")
     if change.dry_run or not version:
         nodes = send_request(change.control, NodesResponse, "nodes")

@@ -7,9 +7,9 @@ import json
 import attrs
 import pytest
 
-from meshd.cli.publish.client import Change
+from meshd.cli.publish.client import Change, report
 from meshd.cli.publish.plan import Plan
-from meshd.config.documents.publish import Site
+from meshd.config.documents.publish import Destination, Site
 from meshd.errors import StartError
 from meshd.protocol.messages.operator import ObjectName
 from tests.support.fakes.console import Console, ConsoleHandler
@@ -88,3 +88,11 @@ def test_the_end_of_a_redirect_reports_no_host_without_routes(console: Console, 
     )
     Change.read(console.url, dry_run=False, force=False).send(plan)
     assert "MD0041" not in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("https", [False, True], ids=["plain", "with --cert"])
+def test_only_a_site_without_https_gets_advice_about_acme(console: Console, capsys, https: bool) -> None:
+    console.answers["/debug/objects"] = (200, b'{"version": "1", "acme": false}')
+    change = Change.read(console.url, dry_run=True, force=False)
+    report(change, Plan((), site=Site("shop.example.com", https=https)), Destination("shop", 80), "", 0)
+    assert ("has no HTTPS" in capsys.readouterr().err) is not https
