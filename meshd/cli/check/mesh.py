@@ -57,6 +57,7 @@ from meshd.protocol.messages.health import (
     CONTROL,
     ERROR,
     HERE,
+    INCIDENTS,
     OK,
     TRAFFIC,
     WARNING,
@@ -245,7 +246,10 @@ def _check_machine(machine: Machine, earlier: Sequence[Line], reported: _Reporte
     lines += (attrs.evolve(line, part=HERE) for line in check_served_certificates(served, now, more))
     # The proxies know the exact reasons, and know them seconds before the control plane does.
     reported_states = {line.state for line in earlier if line.part == TRAFFIC}
-    for line in check_requests(recorded_requests(machine.proxies), "meshd tap"):
+    has_outage = any(line.part == INCIDENTS and line.state == ERROR for line in earlier)
+    # These lines would repeat the incident.
+    proxies = unreported if has_outage else machine.proxies
+    for line in check_requests(recorded_requests(proxies), "meshd tap"):
         if line.state != OK or not reported_states:
             lines.append(attrs.evolve(line, part=HERE))
     return lines

@@ -22,8 +22,9 @@ from meshd.cli.check.machine import (
     recorded_requests,
     reported_outages,
 )
+from meshd.cli.check.mesh import _check_machine, _ReportedState
 from meshd.control.health.configuration import check_findings
-from meshd.protocol.messages.health import HERE, PROXIES, Check, HealthResponse, Line
+from meshd.protocol.messages.health import HERE, INCIDENTS, PROXIES, Check, HealthResponse, Line
 from meshd.protocol.messages.operator import FindingRow
 from meshd.units import DAYS
 from tests.support.builders.pki import REVIEWS, make_ca
@@ -103,6 +104,18 @@ def test_the_recorded_failures_of_a_busy_proxy_prove_nothing(step: int, states: 
     }
     requests = tuple(record | {"number": number * step} for number in range(5))
     assert [each.state for each in recorded_requests((attrs.evolve(proxy(), requests=requests),))] == states
+
+
+@pytest.mark.parametrize(
+    ("incident", "is_connected", "is_listed"),
+    [("error", True, False), ("error", False, True), ("warning", True, True), ("ok", True, True)],
+)
+def test_an_outage_replaces_the_failed_requests_of_connected_proxies(incident, is_connected, is_listed) -> None:
+    record = {"cluster": "outbound|80||db", "direction": "outbound", "method": "GET", "status": 503, "reason": "down"}
+    local = attrs.evolve(proxy(), requests=tuple(record | {"number": number} for number in range(5)))
+    reported = _ReportedState({local.node} if is_connected else set())
+    lines = _check_machine(Machine((local,)), [Line(INCIDENTS, incident, "db fails")], reported, NOW)
+    assert ("all or nearly all requests to 1 service fail" in [line.text for line in lines]) is is_listed
 
 
 @pytest.mark.parametrize(("last_contact", "state"), [(990.0, "ok"), (970.0, "warning")])
