@@ -561,3 +561,13 @@ def test_the_values_for_istio_give_its_names_in_its_namespace(monkeypatch, capfd
 def test_a_gateway_with_another_name_still_replaces_that_of_istio() -> None:
     labels = rendered(gateway={"name": "edge"})["Deployment", "edge"]["spec"]["template"]["metadata"]["labels"]
     assert (labels["app"], labels["meshd.dev/replaces"]) == ("edge", "istio-ingressgateway")
+
+
+@pytest.mark.parametrize(
+    ("image", "warns"),
+    [(f"registry:5000/meshd:{__version__}", False), ("meshd:0.7.0", True), ("registry:5000/meshd:main", False)],
+)
+def test_the_notes_warn_about_the_image_of_another_release(image, warns) -> None:
+    result = run_command([chart.HELM, "install", "meshd", chart.CHART, "--dry-run=client", f"--set=image={image}"])
+    assert result.returncode == 0, result.stderr
+    assert ("--reuse-values" in result.stdout.partition("\nNOTES:\n")[2]) is warns
