@@ -12,6 +12,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -19,6 +20,24 @@ ROOT = Path(__file__).parents[1]
 LINK = re.compile(r"\[((?:[^][]|\[[^]]*\])+)\]\((?!https?:|#)([^)#]+)(#[^)]*)?\)")
 CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.MULTILINE | re.DOTALL)
 STYLE = ".md-typeset td code { word-break: normal; }\n.md-typeset table:not([class]) th { min-width: 0; }\n"
+CHANGELOG = "changelog.md"
+"""The page of the site for CHANGELOG.md, which is outside docs/."""
+MOVED_PAGES = {
+    "concepts/restarts.md": "reference/state.md",
+    "concepts/stale-state.md": "concepts/failure-modes.md",
+    "install/from-0.2.md": "reference/older-releases.md#from-020",
+    "install/from-0.5.md": "reference/older-releases.md#from-050",
+    "install/from-0.6.md": "reference/older-releases.md#from-060",
+    "operate/deploy-files.md": "operate/change-configuration.md",
+    "operate/lost-state.md": "operate/recover.md",
+    "reference/configuration-files.md": "reference/state.md",
+    "reference/remote-state.md": "reference/state.md",
+    "start/faq.md": "start/what-is-meshd.md#frequently-asked-questions-faq",
+    "start/first-configuration.md": "install/by-hand.md",
+    "start/playground.md": "operate/run-commands.md",
+    "traffic/locality.md": "traffic/health-and-failover.md#locality-failover",
+}
+"""The pages of earlier releases that the site redirects, so that bookmarks keep working."""
 
 Navigation = list[dict[str, "str | Navigation"]]
 
@@ -36,7 +55,7 @@ def navigation(docs: Path) -> Navigation:
             ]
             entries.append({label: [{"Overview": name}, *inner] if inner else name})
         sections.append({title: entries})
-    return sections
+    return [*sections, {"Changelog": CHANGELOG}]
 
 
 def heading(page: Path) -> str:
@@ -51,6 +70,8 @@ def adapted(text: str, page: Path) -> str:
         target = os.path.normpath(Path("docs", page.parent, found[2]))
         if target.startswith("docs/"):
             return found[0]
+        if target == "CHANGELOG.md":
+            return f"[{found[1]}]({os.path.relpath(CHANGELOG, page.parent)}{found[3] or ''})"
         # The site does not contain the other files of the repository.
         return found[1] if target in found[1] else f"{found[1]} (`{target}` in the source)"
 
@@ -59,6 +80,11 @@ def adapted(text: str, page: Path) -> str:
     parts[1::2] = [re.sub(r"^( *```\w+) .*", r"\1", block, count=1) for block in parts[1::2]]
     parts[::2] = [_lists(LINK.sub(link, prose)) for prose in parts[::2]]
     return "".join(parts)
+
+
+def changelog_page(text: str) -> str:
+    """CHANGELOG.md as a page in docs/."""
+    return LINK.sub(lambda link: f"[{link[1]}]({os.path.relpath(link[2], 'docs')}{link[3] or ''})", text)
 
 
 def _lists(text: str) -> str:
@@ -74,18 +100,24 @@ def _toml(value: str | Navigation) -> str:
     return f"[{', '.join(entries)}]"
 
 
-def build(docs: Path, target: Path) -> None:
+def _settings(docs: Path, moved: Mapping[str, str]) -> str:
+    settings = Path(__file__).with_suffix(".toml").read_text("utf-8")
+    settings = settings.replace("[project]\n", f"[project]\nnav = {_toml(navigation(docs))}\n")
+    redirects = "".join(f"{_toml(old)} = {_toml(new)}\n" for old, new in moved.items())
+    return f"{settings}\n[project.plugins.redirects.redirect_maps]\n{redirects}"
+
+
+def build(docs: Path, target: Path, moved: Mapping[str, str] = MOVED_PAGES) -> None:
     """Build the site. A broken link or anchor is an error."""
     with TemporaryDirectory() as folder:
         copy = Path(shutil.copytree(docs, Path(folder, "docs")))
+        (copy / CHANGELOG).write_text(changelog_page((docs.parent / "CHANGELOG.md").read_text("utf-8")), "utf-8")
         for page in copy.rglob("*.md"):
             page.write_text(adapted(page.read_text("utf-8"), page.relative_to(copy)), "utf-8")
         (copy / "assets").mkdir()
         (copy / "assets/manual.css").write_text(STYLE, "utf-8")
         shutil.copy(ROOT / "meshd/control/console/icon.svg", copy / "assets")
-        settings = Path(__file__).with_suffix(".toml").read_text("utf-8")
-        settings = settings.replace("[project]\n", f"[project]\nnav = {_toml(navigation(docs))}\n")
-        Path(folder, "zensical.toml").write_text(settings, "utf-8")
+        Path(folder, "zensical.toml").write_text(_settings(docs, moved), "utf-8")
         if subprocess.run([sys.executable, "-m", "zensical", "build", "--strict"], cwd=folder, check=False).returncode:
             raise SystemExit("the manual has the errors above")
         site = Path(folder, "site")

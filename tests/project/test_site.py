@@ -11,7 +11,8 @@ import pytest
 from tests.support.system.browser import chromium
 from tests.support.system.http import ThreadedServer
 from tests.support.system.programs import PATIENCE
-from tools.manual import ROOT, adapted, build
+from tests.support.system.releases import LAST_COMMIT, unpack
+from tools.manual import MOVED_PAGES, ROOT, adapted, build
 
 
 def test_a_page_is_adapted_outside_of_its_code() -> None:
@@ -21,13 +22,28 @@ def test_a_page_is_adapted_outside_of_its_code() -> None:
     )
 
 
+def test_links_to_the_changelog_stay_in_the_site() -> None:
+    page = "Read the [changelog](../../CHANGELOG.md#080).\n"
+    assert adapted(page, Path("install/upgrade.md")) == "Read the [changelog](../changelog.md#080).\n"
+
+
+@pytest.mark.slow
+def test_each_page_of_the_last_release_exists_or_redirects(tmp_path: Path) -> None:
+    unpack(LAST_COMMIT, tmp_path, "docs")
+    earlier = tmp_path / "unpacked/docs"
+    pages = {str(page.relative_to(earlier)) for page in earlier.rglob("*.md")}
+    gone = {page for page in pages if not (ROOT / "docs" / page).exists()}
+    assert gone - MOVED_PAGES.keys() == set(), "add these to MOVED_PAGES in tools/manual.py"
+
+
 @pytest.mark.slow
 def test_a_broken_link_stops_the_build(tmp_path: Path) -> None:
     (tmp_path / "docs").mkdir()
     (tmp_path / "docs/contents.md").write_text("# All pages\n")
     (tmp_path / "docs/index.md").write_text("# meshd\n\n[Missing](missing.md)\n")
+    (tmp_path / "CHANGELOG.md").write_text("# Changelog\n")
     with pytest.raises(SystemExit):
-        build(tmp_path / "docs", tmp_path / "site")
+        build(tmp_path / "docs", tmp_path / "site", moved={})
 
 
 @pytest.mark.long
@@ -53,6 +69,11 @@ def read(browser, site):
     page.locator(".tabbed-labels label", has_text="Kubernetes").last.click()
     page.locator(".tabbed-block:visible", has_text="kubectl apply").wait_for()
     page.get_by_title("Copy to clipboard").first.wait_for(state="attached")
+    page.goto(f"{site}/install/from-0.6.html", wait_until="commit")
+    page.wait_for_url("**/reference/older-releases.html#from-060")
+    page.goto(f"{site}/install/upgrade.html")
+    page.get_by_role("article").get_by_role("link", name="changelog").first.click()
+    page.wait_for_url("**/changelog.html")
     assert page.locator("body").get_attribute("data-md-color-scheme") == "slate"
     assert errors == []
     assert [url for url in requests if not url.startswith((site, "data:"))] == []
