@@ -21,6 +21,7 @@ from meshd.certs.x509.crypto import describe
 from meshd.cli.check.machine import (
     POD_REJOIN_HINT,
     REJOIN_HINT,
+    LocalProxy,
     Machine,
     check_clock,
     check_identities,
@@ -244,12 +245,15 @@ def _check_machine(machine: Machine, earlier: Sequence[Line], reported: _Reporte
     served = merge_statuses(each for proxy in unreported for each in proxy.served)
     more = sum(proxy.status.certificates.more for proxy in unreported if proxy.status.certificates is not None)
     lines += (attrs.evolve(line, part=HERE) for line in check_served_certificates(served, now, more))
-    # The proxies know the exact reasons, and know them seconds before the control plane does.
-    reported_states = {line.state for line in earlier if line.part == TRAFFIC}
     has_outage = any(line.part == INCIDENTS and line.state == ERROR for line in earlier)
-    # These lines would repeat the incident.
-    proxies = unreported if has_outage else machine.proxies
-    for line in check_requests(recorded_requests(proxies), "meshd tap"):
-        if line.state != OK or not reported_states:
-            lines.append(attrs.evolve(line, part=HERE))
+    # The requests of the other proxies would repeat the incident.
+    lines += _check_local_requests(unreported if has_outage else machine.proxies, earlier)
     return lines
+
+
+def _check_local_requests(proxies: Sequence[LocalProxy], earlier: Sequence[Line]) -> Iterator[Line]:
+    """The proxies know the exact reasons, and know them seconds before the control plane does."""
+    has_traffic_lines = any(line.part == TRAFFIC for line in earlier)
+    for line in check_requests(recorded_requests(proxies), "meshd tap"):
+        if line.state != OK or not has_traffic_lines:
+            yield attrs.evolve(line, part=HERE)

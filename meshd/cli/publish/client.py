@@ -185,8 +185,7 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     """Print what a published site still needs. Returns False if it does not work. Without a version, do not wait."""
     site = plan.site
     assert site is not None
-    wants_https = is_public_name(site.host) and not plan.is_plain_by_choice
-    if wants_https and not site.https and not change.planner.has_acme:
+    if _lacks_https(site, plan) and not change.planner.has_acme:
         print_message(f"{site.host} has no HTTPS: {https_hint(change.planner.rows)}")
     if change.dry_run or not version:
         nodes = send_request(change.control, NodesResponse, "nodes")
@@ -212,6 +211,11 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     url = site_url(site, listen_ports_of(nodes))
     print_message(f"{url} is published, but does not work yet" if problems else f"{url} is published")
     return not problems
+
+
+def _lacks_https(site: Site, plan: Plan) -> bool:
+    """Whether a public site has only HTTP, although its user did not ask for that."""
+    return is_public_name(site.host) and not site.https and not plan.is_plain_by_choice
 
 
 def _print_trust(control: str, host: str) -> None:
