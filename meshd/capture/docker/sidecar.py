@@ -487,8 +487,9 @@ class CapturedContainer:
         """The verdict for a new connection to this container."""
         if not self._closed_ports.is_closed(port):
             return Verdict.ACCEPT
+        has_opened_port = self._has_listened or not self._listening.isdisjoint(self._known_ports)
         # The application may be waiting for its own sidecar.
-        is_starting = not self.is_ready or (self._is_new and self._listening.isdisjoint(self._known_ports))
+        is_starting = not self.is_ready or (self._is_new and not has_opened_port)
         return Verdict.WAIT if is_starting and not self.is_stopping else Verdict.REFUSE
 
     def as_peer(self, caller: Container) -> Peer:

@@ -15,6 +15,7 @@ import trio
 import trio.testing
 
 from meshd.capture.docker.capture import container_rules
+from meshd.capture.docker.closed_ports import ClosedPorts
 from meshd.capture.docker.containers import HOST, OWNER, PORTS, ROLE, SERVICE_ACCOUNT, workload_of
 from meshd.capture.docker.engine import EngineError
 from meshd.capture.docker.gateway import DockerGateway, remove_gateway
@@ -23,6 +24,7 @@ from meshd.capture.docker.messages import ProxyPlan
 from meshd.capture.docker.proxies import TUNNEL_LABEL, ProxyContext, ProxyLink, create_proxy
 from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.sidecar import ORIGINAL_SOURCE_LABEL, SIDECAR_TIMEOUT, CapturedContainer
+from meshd.capture.docker.syn_queue import Verdict
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.net.handover import BoundSocket
@@ -260,3 +262,19 @@ async def test_the_sidecar_learns_the_long_polls_of_its_container():
     captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
     captured.publish([captured], {})
     assert captured._link._state.long_polls == "/poll"
+
+
+async def test_a_new_container_lets_callers_wait_only_until_its_port_has_been_open(monkeypatch):
+    listening = set()
+    monkeypatch.setattr(ClosedPorts, "listening_ports", lambda _self, **_: frozenset(listening))
+    monkeypatch.setattr(ClosedPorts, "is_closed", lambda _self, port: port not in listening)
+    db = container("db", exposed=("3306/tcp",))
+    captured = CapturedContainer(db, workload_of(db), CONTEXT, "", lambda: None, is_ready=True)
+    await captured.scan()
+    assert captured.check_port(3306) is Verdict.WAIT
+    listening.add(3306)
+    await captured.scan()
+    assert captured.check_port(3306) is Verdict.ACCEPT
+    listening.clear()
+    await captured.scan()
+    assert captured.check_port(3306) is Verdict.REFUSE
