@@ -23,6 +23,7 @@ from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.control.sources.sidecars.workloads import Workload, documents
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
+from tests.support.builders.pods import in_state, pod_with
 from tests.support.fakes.kubernetes import make_source
 
 ADDRESS = "10.0.0.5"
@@ -242,19 +243,6 @@ async def test_forbidden_pods_are_not_listed(nursery: trio.Nursery, autojump_clo
     await source.start()
     await trio.sleep(60)
     assert (source.sets[-1].cluster, source.sets[-1].listed) == ("", not forbidden)
-
-
-def pod_with(status: dict[str, Any], **metadata: str) -> Document:
-    value = {"metadata": {"name": "db-0", "namespace": "default", **metadata}, "spec": {}, "status": status}
-    (entry,) = read_entries(
-        ObjectLoader(), json.dumps({"apiVersion": "v1", "kind": "Pod", **trim_object("Pod", value)}), ""
-    )
-    assert entry.document is not None
-    return entry.document
-
-
-def in_state(state: dict[str, Any], listed: str = "containerStatuses", **fields: Any) -> dict[str, Any]:
-    return {listed: [{"name": "app", "state": state, **fields}]}
 
 
 KILLED = {"terminated": {"reason": "OOMKilled", "exitCode": 137}}

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.config.model.discovery.services import Service
 from meshd.control.releases.builds import _of_pod
-from tests.control.registry.test_pods import in_state, pod_with
+from tests.support.builders.pods import in_state, pod_with
 
 
 @pytest.mark.parametrize(
