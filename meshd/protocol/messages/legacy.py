@@ -23,6 +23,7 @@ _APPLICATION_FAULTS: Final[Mapping[str, ApplicationFault]] = {
     "no program has listened at its exposed ports": ApplicationFault.NEVER_LISTENED,
     "its health check has not succeeded yet": ApplicationFault.HEALTH_PENDING,
 }
+_STOPPED: Final = ("it is stopping", "it is paused")
 _LINK_FAULTS: Final = (
     (LinkFault.BANNED, ("is banned",)),
     (LinkFault.NOT_YET_VALID, ("not yet valid", "not valid at this time", "is not valid before")),
@@ -59,6 +60,11 @@ def application_fault(kind: str, text: str) -> ApplicationFault | None:
     if not text:
         return None
     return _known(ApplicationFault, kind) or _APPLICATION_FAULTS.get(text, ApplicationFault.UNHEALTHY)
+
+
+def is_stopped(text: str) -> bool:
+    """Return whether an application's problem is that its container was stopped or paused. This has no kind."""
+    return text in _STOPPED
 
 
 def link_fault(kind: str, text: str) -> LinkFault | None:

@@ -112,6 +112,11 @@ def test_the_deepest_cause_names_the_fault_of_a_link() -> None:
     assert link_fault_of(OSError()) is None
 
 
+def test_the_texts_of_a_stopped_container_are_known() -> None:
+    texts = (problems.STOPPING, problems.PAUSED, problems.NEVER_LISTENED)
+    assert list(map(legacy.is_stopped, texts)) == [True, True, False]
+
+
 def test_a_field_counts_more_than_a_text() -> None:
     errors = [f"Adapter a/b at web.a: cannot load it{problems.PREVIOUS_CODE_ACTIVE}"]
     assert legacy.outdated_resources(None, errors) == {"Adapter a/b"}
