@@ -86,7 +86,7 @@ def test_only_a_faulty_label_is_refused(engine):
             "404",
             "live",
         ]
-        engine.until(REPORT, "index.html of web.wiki.* needs a certificate")
+        engine.until(REPORT, "index.html of web.wiki.* write the same scheme")
 
 
 def test_a_label_sets_a_password(engine):

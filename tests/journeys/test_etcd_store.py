@@ -42,7 +42,7 @@ def test_what_is_applied_at_one_is_live_at_the_other(tmp_path: Path, last_part: 
                 assert finished(one, "get", "vs", "answer")[0] == 0
                 server.start()
                 until(lambda: finished(one, "rollback")[0] == 0)
-                assert "rollback to" in finished(other, "history")[1]
+                until(lambda: "rollback to" in finished(other, "history")[1])
                 until(lambda: text_or_status(f"http://127.0.0.1:{port}") == "said at one")
                 disturb(
                     last_part,

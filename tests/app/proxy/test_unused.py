@@ -35,9 +35,9 @@ from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.builders.tls import CA
 from tests.support.system.commands import invoke
-from tests.support.system.pages import read_page
 from tests.support.system.ports import free_port
 from tests.support.system.programs import answering, needs_linux
+from tools.reference.cli import command_tree, flags_of
 
 GROUP = resource("WorkloadGroup", "vm", "{metadata: {labels: {a: b}}, template: {}, probe: {exec: {command: [x]}}}")
 POLICY = resource("Telemetry", "labelled", "{selector: {matchLabels: {a: b}}, accessLogging: [{disabled: true}]}")
@@ -79,7 +79,7 @@ SETTINGS = {
     "sidecar": f"""{COMMON}
 --upstream=:8081 --service=other --version=v2 --protocol=tcp --outbound=127.0.0.1:PORT7 --inbound=127.0.0.1:PORT7
 --bind=db:5432=127.0.0.1:PORT7 --group=vm --exec-probes --advertise=127.0.0.9 --upstream-source=127.0.0.6
---dns=127.0.0.1:0 --captured --plain --istio-agent=127.0.0.1:PORT7 --app-metrics=8080/metrics
+--dns=127.0.0.1:0 --captured --plain --istio-agent=127.0.0.1:PORT7 --app-metrics=8080/metrics --long-polls=/poll
 --app-probes={{"/app-health/a/readyz":{{"tcpSocket":{{"port":1}}}}}}
 """.split(),
     "gateway": f"""{COMMON}
@@ -228,7 +228,7 @@ def test_each_setting_is_used_refused_or_reported(start, role, source, data_plan
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["sidecar", "run", "gateway"])
 def test_the_table_has_all_settings(command):
-    flags = re.findall(r"^\| `(--[a-z-]+)`", read_page(f"reference/cli/{command}.md"), re.MULTILINE)
+    flags = [max(option.opts, key=len) for option in flags_of(command_tree().commands[command])]
     names = {each for each in (*flags, *SCRAPING_VARIABLES) if not BEFORE_THE_PROXY.fullmatch(each)}
     assert len(names) > 30
     assert names <= set(map(name_of, SETTINGS.get(command, SETTINGS["sidecar"])))

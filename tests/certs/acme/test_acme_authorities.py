@@ -140,7 +140,7 @@ def test_a_published_site_needs_no_file(home: Path) -> None:
         until(lambda: "INFO configuration applied" in program.text.partition("received a certificate")[2], "no change")
         assert fetch(secure(), "/apiary") == (200, b"3000 /apiary")
         assert fetch(secure(), "/api/orders") == (200, b"4000 /api/orders")
-        assert fetch(http.client.HTTPConnection("127.0.0.1"), "/")[0] == 301
+        assert fetch(http.client.HTTPConnection("127.0.0.1"), "/")[0] == 308
         assert fetch(http.client.HTTPConnection("127.0.0.1"), "/", "localhost") == (200, b"4000 /")
         assert fetch(http.client.HTTPConnection("127.0.0.1"), "/", "other.example.com")[0] == 404
 

@@ -67,6 +67,7 @@ clusters:
     tls_reason: DestinationRule default/own says ISTIO_MUTUAL
   outbound|80||web.default.svc.cluster.local:
     http2: true
+    is_upgraded: true
     limits: {connect_timeout: 3.0, max_retries: 9}
     port: 80
     service: web.default.svc.cluster.local

@@ -12,6 +12,7 @@ import trio
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Connection, Network
 from meshd.net.address import Address
+from meshd.protocol.snapshot.names import HTTP1_SUFFIX
 from tests.support.fakes.backends import FakeClient, RawUpstream
 
 CALL = "x-call"
@@ -153,7 +154,7 @@ def with_logs(seen: Mapping[str, Answered], lines: Sequence[Mapping[str, str]]) 
     found = dict(seen)
     for call in seen.keys() & logged.keys():
         entry = logged[call]
-        cluster = re.sub(r"^inbound\|\d+", "inbound|PORT", entry["cluster"] or "")
+        cluster = re.sub(r"^inbound\|\d+", "inbound|PORT", entry["cluster"] or "").removesuffix(HTTP1_SUFFIX)
         found[call] = attrs.evolve(
             seen[call], flags=entry["flags"] or "-", detail=entry["detail"] or "", cluster=cluster
         )

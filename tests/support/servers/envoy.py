@@ -26,6 +26,7 @@ from meshd.envoy.grpc import CLUSTER_SUFFIX
 from meshd.envoy.logs import LogOutput, access_loggers
 from meshd.envoy.networks import INTERNAL_LISTENERS
 from meshd.envoy.resources import LISTENERS, Resources, Translator, all_clusters
+from meshd.envoy.upgrades import http1_copy
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.telemetry.logs.formatter import JSON_FORMAT, TEXT_FORMAT
@@ -236,7 +237,9 @@ def static_resources(snapshot: Snapshot, log: Path) -> dict[str, Any]:
     clusters = [
         without_type(json.loads(body)) for name, body in found.clusters.items() if name.startswith(COUNTER_PREFIX)
     ]
-    for each, group in all_clusters(snapshot):
+    originals = list(all_clusters(snapshot))
+    for_upgrades = filter(None, (http1_copy(each, group) for each, group in originals))
+    for each, group in (*originals, *for_upgrades):
         made = without_type(json.loads(found.clusters[each.name]))
         if made.pop("eds_cluster_config", None) is not None and group is not None:
             made |= {"type": "STATIC", "load_assignment": load_assignment(each, group)}
