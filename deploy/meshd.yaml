@@ -371,7 +371,7 @@ spec:
       terminationGracePeriodSeconds: 5
       containers:
       - name: node
-        image: meshd:0.8.0
+        image: meshd:0.9.0
         args: [capture, node]
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -455,7 +455,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: control
-        image: meshd:0.8.0
+        image: meshd:0.9.0
         args:
         - control
         - --store=kubernetes://
@@ -467,7 +467,7 @@ spec:
         - --private-console
         - --webhooks=:15017
         - --webhook-service=meshd-system/meshd-control
-        - --proxy-image=meshd:0.8.0
+        - --proxy-image=meshd:0.9.0
         - --capture=node
         - "--proxy-resources={\"limits\":{\"cpu\":\"2\",\"memory\":\"1Gi\"},\"requests\":{\"cpu\":\"100m\",\"memory\":\"96Mi\"}}"
         - --revision=default
@@ -575,7 +575,7 @@ spec:
           value: "0"
       containers:
       - name: istio-proxy
-        image: meshd:0.8.0
+        image: meshd:0.9.0
         imagePullPolicy: IfNotPresent
         args:
         - gateway
@@ -741,7 +741,7 @@ template:
         type: RuntimeDefault
     containers:
     - name: mirror
-      image: meshd:0.8.0
+      image: meshd:0.9.0
       args:
       - state
       - mirror
