@@ -49,8 +49,8 @@ from meshd.net.http.h1.client import H1ClientConnection, H1ClientStream
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
 from meshd.net.http.retry_after import retry_after
 from meshd.net.tls.connection import Verify, wrap_client
-from meshd.protocol.messages import legacy
 from meshd.protocol.messages.heartbeat import HEARTBEAT_HEADER, HEARTBEAT_TIMEOUT
+from meshd.protocol.messages.problems import known_kind
 from meshd.protocol.messages.proxy import (
     CONTROL_PATH,
     MAX_MESSAGE_SIZE,
@@ -159,7 +159,7 @@ class ControlError(MeshdError):
         super().__init__(f"{body.message}{'; ' if body.hint else ''}{body.hint}")
         self.status = status
         self.code = body.code
-        self.link_fault = legacy.link_fault(body.fault, body.message)
+        self.link_fault = known_kind(LinkFault, body.fault)
         self.retry_after = retry_after
 
     @property

@@ -681,7 +681,7 @@ async def test_a_proxy_that_cannot_follow_a_new_trust_domain_is_not_ready(
     status = sidecar.agent.status
     assert not status.ready
     assert "must rejoin: the control plane has the trust domain new.test" in status.reason
-    assert "meshd join" in hint_for(status.problem_kind, "other words")
+    assert "meshd join" in hint_for(status.problem_kind)
     await control.restart(nursery, trust_domain="cluster.local")
     control.publish(reviews=snapshot("two"))
     await trio.sleep(30)

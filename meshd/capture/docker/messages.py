@@ -13,8 +13,7 @@ from typing import Final
 
 import attrs
 
-from meshd.protocol.messages import legacy
-from meshd.protocol.messages.problems import ApplicationFault
+from meshd.protocol.messages.problems import ApplicationFault, application_fault
 from meshd.protocol.messages.proxy import ContainerPort
 
 REPLACEMENT_WAIT: Final = 15.0
@@ -213,5 +212,5 @@ class ContainerState:
 
     @property
     def fault(self) -> ApplicationFault | None:
-        """The kind of ``trouble``. An older agent sends only the text."""
-        return legacy.application_fault(self.problem_kind, self.trouble)
+        """The kind of ``trouble``."""
+        return application_fault(self.problem_kind, self.trouble)

@@ -433,6 +433,8 @@ class CapturedContainer:
         ports = self.workload.with_listening(self._known_ports)
         problem = HEALTH_PROBLEMS.get(self.container.health, "")
         fault = ApplicationFault.UNHEALTHY
+        if self.is_stopping or self.container.health == "paused":
+            fault = ApplicationFault.STOPPED
         if self.is_stopping:
             problem = STOPPING
         elif ports and self._listening.isdisjoint(self._known_ports):

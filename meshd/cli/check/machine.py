@@ -19,7 +19,6 @@ from meshd.control.health.proxies import UNSERVED_GATEWAYS
 from meshd.control.health.requests import SAMPLE_SIZE, RecentRequests
 from meshd.durations import rounded_duration
 from meshd.errors import LinkFault, ProblemKind
-from meshd.protocol.messages import legacy
 from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import (
     CONTROL,
@@ -34,7 +33,7 @@ from meshd.protocol.messages.health import (
     Line,
 )
 from meshd.protocol.messages.operator import FindingRow
-from meshd.protocol.messages.problems import ApplicationFault
+from meshd.protocol.messages.problems import ApplicationFault, known_kind
 from meshd.protocol.messages.proxy import START_PERIOD, CertificateStatus
 from meshd.text import format_count
 
@@ -93,8 +92,8 @@ class ProxyFinding(FindingRow):
 
     @property
     def problem_kind(self) -> ProblemKind:
-        """The kind, also for an older proxy."""
-        return legacy.problem_kind(self.kind, self.origin, self.message)
+        """The kind. Findings about files, and kinds of a later release, count as problems of a resource."""
+        return known_kind(ProblemKind, self.kind) or ProblemKind.RESOURCE
 
 
 @attrs.frozen
@@ -224,9 +223,9 @@ class Machine:
         )
 
 
-def hint_for(kind: str, problem: str) -> str:
+def hint_for(kind: str) -> str:
     """Return the hint for the error of a request to a control plane. ``kind``: a ``LinkFault``, or ""."""
-    return HINTS.get(legacy.link_fault(kind, problem), CONNECTIVITY_HINT)
+    return HINTS.get(known_kind(LinkFault, kind), CONNECTIVITY_HINT)
 
 
 def local_findings(proxies: Sequence[LocalProxy]) -> tuple[ProxyFinding, ...]:
@@ -276,12 +275,12 @@ def check_links(machine: Machine, now: float) -> Iterator[Line]:
                 CONTROL, OK, "one of the control planes failed a moment ago; it may be restarting", (link.problem,)
             )
             continue
-        suggests_expiry = legacy.link_fault(link.problem_kind, link.problem) in EXPIRED_CA_FAULTS
+        suggests_expiry = link.problem_kind in EXPIRED_CA_FAULTS
         if suggests_expiry and any(_ca_has_expired(each.identity, now) for each in machine.members):
             yield attrs.evolve(expired_line("a CA certificate of the mesh", ""), details=(link.problem,))
         else:
             text = f"this machine cannot use {'one of its control planes' if working else 'its control plane'}"
-            hint = hint_for(link.problem_kind, link.problem)
+            hint = hint_for(link.problem_kind)
             yield Line(CONTROL, WARNING if working else ERROR, text, (link.problem,), hint)
     for line in dict.fromkeys(_reported_lines(machine, CONTROL)):
         yield attrs.evolve(line, hint=f"for the operator of the control plane: {line.hint}")
@@ -323,7 +322,7 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
         identity = each.identity
         if each.problem:
             text = f"the control plane does not accept {identity.spiffe_id}"
-            yield Line(HERE, ERROR, text, (each.problem,), hint_for(each.problem_kind, each.problem))
+            yield Line(HERE, ERROR, text, (each.problem,), hint_for(each.problem_kind))
         elif (
             each.directory
             and identity.not_after <= now
@@ -419,16 +418,14 @@ def _proxy_problems(proxy: LocalProxy, *, reported: bool, reachable: bool) -> It
     elif agent.certificate == Freshness.NOT_YET:
         yield _Problem(predicate("has", "a mesh certificate that is not valid yet"), "the clock is behind", CLOCK_HINT)
     elif agent.problem and reachable:
-        hint = hint_for(agent.problem_kind, agent.problem)
+        hint = hint_for(agent.problem_kind)
         yield _Problem(predicate("has", "no working connection to the control plane"), agent.problem, hint)
     if reported:
         return
     if agent.certificate == Freshness.ALARM:
         reason = agent.renewal_problem or "the node agent provides no new one"
         kind = agent.renewal_problem_kind if agent.renewal_problem else LinkFault.NODE_AGENT
-        yield _Problem(
-            predicate("cannot", "renew a mesh certificate that expires soon"), reason, hint_for(kind, reason)
-        )
+        yield _Problem(predicate("cannot", "renew a mesh certificate that expires soon"), reason, hint_for(kind))
     if agent.refused_reason:
         hint = "fix the reported error; the proxy's log has details"
         yield _Problem(

@@ -205,7 +205,7 @@ def _outage_lines(error: StartError, now: float, *, is_local: bool) -> Iterator[
     if isinstance(error, ControlPlaneNotFound):
         problem, _, hint = str(error).partition(": ")
     else:
-        problem, hint = str(error), hint_for(problem_kind_of(error), str(error))
+        problem, hint = str(error), hint_for(problem_kind_of(error))
     yield Line(CONTROL, ERROR, problem, hint=hint)
     state = _local_state() if is_local else None
     if state is None:

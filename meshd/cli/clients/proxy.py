@@ -30,8 +30,7 @@ from meshd.net.address import Address, is_wildcard_host
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.net.handover import Channel
-from meshd.protocol.messages import legacy
-from meshd.protocol.messages.problems import ApplicationFault
+from meshd.protocol.messages.problems import ApplicationFault, application_fault
 from meshd.text import json_object
 
 LIMITS = Limits(answer=5.0, total=5.0, tries=1, body=64 * 1024 * 1024)
@@ -196,7 +195,7 @@ async def fetch_application_problem(client: ServiceClient) -> ApplicationProblem
     """Ask a sidecar. Other proxies lack the page, which raises ``ServiceError``."""
     page = await client.fetch_json(dict[str, Any], "application")
     text = str(page.get("trouble") or "")
-    return ApplicationProblem(text, legacy.application_fault(str(page.get("problem_kind") or ""), text))
+    return ApplicationProblem(text, application_fault(str(page.get("problem_kind") or ""), text))
 
 
 def certificate_rows(page: bytes) -> list[dict[str, Any]]:

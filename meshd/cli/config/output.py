@@ -152,11 +152,8 @@ def wait_for_proxies(control: str, version: str, timeout: float, changes: Sequen
 
 def _check_filters_replaced(changes: Sequence[ObjectChange], response: WaitResponse) -> None:
     """A filter's previous version may admit the requests that the change is meant to block."""
-    from meshd.protocol.messages import legacy
-
-    outdated = legacy.outdated_resources(response.outdated, response.errors)
     for change in changes:
-        if change.object in outdated:
+        if change.object in response.outdated:
             print_message(f"{printable(change.object)} is stored, but its previous version still runs")
             raise typer.Exit(NOT_DONE)
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from meshd.control.health.lines import Predicate, predicate, report
-from meshd.protocol.messages import legacy
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Line
 from meshd.protocol.messages.proxy import CertificateStatus
 from meshd.text import format_count
@@ -40,17 +39,16 @@ _AT_RISK: Final = _CertificateGroup(predicate("may", "cause TLS errors"), _DETAI
 
 
 def _group_of(status: CertificateStatus, now: float) -> _CertificateGroup:
-    is_automatic = legacy.is_automatic_certificate(status.automatic, status.name)
     is_error = status.state == ERROR
     if not status.expiry:
-        if is_automatic:
+        if status.automatic:
             return _ORDER_FAILED if is_error else _ORDER_PENDING
         return _NOT_LOADED if is_error else _AT_RISK
     if is_error:
         if status.expiry >= now:
             return _FAILING
-        return _EXPIRED_ORDER if is_automatic else _EXPIRED
-    if is_automatic:
+        return _EXPIRED_ORDER if status.automatic else _EXPIRED
+    if status.automatic:
         return _NOT_RENEWED
     return _EXPIRING if now <= status.expiry < now + EXPIRES_SOON else _AT_RISK
 

@@ -387,8 +387,8 @@ class WaitResponse:
     more: int = 0
     errors: tuple[str, ...] = ()
     """The first errors for which a part of the store is not in this version."""
-    outdated: tuple[str, ...] | None = None
-    """The Adapters whose previous code still runs at a proxy. Older control planes do not say this."""
+    outdated: tuple[str, ...] = ()
+    """The Adapters whose previous code still runs at a proxy."""
     rejected: tuple[RejectedPart, ...] = ()
 
     @property

@@ -1,12 +1,14 @@
 """The kinds and fixed texts in the reports of proxies. A sidecar needs them before it has a control plane. Pure.
 
-Code decides by kinds. Control planes up to 0.6.0 know only the texts, so proxies still send them unchanged.
+Code decides by kinds. The texts are for people.
 """
 
 from enum import StrEnum
-from typing import Final
+from typing import Final, TypeVar
 
 from meshd.errors import ProblemKind, RuntimeProblem
+
+Kind = TypeVar("Kind", bound=StrEnum)
 
 SUBJECTS: Final = {
     ProblemKind.OWN_CERTIFICATE: "the mesh certificate",
@@ -29,6 +31,11 @@ SUBJECTS: Final = {
 """What a report shows in the place of a resource, for the kinds that are not about the configuration."""
 
 
+def known_kind(kinds: type[Kind], value: str) -> Kind | None:
+    """Return the member with this value. None: there is no value, or it is a kind of a later release."""
+    return next((kind for kind in kinds if kind == value), None)
+
+
 def subject_of(problem: RuntimeProblem) -> str:
     """Return the name under which a report shows a problem."""
     return SUBJECTS.get(problem.kind, problem.resource)
@@ -44,6 +51,8 @@ class ApplicationFault(StrEnum):
     """A container is still starting, or is a worker with the image of a server."""
     HEALTH_PENDING = "health_pending"
     """Docker has no result yet, which can take a whole interval of the check, or the sidecar is loading its filters."""
+    STOPPED = "stopped"
+    """A user has stopped or paused the container."""
 
 
 HARMLESS_FAULTS: Final = frozenset({ApplicationFault.NEVER_LISTENED, ApplicationFault.HEALTH_PENDING})
@@ -53,7 +62,7 @@ NEVER_LISTENED = "no program has listened at its exposed ports"
 HEALTH_PENDING = "its health check has not succeeded yet"
 STOPPING = "it is stopping"
 PAUSED = "it is paused"
-"""The two problems of a container that a user has caused on purpose."""
+"""Gate for format 13: 0.8.0 recognizes a stopped container by these two texts, so they must not change."""
 PREVIOUS_CODE_ACTIVE = "; the previous code remains active"
 
 OPEN_APPLICATION_HEADER = b"meshd-open-application"
@@ -62,3 +71,13 @@ LINK_PROBLEM_HEADER = b"meshd-link-problem"
 """On polls and registrations: the proxy's last error with a control plane. It explains why a proxy stays behind."""
 RECORDING_PROBLEM_HEADER = b"meshd-recording-problem"
 """On polls and registrations: why the proxy records no requests for `meshd tap` and `meshd why`."""
+
+
+def application_fault(kind: str, problem: str) -> ApplicationFault | None:
+    """Return the kind of an application's problem; None if it has no problem."""
+    if not problem:
+        return None
+    # Gate for format 13: 0.8.0 reports a stopped or paused container as "unhealthy".
+    if problem in (STOPPING, PAUSED):
+        return ApplicationFault.STOPPED
+    return known_kind(ApplicationFault, kind) or ApplicationFault.UNHEALTHY

@@ -22,9 +22,8 @@ from typing import Any, Protocol, TypeVar, cast
 import attrs
 
 from meshd.errors import ConfigError
-from meshd.protocol.messages import legacy
 from meshd.protocol.messages.long_polls import long_polls_problem
-from meshd.protocol.messages.problems import HARMLESS_FAULTS, ApplicationFault
+from meshd.protocol.messages.problems import HARMLESS_FAULTS, ApplicationFault, application_fault
 from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of, require
 from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
@@ -220,7 +219,7 @@ class Registration:
     process: str = attrs.field(default="", validator=[at_most(64), one_line])
     """Changes after a hot restart of an east-west gateway, so that callers leave the old process."""
     problem_kind: str = attrs.field(default="", validator=[at_most(64), one_line])
-    """An ``ApplicationFault``. Read ``fault``, because older proxies send none."""
+    """An ``ApplicationFault``. Read ``fault``, because a later release may send an unknown one."""
     listen_ports: tuple[ListenPort, ...] = attrs.field(default=(), validator=at_most(MAX_LISTEN_PORTS))
     """The ports of Gateways at which this gateway does not listen unchanged."""
     long_polls: str = attrs.field(
@@ -231,7 +230,7 @@ class Registration:
     @property
     def fault(self) -> ApplicationFault | None:
         """The kind of ``problem``; None without one."""
-        return legacy.application_fault(self.problem_kind, self.problem)
+        return application_fault(self.problem_kind, self.problem)
 
     @property
     def failure(self) -> str:
@@ -391,7 +390,7 @@ class UnhealthyNode(NamedNode):
     @property
     def fault(self) -> ApplicationFault | None:
         """The kind of ``problem``."""
-        return legacy.application_fault(self.problem_kind, self.problem)
+        return application_fault(self.problem_kind, self.problem)
 
 
 @attrs.frozen
@@ -469,8 +468,8 @@ class CertificateStatus:
     problem: str = ""
     """The most important problem; "it" is the certificate."""
     fix: str = ""
-    automatic: bool | None = None
-    """Whether the control plane orders it. Older control planes do not say this."""
+    automatic: bool = False
+    """Whether the control plane orders it."""
 
 
 @attrs.frozen

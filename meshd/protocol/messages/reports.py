@@ -16,8 +16,7 @@ from typing import Final
 import attrs
 
 from meshd.errors import ProblemKind, RuntimeProblem
-from meshd.protocol.messages import legacy
-from meshd.protocol.messages.problems import SUBJECTS, subject_of
+from meshd.protocol.messages.problems import known_kind, subject_of
 from meshd.protocol.messages.validators import (
     between,
     line_of_at_most,
@@ -94,12 +93,9 @@ class ReportedProblem:
     """``RuntimeProblem.resource``."""
 
     def with_kind(self) -> ReportedProblem:
-        """This row with a known kind, also if an older or newer release has written it."""
-        kind = legacy.problem_kind(self.kind, self.resource, self.problem)
-        key = self.key
-        if not self.kind and kind not in SUBJECTS:
-            key = self.resource
-        return ReportedProblem(self.resource, self.problem, kind.value, key)
+        """This row with a known kind, also if a later release has written it."""
+        kind = known_kind(ProblemKind, self.kind) or ProblemKind.RESOURCE
+        return attrs.evolve(self, kind=kind.value)
 
 
 @attrs.frozen

@@ -21,6 +21,9 @@ async def test_the_control_plane_relays_the_metrics_of_a_proxy(tmp_path, monkeyp
         assert proxy.parts.status.diagnostics.metrics_address == RELAY
 
 
-@pytest.mark.parametrize(("problem", "is_working"), [("", True), (NEVER_LISTENED, True), ("it is paused", False)])
-def test_a_worker_without_a_port_causes_no_alert(problem, is_working):
-    assert program.is_working(ContainerState(trouble=problem)) == is_working
+@pytest.mark.parametrize(
+    ("problem", "kind", "is_working"),
+    [("", "", True), (NEVER_LISTENED, "never_listened", True), ("it is paused", "stopped", False)],
+)
+def test_a_worker_without_a_port_causes_no_alert(problem, kind, is_working):
+    assert program.is_working(ContainerState(trouble=problem, problem_kind=kind)) == is_working

@@ -16,7 +16,7 @@ from meshd.app.proxy.status import Health, Instance, ProxyStatus
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from meshd.protocol.messages import legacy
+from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.snapshot.root import Probe, Snapshot
 from tests.support.fakes.backends import FakeUpstream, answer
 from tests.support.fakes.process import memory_dependencies
@@ -35,7 +35,8 @@ class RecordingInstance(Instance):
         self.told: list[tuple[int, bool, str]] = []
 
     def set_health(self, health: Health) -> None:
-        assert health.fault is legacy.application_fault("", health.problem), "older control planes read the text"
+        assert (health.fault is None) == (not health.problem)
+        assert (health.fault is ApplicationFault.NOT_PROBED) == (health.problem == NOT_PROBED)
         self.told.append((round(trio.current_time()), health.healthy, health.problem))
         super().set_health(health)
 

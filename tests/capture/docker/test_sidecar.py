@@ -216,6 +216,14 @@ async def test_only_a_label_promises_a_port(labels, has_listened, is_failure):
     assert captured._link._state.problem_kind == ("unhealthy" if is_failure else "never_listened")
 
 
+@pytest.mark.parametrize(("health", "kind"), [("paused", "stopped"), ("unhealthy", "unhealthy")])
+async def test_a_paused_container_has_its_own_kind(health, kind):
+    web = container("web", LABELLED, health=health)
+    captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
+    captured.publish([captured], {})
+    assert captured._link._state.problem_kind == kind
+
+
 @pytest.mark.parametrize("listening", [frozenset(), frozenset({80})])
 @pytest.mark.parametrize("health", ["starting", "unhealthy"])
 async def test_a_pending_health_check_is_no_failure_but_other_instances_come_first(health, listening):
@@ -223,7 +231,7 @@ async def test_a_pending_health_check_is_no_failure_but_other_instances_come_fir
     captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
     captured._listening = captured._known_ports = listening
     captured.publish([captured], {})
-    registration = Registration(problem=captured._link._state.trouble)
+    registration = Registration(problem=captured._link._state.trouble, problem_kind=captured._link._state.problem_kind)
     assert (bool(registration.problem), bool(registration.failure)) == (True, health == "unhealthy")
 
 

@@ -59,24 +59,24 @@ def test_a_healthy_machine() -> None:
     assert problems(members=(attrs.evolve(MEMBER, health=elsewhere),)) == []
 
 
-def failing(why: str) -> tuple[Link]:
-    return (Link(ADDRESS, f"the control plane did not prove its identity: {why}"),)
+def failing(why: str, kind: str) -> tuple[Link]:
+    return (Link(ADDRESS, f"the control plane did not prove its identity: {why}", kind),)
 
 
 @pytest.mark.parametrize(
     ("change", "state", "cause", "cure"),
     [
         ({"links": (Link(ADDRESS), Link("b:1", "refused"))}, "warning", "one of its control planes", "firewall"),
-        ({"links": failing("certificate is not yet valid")}, "error", "not yet valid", "timedatectl"),
-        ({"links": failing("certificate has expired")}, "error", "has expired", "timedatectl"),
-        ({"links": failing("certificate has expired"), "now": NOW + 40 * DAYS}, "error", "CA certificate of the mesh has expired", "join again"),
-        ({"links": (Link(ADDRESS, "closed during the TLS handshake"),), "now": NOW + 40 * DAYS}, "error", "CA certificate of the mesh has expired", "join again"),
+        ({"links": failing("certificate is not yet valid", "not_yet_valid")}, "error", "not yet valid", "timedatectl"),
+        ({"links": failing("certificate has expired", "expired")}, "error", "has expired", "timedatectl"),
+        ({"links": failing("certificate has expired", "expired"), "now": NOW + 40 * DAYS}, "error", "CA certificate of the mesh has expired", "join again"),
+        ({"links": (Link(ADDRESS, "closed during the TLS handshake", "handshake_closed"),), "now": NOW + 40 * DAYS}, "error", "CA certificate of the mesh has expired", "join again"),
         ({"members": (attrs.evolve(MEMBER, clock_offset=-600.0),)}, "warning", "10 minutes behind", "timedatectl"),
         ({"members": (ENDED,), "proxies": (), "unseen": 1}, "error", "expired at", "meshd token create"),
         ({"proxies": (proxy(certificate="expired"),)}, "error", "expired mesh certificate", "meshd token create"),
         ({"proxies": (proxy(certificate="not-yet-valid"),)}, "error", "not valid yet", "timedatectl"),
         ({"proxies": (proxy(certificate="alarm"),)}, "error", "cannot renew", "start the node agent"),
-        ({"proxies": (proxy(certificate="alarm", renewal_problem="the audit log cannot be written"),)}, "error", "audit log", "control plane's machine"),
+        ({"proxies": (proxy(certificate="alarm", renewal_problem="the audit log cannot be written", renewal_problem_kind="control_state"),)}, "error", "audit log", "control plane's machine"),
         ({"proxies": (proxy(refused_reason="port 80 is in use"),)}, "error", "port 80", "fix the reported error"),
         ({"proxies": (proxy(state_problem="No space left"),)}, "error", "No space left", "free space"),
         ({"proxies": (proxy("no configuration yet"),)}, "error", "no configuration yet", "logs"),

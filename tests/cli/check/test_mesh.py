@@ -79,16 +79,16 @@ ALONE = {"service": "db", "healthy": False}
 
 
 @pytest.mark.parametrize(
-    ("change", "problem"),
+    ("change", "kind"),
     [
         ({"status": "NEVER", "applied": ""}, ""),
         ({"status": "STALE", "published": "b"}, ""),
-        ({"healthy": False}, "no application listens at 127.0.0.1:80"),
-        (ALONE, "it has not been probed yet"),
+        ({"healthy": False}, "unhealthy"),
+        (ALONE, "not_probed"),
     ],
 )
-def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], problem: str) -> None:
-    nodes, unhealthy = (WELL, attrs.evolve(OTHER, **change)), (UnhealthyNode(*KEY, problem),)
+def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], kind: str) -> None:
+    nodes, unhealthy = (WELL, attrs.evolve(OTHER, **change)), (UnhealthyNode(*KEY, kind and "a problem", kind),)
     assert problems(*nodes, unhealthy=unhealthy, starting=NEW) == {}
     assert good(*nodes, unhealthy=unhealthy, starting=NEW)[1:3] == [
         "1 of 2 proxies is starting",

@@ -121,20 +121,12 @@ def test_a_change_that_waits_is_not_blamed_on_the_version_in_force(monkeypatch, 
     assert "868d99620d59" not in message
 
 
-@pytest.mark.parametrize(
-    ("error", "outdated"),
-    [
-        ("other words", ("Adapter shop/keys",)),
-        ("Adapter shop/keys at web.shop: cannot load the Python filter; the previous code remains active: a.py", None),
-    ],
-    ids=["present control plane", "0.6.0"],
-)
-def test_a_change_fails_while_its_own_filter_keeps_the_previous_version(monkeypatch, capsys, error, outdated):
+def test_a_change_fails_while_its_own_filter_keeps_the_previous_version(monkeypatch, capsys):
     def apply(resource):
         response = ChangeResponse("868d99620d59", (ObjectChange("configured", resource),))
         finish_change(response, "", dry_run=False, wait=True, timeout=1)
 
-    progress = WaitResponse("868d99620d59", done=True, errors=(error,), outdated=outdated)
+    progress = WaitResponse("868d99620d59", done=True, errors=("other words",), outdated=("Adapter shop/keys",))
     monkeypatch.setattr("meshd.cli.config.client.wait_for_version", lambda *_: progress)
     apply("Adapter shop/key")
     with pytest.raises(typer.Exit):

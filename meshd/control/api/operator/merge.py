@@ -12,7 +12,6 @@ import attrs
 
 from meshd.control.api.served_certs import merge_statuses
 from meshd.control.store.api import MAX_LISTED_WAITING
-from meshd.protocol.messages import legacy
 from meshd.protocol.messages.operator import WaitResponse
 from meshd.protocol.messages.proxy import ForgetResponse, NamedNode, NodesResponse
 from meshd.protocol.messages.recorder import NotRecording, RecallResponse, TapResponse
@@ -62,9 +61,7 @@ def merge_waits(responses: Sequence[WaitResponse]) -> WaitResponse:
     """A change has arrived when all control planes have it, and all their proxies run it."""
     version = responses[0].version
     waiting = tuple(row for each in responses for row in each.waiting)
-    outdated = {
-        name for response in responses for name in legacy.outdated_resources(response.outdated, response.errors)
-    }
+    outdated = {name for response in responses for name in response.outdated}
     return WaitResponse(
         version,
         all(each.done and each.version == version for each in responses),

@@ -19,7 +19,6 @@ from meshd.control.health.incidents.text import clock_text, instance_text
 from meshd.control.registry.pods import PodProblem, last_crash_of, problem_of
 from meshd.control.registry.silent import SilentProxy
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.protocol.messages import legacy
 from meshd.protocol.messages.builds import POD_UNREADY, epoch_seconds
 from meshd.protocol.messages.docker import ContainerCondition, ContainerStatus
 from meshd.protocol.messages.problems import ApplicationFault
@@ -104,7 +103,7 @@ def sidecar_fault(workload: Workload) -> Fault | None:
         hint = "start or fix the application, or correct --upstream or its probe"
         text = f"instance {address or workload.node}: {registration.failure}"
         return Fault(workload.node, FaultKind.FAILED, text, hint, is_unhealthy=True, needs_warning=False)
-    kind = FaultKind.STOPPED if legacy.is_stopped(registration.failure) else FaultKind.FAILED
+    kind = FaultKind.STOPPED if registration.fault is ApplicationFault.STOPPED else FaultKind.FAILED
     text = f"the container {workload.hostname}: {registration.failure}"
     return Fault(workload.hostname, kind, text, LOG_HINT, is_unhealthy=True, needs_warning=False)
 

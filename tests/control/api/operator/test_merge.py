@@ -35,13 +35,12 @@ def test_the_connected_control_plane_knows_a_proxy_best():
 
 def test_a_change_has_arrived_only_when_it_is_everywhere():
     done, late = WaitResponse("new", True, 2), WaitResponse("new", False, 1, (WaitingProxy("a", "STALE", ""),))
-    assert merge_waits([done, done]) == WaitResponse("new", True, 4, outdated=())
-    assert merge_waits([done, late]) == WaitResponse("new", False, 3, late.waiting, outdated=())
+    assert merge_waits([done, done]) == WaitResponse("new", True, 4)
+    assert merge_waits([done, late]) == WaitResponse("new", False, 3, late.waiting)
     assert not merge_waits([done, WaitResponse("old", True)]).done
     assert merge_waits([WaitResponse("new", True, errors=("a mistake",)), done]).errors == ("a mistake",)
 
 
 def test_previous_code_at_a_proxy_of_another_control_plane_counts():
-    own, other = WaitResponse("new", True, outdated=()), WaitResponse("new", True, outdated=("Adapter a/b",))
-    older = WaitResponse("new", True, errors=("Adapter a/c at web.a: it fails; the previous code remains active",))
-    assert merge_waits([own, other, older]).outdated == ("Adapter a/b", "Adapter a/c")
+    own, other = WaitResponse("new", True), WaitResponse("new", True, outdated=("Adapter a/b",))
+    assert merge_waits([own, other]).outdated == ("Adapter a/b",)

@@ -271,7 +271,7 @@ async def test_a_container_that_crashes_only_while_it_starts(mock_clock):
 async def test_a_container_that_does_not_work(mock_clock, condition, fields, detail):
     db = Cluster(mock_clock)
     db.set_container(condition, **fields)
-    db.register(is_container=True, problem=NEVER_LISTENED)
+    db.register(is_container=True, problem=NEVER_LISTENED, problem_kind="never_listened")
     other = db.register("db-2", is_container=True)
     db.wait(60)
     assert db.warnings() == [("db: 1 instance has a problem", f"on host, the container db-1 {detail}")]
@@ -290,12 +290,18 @@ async def test_containers_without_a_fault(mock_clock, condition):
 
 
 @pytest.mark.parametrize(
-    ("problem", "is_incident"),
-    [("its health check fails", True), (STOPPING, False), (PAUSED, False), (NEVER_LISTENED, False)],
+    ("problem", "kind", "is_incident"),
+    [
+        ("its health check fails", "unhealthy", True),
+        ("other words", "stopped", False),
+        (STOPPING, "unhealthy", False),
+        (PAUSED, "unhealthy", False),
+        (NEVER_LISTENED, "never_listened", False),
+    ],
 )
-async def test_what_the_sidecar_of_a_container_reports(mock_clock, problem, is_incident):
+async def test_what_the_sidecar_of_a_container_reports(mock_clock, problem, kind, is_incident):
     db = Cluster(mock_clock)
-    db.register(is_container=True, problem=problem)
+    db.register(is_container=True, problem=problem, problem_kind=kind)
     db.wait(int(START_PERIOD) + 10)
     assert not db.changes
     db.wait(10)

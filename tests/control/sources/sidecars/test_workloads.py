@@ -230,7 +230,8 @@ def test_only_the_service_that_changed_is_made_again() -> None:
 def test_an_ended_container_is_missed_only_if_it_has_served(tmp_path, problems, is_missed) -> None:
     memory = ServiceMemory(tmp_path / "services.json")
     for problem in problems:
-        job = workload(app_port=0, ports=(ContainerPort(8080),), problem=problem)
+        kind = "never_listened" if problem == NEVER_LISTENED else ""
+        job = workload(app_port=0, ports=(ContainerPort(8080),), problem=problem, problem_kind=kind)
         assert job.registration.failure == problem.removeprefix(NEVER_LISTENED)
         memory.learn(Mesh.of(memory.complete(documents([job]))))
         assert not memory.findings
