@@ -70,7 +70,7 @@ def child_megabytes(pid: int) -> float:
 def main() -> None:
     """The gateways take turns, so that the load of the machine affects all alike."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.filters", description=__doc__)
-    parser.add_argument("--baseline", type=Path, help="a checkout of another release, 0.4.0 or newer")
+    parser.add_argument("--baseline", type=Path, help="a checkout of another release")
     parser.add_argument("--turns", type=int, default=30)
     parser.add_argument("--clients", type=int, default=16)
     parser.add_argument("--only", default="", help="a regular expression for the names of the forms")

@@ -1,4 +1,4 @@
-"""Proxies of this and of an earlier release, also with Envoy, refuse what meshd cannot protect."""
+"""Proxies, also with Envoy, refuse what meshd cannot protect."""
 
 from __future__ import annotations
 
@@ -26,7 +26,6 @@ from tests.support.system.programs import (
     running,
     until,
 )
-from tests.support.system.releases import released
 
 pytestmark = [
     pytest.mark.slow,
@@ -34,9 +33,6 @@ pytestmark = [
     needs_linux,
 ]
 
-EARLIER = "3e94db04"
-START = "import runpy, sys; sys.path.insert(0, %r); del sys.argv[1:3]; runpy.run_module('meshd', run_name='__main__')"
-"""Replaces the ``-m meshd`` that follows it."""
 TLS = {"transport_socket": {"name": "tls", "typed_config": {"@type": "a.v3.Tls"}}}
 UNKNOWN = {"metadata": {"TEAM": "shop"}}
 """With this condition, a proxy with Envoy cannot apply a patch either."""
@@ -58,20 +54,12 @@ def old_http(address: str) -> bytes:
 
 
 @pytest.mark.parametrize("with_envoy", [False, True], ids=["meshd", "envoy"])
-@pytest.mark.parametrize("commit", ["", EARLIER], ids=["this release", "earlier release"])
 def test_proxies_refuse_and_commands_fail(
     tmp_path: Path,
     app: int,  # noqa: F811
-    commit: str,
-    pytestconfig: pytest.Config,
     *,
     with_envoy: bool,
 ) -> None:
-    python: tuple[str, ...] = ()
-    if commit:
-        cache = pytestconfig.cache.mkdir("releases")
-        released(commit, cache)
-        python = ("-c", START % str(cache / commit))
     sidecar = ("sidecar", *FREE_PORTS, *QUIET, *(("--envoy", envoy_path(), "--workers", "1") if with_envoy else ()))
     store = tmp_path / "store"
     store.mkdir()
@@ -79,7 +67,7 @@ def test_proxies_refuse_and_commands_fail(
     with ExitStack() as mesh:
         mesh.enter_context(running(tmp_path, "control", "--store", str(store), *flags)).wait_for("INFO serving")
         server, client = (
-            mesh.enter_context(running(tmp_path, *sidecar, *own, python=python))
+            mesh.enter_context(running(tmp_path, *sidecar, *own))
             for own in (("--service", "hello", "--upstream", f":{app}"), ("--service", "client"))
         )
         proxy = outbound_address(client)

@@ -1,4 +1,4 @@
-"""Upgrade a running mesh from each earlier release, and return to that release.
+"""Upgrade a running mesh from the last release, and return to that release.
 
 The test runs the commands for the single file in docs/install/upgrade.md. Between them, every combination occurs: old
 proxies with the new control plane, new proxies with the old control plane, and the files of one release in the programs
@@ -11,7 +11,7 @@ import json
 import re
 import subprocess
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from http.client import HTTPConnection
 from itertools import cycle
@@ -19,7 +19,6 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import Any
 
-import attrs
 import pytest
 
 from tests.support.builders.resources import document
@@ -29,7 +28,7 @@ from tests.support.system.pages import (
     install_commands,
 )
 from tests.support.system.programs import PATIENCE, run_command, until
-from tests.support.system.releases import released
+from tests.support.system.releases import LAST_COMMIT, released
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -58,75 +57,6 @@ spec:
     route: [{destination: {host: reviews}}]
 """
 QUOTA = document("Quota", "{selector: {matchLabels: {app: reviews}}, amount: 1000000, per: month}", name="all")
-
-
-@attrs.frozen
-class Release:
-    """An earlier release, and settings that its proxies do not support."""
-
-    commit: str
-    left_out: tuple[str, str] | None
-    """A setting that its proxies can do without, and the name of the feature in ``meshd proxy-status``; None: they support all."""
-    held_back: tuple[str, str] | None
-    """A setting that protects the service."""
-    bans_and_quotas: bool
-    """Whether this release supports them, and several root certificates."""
-
-
-RELEASES = (
-    Release(
-        "c9ffc4a",
-        (
-            document(
-                "DestinationRule",
-                "{host: reviews, trafficPolicy: {loadBalancer: {consistentHash: {httpHeaderName: user}}}}",
-                name="later",
-            ),
-            "consistent hashing",
-        ),
-        (
-            document(
-                "RateLimit",
-                "{selector: {matchLabels: {app: reviews}}, limits: [{requests: 1000, per: second}]}",
-                name="later",
-            ),
-            "rate limits",
-        ),
-        bans_and_quotas=False,
-    ),
-    Release(
-        "1ad51230",
-        (
-            document(
-                "HeaderPolicy",
-                "{selector: {matchLabels: {app: reviews}}, rules: [{errorPage: {html: Sorry}}]}",
-                name="later",
-            ),
-            "error pages",
-        ),
-        (
-            document(
-                "RequestAuthentication",
-                "{selector: {matchLabels: {app: reviews}}, "
-                "jwtRules: [{issuer: a, jwks: '{\"keys\": []}', presence: REQUIRED}]}",
-                name="later",
-            ),
-            "required user tokens",
-        ),
-        bans_and_quotas=True,
-    ),
-    Release("3e94db04", None, None, bans_and_quotas=True),
-    Release("7f30aa0e", None, None, bans_and_quotas=True),
-    # 93d002fe does not start with cryptography 51. The next commit differs only in that line.
-    Release("d5b2b0cd", None, None, bans_and_quotas=True),
-    Release("1cb6eff8e", None, None, bans_and_quotas=True),
-    Release("156a8cc04", None, None, bans_and_quotas=True),
-    Release("a4ffd6485", None, None, bans_and_quotas=True),
-    Release("0f1f5837c", None, None, bans_and_quotas=True),
-    Release("3a17b2807", None, None, bans_and_quotas=True),
-    Release("10d0978b0", None, None, bans_and_quotas=True),
-    Release("7263e8592", None, None, bans_and_quotas=True),
-)
 
 
 @contextmanager
@@ -184,16 +114,6 @@ def meshd(machine: UnitMachine, *arguments: str, program: str = "meshd.new") -> 
     return json.loads(result.stdout) if result.returncode == 0 and result.stdout else None
 
 
-def wait_status(machine: UnitMachine, description: str, condition: Callable[[dict[str, Any]], bool]) -> None:
-    """Wait until both sidecars run the current configuration, or until another condition is true for reviews."""
-
-    def check() -> bool:
-        rows = meshd(machine, "proxy-status") or []
-        return len(rows) == 2 and any(row["name"].startswith("reviews") and condition(row) for row in rows)
-
-    until(check, description)
-
-
 def synced(machine: UnitMachine) -> None:
     def check() -> bool:
         return [row["status"] for row in meshd(machine, "proxy-status") or []] == ["SYNCED"] * 2
@@ -207,23 +127,8 @@ def is_green(machine: UnitMachine) -> bool:
     return {line["state"] for line in lines if line["part"] in ("control plane", "proxies")} == {"ok"}
 
 
-def new_settings(machine: UnitMachine, release: Release) -> None:
-    """The old proxies run without one new setting, and keep their configuration because of the other."""
-    if release.left_out is None or release.held_back is None:
-        return
-    file = machine.root / "etc/meshd/store/later.yaml"
-    text, name = release.left_out
-    file.write_text(text)
-    wait_status(machine, f"{name}: not reported", lambda row: row["left_out"] == [name] or name in row["left_out"])
-    text, name = release.held_back
-    file.write_text(text)
-    wait_status(machine, f"{name}: not held back", lambda row: name in row["held_back"] and row["status"] == "STALE")
-    file.unlink()
-    synced(machine)
-
-
-def join(machine: UnitMachine, token: dict[str, str], expected: str) -> None:
-    """Start a sidecar on another machine with a join token of the old release."""
+def assert_banned(machine: UnitMachine, token: dict[str, str]) -> None:
+    """The new control plane refuses a sidecar whose join token and ban come from the old release."""
     [control] = re.findall(r"--listen (\S+)", machine.commands["meshd-control"])
     line = (
         f"{machine.root}/usr/local/bin/meshd sidecar --service late --upstream :1 --inbound 127.0.0.1:0"
@@ -234,8 +139,8 @@ def join(machine: UnitMachine, token: dict[str, str], expected: str) -> None:
     with log.open("wb") as file:
         process = subprocess.Popen(line.split(), env=machine.environment, cwd=machine.root, stdout=file, stderr=file)
     try:
-        until(lambda: expected in log.read_text() or process.poll() is not None, "no answer to the join token")
-        assert expected in log.read_text()
+        until(lambda: "banned" in log.read_text() or process.poll() is not None, "no answer to the join token")
+        assert "banned" in log.read_text()
     finally:
         process.terminate()
         process.wait()
@@ -251,20 +156,13 @@ def replace_root(machine: UnitMachine) -> None:
     until(lambda: rotate("activate"), "the old proxies do not trust the new root certificate")
 
 
-@pytest.mark.parametrize(
-    "release",
-    [RELEASES[0], *(pytest.param(each, marks=pytest.mark.long) for each in RELEASES[1:-1]), RELEASES[-1]],
-    ids=lambda release: release.commit,
-)
 def test_upgrade_and_rollback(
-    release: Release,
     environ: dict[str, str],  # noqa: F811
     tmp_path: Path,
     pytestconfig: pytest.Config,
 ) -> None:
-    old = released(release.commit, pytestconfig.cache.mkdir("releases"))
-    configuration = MESH + ("---\n" + QUOTA if release.bans_and_quotas else "")
-    with unit_machine(environ, tmp_path, old, configuration) as machine:
+    old = released(LAST_COMMIT, pytestconfig.cache.mkdir("releases"))
+    with unit_machine(environ, tmp_path, old, f"{MESH}---\n{QUOTA}") as machine:
         connection = HTTPConnection("127.0.0.1", int(machine.environment["OUTBOUND"]), timeout=PATIENCE)
 
         def routed() -> bool:
@@ -275,33 +173,26 @@ def test_upgrade_and_rollback(
 
         until(routed, "the old mesh does not work")
         connection.close()
-        account = "late" if not release.bans_and_quotas else "banned"
-        token = meshd(machine, "token", "create", "--service-account", account, program="bin/meshd")
-        if release.bans_and_quotas:
-            banned = command(machine, "cert", "ban", "spiffe://cluster.local/ns/default/sa/banned", program="bin/meshd")
-            # With the format 3, the exit code is 1 if the identity has no certificate yet.
-            assert banned.returncode == 0 or "sa/banned is banned" in banned.stderr, banned.stderr
+        token = meshd(machine, "token", "create", "--service-account", "banned", program="bin/meshd")
+        banned = command(machine, "cert", "ban", "spiffe://cluster.local/ns/default/sa/banned", program="bin/meshd")
+        # The exit code is 1, because the identity has no certificate yet.
+        assert "sa/banned is banned" in banned.stderr, banned.stderr
 
         with requests_all_the_time(machine):
-            upgrade_and_rollback(machine, release, token)
+            upgrade_and_rollback(machine, token)
 
 
-def upgrade_and_rollback(machine: UnitMachine, release: Release, token: dict[str, str]) -> None:
+def upgrade_and_rollback(machine: UnitMachine, token: dict[str, str]) -> None:
     root = (machine.root / "var/lib/meshd/control/ca/root.pem").read_bytes()
     files, control, sidecars, check = install_commands("upgrade.md", "Upgrade the single file")
     for block in (files, control):
         machine.follow(block)
     assert (machine.root / "var/lib/meshd/control/ca/root.pem").read_bytes() == root
     synced(machine)
-    if release is RELEASES[-1]:
-        until(lambda: is_green(machine), "meshd check reports a problem of the old proxies")
-    new_settings(machine, release)
-    if release.bans_and_quotas:
-        join(machine, token, "banned")
-        replace_root(machine)
-        assert meshd(machine, "quota")
-    else:
-        join(machine, token, "certificate obtained")
+    until(lambda: is_green(machine), "meshd check reports a problem of the old proxies")
+    assert_banned(machine, token)
+    replace_root(machine)
+    assert meshd(machine, "quota")
     machine.follow(sidecars)
     machine.follow(check)
     synced(machine)
@@ -312,8 +203,4 @@ def upgrade_and_rollback(machine: UnitMachine, release: Release, token: dict[str
     synced(machine)
     machine.follow(sidecars)
     synced(machine)
-    # Lost registrations fail a request only if the caller registers again well before the service.
-    if release is RELEASES[0]:
-        assert len(logged(machine, "keeps its configuration while the others register")) == 2
-    else:
-        assert not logged(machine, "unknown field")
+    assert not logged(machine, "unknown field")

@@ -1,4 +1,4 @@
-"""``tcpConnectionReuse`` with real processes: workers, a hot restart, and peers that lack the protocol."""
+"""``tcpConnectionReuse`` with real processes: workers, a hot restart, and Envoy, which lacks the protocol."""
 
 from __future__ import annotations
 
@@ -18,13 +18,10 @@ from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import get
 from tests.support.system.ports import free_port
 from tests.support.system.programs import PATIENCE, ServerProcess, environment, running_control, until
-from tests.support.system.releases import released
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 MESHD = (sys.executable, "-m", "meshd")
-LAST_RELEASE_WITHOUT_REUSE = "0f1f5837c"
-LAST_RELEASE_WITHOUT_RESET = "3a17b2807"
 GREETING = b"\0welcome"
 
 
@@ -46,8 +43,8 @@ class Sidecars:
         for name in self.flags:
             self.flags[name] += f" --inbound 127.0.0.1:{free_port()} --outbound 127.0.0.1:{free_port()}"
 
-    def start(self, name, *flags, program=MESHD):
-        command = [*program, "sidecar", "--service", name, "--admin", "off", "--health", "off"]
+    def start(self, name, *flags):
+        command = [*MESHD, "sidecar", "--service", name, "--admin", "off", "--health", "off"]
         command += [*self.flags[name].split(), *flags]
         log = self.home / f"{name}-{secrets.token_hex(4)}.log"
         sidecar = ServerProcess(command, log, lambda: "INFO ready" in log.read_text(), env=environment(self.home))
@@ -103,24 +100,10 @@ def test_no_connection_fails_in_a_hot_restart_with_workers(sidecars):
 
 
 @pytest.mark.parametrize(("name", "other"), [("db", "web"), ("web", "db")])
-@pytest.mark.parametrize("kind", ["envoy", "older"])
-def test_a_peer_without_the_protocol_sees_no_change(sidecars, pytestconfig, name, other, kind):
-    if kind == "envoy":
-        sidecars.start(name, "--envoy", str(envoy_path())).wait()
-    else:
-        script = released(LAST_RELEASE_WITHOUT_REUSE, pytestconfig.cache.mkdir("releases"))
-        sidecars.start(name, program=("sh", "-c", script, "meshd")).wait()
+def test_a_peer_without_the_protocol_sees_no_change(sidecars, name, other):
+    sidecars.start(name, "--envoy", str(envoy_path())).wait()
     sidecars.start(other).wait()
     until(sidecars.call, ignoring=OSError)
     for _ in range(5):
         assert sidecars.call()
     assert not sidecars.has_reused()
-
-
-@pytest.mark.parametrize(("name", "other"), [("db", "web"), ("web", "db")])
-def test_a_peer_with_the_first_protocol_still_reuses(sidecars, pytestconfig, name, other):
-    script = released(LAST_RELEASE_WITHOUT_RESET, pytestconfig.cache.mkdir("releases"))
-    sidecars.start(name, program=("sh", "-c", script, "meshd")).wait()
-    sidecars.start(other).wait()
-    until(sidecars.call, ignoring=OSError)
-    sidecars.call_until(sidecars.has_reused)

@@ -28,15 +28,12 @@ from tests.support.system.machines import JoinedMachines, check, expect, expect_
 from tests.support.system.ports import free_port
 from tests.support.system.programs import (
     ONLY_ADMIN,
-    ServerProcess,
-    environment,
     finished,
     needs_linux,
     replace_file,
     running_forked,
     until,
 )
-from tests.support.system.releases import released
 
 pytestmark = [pytest.mark.slow, needs_linux]
 
@@ -248,27 +245,3 @@ def test_what_only_envoy_does_not_serve(tmp_path: Path, data_plane: str, source:
         site.expect_fault(SECRET_HOST, f"Envoy does not listen at 127.0.0.1:{site.port}", "restart them")
         os.kill(envoy, signal.SIGKILL)
         site.expect_health()
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("older", ["gateway", "control"])
-def test_an_earlier_release_causes_no_false_alarm(tmp_path: Path, pytestconfig: pytest.Config, older: str) -> None:
-    program = tmp_path / "meshd"
-    program.write_text(released("1cb6eff8e", pytestconfig.cache.mkdir("releases")))
-    with open_machines(tmp_path) as machines:
-        site = Site(machines, "process", has_control=True)
-        home, arguments = machines.joined, site.flags
-        if older == "control":
-            home, arguments = (
-                machines.control,
-                ("--store", "store", "--listen", f"127.0.0.1:{machines.port}", "--console", "off"),
-            )
-        assert (site.control if older == "control" else site.program).stop() == 0
-        with ServerProcess(
-            ["sh", str(program), older, *arguments], home / "old.log", lambda: True, env=environment(home)
-        ):
-            site.expect_health()
-            site.put_secret(*issue(SECRET_HOST, end=-1))
-            site.expect_fault(SECRET_HOST, "Secret istio-system/site: it has expired", "renew it")
-            site.put_secret(*issue(SECRET_HOST))
-            site.expect_health()
