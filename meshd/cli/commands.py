@@ -16,7 +16,7 @@ import typer
 from meshd import __version__
 from meshd.app.process import journal
 from meshd.cli.classes import Command, Group, variable_name, variables_of
-from meshd.cli.variables import warnings_for
+from meshd.cli.variables import removed_variable_problem, warnings_for
 from meshd.errors import WRONG_USAGE
 from meshd.text import similar_names
 
@@ -179,6 +179,8 @@ class CheckedCommand(Command):
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command."""
+        if problem := removed_variable_problem(os.environ, ctx.auto_envvar_prefix, ctx.params):
+            ctx.fail(problem)
         command_variables = set(variables_of(self, ctx.auto_envvar_prefix))
         for warning in warnings_for(os.environ.keys(), command_variables, variables_of_named_commands):
             if "log_format" in ctx.params:

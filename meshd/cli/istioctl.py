@@ -69,6 +69,8 @@ def translate(words: list[str], commands: Collection[str], *, has_cluster: bool 
         values = {output or kind for output, kind in _STATS_FLAG.findall(line)}
         kind = "hosts" if "cluster" in values else "metrics" if "prom" in values else "stats"
         return ["proxy-config", kind, *_STATS_FLAG.sub("", line).split()]
+    if name == "kube-inject":
+        rest = [re.sub(r"^--filename\b", "--file", word) for word in rest]
     hint = HINTS.get(name)
     if name in {"dashboard", "dash", "d"}:
         target, port = next((DASHBOARDS[each] for each in rest if each in DASHBOARDS), CONSOLE)

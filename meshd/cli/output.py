@@ -25,8 +25,8 @@ MIN_NAME_WIDTH = 12
 
 
 def output_format(text: str, others: tuple[str, ...] = ()) -> str:
-    """Parse the name of a usual output format, or of one of ``others``. ``text`` is an old name of ``table``."""
-    return choice("table" if text == "text" else text, (*FORMATS, *others))
+    """Parse the name of a usual output format, or of one of ``others``."""
+    return choice(text, (*FORMATS, *others))
 
 
 def output_option(*others: str, help: str = "The output format.") -> Any:

@@ -23,8 +23,6 @@ def up(
         Path | None,
         parsers.file_option(
             "--procfile",
-            "--file",
-            "-f",
             help="The file with the processes.",
             show_default="Procfile.dev, or else Procfile",
         ),

@@ -265,4 +265,4 @@ def test_a_store_that_cannot_be_read(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_nobody_to_ask(tmp_path: Path) -> None:
     assert "no running control plane on this machine" in start_error(tmp_path, 69, "proxy-status")
-    assert "did not respond" in start_error(tmp_path, 69, "proxy-status", "--console", "127.0.0.1:1")
+    assert "did not respond" in start_error(tmp_path, 69, "proxy-status", "--control", "http://127.0.0.1:1")

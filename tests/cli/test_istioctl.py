@@ -196,3 +196,9 @@ def test_counters_of_a_local_rate_limit(tmp_path):
         assert [fetch(f"http://{address}/").status for _ in range(3)] == [200, 200, 429]
         counts = re.findall(r"http_local_rate_limiter\.http_local_rate_limit\.(.*)", get(f"http://{admin}/stats"))
     assert counts == ["enabled: 3", "ok: 2", "rate_limited: 1", "enforced: 1"]
+
+
+@pytest.mark.parametrize("flag", ["--filename a.yaml", "--filename=a.yaml"])
+def test_kube_inject_has_the_flag_of_istioctl(flag):
+    expected = ["inject", "--webhook", *flag.replace("--filename", "--file").split()]
+    assert translate(["kube-inject", *flag.split()], COMMANDS) == expected

@@ -58,7 +58,6 @@ def mistake(command, *, is_complete):
     context = found.context_class(found, **found.context_settings, help_option_names=["-h", "--help"])
     if not is_complete:
         flags = {flag for option in found.get_params(context) for flag in (*option.opts, *option.secondary_opts)}
-        flags.update(*getattr(found, "old_names", {}).values())
         used = [word.partition("=")[0] for word in takewhile("--".__ne__, arguments) if word.startswith("--")]
         return " ".join(f"there is no flag {flag}" for flag in used if flag not in flags)
     try:

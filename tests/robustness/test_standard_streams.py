@@ -30,7 +30,7 @@ def folder(tmp_path: Path) -> Path:
 
 @pytest.mark.slow
 def test_input_that_is_closed(folder: Path) -> None:
-    for command in ("analyze -", "explain GET http://x --config -", "explain --config a.yaml --calls -"):
+    for command in ("analyze -", "explain GET http://x --file -", "explain --file a.yaml --calls -"):
         code, printed = meshd(f"$M {command} <&-", folder)
         assert code == 65
         assert printed == "meshd: standard input is closed: pipe the configuration in, or pass a file\n"

@@ -27,8 +27,6 @@ def evaluate(
         parsers.file_option(
             "--file",
             "-f",
-            "--attributes",
-            "-a",
             help="The request attributes: a map in YAML or JSON; `-` is standard input.",
         ),
     ] = None,

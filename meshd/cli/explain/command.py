@@ -49,8 +49,6 @@ class SourceFlags(NamedTuple):
         typer.Option(
             "--file",
             "-f",
-            "--config",
-            "-c",
             metavar="PATH",
             help="Configuration files and directories; `-` is standard input (repeatable).",
         ),

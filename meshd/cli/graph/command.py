@@ -51,7 +51,6 @@ SinceOption = Annotated[
 def graph(
     names: NamesArgument = None,
     since: SinceOption = 60.0,
-    console: shared.ConsoleOption = "",
     control: shared.ControlOrConsoleOption = "",
     output: Annotated[
         str, output_option(*DRAWING_FORMATS, help="The output format. dot is for Graphviz, mermaid for Mermaid.")
@@ -66,7 +65,7 @@ def graph(
     from meshd.cli.graph.text import dot_lines, mermaid_lines
 
     selection = tuple(names or ())
-    full_graph = fetch_graph(graph_control_plane(shared.control_of(console, control)), since)
+    full_graph = fetch_graph(graph_control_plane(control), since)
     subgraph = filter_graph(full_graph, selection)
     if output in ("json", "yaml"):
         emit_data(output, attrs.asdict(subgraph))

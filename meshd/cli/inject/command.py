@@ -17,7 +17,6 @@ FilesOption = Annotated[
     parsers.file_option(
         "--file",
         "-f",
-        "--filename",
         help="YAML with pods, or with resources that create pods; `-` is standard input.",
     ),
 ]

@@ -1,8 +1,7 @@
 """Flags that several commands share, and groups of flags that a command reads as one value.
 
 All commands use ``-f/--file`` for files, ``--control`` for the control plane, and ``-o/--output`` for printed results
-(``cli/output.py``). If an option has more than one long name, the others are old names
-(``cli/classes.py``): they work, but are not shown.
+(``cli/output.py``).
 
 A command has a parameter whose type is a ``NamedTuple`` of options. On the command line each field is a separate
 option, at the position of that parameter.
@@ -191,15 +190,6 @@ CaHashOption = Annotated[
         "--ca-hash", metavar="sha256:HEX", help="Hash of the root certificate's public key, instead of --trust-bundle."
     ),
 ]
-ConsoleOption = Annotated[
-    str,
-    typer.Option(
-        "--console",
-        metavar="ADDR",
-        help="The address of the control plane's console. Old name for --control http://ADDR.",
-        hidden=True,
-    ),
-]
 ControlOrConsoleOption = Annotated[
     str,
     typer.Option(
@@ -214,9 +204,7 @@ NamespaceOption = Annotated[str, parsers.namespace_option(help="The workload's n
 ProxyNamespaceOption = Annotated[str | None, parsers.namespace_option(help="Only proxies in this namespace.")]
 FilesOption = Annotated[
     list[Path] | None,
-    typer.Option(
-        "--file", "-f", "--filename", metavar="PATH", help="A file or directory; `-` is standard input (repeatable)."
-    ),
+    typer.Option("--file", "-f", metavar="PATH", help="A file or directory; `-` is standard input (repeatable)."),
 ]
 """Files that a command reads. The parameter has the name ``file``, so that MESHD_<COMMAND>_FILE is its variable."""
 MoreFilesArgument = Annotated[list[Path] | None, typer.Argument(metavar="[PATH]...", help="More paths, as with -f.")]
@@ -270,13 +258,6 @@ def input_paths(file: list[Path] | None, more: list[Path] | None) -> list[Path]:
     if not paths:
         raise typer.BadParameter("give a file, a directory, or `-`", param_hint="--file")
     return paths
-
-
-def control_of(console: str, control: str) -> str:
-    """The value of ``--control``, also if ``--console`` is used instead."""
-    if console and control:
-        raise typer.BadParameter("give --console or --control, not both", param_hint="--console")
-    return f"http://{parsers.address(console)}" if console else control
 
 
 def logging_of(format: str, level: str) -> Logging:

@@ -24,7 +24,6 @@ def proxy_status(
         ),
     ] = None,
     namespace: shared.ProxyNamespaceOption = None,
-    console: shared.ConsoleOption = "",
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
@@ -40,7 +39,6 @@ def proxy_status(
     forget PROXY`. A proxy of an older release ignores settings that it does not know. If this would not be safe, it
     keeps its old configuration. The table shows both cases.
     """
-    control = shared.control_of(console, control)
     from meshd.cli.proxy_status.rows import proxy_rows
 
     rows, hosts_without_proxy = proxy_rows(control, [shared.in_namespace(each, namespace) for each in proxies or ()])

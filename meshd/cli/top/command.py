@@ -28,7 +28,6 @@ def top(
         ),
     ] = "rate",
     since: SinceOption = 60.0,
-    console: shared.ConsoleOption = "",
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
@@ -43,7 +42,7 @@ def top(
     from meshd.cli.graph.client import fetch_graph, graph_control_plane, unknown_names
     from meshd.cli.top.screen import Ranking, Top, ranking_json, watch
 
-    service, selection = graph_control_plane(shared.control_of(console, control)), tuple(names or ())
+    service, selection = graph_control_plane(control), tuple(names or ())
     graph = fetch_graph(service, since)
     ranking = Ranking.of(graph, selection, sort)
     if output != "table":

@@ -18,7 +18,7 @@ from tests.support.system.commands import invoke
         (["-o", "table"], "anna\n"),
     ],
 )
-@pytest.mark.parametrize("flag", ["-f", "--file", "-a", "--attributes"])
+@pytest.mark.parametrize("flag", ["-f", "--file"])
 def test_eval_has_the_flags_of_all_commands(flag: str, arguments: list[str], printed: str, tmp_path: Path) -> None:
     (tmp_path / "request.yaml").write_text("request.headers: {user: anna}\n")
     expression = 'request.headers["user"] | "nobody"'

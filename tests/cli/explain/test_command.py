@@ -55,7 +55,7 @@ def explained(*arguments: object) -> dict[str, Any]:
 
 @pytest.mark.slow
 def test_what_is_served_is_exit_code_0(config: Path) -> None:
-    result = run("GET", "http://reviews:9080/reviews/0", "--config", config)
+    result = run("GET", "http://reviews:9080/reviews/0", "--file", config)
     assert result.exit_code == 0
     assert result.stdout.startswith("GET http://reviews:9080/reviews/0\n\nallow: it goes to reviews.default")
     assert "\x1b" not in result.stdout
@@ -73,17 +73,17 @@ def test_what_is_served_is_exit_code_0(config: Path) -> None:
     ],
 )
 def test_a_request_as_people_say_it(config: Path, words: tuple[str, ...], asked: str) -> None:
-    assert run(*words, "--config", config).stdout.startswith(f"{asked}\n")
+    assert run(*words, "--file", config).stdout.startswith(f"{asked}\n")
 
 
 def test_what_goes_nowhere_is_exit_code_3(config: Path) -> None:
-    result = run("GET", "http://reviews:9080/", "--config", config)
+    result = run("GET", "http://reviews:9080/", "--file", config)
     assert result.exit_code == 3
     assert "no-route 404" in result.stdout
 
 
 def test_the_document_for_programs(config: Path) -> None:
-    found = explained("GET", "http://reviews:9080/reviews/0", "-c", config, "--from", "default/web")
+    found = explained("GET", "http://reviews:9080/reviews/0", "-f", config, "--from", "default/web")
     expected = {
         "verdict": "allow",
         "status": 0,
@@ -119,7 +119,7 @@ def test_the_document_for_programs(config: Path) -> None:
 
 
 def test_yaml(config: Path) -> None:
-    result = run("GET", "http://reviews:9080/old", "-c", config, "-o", "yaml")
+    result = run("GET", "http://reviews:9080/old", "-f", config, "-o", "yaml")
     assert result.exit_code == 0
     found = yaml.safe_load(result.stdout)
     assert (found["verdict"], found["status"], found["location"]) == ("redirect", 301, "http://reviews:9080/new")
@@ -133,7 +133,7 @@ def test_several_calls_are_one_document_a_line(config: Path, tmp_path: Path) -> 
         - {method: POST, url: "http://reviews:9080/nowhere", headers: {end-user: jason}}
         """
     )
-    result = run("--calls", calls, "--config", config)
+    result = run("--calls", calls, "--file", config)
     assert result.exit_code == 3
     first, second = (json.loads(line) for line in result.stdout.splitlines())
     assert (first["verdict"], first["proxy"]) == ("allow", "sidecar of default/web, outbound")
@@ -148,7 +148,7 @@ def test_flags_hold_for_every_call_that_does_not_say_otherwise(config: Path) -> 
       headers:
       - x-number: 5
     """
-    result = run("--calls", "-", "--config", config, "--from", "shop/web", "-H", "x-all: yes", stdin=calls)
+    result = run("--calls", "-", "--file", config, "--from", "shop/web", "-H", "x-all: yes", stdin=calls)
     first, second = (json.loads(line) for line in result.stdout.splitlines())
     assert first["proxy"] == "sidecar of shop/web, outbound"
     assert first["headers"]["x-all"] == "yes"
@@ -160,15 +160,15 @@ def test_flags_hold_for_every_call_that_does_not_say_otherwise(config: Path) -> 
 @pytest.mark.slow
 def test_several_stories_and_several_yaml_documents(config: Path) -> None:
     calls = "- url: http://reviews:9080/reviews/0\n- url: http://reviews:9080/old\n"
-    stories = run("--calls", "-", "--config", config, "-o", "text", stdin=calls).stdout
+    stories = run("--calls", "-", "--file", config, "-o", "table", stdin=calls).stdout
     assert stories.count("GET http://") == 2
     assert "\n\nGET http://reviews:9080/old\n" in stories
-    documents = [*yaml.safe_load_all(run("--calls", "-", "-c", config, "-o", "yaml", stdin=calls).stdout)]
+    documents = [*yaml.safe_load_all(run("--calls", "-", "-f", config, "-o", "yaml", stdin=calls).stdout)]
     assert [each["verdict"] for each in documents] == ["allow", "redirect"]
 
 
 def test_configuration_from_standard_input() -> None:
-    result = run("GET", "http://reviews:9080/reviews/0", "--config", "-", stdin=MESH)
+    result = run("GET", "http://reviews:9080/reviews/0", "--file", "-", stdin=MESH)
     assert result.exit_code == 0
     assert "<stdin>:17" in result.stdout
 
@@ -197,13 +197,13 @@ def test_a_kind_without_effect_is_told_where_it_is_for_who_calls(
 ) -> None:
     config.write_text(MESH + FILTER.format(namespace=namespace, app=app))
     asked = ("GET", "http://reviews:9080/reviews/0", "--from", "default/page", "--labels", "app=productpage")
-    stderr = run(*asked, "--config", config).stderr
+    stderr = run(*asked, "--file", config).stderr
     assert (f"MD0002 EnvoyFilter {namespace}/more" in stderr) is told
 
 
 def test_a_document_with_a_mistake_is_left_out_and_told(config: Path) -> None:
     config.write_text(MESH + BROKEN)
-    result = run("GET", "http://reviews:9080/reviews/0", "--config", config)
+    result = run("GET", "http://reviews:9080/reviews/0", "--file", config)
     assert result.exit_code == 0
     assert "meshd: ignored: " in result.stderr
     assert "hots" in result.stderr
@@ -215,7 +215,7 @@ def test_warnings_about_what_has_a_part_are_told_once(config: Path) -> None:
     text = MESH.replace("redirect: {uri: /new}", "redirect: {uri: /new}\n    mirrorPercentage: {value: 1}")
     config.write_text(f"{text}---{text.replace('name: reviews', 'name: ratings').replace('[reviews]', '[ratings]')}")
     calls = "- {url: http://reviews:9080/old}\n- {url: http://reviews:9080/reviews/}\n"
-    result = run("--calls", "-", "--config", config, stdin=calls)
+    result = run("--calls", "-", "--file", config, stdin=calls)
     assert result.exit_code == 0
     (line,) = result.stderr.splitlines()
     assert "warning" in line
@@ -223,7 +223,7 @@ def test_warnings_about_what_has_a_part_are_told_once(config: Path) -> None:
 
 
 def test_a_mesh_of_nothing_is_a_mesh(tmp_path: Path) -> None:
-    result = run("GET", "http://example.org/", "--config", tmp_path)
+    result = run("GET", "http://example.org/", "--file", tmp_path)
     assert result.exit_code == 0
     assert "the original address of the call" in result.stdout
     assert f"no configuration in {tmp_path}" in result.stderr
@@ -233,12 +233,12 @@ def test_nothing_that_can_be_used_is_exit_code_65(config: Path) -> None:
     config.write_text(BROKEN)
     for path in (config, config.parent / "nowhere.yaml"):
         with pytest.raises(StartError) as raised:
-            invoke("explain", "GET", "http://reviews:9080/", "--config", path, catch_exceptions=False)
+            invoke("explain", "GET", "http://reviews:9080/", "--file", path, catch_exceptions=False)
         assert raised.value.exit_code == 65
 
 
 def test_a_url_alone_is_got(config: Path) -> None:
-    alone, said = (run(*method, "http://reviews:9080/", "--config", config) for method in ((), ("GET",)))
+    alone, said = (run(*method, "http://reviews:9080/", "--file", config) for method in ((), ("GET",)))
     assert alone.stdout == said.stdout
     assert alone.stdout.startswith("GET http://reviews:9080/")
 
@@ -274,7 +274,7 @@ def test_a_url_alone_is_got(config: Path) -> None:
     ],
 )
 def test_mistakes_are_told_and_exit_code_2(config: Path, arguments: list[str], message: str) -> None:
-    result = run(*arguments, "--config", config)
+    result = run(*arguments, "--file", config)
     assert result.exit_code == 2, result.output
     assert message in " ".join(result.stderr.split())
 
@@ -295,7 +295,7 @@ def test_mistakes_are_told_and_exit_code_2(config: Path, arguments: list[str], m
     ],
 )
 def test_a_file_of_calls_with_a_mistake(config: Path, calls: str, message: str) -> None:
-    result = run("--calls", "-", "--config", config, stdin=calls)
+    result = run("--calls", "-", "--file", config, stdin=calls)
     assert result.exit_code == 2
     assert message in " ".join(result.stderr.replace("│", " ").split())
 
@@ -315,7 +315,7 @@ def test_without_a_control_plane_it_says_so() -> None:
 def test_a_flag_s_variable_is_its_name(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHD_EXPLAIN_FROM", "shop/web")
     assert (
-        explained("GET", "http://reviews.default:9080/", "--config", config)["proxy"] == "sidecar of shop/web, outbound"
+        explained("GET", "http://reviews.default:9080/", "--file", config)["proxy"] == "sidecar of shop/web, outbound"
     )
 
 
@@ -330,7 +330,7 @@ def test_istio_s_simulation_can_be_asked_by_flags(case: dict[str, Any], tmp_path
         arguments = [
             "GET",
             f"http://{call.get('HostHeader') or 'nobody.invalid'}:{call['Port']}{call.get('Path') or '/'}",
-            *("--config", tmp_path, "--mode", mode, "--proxy-ip", PROXY_ADDRESS),
+            *("--file", tmp_path, "--mode", mode, "--proxy-ip", PROXY_ADDRESS),
             *("--namespace", proxy.get("namespace") or "default"),
             *(
                 "--address",

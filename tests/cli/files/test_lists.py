@@ -27,7 +27,7 @@ def run(folder: Path, *arguments: str, action: str = "DENY") -> tuple[int, str]:
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_an_explanation_names_the_lists_line(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "robots.txt").write_bytes("# robots\r\n*/sa/reviews\r\n".encode(encoding))
-    code, printed = run(tmp_path, "explain", *CALL, "--config", str(tmp_path))
+    code, printed = run(tmp_path, "explain", *CALL, "--file", str(tmp_path))
     assert code == 3
     assert "sa/reviews is on the list (line 2 of robots.txt)" in printed
 
@@ -37,7 +37,7 @@ def test_an_explanation_names_the_lists_line(tmp_path: Path, encoding: str) -> N
 def test_without_a_good_one_it_says_that_the_proxy_looks(tmp_path: Path, text: str | None) -> None:
     if text is not None:
         (tmp_path / "robots.txt").write_text(text)
-    code, printed = run(tmp_path, "explain", *CALL, "--config", str(tmp_path), action="ALLOW")
+    code, printed = run(tmp_path, "explain", *CALL, "--file", str(tmp_path), action="ALLOW")
     assert code == 0
     assert "the proxy also uses robots.txt, which this explanation does not load" in printed
 

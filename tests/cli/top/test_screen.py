@@ -31,7 +31,7 @@ class Terminal:
     def __init__(self, home: Path, console: Console) -> None:
         self.process, self.screen = pty.fork()
         if not self.process:
-            command = (sys.executable, "-m", "meshd", "top", "--console", str(console.address))
+            command = (sys.executable, "-m", "meshd", "top", "--control", f"http://{console.address}")
             os.execve(command[0], command, {**environment(home), "TERM": "xterm", "COLUMNS": "80", "LINES": "24"})
         self.text = ""
 
@@ -80,13 +80,13 @@ def test_a_terminal_is_given_back_however_it_ends(tmp_path: Path, console: Conso
 @pytest.mark.slow
 def test_without_a_terminal_it_prints_once(tmp_path: Path, console: Console) -> None:
     for command, first in (("top", "WORKLOAD "), ("graph", "FROM ")):
-        with running(tmp_path, command, "--console", str(console.address)) as program:
+        with running(tmp_path, command, "--control", f"http://{console.address}") as program:
             assert program.wait() == 0
             assert program.text.startswith(first)
     with running(tmp_path, "graph") as program:
         assert program.wait() == 69
         assert "no running control plane on this machine" in program.text
     console.answers["/debug/graph?seconds=60"] = (404, b'{"code":"not_found","message":"there are /ready"}')
-    with running(tmp_path, "graph", "--console", str(console.address)) as program:
+    with running(tmp_path, "graph", "--control", f"http://{console.address}") as program:
         assert program.wait() == 69
         assert "older than this command" in program.text
