@@ -12,7 +12,6 @@ file stays complete.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import json
 import logging
@@ -30,6 +29,7 @@ import trio
 from meshd.certs.spiffe.svid import Identity, SecretMaterial
 from meshd.certs.x509.roots import split_pem
 from meshd.disk import files
+from meshd.disk.locks import LockError, open_locked
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.handover import TransferableResources
 from meshd.net.writes import STATE_WRITES
@@ -94,7 +94,7 @@ class Keystore:
             resources: Contains the lock of a previous process, if there is one, and receives ours.
 
         Raises:
-            ConfigError: it cannot be made private, or another process uses it.
+            ConfigError: it cannot be made private or locked, or another process uses it.
         """
         files.ensure_directory(directory)
         files.ensure_directory(directory / "parts")
@@ -335,16 +335,15 @@ def _lock_name(directory: Path) -> str:
 
 def _lock(directory: Path) -> int:
     try:
-        lock = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        lock = open_locked(directory / "lock")
+    except LockError:
+        raise
     except OSError as error:
         raise ConfigError(
             f"the lock file cannot be opened: {error.strerror}", origin=str(directory / "lock")
         ) from error
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        os.close(lock)
-        raise ConfigError("another process uses this state directory", origin=str(directory)) from error
+    if lock is None:
+        raise ConfigError("another process uses this state directory", origin=str(directory))
     return lock
 
 

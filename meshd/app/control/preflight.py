@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import logging
 import os
 import tempfile
@@ -21,6 +20,7 @@ from meshd.app.control.stores import check_store, is_etcd, is_lost_store
 from meshd.control import discovery
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.disk import files
+from meshd.disk.locks import LockError, open_locked
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.net.linux import IS_LINUX
 
@@ -45,6 +45,7 @@ def usable_directories(settings: ControlSettings, state: Path, *, reads_store: b
         reads_store: Whether it reads the configuration from the store of the settings.
 
     Raises:
+        LockError: their file system refuses locks.
         StartError: this user cannot use them.
     """
     is_url = is_kubernetes(settings.store) or is_etcd(settings.store)
@@ -145,19 +146,27 @@ class DirectoryUse:
 
         Args:
             locked: The file or directory to lock, by directory. A missing file is created.
+
+        Raises:
+            LockError: a file system refuses locks.
         """
         descriptors: list[int] = []
         others: list[tuple[Path, int]] = []
-        for directory, path in locked.items():
-            # Some file systems have no locks. Then nothing is found.
-            with contextlib.suppress(OSError):
-                create = 0 if path.is_dir() else os.O_CREAT
-                descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | create, 0o600)
-                descriptors.append(descriptor)
+        with contextlib.ExitStack() as on_error:
+            for directory, path in locked.items():
                 try:
-                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    others.append((directory, lock_holder(descriptor)))
+                    descriptor = open_locked(path)
+                except LockError:
+                    raise
+                except OSError:
+                    # A full disk may have no room for the file, and must not prevent a start.
+                    continue
+                if descriptor is None:
+                    others.append((directory, lock_holder(path)))
+                else:
+                    descriptors.append(descriptor)
+                    on_error.callback(os.close, descriptor)
+            on_error.pop_all()
         return cls(tuple(descriptors), tuple(others))
 
     def end(self) -> None:
@@ -173,10 +182,10 @@ def is_locked(lock: Path) -> bool:
     return bool(use.others)
 
 
-def lock_holder(descriptor: int) -> int:
-    """The process that has locked an open file, 0 if it is unknown (Linux)."""
-    inode = str(os.fstat(descriptor).st_ino)
+def lock_holder(path: Path) -> int:
+    """The process that has locked a file, 0 if it is unknown (Linux)."""
     with contextlib.suppress(OSError, ValueError, IndexError):
+        inode = str(path.stat().st_ino)
         for line in Path("/proc/locks").read_text(encoding="ascii").splitlines():
             # 1: FLOCK  ADVISORY  WRITE 727 00:1c:1234 0 EOF
             words = line.split()
@@ -191,10 +200,10 @@ def warn_about_other(use: DirectoryUse, runtime: Path) -> None:
         return
     process = next((pid for _, pid in use.others if pid), 0)
     where = address_of(process, runtime)
-    unknown = "a process of another container" if IS_LINUX else "another process"
+    unknown = "a process of another container or machine" if IS_LINUX else "another process"
     logger.warning(
-        "another control plane already uses %s: %s. Stop one of them%s, because proxies without --control use only the "
-        "first one. For a second mesh, start this one with its own --store and --state",
+        "another control plane already uses %s: %s. Unless they are replicas, stop one of them%s, because proxies "
+        "without --control use only the first one. For a second mesh, start this one with its own --store and --state",
         " and ".join(str(directory) for directory, _ in use.others),
         f"process {process}{f' at {where}' if where else ''}" if process else unknown,
         f" (kill {process})" if process else "",

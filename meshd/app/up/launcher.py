@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import shutil
 import sys
@@ -32,6 +31,7 @@ from meshd.app.up.project import RUNTIME_VARIABLE, Project, find_runtime, link_o
 from meshd.app.up.supervisor import Supervisor
 from meshd.children import shell_exit_code
 from meshd.control import discovery
+from meshd.disk.locks import open_locked
 from meshd.errors import WRONG_USAGE, StartError
 from meshd.internals.switch import without_settings
 from meshd.net.address import Address
@@ -55,8 +55,10 @@ def run(settings: UpSettings) -> int:
     files.check_store()
     _check_command(settings.command, entries)
     with contextlib.ExitStack() as stack:
-        if not stack.enter_context(_lock_directory()):
+        lock = open_locked(Path.cwd())
+        if lock is None:
             _join_running_mesh(settings)
+        stack.callback(os.close, lock)
         reservations = stack.enter_context(contextlib.closing(PortReservations()))
         gateway = reservations.take_address(settings.port)
         console = reservations.take_address(plan.CONSOLE_ADDRESS)
@@ -78,22 +80,6 @@ def _check_command(command: Command, entries: Sequence[Entry]) -> None:
             exit_code=WRONG_USAGE,
         )
     check_program(command[0])
-
-
-@contextlib.contextmanager
-def _lock_directory() -> Iterator[bool]:
-    """Mark the working directory as used. Yields False if another launcher has done so."""
-    descriptor = os.open(".", os.O_RDONLY)
-    try:
-        is_free = True
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            # Some file systems have no locks.
-            is_free = not isinstance(error, BlockingIOError)
-        yield is_free
-    finally:
-        os.close(descriptor)
 
 
 def _join_running_mesh(settings: UpSettings) -> NoReturn:

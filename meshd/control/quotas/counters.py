@@ -12,7 +12,6 @@ file, reads the new lines of the others, and then appends its own.
 from __future__ import annotations
 
 import errno
-import fcntl
 import json
 import logging
 import os
@@ -30,6 +29,7 @@ from meshd.control.autosave import Write, save_on_change
 from meshd.control.quotas.leases import Accounts, HolderRow, Row
 from meshd.disk import files
 from meshd.disk.deadlines import DISKS, DiskStalled
+from meshd.disk.locks import acquire_lock
 from meshd.errors import ConfigError
 from meshd.net.owners import run_job
 from meshd.protocol.messages.quota import period_at
@@ -112,7 +112,7 @@ class QuotaUsageFile:
         """Open or create the file, and let no other process change it.
 
         Raises:
-            OSError: it cannot be opened, or another process keeps the lock.
+            OSError: it cannot be opened or locked, or another process keeps the lock.
         """
         if not self._size:
             self._make_directory()
@@ -120,7 +120,7 @@ class QuotaUsageFile:
             descriptor = DISKS.change_quickly(self._path.parent, self._open, undo=os.close)
             with os.fdopen(descriptor, "r+b", buffering=0) as file:
                 # The previous owner of the lock may have replaced the file.
-                if _try_lock(file) and os.fstat(descriptor).st_ino == self._path.stat().st_ino:
+                if acquire_lock(descriptor, self._path) and os.fstat(descriptor).st_ino == self._path.stat().st_ino:
                     yield file
                     return
             time.sleep(LOCK_PAUSE)  # noqa: TID251 - the last save runs after the cancellation
@@ -167,15 +167,6 @@ class QuotaUsageFile:
             files.ensure_directory(self._path.parent)
         except ConfigError as error:
             raise OSError(errno.EACCES, error.message, str(self._path.parent)) from error
-
-
-def _try_lock(file: BinaryIO) -> bool:
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        # Some network file systems have no locks.
-        return not isinstance(error, BlockingIOError)
-    return True
 
 
 def encode_rows(rows: Iterable[Row | HolderRow]) -> bytes:

@@ -7,7 +7,6 @@ accepted again. The log reports this.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import logging
 import os
@@ -34,6 +33,7 @@ from meshd.control.replicas.state import (
 )
 from meshd.control.state.files import UnreadableState, load_state
 from meshd.disk import files
+from meshd.disk.locks import open_locked
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.snapshot.codec import read_json
@@ -85,13 +85,7 @@ def read_mark(state: Path) -> SyncMark | None:
 
 def lock_copy(state: Path) -> int | None:
     """Lock a directory's copy until the descriptor is closed. Return None if another process has locked it."""
-    descriptor = os.open(state / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        os.close(descriptor)
-        return None
-    return descriptor
+    return open_locked(state / LOCK)
 
 
 def is_copy_locked(state: Path) -> bool:

@@ -20,7 +20,6 @@ readers, and a control plane that starts after a crash, always find a usable pai
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import logging
 import os
@@ -39,6 +38,7 @@ from meshd.certs.x509.roots import split_pem
 from meshd.control.state.files import StateDirectory, list_state, read_state
 from meshd.disk import files
 from meshd.disk.deadlines import DISKS
+from meshd.disk.locks import acquire_lock
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.snapshot.codec import read_json
 from meshd.text import NotText, read_text
@@ -80,16 +80,10 @@ def lock_roots(state: Path) -> Iterator[None]:
     descriptor = os.open(state, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         # The owner of the lock may wait for the disk.
-        DISKS.change(state, lambda: _lock(descriptor))
+        DISKS.change(state, lambda: acquire_lock(descriptor, state, wait=True))
         yield
     finally:
         os.close(descriptor)
-
-
-def _lock(descriptor: int) -> None:
-    # Some network file systems do not support locks. There the last write wins.
-    with contextlib.suppress(OSError):
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
 
 
 def parse_certificates(data: bytes) -> str:

@@ -6,7 +6,7 @@ memory, although each of several then sends its own messages. Afterwards, the st
 
 from __future__ import annotations
 
-import fcntl
+import errno
 import logging
 from collections.abc import Callable
 from contextlib import suppress
@@ -23,6 +23,7 @@ from meshd.control.health.notifications.state import NotificationState
 from meshd.control.replicas.agreement import Agreement
 from meshd.control.state.files import UnreadableState, load_or_set_aside, load_state
 from meshd.disk import files
+from meshd.disk.locks import acquire_lock
 from meshd.net.writes import run_write
 from meshd.units import SECONDS
 
@@ -84,8 +85,10 @@ class NotificationStore:
     def _write(self, change: Change) -> NotificationState:
         files.make_directory(self._path.parent)
         # Control planes with a common directory have no other agreement. Hidden files are not replicated.
-        with self._path.with_name(".lock").open("ab") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock_path = self._path.with_name(".lock")
+        with lock_path.open("ab") as lock:
+            if not acquire_lock(lock.fileno(), lock_path):
+                raise OSError(errno.EWOULDBLOCK, "another process has locked the file", str(lock_path))
             state = stored = load_or_set_aside(self._path, NotificationState) or NotificationState()
             if self.latest.revision > stored.revision and self._is_unsaved:
                 state = self.latest
