@@ -1,13 +1,12 @@
 """Functions for text: files in any common encoding, base64url, JSON, escapes for terminals, and wording. Pure.
 
-Editors and shells of Windows write UTF-16, or a byte-order mark before UTF-8. The first bytes show both, and YAML 1.2
-(section 5.2) requires readers to support them. Other files are UTF-8. Legacy code pages cannot be distinguished from
-each other, so they are rejected.
+Editors and shells of Windows write UTF-16, or a byte-order mark before UTF-8. YAML 1.2 (section 5.2) recognizes these
+encodings by the first bytes, as the standard library does for JSON. Other files are UTF-8. Windows code pages cannot be
+distinguished from each other, so they are rejected.
 """
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -16,20 +15,6 @@ from typing import Any
 
 from meshd.errors import ConfigError
 
-_BYTE_ORDER_MARKS = (
-    # The marks of UTF-32 come first, because they begin with those of UTF-16, or look like them.
-    (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
-_ENCODING_PATTERNS = (
-    # A text begins with an ASCII character. The zeros around it show the width of the encoding.
-    (re.compile(rb"\0\0\0[^\0]"), "utf-32-be"),
-    (re.compile(rb"[^\0]\0\0\0"), "utf-32-le"),
-    (re.compile(rb"\0[^\0]"), "utf-16-be"),
-    (re.compile(rb"[^\0]\0"), "utf-16-le"),
-)
 _BOM_AT_LINE_START = re.compile("^\ufeff", re.MULTILINE)
 _MAX_COMPARED_LENGTH = 80
 """The time of a comparison grows with the square of the length, so only the beginning of a name counts."""
@@ -130,33 +115,20 @@ def read_text(source: bytes | str) -> str:
 
 
 def _decode_text(source: bytes) -> str:
-    encoding = encoding_of(source)
     try:
-        return source.decode(encoding)
+        return source.decode(json.detect_encoding(source))
     except UnicodeDecodeError as error:
-        before = source[: error.start].decode(encoding, "replace")
+        before = error.object[: error.start].decode(error.encoding, "replace").removeprefix("\ufeff")
         position = (before.count("\n") + 1, len(before) - before.rfind("\n"))
-        if encoding != "utf-8":
-            raise NotText(position, f"the file is not valid {encoding.upper()} text", "save it as UTF-8") from error
-        raise NotText(
-            position,
-            f"the file is not UTF-8 text: the byte 0x{source[error.start]:02X} is not valid",
-            "save it as UTF-8",
-        ) from error
+        problem = f"the file is not valid {error.encoding.upper()} text"
+        if error.encoding == "utf-8":
+            problem = f"the file is not UTF-8 text: the byte 0x{error.object[error.start]:02X} is not valid"
+        raise NotText(position, problem, "save it as UTF-8") from error
 
 
-def encoding_of(source: bytes) -> str:
-    """The encoding of a file, by its first bytes."""
-    if source[:4].isalnum():  # The usual beginning of a file: "apiV".
-        return "utf-8"
-    for mark, name in _BYTE_ORDER_MARKS:
-        if source.startswith(mark):
-            return name
-    if b"\0" in source[:4]:
-        for pattern, name in _ENCODING_PATTERNS:
-            if pattern.match(source):
-                return name
-    return "utf-8"
+def to_utf8(source: bytes) -> bytes:
+    """The text of a file as UTF-8 without a byte-order mark, for a search. Invalid bytes are replaced."""
+    return source.decode(json.detect_encoding(source), "replace").encode()
 
 
 def format_count(number: int, noun: str, many: str = "") -> str:

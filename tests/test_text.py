@@ -6,7 +6,7 @@ import pytest
 
 from meshd.config.yaml.parser import parse
 from meshd.errors import ConfigError
-from meshd.text import NotText, json_object, parse_json, read_text, similar_names
+from meshd.text import NotText, json_object, parse_json, read_text, similar_names, to_utf8
 
 CLEAN = "# Grüße\na: 1\nb:\n- c: 'ü'\n"
 
@@ -32,6 +32,7 @@ CLEAN = "# Grüße\na: 1\nb:\n- c: 'ü'\n"
 )
 def test_the_same_text(saved: bytes) -> None:
     assert read_text(saved) == CLEAN
+    assert to_utf8(saved).splitlines() == CLEAN.encode().splitlines()
     assert parse(saved) == parse(CLEAN)
 
 
@@ -46,6 +47,8 @@ def test_texts_that_were_put_together() -> None:
     [
         ("a: 1\nb: grün\n".encode("cp1252"), (2, 6), "the file is not UTF-8 text: the byte 0xFC is not valid"),
         ("ü: 'ü\n".encode() + b"\xe9", (2, 1), "byte 0xE9"),
+        (b"\xef\xbb\xbfa: \xe9", (1, 4), "byte 0xE9"),
+        ("a".encode("utf-16") + b"\x00", (1, 2), "the file is not valid UTF-16-LE text"),
         ("a: 1\nb".encode("utf-16") + b"\x00", (2, 2), "the file is not valid UTF-16-LE text"),
     ],
 )

@@ -20,6 +20,7 @@ from meshd.config.kinds.fields import freeze, look_up, look_up_list
 from meshd.config.kinds.problems import Level
 from meshd.config.yaml.parser import DEFAULT_LIMITS, parse
 from meshd.grouping import grouped
+from meshd.text import to_utf8
 
 CHART: Final = "Chart.yaml"
 KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")
@@ -176,8 +177,8 @@ def read_bytes(path: str | Path) -> bytes:
 
 
 def searchable_text(path: str | Path) -> bytes:
-    """A file's content without a byte order mark and the zeros of UTF-16, so that patterns find their words."""
-    return read_bytes(path).replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe")
+    """A file's content as UTF-8, so that patterns find their words."""
+    return to_utf8(read_bytes(path))
 
 
 def _read_fields(path: Path) -> Mapping[str, Any]:

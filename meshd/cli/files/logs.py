@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 import stat
 import zlib
@@ -11,7 +12,6 @@ from importlib import import_module
 from typing import Any, BinaryIO, Final
 
 from meshd.errors import ConfigError
-from meshd.text import encoding_of
 
 MAX_LINE_LENGTH: Final = 1024 * 1024
 """Characters. Proxies accept about 100 KiB for the head of a request, and each wrapper in JSON can double that."""
@@ -58,7 +58,7 @@ def read_lines(stream: BinaryIO, name: str, on_progress: Callable[[str], None]) 
     source, size, number = _Source(stream), _file_size(stream), 0
     try:
         content = _reject_archive(_decompress(source, name), name)
-        text = io.TextIOWrapper(io.BufferedReader(content, 64 * 1024), encoding_of(content.head), "replace")
+        text = io.TextIOWrapper(io.BufferedReader(content, 64 * 1024), json.detect_encoding(content.head), "replace")
         while line := text.readline(MAX_LINE_LENGTH + 1):
             number += 1
             if number % PROGRESS_LINES == 0:
