@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -16,22 +15,21 @@ from meshd.analysis.repository.packages import Package, read_bytes
 from meshd.analysis.repository.skipped import TEMPLATE, SkippedInput
 from meshd.analysis.repository.variants import Part
 from meshd.config.documents.offline import offline_loader
-from meshd.config.documents.source import Entry, read_entries
+from meshd.config.documents.source import Entry, entry_of
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE, UntypedResource, freeze, look_up, look_up_list
 from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.reader import holds_settings
 from meshd.config.kinds.problems import IRRELEVANT_KIND
 from meshd.config.model.discovery.kubernetes import TEMPLATES
 from meshd.config.yaml.document import Document, Key
-from meshd.config.yaml.parser import parse
+from meshd.config.yaml.parser import parse, peek_kind, split_documents
 from meshd.grouping import grouped
+from meshd.text import NotText, read_text
 
-_SEPARATOR: Final = re.compile(rb"^(?=---(?:\s|$))", re.MULTILINE)
-_UNUSED_KIND: Final = re.compile(
-    rb"^kind: *(?:CustomResourceDefinition|(?:Cluster)?Role(?:Binding)?|HelmRelease)\s*$", re.MULTILINE
+_UNUSED_KINDS: Final = frozenset(
+    {"CustomResourceDefinition", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding", "HelmRelease"}
 )
 """These are most of the text of a repository, and take part in no reference."""
-_KNOWN_WORKLOAD: Final = re.compile(rf"^kind: *(?:{'|'.join(TEMPLATES)})\s*$".encode(), re.MULTILINE)
 
 
 @attrs.frozen(eq=False)
@@ -98,7 +96,7 @@ class SourceReader:
         file = entries[0].file
         text = content.outputs[part.directory].texts.get(file, b"") if part.directory else read_bytes(file)
         namespace = content.installers.namespace_of(part.directory or file) or self._namespace
-        return [_placed_entry(entry, file, "", namespace) for entry in _pod_templates(text)]
+        return [_placed_entry(entry, file, "", namespace) for entry in _pod_templates(_used_documents(text))]
 
     def _unrendered_entries(self, package: Package, default_namespace: str) -> Iterator[Entry]:
         for file, namespace in package.resources:
@@ -110,19 +108,40 @@ class SourceReader:
 
     def _read_entries(self, text: bytes) -> Sequence[Entry]:
         if text not in self._entries_by_text:
-            documents = _SEPARATOR.split(text)
-            # Empty lines keep the positions of the other documents.
-            used = (b"\n" * part.count(b"\n") if _UNUSED_KIND.search(part) else part for part in documents)
-            self._entries_by_text[text] = (*read_entries(self._loader, b"".join(used), ""), *_pod_templates(text))
+            parts = list(_used_documents(text))
+            entries: list[Entry] = []
+            for part in parts:
+                for loaded in self._loader.load(part.text, "", part.lines_before):
+                    entries.append(entry_of(self._loader, loaded))
+            self._entries_by_text[text] = (*entries, *_pod_templates(parts))
         return self._entries_by_text[text]
 
 
-def _pod_templates(text: bytes) -> Iterator[Entry]:
+@attrs.frozen
+class _DocumentText:
+    text: str
+    lines_before: int
+    kind: str
+
+
+def _used_documents(source: bytes) -> Iterator[_DocumentText]:
+    """The documents of a file that may take part in a reference. A file that is not text has none."""
+    try:
+        text = read_text(source)
+    except NotText:
+        return
+    for lines_before, part in split_documents(text):
+        kind = peek_kind(part)
+        if kind not in _UNUSED_KINDS:
+            yield _DocumentText(part, lines_before, kind)
+
+
+def _pod_templates(parts: Iterable[_DocumentText]) -> Iterator[Entry]:
     """Resources of other programs with a pod template, such as Argo's Rollout. Each counts as a derived Deployment."""
-    for part in _SEPARATOR.split(text) if b"containers" in text else ():
-        if b"containers" not in part or _UNUSED_KIND.search(part) or _KNOWN_WORKLOAD.search(part):
+    for part in parts:
+        if part.kind in TEMPLATES or "containers" not in part.text:
             continue
-        for tree in parse(part).trees:
+        for tree in parse(part.text).trees:
             value = freeze(tree.value)
             if look_up(value, "spec", "template", "spec", "containers"):
                 namespace = str(look_up(value, "metadata", "namespace") or DEFAULT_NAMESPACE)

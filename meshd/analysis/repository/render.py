@@ -23,7 +23,7 @@ from meshd.analysis.repository.skipped import UNUSED, SkippedInput
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD
-from meshd.config.yaml.parser import DEFAULT_LIMITS, parse
+from meshd.config.yaml.parser import DEFAULT_LIMITS, parse, peek_kind
 
 RENDER_TIMEOUT: Final = 120.0
 """Seconds for one directory. kustomize needs about 20 s for all of Kubeflow."""
@@ -47,7 +47,6 @@ OFFLINE_ENVIRONMENT: Final = {
 }
 
 _DOCUMENT: Final = re.compile(rb"^(?=---$)", re.MULTILINE)
-_DEFINITION: Final = re.compile(rb"^kind: CustomResourceDefinition$", re.MULTILINE)
 _SOURCE: Final = re.compile(rb"---\n# Source: [^/\n]+/(.+)")
 _RELEASE: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,51}[a-z0-9])?")
 _ONE_LINE: Final = re.compile(rb"( *)[\w\"'][^ ]*: +[^ \n|>].*\n(?!\1 )")
@@ -132,15 +131,19 @@ def render(
         if package.tool is Tool.HELM and (source := _SOURCE.match(document)):
             file = str(Path(package.directory, source[1].decode(errors="replace")))
             document = _without_repeated_keys(document)  # noqa: PLW2901
-        unused = len(document) > MAX_CRD_SIZE and _DEFINITION.search(document)
+        unused = len(document) > MAX_CRD_SIZE and _is_definition(document)
         documents.setdefault(file, []).append(b"\n" * document.count(b"\n") if unused else document)
     texts = {f"{file} (rendered)": b"".join(parts) for file, parts in documents.items()}
     return RenderResult(texts, sources=frozenset(map(os.path.realpath, documents)))
 
 
+def _is_definition(document: bytes) -> bool:
+    return peek_kind(document.decode(errors="replace")) == "CustomResourceDefinition"
+
+
 def _without_repeated_keys(document: bytes) -> bytes:
     """Helm installs the last value of a key. Charts often repeat a label, because two helpers write it."""
-    if _DEFINITION.search(document):
+    if _is_definition(document):
         return document
     lines = document.split(b"\n")
     for _ in range(MAX_REPEATED_KEYS):

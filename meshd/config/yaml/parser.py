@@ -29,6 +29,7 @@ import attrs
 import yaml
 from yaml.events import (
     AliasEvent,
+    CollectionStartEvent,
     DocumentEndEvent,
     DocumentStartEvent,
     MappingEndEvent,
@@ -352,6 +353,30 @@ def read_value(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> Any:
     if len(values) > 1:
         raise ConfigError(f"expected one document, but found {len(values)}")
     return values[0] if values else None
+
+
+def peek_kind(document: str) -> str:
+    """The ``kind`` of one document, without reading the text after it; "" if there is none before the first error."""
+    depth = 0
+    # The number of keys and values at the top level that have begun. Keys have odd numbers.
+    count = 0
+    is_kind = False
+    with suppress(yaml.YAMLError, UnicodeEncodeError):
+        for event in iter(_EventParser(document).get_event, None):
+            if isinstance(event, MappingEndEvent | SequenceEndEvent):
+                depth -= 1
+            elif depth == 1:
+                text = event.value if isinstance(event, ScalarEvent) else ""
+                if is_kind:
+                    return text
+                count += 1
+                is_kind = count % 2 == 1 and text == "kind"
+            if isinstance(event, CollectionStartEvent):
+                depth += 1
+                is_list = depth == 1 and not isinstance(event, MappingStartEvent)
+                if is_list or depth > DEFAULT_LIMITS.max_depth:
+                    break
+    return ""
 
 
 def too_large_error(size: int, limit: int) -> SyntaxProblem:
