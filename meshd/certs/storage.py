@@ -49,8 +49,7 @@ SECRETS = "secrets.json"
 MAX_SECRETS_SIZE = 256 * MIB
 SECRET_FILES = tuple(f"secrets-{number}.json" for number in range(32))
 MAX_SECRETS_IN_ONE_FILE = 100
-"""More secrets are divided among ``SECRET_FILES``, so that a renewal does not write all of them. Older releases read only
-``SECRETS``, and fetch the secrets again if it is missing."""
+"""More secrets are divided among ``SECRET_FILES``, so that a renewal does not write all of them."""
 MAX_PART_SIZE = 16 * MIB
 """The same limit as for reading a snapshot (``protocol/snapshot/decoder.py``)."""
 
@@ -64,7 +63,7 @@ DISK_TIMEOUT = 10.0
 
 @attrs.frozen
 class SavedOrigin:
-    """See ``agent/origin.py``. Older releases would reject an identity with these fields."""
+    """See ``agent/origin.py``."""
 
     stamp: str = ""
     extra_roots: str = ""
@@ -308,7 +307,7 @@ def _secrets_by_file(secrets: Mapping[str, SecretMaterial]) -> dict[str, list[Se
 
 
 def _fields_of(stored: Identity | SecretMaterial) -> dict[str, Any]:
-    # Leave out empty values, because an older release does not know every field.
+    # An unknown field makes the file invalid. Without the empty ones, a new field rarely does so after a rollback.
     return attrs.asdict(stored, filter=lambda field, value: value or field.default is attrs.NOTHING)
 
 

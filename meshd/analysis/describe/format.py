@@ -318,7 +318,7 @@ def _format_instance(instance: InstanceTraffic, now: float) -> str:
     if instance.p50_ms:
         prefix = "wait " if instance.tcp else ""
         parts += [f"{prefix}p50 {_milliseconds(instance.p50_ms)}", f"{prefix}p99 {_milliseconds(instance.p99_ms)}"]
-    # Older proxies report neither their start nor their restarts.
+    # The start of an instance can be unknown, or left out.
     if instance.started or instance.restarts:
         parts.append(format_count(instance.restarts, "restart"))
     if instance.started:

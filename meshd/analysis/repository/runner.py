@@ -69,12 +69,11 @@ ISTIOCTL_NAMES: Final = {
     "deployment.MultiServiceAnalyzer": "deployment.ServiceAssociationAnalyzer",
     "deprecation.DeprecationAnalyzer": "deprecation.FieldAnalyzer",
     "destinationrule.SubsetSelectPodAnalyzer": "destinationrule.PodNotSelectedAnalyzer",
-    "meshd.Rewrites": "meshd.Protection",
     "meshnetworks.MeshNetworksAnalyzer": "multicluster.MeshNetworksAnalyzer",
     "serviceentry.Analyzer": "serviceentry.ProtocolAddressesAnalyzer",
     "sidecar.DefaultSelectorAnalyzer": "sidecar.SelectorAnalyzer",
 }
-"""Analyzers for which istioctl or an earlier release has another name."""
+"""Analyzers for which istioctl has another name."""
 
 
 @attrs.frozen

@@ -160,7 +160,7 @@ def _start_time(members: Mapping[str, Any]) -> float:
 
 
 def _read_number(members: Mapping[str, Any], name: str) -> float:
-    """A member as a number; older releases write numbers as text. 0 if it is missing."""
+    """A member as a number, 0 if it is missing. Stored logs of earlier releases have numbers as text."""
     value = members.get(name)
     try:
         number = 0.0 if value is None or value in {"", "-"} else float(value)

@@ -26,7 +26,7 @@ class TrustSource(NamedTuple):
     @classmethod
     def of_clients(cls, tls: DownstreamTls) -> TrustSource:
         roots = "" if tls.validation == MESH_ROOTS else tls.validation
-        # Only older proxies must be told that the secret with the roots has lists.
+        # Lists in the secret with the roots apply anyway, and that secret need not have any.
         lists = "" if tls.revocations == roots else tls.revocations
         return cls(roots, lists)
 

@@ -159,8 +159,7 @@ def _details(record: Record) -> Iterator[tuple[str, str]]:
     yield "from", f"{record['client']}{f' ({caller})' if caller else ''}{', mutual TLS' if record['mtls'] else ''}"
     changed = record["sent_path"] != record["path"]
     yield "request", request_summary(record) + (f", forwarded as {record['sent_path']}" if changed else "")
-    # Older proxies do not send this field.
-    yield "policy", record.get("allowed_by", "")
+    yield "policy", record["allowed_by"]
     yield "filter", f"{record['answered_by']} responded instead of the service" if record["answered_by"] else ""
     rule = f" rule {record['rule']}" if record["rule"] >= 0 else ""
     source = f" ({record['document']}{rule})" if record["document"] else ""

@@ -64,8 +64,6 @@ def test_a_story_names_the_rule_that_let_a_request_in() -> None:
     assert record["allowed_by"] == "AuthorizationPolicy default/readers rule 2"
     text = "\n".join(request_details([Hop("sidecar default/reviews", record)], 100))
     assert "policy    AuthorizationPolicy default/readers rule 2" in text
-    older = {name: value for name, value in record.items() if name != "allowed_by"}
-    assert "policy " not in "\n".join(request_details([Hop("sidecar default/reviews", older)], 100))
 
 
 def test_a_story_tells_of_every_try_and_of_who_decided() -> None:

@@ -33,7 +33,7 @@ UNPROCESSED: Final = (
     b"connection: close, unprocessed\r\n\r\n"
 )
 """Clients compare the whole head, so it must never change. No proxy forwards its last line, so an application cannot
-cause it. The flag lets proxies of earlier releases, and Envoy, retry as after a failed connection."""
+cause it. The flag lets Envoy retry as after a failed connection."""
 PROXY_GRACE: Final = 0.1
 """Seconds after the acknowledgement of the first byte, in which a busy proxy may not have noticed this byte."""
 
