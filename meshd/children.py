@@ -12,6 +12,7 @@ from typing import Final
 import attrs
 import trio
 
+from meshd.net.backoff import Backoff
 from meshd.units import SECONDS
 
 MIN_UPTIME: Final = 10 * SECONDS
@@ -35,9 +36,7 @@ def restart_delay(failures: int, first: float = MIN_RESTART_DELAY) -> float:
     """
     if failures <= 1:
         return 0.0
-    # After a thousand failures, the factor would not fit into a float.
-    doublings = min(failures - 2, 64)
-    return min(first * 2.0**doublings, MAX_RESTART_DELAY)
+    return Backoff(first, MAX_RESTART_DELAY).bound(failures - 1)
 
 
 @attrs.define

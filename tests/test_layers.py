@@ -22,9 +22,9 @@ PACKAGE = Path(__file__).parents[1] / "meshd"
 
 # A package imports only those before it.
 ORDER = [
-    "errors", "text", "pem", "htpasswd", "units", "durations", "reloader", "caches", "grouping", "children", "optional", "incremental",
+    "errors", "text", "pem", "htpasswd", "units", "durations", "reloader", "caches", "grouping", "optional", "incremental",
     "internals", "disk",
-    "net", "protocol", "request", "certs", "telemetry", "policy", "config", "agent", "capture", "proxy", "envoy", "control",
+    "net", "children", "protocol", "request", "certs", "telemetry", "policy", "config", "agent", "capture", "proxy", "envoy", "control",
     "analysis", "app", "testing", "cli",
 ]  # fmt: skip
 # What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
@@ -38,6 +38,7 @@ MODEL = f"{KINDS} config.model config.validation config.documents {PROTOCOL}"
 LANGUAGES = "policy policy.mixer.language telemetry.cel"
 PARTS = {
     **dict.fromkeys(EVERYWHERE.split(), ""),
+    "children": "net",
     "net": "",
     "net.protobuf": "",
     "net.http": "net",

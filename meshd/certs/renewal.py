@@ -12,6 +12,7 @@ from enum import StrEnum
 
 import attrs
 
+from meshd.net.backoff import Backoff
 from meshd.units import MINUTES, SECONDS
 
 
@@ -94,6 +95,7 @@ class Rotation:
             remaining: Seconds until the certificate expires (0 or less: it has expired).
             draw: Random in [0, 1].
         """
-        pause = min(self.max_retry_delay, self.min_retry_delay * 2.0 ** min(failures - 1, 30))
-        pause = min(pause, max(remaining / 8, self.min_retry_delay / 4) if remaining > 0 else self.max_expired_delay)
-        return pause * (0.5 + 0.5 * draw)
+        limit = self.max_expired_delay
+        if remaining > 0:
+            limit = max(remaining / 8, self.min_retry_delay / 4)
+        return Backoff(self.min_retry_delay, min(self.max_retry_delay, limit)).after(failures, draw)

@@ -9,7 +9,7 @@ from meshd.units import SECONDS
 
 @attrs.frozen
 class Backoff:
-    """Increasing waiting times: they double from ``first`` to ``maximum``.
+    """Increasing waiting times: they grow by ``factor`` from ``first`` to ``maximum``.
 
     Each is random between half of that and the whole.
 
@@ -22,6 +22,7 @@ class Backoff:
     maximum: float = 5 * SECONDS
     """A failed attempt costs microseconds. When a thousand proxies return within five seconds, the control plane uses a
     third of a processor core (measured: 1.7 ms for each handshake)."""
+    factor: float = 2.0
 
     def after(self, failures: int, draw: float, *, at_least: float = 0.0) -> float:
         """The seconds to wait.
@@ -32,5 +33,10 @@ class Backoff:
             at_least: The time that the server requested (Retry-After). A random part is added, so that not all clients
                 return at once.
         """
-        whole = min(self.maximum, self.first * 2.0 ** min(failures - 1, 30))
-        return max(whole * (0.5 + 0.5 * draw), at_least * (1 + 0.2 * draw))
+        return max(self.bound(failures) * (0.5 + 0.5 * draw), at_least * (1 + 0.2 * draw))
+
+    def bound(self, failures: int) -> float:
+        """The seconds to wait without the random part, after at least one failure."""
+        # After a thousand failures, the power would not fit into a float.
+        steps = min(failures - 1, 30)
+        return min(self.maximum, self.first * self.factor**steps)

@@ -16,12 +16,13 @@ from typing import Final, Protocol, cast
 
 import trio
 
+from meshd.net.backoff import Backoff
 from meshd.net.timers import Timers
 
 LINGER_TIMEOUT: Final = 60.0
 """Seconds in which the peer must receive more data, or the connection is closed anyway (nginx ``send_timeout``)."""
 MIN_POLL_INTERVAL: Final = 0.02
-MAX_POLL_INTERVAL: Final = 1.0
+POLL_BACKOFF: Final = Backoff(first=MIN_POLL_INTERVAL, maximum=1.0, factor=1.5)
 
 
 class BufferedConnection(Protocol):
@@ -47,7 +48,7 @@ class _Delivery:
         self._connection = connection
         self._size = math.inf
         self._deadline = math.inf
-        self._interval = MIN_POLL_INTERVAL
+        self._polls = 0
 
     def next_poll(self) -> float | None:
         """Seconds until the next call. None when all data has arrived, or the peer no longer receives any."""
@@ -56,8 +57,8 @@ class _Delivery:
             self._size, self._deadline = size, now + LINGER_TIMEOUT
         if not size or now >= self._deadline:
             return None
-        interval, self._interval = self._interval, min(self._interval * 1.5, MAX_POLL_INTERVAL)
-        return interval
+        self._polls += 1
+        return POLL_BACKOFF.bound(self._polls)
 
 
 async def wait_delivered(connection: object) -> None:

@@ -293,7 +293,7 @@ async def accept_next(accept: Callable[[], Awaitable[T]]) -> T:
 
 def plan_restart(name: str, failures: int) -> float:
     """Return the seconds until a failed job starts again. Report it if it keeps failing."""
-    delay = RESTART_BACKOFF.after(failures, 1.0)
+    delay = RESTART_BACKOFF.bound(failures)
     if failures >= MAX_JOB_FAILURES:
         process_problems().set(ProblemKind.FAILING_JOB, name, name, ttl=delay + MIN_UPTIME)
     return delay

@@ -14,6 +14,11 @@ def test_doubles_up_to_a_bound() -> None:
     assert backoff.after(1, 0) == 0.5
 
 
+def test_the_bound_grows_by_the_factor() -> None:
+    backoff = Backoff(first=2, maximum=5, factor=1.5)
+    assert [backoff.bound(failures) for failures in (1, 2, 3, 4, 10**6)] == [2, 3, 4.5, 5, 5]
+
+
 @given(st.integers(1, 10**6), st.floats(0, 1), st.floats(0, 300))
 def test_bounds(failures: int, draw: float, least: float) -> None:
     wait = Backoff().after(failures, draw, at_least=least)

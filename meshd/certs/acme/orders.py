@@ -38,6 +38,7 @@ from meshd.certs.acme.records import PendingOrder, Proof
 from meshd.certs.tls.contexts import Credential
 from meshd.errors import ConfigError
 from meshd.net.address import Address
+from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust, UntrustedServerError, origin_of
 from meshd.net.http.client import ClientResponse, Origin
@@ -53,9 +54,8 @@ MAX_SEND_ATTEMPTS: Final = 3
 RESEND_DELAY: Final = 1 * SECONDS
 MAX_UNUSED_NONCES: Final = 16
 """The maximum number of unused nonces. They expire, so more are useless."""
-MIN_POLL_INTERVAL: Final = 0.25 * SECONDS
-MAX_POLL_INTERVAL: Final = 5 * SECONDS
-"""The pauses between two requests for a state, if the authority names no other. They double."""
+POLL_BACKOFF: Final = Backoff(first=0.25 * SECONDS, maximum=5 * SECONDS)
+"""The pauses between two requests for a state, if the authority names no other."""
 STEP_TIMEOUT: Final = 5 * MINUTES
 """The time for a validation, and for the signature of a certificate. After it, the order continues with the next
 attempt."""
@@ -196,7 +196,7 @@ class Authority:
     def poll_delay(self, response: ClientResponse, polls: int) -> float:
         """Return the seconds until the next request for a state."""
         requested = retry_after(response.headers, self._context.wall_clock())
-        return min(requested, MAX_RETRY_AFTER) or min(MIN_POLL_INTERVAL * 2.0**polls, MAX_POLL_INTERVAL)
+        return min(requested, MAX_RETRY_AFTER) or POLL_BACKOFF.bound(polls + 1)
 
 
 def _header(response: ClientResponse, name: bytes) -> str:
@@ -369,7 +369,7 @@ class OrderRequests:
             await self._wait_validated(url, challenge)
 
     async def _wait_validated(self, url: str, challenge: Challenge) -> None:
-        pause, polls, error = MIN_POLL_INTERVAL, 0, None
+        pause, polls, error = POLL_BACKOFF.first, 0, None
         with trio.move_on_after(STEP_TIMEOUT):
             while True:
                 await trio.sleep(pause)

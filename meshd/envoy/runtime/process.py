@@ -7,6 +7,7 @@ because a route table selects its filters (``slots.py``).
 
 from __future__ import annotations
 
+import itertools
 import logging
 import os
 import re
@@ -27,6 +28,7 @@ from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.envoy.runtime.xds import NO_REASON, XdsServer
 from meshd.envoy.slots import Placement, SeparatedChain, place, refusing_table
 from meshd.errors import StartError, describe_os_error
+from meshd.net.backoff import Backoff
 from meshd.net.http.abc import ServerStream
 from meshd.net.owners import Contained, Owner, record_restart
 from meshd.units import KIB, SECONDS
@@ -59,9 +61,8 @@ LEVELS = {
 }
 APPLY_TIMEOUT = 10 * SECONDS
 """Seconds for Envoy to apply a part of a configuration. Then the change begins again, with the newest configuration."""
-MIN_POLL_INTERVAL = 0.002 * SECONDS
-MAX_POLL_INTERVAL = 0.1 * SECONDS
-"""Seconds between checks whether it is ready; doubled each time."""
+POLL_BACKOFF = Backoff(first=0.002 * SECONDS, maximum=0.1 * SECONDS)
+"""Seconds between checks whether it is ready."""
 EXIT_TIMEOUT = 2 * SECONDS
 """Seconds for Envoy to write its last log lines and end. Then it is killed."""
 WARMING_CLUSTERS: Final = "^cluster_manager[.]warming_clusters$"
@@ -422,13 +423,11 @@ class EnvoyManager:
         return False
 
     async def _wait_for_stats(self, pattern: str, wanted: int) -> None:
-        delay = MIN_POLL_INTERVAL
-        while True:
+        for polls in itertools.count(1):
             stats = await self._admin.stats(pattern)
             if stats and all(value == wanted for value in stats.values()):
                 return
-            await trio.sleep(delay)
-            delay = min(2 * delay, MAX_POLL_INTERVAL)
+            await trio.sleep(POLL_BACKOFF.bound(polls))
 
 
 def _place_chains(xds: XdsServer, sent: SentConfiguration, wanted: EnvoyConfiguration) -> list[Placement]:

@@ -22,6 +22,7 @@ import trio
 from meshd.certs.jwt.keys import Key, read_keys
 from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
+from meshd.net.backoff import Backoff
 from meshd.net.clients.http import MAX_REDIRECTS, ServiceClient
 from meshd.net.clients.service import REDIRECTS, Limits, Service, next_url
 from meshd.net.clock_jumps import MIN_CLOCK_JUMP
@@ -29,7 +30,7 @@ from meshd.net.http.client import ClientResponse
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.copies import SavedCopy
 from meshd.request.exchange import Exchange, Subrequest
-from meshd.units import MINUTES
+from meshd.units import MINUTES, SECONDS
 
 if TYPE_CHECKING:
     from meshd.policy.context import ServiceClientContext
@@ -41,8 +42,7 @@ REFRESH_INTERVAL: Final = 20 * MINUTES
 MAX_AGE: Final = 7 * 24 * 60 * MINUTES
 """Keys that cannot be loaded again are removed after this time, because the issuer may have revoked them (istiod's
 ``JwtPubKeyEvictionDuration``)."""
-MAX_RETRY_DELAY: Final = 1 * MINUTES
-"""The maximum pause after a failure; the first pauses are shorter."""
+RETRY_BACKOFF: Final = Backoff(first=1 * SECONDS, maximum=1 * MINUTES)
 MIN_FETCH_INTERVAL: Final = 10.0
 """The minimum number of seconds between two loads because of unknown keys."""
 MAX_JWKS_SIZE: Final = 1024 * 1024
@@ -181,7 +181,7 @@ class KeySource:
         except MeshdError as error:
             self._failures += 1
             self._failed.inc()
-            self.next_fetch = trio.current_time() + min(MAX_RETRY_DELAY, 2.0 ** min(self._failures, 10) / 2)
+            self.next_fetch = trio.current_time() + RETRY_BACKOFF.bound(self._failures)
             if not self.keys and self._failures == 1:
                 self._use_copy()
             message = "cannot load the keys of an issuer; the proxy continues with the known keys"

@@ -10,7 +10,7 @@ hosts are removed; a logical host keeps its old addresses. In both cases the nam
 
 A TTL may be long (600 s in Docker), although the backend has moved. So a failed connection, a timeout or a request
 without a host causes a query before the TTL ends. While this continues, the pause between queries grows to
-``MAX_FAILURE_PAUSE``.
+the maximum of ``FAILURE_BACKOFF``.
 
 *Headless services.* Clients find a workload by its name (``db-0.db``) or address and need exactly this one, because
 others have other data. Therefore the host is the one in the request, otherwise the original destination of the
@@ -34,6 +34,7 @@ import trio
 from meshd.errors import ConnectionLost, UpstreamError, no_healthy_upstream_error
 from meshd.net.abc import Connection, NameService, Resolver
 from meshd.net.address import Address, is_ip_literal
+from meshd.net.backoff import Backoff
 from meshd.net.happy_eyeballs import interleave_families
 from meshd.net.owners import run_job, run_job_in
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint
@@ -53,8 +54,7 @@ _log = logging.getLogger(__name__)
 JITTER: Final = 0.1
 """Maximum random delay in seconds, because a TTL ends for all proxies at the same time (Istio's
 PILOT_DNS_JITTER_DURATION)."""
-MIN_FAILURE_PAUSE: Final = 1.0
-MAX_FAILURE_PAUSE: Final = 5.0
+FAILURE_BACKOFF: Final = Backoff(first=1.0, maximum=5.0)
 """Seconds between two queries because of failures (Envoy's default ``dns_refresh_rate``)."""
 
 
@@ -171,7 +171,7 @@ class DnsUpstream(Upstream):
                 name_nursery.start_soon(run_job, self._follow, name)
 
     async def _follow(self, name: str) -> None:
-        delay, pause = self._retry, MIN_FAILURE_PAUSE
+        failed_lookups, failure_rounds = 0, 1
         while True:
             found = await self._look_up(name)
             if is_ip_literal(name):
@@ -179,17 +179,17 @@ class DnsUpstream(Upstream):
             failed = self._failure_events[name] = trio.Event()
             refresh = self.cluster.dns_refresh or self._default_refresh
             if found:
-                delay = self._retry
+                failed_lookups = 0
                 wait = (await self._lifetime(name) or refresh) + JITTER * self._uniform()
             else:
-                wait = delay
-                delay = max(self._retry, min(delay * 2, refresh))
+                failed_lookups += 1
+                wait = Backoff(self._retry, max(self._retry, refresh)).bound(failed_lookups)
             started = trio.current_time()
             with trio.move_on_after(wait):
-                await trio.sleep(pause)
+                await trio.sleep(FAILURE_BACKOFF.bound(failure_rounds))
                 await failed.wait()
-            continues = failed.is_set() and trio.current_time() - started <= 2 * MAX_FAILURE_PAUSE
-            pause = min(2 * pause, MAX_FAILURE_PAUSE) if continues else MIN_FAILURE_PAUSE
+            continues = failed.is_set() and trio.current_time() - started <= 2 * FAILURE_BACKOFF.maximum
+            failure_rounds = failure_rounds + 1 if continues else 1
 
     async def _look_up(self, name: str) -> bool:
         """Resolve a name once and use its addresses immediately. Returns False when there are none."""

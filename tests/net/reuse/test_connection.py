@@ -10,6 +10,7 @@ import trio.testing
 
 from meshd.errors import ConnectionLost, ProtocolError
 from meshd.net import linger
+from meshd.net.backoff import Backoff
 from meshd.net.memory import CHUNK, WINDOW, MemoryNetwork
 from meshd.net.reuse.connection import ReusableConnection, Stream
 from tests.support.fakes.connections import Pairs, both, open_sockets, receive_all
@@ -76,7 +77,7 @@ async def test_a_cancelled_send_is_never_followed_by_an_end(sides, autojump_cloc
 
 @needs_linux
 async def test_the_next_stream_ends_the_wait_for_a_paused_download(nursery, monkeypatch):
-    monkeypatch.setattr(linger, "MIN_POLL_INTERVAL", 1000)
+    monkeypatch.setattr(linger, "POLL_BACKOFF", Backoff(1000, 1000))
     sides = reusable(*await Pairs("tls", await open_sockets(nursery))())
     client, server = map(Stream, sides)
     while server.undelivered() < 4000:

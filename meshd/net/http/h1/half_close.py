@@ -22,6 +22,7 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.abc import AcknowledgedConnection, Connection, TlsInfo
 from meshd.net.address import Address
+from meshd.net.backoff import Backoff
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.body import ChunkedEncoder, Encoder
 from meshd.net.http.h1.connection import H1Transport
@@ -29,8 +30,8 @@ from meshd.net.tcp import socket_of
 
 RESPONSE_PREFIX = b"HTTP/1."
 """The beginning of every response, for both HTTP versions."""
-FIRST_PROBE_DELAY = 0.25
-"""Seconds until the first byte. Each further wait is twice as long, so the last byte is sent after half a minute."""
+PROBE_BACKOFF = Backoff(first=0.25, maximum=16.0)
+"""Seconds before each byte. The last one is sent after half a minute."""
 
 
 class PartiallySentConnection:
@@ -140,7 +141,7 @@ class HalfClosedProbe:
     def _schedule_probe(self) -> None:
         deadlines = self._transport.deadlines
         if deadlines is not None and self._probes < len(RESPONSE_PREFIX) and not self._is_over():
-            deadlines.after(FIRST_PROBE_DELAY * 2**self._probes, self._probe)
+            deadlines.after(PROBE_BACKOFF.bound(self._probes + 1), self._probe)
 
     def _probe(self) -> None:
         self._check()

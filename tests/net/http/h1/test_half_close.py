@@ -9,6 +9,7 @@ from meshd.certs.tls.contexts import TlsSettings
 from meshd.errors import ConnectionLost
 from meshd.net.abc import Connection
 from meshd.net.address import Address
+from meshd.net.backoff import Backoff
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.h1 import half_close
 from meshd.net.http.headers import ResponseHead
@@ -53,7 +54,7 @@ class Server:
 @pytest.fixture(params=["plain", "tls"])
 async def served(request, network, nursery, timers, monkeypatch, begun) -> tuple[Server, Connection]:
     """A server, and its client, who has asked."""
-    monkeypatch.setattr(half_close, "FIRST_PROBE_DELAY", WAIT)
+    monkeypatch.setattr(half_close, "PROBE_BACKOFF", Backoff(WAIT, 64 * WAIT))
     server, listener = Server(begun), network.listen(Address("127.0.0.1", 0))
 
     async def serve() -> None:
