@@ -23,21 +23,10 @@ STYLE = ".md-typeset td code { word-break: normal; }\n.md-typeset table:not([cla
 CHANGELOG = "changelog.md"
 """The page of the site for CHANGELOG.md, which is outside docs/."""
 MOVED_PAGES = {
-    "concepts/restarts.md": "reference/state.md",
-    "concepts/stale-state.md": "concepts/failure-modes.md",
-    "install/from-0.2.md": "reference/older-releases.md#from-020",
-    "install/from-0.5.md": "reference/older-releases.md#from-050",
-    "install/from-0.6.md": "reference/older-releases.md#from-060",
-    "operate/deploy-files.md": "operate/change-configuration.md",
-    "operate/lost-state.md": "operate/recover.md",
-    "reference/configuration-files.md": "reference/state.md",
-    "reference/remote-state.md": "reference/state.md",
-    "start/faq.md": "start/what-is-meshd.md#frequently-asked-questions-faq",
-    "start/first-configuration.md": "install/by-hand.md",
-    "start/playground.md": "operate/run-commands.md",
-    "traffic/locality.md": "traffic/health-and-failover.md#locality-failover",
+    "install/from-0.7.md": "install/upgrade.md#releases-before-080",
+    "reference/older-releases.md": "install/upgrade.md#releases-before-080",
 }
-"""The pages of earlier releases that the site redirects, so that bookmarks keep working."""
+"""The pages of the last release that the site redirects, so that bookmarks keep working."""
 
 Navigation = list[dict[str, "str | Navigation"]]
 

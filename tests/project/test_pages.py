@@ -86,7 +86,7 @@ def test_guides_are_short() -> None:
 
 
 def test_notes_on_older_releases_are_on_the_upgrade_and_compatibility_pages() -> None:
-    homes = {"upgrade.md", "from-0.7.md", "older-releases.md", "compatibility.md", "formats.md"}
+    homes = {"upgrade.md", "backup.md", "compatibility.md", "formats.md"}
     link_to_home = re.compile(rf"\[[^\]]*\]\([./a-z]*(?:{'|'.join(homes)})[^)]*\)")
     note = re.compile(
         r"[ (](0\.[1-9]\d*\.0(?!\.?\d)|meshd 0\.[\d.]*\d|format \d+"
@@ -99,7 +99,7 @@ def test_notes_on_older_releases_are_on_the_upgrade_and_compatibility_pages() ->
         for words in note.findall(link_to_home.sub("", page.read_text(encoding="utf-8")).lower().replace("\n", " "))
         if not __version__.startswith(words.removeprefix("meshd "))
     ]
-    assert found == [], "move these to docs/install/from-0.7.md or docs/reference/older-releases.md"
+    assert found == [], "move these to docs/install/upgrade.md or docs/reference/compatibility.md"
 
 
 @pytest.mark.slow
