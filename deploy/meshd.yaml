@@ -236,22 +236,11 @@ rules:
   resources: [secrets]
   resourceNames: [meshd-state]
   verbs: [update]
-# The pod that reads the volume of an older release
+# A control plane of 0.8.0 that starts during an upgrade waits until it may look for these
 - apiGroups: [""]
-  resources: [podtemplates]
-  resourceNames: [meshd-volume]
+  resources: [podtemplates, persistentvolumeclaims]
+  resourceNames: [meshd-volume, meshd-control]
   verbs: [get]
-- apiGroups: [""]
-  resources: [persistentvolumeclaims]
-  resourceNames: [meshd-control]
-  verbs: [get, patch]
-- apiGroups: [apps]
-  resources: [deployments]
-  resourceNames: [meshd-volume]
-  verbs: [create, patch, delete]
-- apiGroups: [""]
-  resources: [pods/ephemeralcontainers]
-  verbs: [patch]
 # Gateways that were there before the webhook are made anew
 - apiGroups: [""]
   resources: [pods]
@@ -461,7 +450,6 @@ spec:
         - --store=kubernetes://
         - --state=/var/lib/meshd/control
         - --state-secret=meshd-system/meshd-state
-        - --state-volume=meshd-volume
         - --listen=:15012
         - --console=:15014
         - --private-console
@@ -715,55 +703,6 @@ webhooks:
     matchExpressions:
     - {key: sidecar.istio.io/inject, operator: In, values: ["true"]}
     - {key: istio.io/rev, operator: DoesNotExist}
----
-# The control planes start this pod only if the claim of an older release exists.
-apiVersion: v1
-kind: PodTemplate
-metadata:
-  name: meshd-volume
-  namespace: meshd-system
-  annotations:
-    argocd.argoproj.io/sync-wave: "-1"
-template:
-  metadata:
-    labels:
-      app: meshd-volume
-      sidecar.istio.io/inject: "false"
-  spec:
-    serviceAccountName: meshd-control
-    # The files on the volume belong to this user.
-    securityContext:
-      runAsUser: 1337
-      runAsGroup: 1337
-      fsGroup: 1337
-      fsGroupChangePolicy: OnRootMismatch
-      seccompProfile:
-        type: RuntimeDefault
-    containers:
-    - name: mirror
-      image: meshd:0.9.0
-      args:
-      - state
-      - mirror
-      - --state=/var/lib/meshd/control
-      - --store=kubernetes://
-      - --state-secret=meshd-system/meshd-state
-      env:
-      - {name: HOME, value: /var/lib/meshd}
-      resources:
-        requests: {cpu: 10m, memory: 64Mi}
-      securityContext:
-        runAsNonRoot: true
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      volumeMounts:
-      - {name: state, mountPath: /var/lib/meshd}
-    volumes:
-    - name: state
-      persistentVolumeClaim:
-        claimName: meshd-control
 ---
 # caBundle is written by the control plane.
 apiVersion: admissionregistration.k8s.io/v1

@@ -113,7 +113,7 @@ control:
   replicas: 2
   # The ID of a root whose key is lost. The control plane then creates a new CA (docs/kubernetes/state.md).
   abandonRoot: ""
-  # Whether an upgrade takes the state from the volume of an older release. false removes the permissions for this.
+  # false removes the permission to look for a volume, which control planes of 0.8.0 need if they had the value true.
   migrateVolume: true
   # meshConfig.trustDomain has priority.
   trustDomain: cluster.local

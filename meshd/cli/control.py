@@ -399,14 +399,8 @@ class MeshFlags(NamedTuple):
             "control planes. --state is then only a copy.",
         ),
     ] = None
-    state_volume: Annotated[
-        str,
-        parsers.name_option(
-            "--state-volume",
-            help="A PodTemplate that runs `meshd state mirror` on the volume of an earlier installation. If its claim "
-            "exists, the state of --state-secret comes from there. The Helm chart sets this.",
-        ),
-    ] = ""
+    # It has no effect. The chart of 0.8.0 sets it, also with a newer image.
+    state_volume: Annotated[str, typer.Option("--state-volume", metavar="NAME", hidden=True)] = ""
     abandon_root: Annotated[
         str,
         typer.Option(
@@ -515,7 +509,7 @@ def control(
         **shared.other_flags(admission, "proxy_pull_secret", "secret_reader"),
         secret_readers=tuple(admission.secret_reader or ()),
         proxy_pull_secrets=tuple(admission.proxy_pull_secret or ()),
-        **shared.other_flags(mesh, "mesh_config", "mesh_networks"),
+        **shared.other_flags(mesh, "mesh_config", "mesh_networks", "state_volume"),
         mesh=MeshFiles(mesh.mesh_config, mesh.mesh_networks),
         **shared.other_flags(identities),
         **shared.other_flags(nodes, "docker_nodes", "node_account"),
@@ -560,5 +554,3 @@ def _check_state_flags(store: Path, mesh: MeshFlags) -> None:
             raise typer.BadParameter("this needs --store etcd://HOST:PORT", param_hint="--state-key")
     if mesh.state_secret is not None and not str(store).startswith("kubernetes:"):
         raise typer.BadParameter("this needs --store kubernetes://", param_hint="--state-secret")
-    if mesh.state_volume and (mesh.state_secret is None or not is_name(mesh.state_volume)):
-        raise typer.BadParameter("give the name of a PodTemplate, and --state-secret", param_hint="--state-volume")

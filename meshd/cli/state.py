@@ -108,8 +108,7 @@ def mirror(
 ) -> None:
     """Keep a state directory and a Secret in sync.
 
-    Changes go in both directions, until the command is stopped. An upgrade of the Helm chart runs this on the volume of
-    an earlier release. A control plane may use the directory in the meantime.
+    Changes go in both directions, until the command is stopped. A control plane may use the directory in the meantime.
 
     Example: meshd state mirror --state backup/control --store kubernetes:// --state-secret meshd-system/meshd-state
     """

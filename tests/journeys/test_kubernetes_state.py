@@ -1,4 +1,4 @@
-"""Control planes keep their state in a real API server, with the rights and the PodTemplate of the chart.
+"""Control planes keep their state in a real API server, with the rights of the chart.
 
 There is no kubelet: the test starts what a pod would run.
 """
@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import socket
-import subprocess
 from base64 import b64decode
 from contextlib import ExitStack
 
@@ -18,8 +16,7 @@ from tests.support.servers.kubernetes import chart_account, kubernetes, needs_ku
 from tests.support.system.http import fetch, ready_console, text_or_status
 from tests.support.system.machines import STATE, ReplicaMachine
 from tests.support.system.ports import free_port
-from tests.support.system.programs import QUIET, environment, finished, running, until
-from tests.support.system.releases import released
+from tests.support.system.programs import QUIET, finished, running, until
 
 pytestmark = [
     pytest.mark.slow,
@@ -29,7 +26,6 @@ pytestmark = [
 ]
 
 SYSTEM = "/api/v1/namespaces/meshd-system"
-MIRROR = "/apis/apps/v1/namespaces/meshd-system/deployments?fieldSelector=metadata.name=meshd-volume"
 THIEF = "spiffe://cluster.local/ns/default/sa/thief"
 
 
@@ -42,6 +38,7 @@ class Pod(ReplicaMachine):
         self.url = f"https://127.0.0.1:{self.port}"
         self.console = f"127.0.0.1:{free_port()}"
         self.alone = ("control", "--store", store, "--listen", f"127.0.0.1:{self.port}", "--console", self.console)
+        # The chart of 0.8.0 sets the last flag.
         self.command = (*self.alone, "--state-secret", "meshd-system/meshd-state", "--state-volume", "meshd-volume")
 
     def run(self, *arguments):
@@ -57,7 +54,7 @@ class Pod(ReplicaMachine):
 class Mesh:
     def __init__(self, directory, cluster, stack):
         self.directory, self.cluster, self.stack = directory, cluster, stack
-        self.store = f"kubernetes://{chart_account(cluster, 'PodTemplate', 'MutatingWebhookConfiguration')}"
+        self.store = f"kubernetes://{chart_account(cluster, 'MutatingWebhookConfiguration')}"
 
     def launch(self, name, *flags):
         pod = Pod(self.directory / name, self.store)
@@ -77,67 +74,30 @@ def mesh(tmp_path_factory):
         assert "Traceback" not in output.read_text()
 
 
-def start_old_release(mesh, pod, cache):
-    program = pod.home / "meshd"
-    program.write_text(released("7f30aa0e", cache))
-    with (pod.home / "old.log").open("w") as log:
-        process = subprocess.Popen(["sh", program, *pod.alone], cwd=pod.home, env=environment(pod.home), stderr=log)
-    mesh.stack.callback(process.wait)
-    mesh.stack.callback(process.kill)
-    until(lambda: "INFO serving" in (pod.home / "old.log").read_text())
-    until(lambda: text_or_status(f"http://{pod.console}/ready").startswith("ready"))
-    return process
-
-
-def create_old_pod(cluster):
-    size = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    cluster.create(f"{SYSTEM}/persistentvolumeclaims", "meshd-control", spec=size)
-    container = {"name": "control", "image": "old", "volumeMounts": [{"name": "disk", "mountPath": "/var/lib/meshd"}]}
-    volume = {"name": "disk", "persistentVolumeClaim": {"claimName": "meshd-control"}}
-    path = f"{SYSTEM}/pods/{socket.gethostname()}"
-    cluster.create(f"{SYSTEM}/pods", socket.gethostname(), spec={"containers": [container], "volumes": [volume]})
-    cluster.ask("PATCH", f"{path}/status", {"status": {"phase": "Running"}})
-    return path
-
-
-def upgrade_from_the_volume(mesh, cache):
-    cluster, old = mesh.cluster, Pod(mesh.directory / "old", mesh.store)
-    process = start_old_release(mesh, old, cache)
+def move_the_state_from_a_directory(mesh):
+    old = Pod(mesh.directory / "old", mesh.store)
+    program = mesh.stack.enter_context(running(old.home, *old.alone))
+    ready_console(program)
     old.run("operator", "add", "before", "--role", "viewer")
     used, unused = old.token("thief")[0], old.token("web")[0]
     assert old.ask(used)[0] == 200
-    path = create_old_pod(cluster)
 
-    one, other = mesh.one, mesh.other = mesh.launch("one"), mesh.launch("other")
-    for pod in (one, other):
-        pod.program.wait_for("the state of the claim meshd-control is not in the Secret")
-    assert not mesh.secrets()
-    (container,) = until(lambda: cluster.ask("GET", path)["spec"].get("ephemeralContainers"))
-    assert container["volumeMounts"] == [{"name": "disk", "mountPath": "/var/lib/meshd"}]
-    arguments = [
-        each.replace("/var/lib/meshd/control", STATE).replace("kubernetes://", mesh.store) for each in container["args"]
-    ]
-    with running(old.home, *arguments) as mirror:
+    flags = ("--state", STATE, "--store", mesh.store, "--state-secret", "meshd-system/meshd-state")
+    with running(old.home, "state", "mirror", *flags) as mirror:
+        mirror.wait_for("have the same state")
+        one, other = mesh.one, mesh.other = mesh.launch("one"), mesh.launch("other")
         for pod in (one, other):
             ready_console(pod.program)
             assert pod.root == old.root
         assert "before" in other.run("operator", "list")
         assert (one.ask(used)[0], one.ask(unused)[0], other.ask(unused)[0]) == (403, 200, 403)
         assert (one.home / STATE / "history" / "index.json").exists()
-        process.terminate()
-        process.wait()
-        cluster.ask("DELETE", f"{path}?gracePeriodSeconds=0")
+        assert program.stop() == 0
         assert "still valid: 1" in one.run("cert", "ban", THIEF)
         assert mirror.stop() == 0
-    # A rollback finds the ban.
+    # A return to the directory finds the ban.
     assert THIEF in old.run("cert", "banned")
     assert not (old.home / STATE / "replica.json").exists()
-
-    (deployment,) = until(lambda: cluster.ask("GET", MIRROR)["items"])
-    assert deployment["metadata"]["ownerReferences"][0]["kind"] == "PodTemplate"
-    claim = cluster.ask("DELETE", f"{SYSTEM}/persistentvolumeclaims/meshd-control")
-    assert claim["metadata"]["annotations"]["argocd.argoproj.io/sync-options"] == "Prune=false"
-    until(lambda: not cluster.ask("GET", MIRROR)["items"])
 
 
 def start_sidecar(mesh, pod, name, *flags):
@@ -200,7 +160,6 @@ def lose_the_ca(mesh):
     cluster, root, backup = mesh.cluster, mesh.one.root, mesh.secrets()
     for pod in (mesh.one, mesh.other):
         assert pod.program.stop() == 0
-    cluster.ask("PATCH", f"{SYSTEM}/persistentvolumeclaims/meshd-control", {"metadata": {"finalizers": None}})
     flags = ["--control", "https://meshd-control.meshd-system.svc:15012", "--ca-hash", f"sha256:{'ab' * 32}"]
     spec = {"containers": [{"name": "istio-proxy", "image": "meshd", "args": ["sidecar", *flags]}]}
     cluster.create("/api/v1/namespaces/default/pods", "web", spec=spec)
@@ -251,8 +210,8 @@ def test_a_new_mesh_has_one_ca_which_is_never_replaced_silently(mesh):
 
 
 @pytest.mark.long
-def test_the_life_of_the_state(mesh, tmp_path_factory):
-    upgrade_from_the_volume(mesh, tmp_path_factory.getbasetemp())
+def test_the_life_of_the_state(mesh):
+    move_the_state_from_a_directory(mesh)
     see_the_whole_mesh_at_each_control_plane(mesh)
     find_no_state_in_the_configuration(mesh)
     rotate_the_root(mesh)

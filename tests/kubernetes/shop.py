@@ -124,8 +124,6 @@ def install_old_release(node, *deployments):
     node.run("kubectl create namespace shop; kubectl label namespace shop istio-injection=enabled")
     node.run(f"kubectl -n shop create configmap application --from-file={APPLICATION}")
     node.run(f"{SYSTEM} rollout status deployment/meshd-control")
-    # The old release does not replace a gateway that has missed the new webhook by a moment. Such a pod never starts.
-    node.run(f"{SYSTEM} delete pods -l app=meshd-gateway --field-selector status.phase=Pending")
     node.apply("\n---\n".join([SHOP, *(deployments or [reviews()])]))
     wait_mesh(node)
     node.until(f"curl -sf {gateway_url(node)}", "sa/meshd-gateway")

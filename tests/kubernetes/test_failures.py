@@ -29,12 +29,10 @@ from tests.kubernetes.workloads import (
     wait_replaced,
 )
 from tests.support.servers.node import IMAGE, REASON, Node, blocks, started
-from tests.support.system.releases import unpack
+from tests.support.system.releases import LAST_COMMIT, unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.skipif(bool(REASON), reason=REASON)]
 
-OLD_COMMIT = "7f30aa0e"
-"""The last release with one control plane and a volume."""
 PUBLIC = """
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
@@ -61,17 +59,17 @@ def edit_selectors(node):
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     directory = tmp_path_factory.mktemp("nodes")
-    unpack(OLD_COMMIT, directory, "meshd", "deploy/chart")
+    unpack(LAST_COMMIT, directory, "meshd", "deploy/chart")
     with started(directory) as first, started(directory, 2) as second:
         import_old_image(first, second)
         yield first
 
 
-def test_an_upgrade_keeps_the_changes_that_the_old_manual_advised(node):
+def test_an_upgrade_keeps_the_changes_of_an_operator(node):
     """No pod runs here, because the image does not exist."""
     release = "--namespace trial --set image=absent"
     node.run(f"""
-        helm install trial unpacked/deploy/chart {release} --create-namespace
+        helm install trial unpacked/deploy/chart {release} --create-namespace --set gateway.podDisruptionBudget.enabled=false
         kubectl -n trial scale deployment meshd-gateway --replicas=3
         kubectl -n trial create poddisruptionbudget meshd-gateway --selector=app=meshd-gateway --min-available=1
         kubectl -n trial patch deployment meshd-gateway -p '{{"spec": {{"template": {{"spec": {{"nodeSelector": {{"a": "b"}}}}}}}}}}'
@@ -120,8 +118,6 @@ def test_an_upgrade_and_a_rollback_keep_the_state_and_lose_no_request(node):
         assert "before" in node.run(f"{CONTROL} meshd operator list")
     edit_selectors(node)
     node.run(f"helm upgrade meshd meshd-chart-{__version__}.tgz --namespace meshd-system --reuse-values")
-    node.run(f"{SYSTEM} delete pvc meshd-control")
-    node.until(f"{SYSTEM} get deployment meshd-volume --ignore-not-found", r"\A\Z")
 
 
 @pytest.mark.parametrize(("name", "other"), [("node2", "node1"), ("node1", "node2")])

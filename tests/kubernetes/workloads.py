@@ -64,7 +64,7 @@ def root_hash(node):
 
 def wait_replaced(node, namespace):
     """Wait until the old pods of all workloads have ended."""
-    # The command fails if a workload is deleted meanwhile, as meshd-volume is after a rollback.
+    # The command fails if a workload is deleted meanwhile.
     node.until(f"kubectl -n {namespace} rollout status deployment,statefulset,daemonset")
     node.until(f"kubectl -n {namespace} get pods -o jsonpath='{{..deletionTimestamp}}'", r"\A\Z")
 

@@ -113,8 +113,19 @@ def test_the_state_needs_no_volume() -> None:
     assert ("PersistentVolumeClaim", "meshd-control") not in found
     expected = {"--ca-dir": "/etc/cacerts", "--state-secret": "meshd-system/meshd-state", "--abandon-root": "1234"}
     assert control_flags(found).items() >= expected.items()
-    assert ("PodTemplate", control_flags(found)["--state-volume"]) in found
-    assert "volume" not in str(rendered(control={"migrateVolume": False})["Role", "meshd-control"])
+
+
+def test_the_control_plane_cannot_add_containers_to_pods() -> None:
+    assert "ephemeralcontainers" not in chart.render({})
+
+
+def test_a_control_plane_of_0_8_0_may_look_for_its_volume() -> None:
+    def verbs(**values: Any) -> list[list[str]]:
+        rules = rendered(control=values)["Role", "meshd-control"]["rules"]
+        return [rule["verbs"] for rule in rules if "podtemplates" in rule["resources"]]
+
+    assert verbs() == [["get"]]
+    assert verbs(migrateVolume=False) == []
 
 
 def test_the_url_of_the_webhook_stays_in_its_secret() -> None:
@@ -226,10 +237,9 @@ def test_a_cluster_has_a_name_and_a_gateway_into_its_network() -> None:
     assert found["Gateway", "meshd-eastwest"]["spec"]["selector"].items() <= labels.items()
 
 
-def test_the_gateway_into_a_network_announces_only_what_its_image_supports() -> None:
-    for values, announcement in (({}, "true"), ({"image": "registry.example:5000/meshd:0.3.0"}, None)):
-        pod = rendered(network="west", **values)["Deployment", "meshd-eastwest"]["spec"]["template"]
-        assert pod["metadata"]["labels"].get("meshd.dev/instance-routing") == announcement
+def test_the_gateway_into_a_network_announces_instance_routing() -> None:
+    pod = rendered(network="west")["Deployment", "meshd-eastwest"]["spec"]["template"]
+    assert pod["metadata"]["labels"]["meshd.dev/instance-routing"] == "true"
 
 
 def test_the_gateway_into_a_network_survives_a_rollback_and_any_name() -> None:

@@ -105,7 +105,7 @@ The pod contains what the injection webhook would add, so Kubernetes can create 
 {{- end }}
 {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "15090" "prometheus.io/path" "/stats/prometheus" }}
 {{- $annotations := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "meshd-state" }}
-{{- /* A running proxy follows a new trust domain only after a delay, and one of 0.3.0 never does. */}}
+{{- /* A running proxy follows a new trust domain only after a delay. */}}
 {{- $_ := set $annotations "meshd.dev/trust-domain" (include "meshd.trustDomain" $root) }}
 {{- $account := $values.serviceAccount | default $name }}
 {{- $resources := include "meshd.gatewayResources" (list ($root.Values.sidecar).resources $values.resources) }}
@@ -176,7 +176,7 @@ spec:
       containers:
       - name: istio-proxy
         image: {{ $root.Values.image }}
-        {{- /* The default of Kubernetes. Without the field, an upgrade would keep Always from the old image "auto". */}}
+        {{- /* The default of Kubernetes. Without the field, an upgrade would keep the default for the previous image. */}}
         imagePullPolicy: {{ regexMatch "(^[^:]*$|/[^:]*$|:latest$)" $root.Values.image | ternary "Always" "IfNotPresent" }}
         args:
         - gateway

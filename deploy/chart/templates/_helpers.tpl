@@ -47,7 +47,7 @@
 
 {{- /* The field replicas of a Deployment. Arguments: the chart's context, the Deployment's name, and its values.
 Helm 4 refuses to change a field that kubectl or an autoscaler has set. So the chart leaves the field out for the default
-of Kubernetes, and repeats the present number unless the operator has changed the value. Older charts had the default 1. */}}
+of Kubernetes, and repeats the present number unless the operator has changed the value. */}}
 {{- define "meshd.replicas" }}
 {{- $values := index . 2 }}
 {{- $value := $values.replicas }}
@@ -56,7 +56,7 @@ of Kubernetes, and repeats the present number unless the operator has changed th
 {{- $number := dig "spec" "replicas" 0 $present | int }}
 {{- if or (kindIs "invalid" $value) ($values.autoscaling).enabled }}
 {{- else if and (eq (int $value) 1) (eq $before "1") }}
-{{- else if or (eq $before (toString $value)) (and (eq $before "1") (eq (int $value) 2) (gt $number 2)) }}
+{{- else if eq $before (toString $value) }}
   replicas: {{ $number }}
 {{- else }}
   replicas: {{ $value }}
@@ -177,9 +177,4 @@ capabilities:
 {{- range last . }}
         - {{ toJson . }}
 {{- end }}
-{{- end }}
-
-{{- /* Not empty if the control planes take the state from the volume of an older release. */}}
-{{- define "meshd.migratesVolume" }}
-{{- if ne (toString .Values.control.migrateVolume) "false" }}true{{ end }}
 {{- end }}

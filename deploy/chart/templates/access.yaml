@@ -1,5 +1,5 @@
 {{- if not .Values.remote }}
-{{- /* Argo CD starts the control planes first, so that they protect the volume of an older release before it prunes. */}}
+{{- /* Argo CD starts the control planes first, so it prunes no volume with the CA while they lack that CA. */}}
 {{- $metadata := include "meshd.metadata" (list . dict (dict "argocd.argoproj.io/sync-wave" "-1")) }}
 apiVersion: v1
 kind: ServiceAccount
@@ -156,23 +156,12 @@ rules:
   resources: [secrets]
   resourceNames: [meshd-state]
   verbs: [update]
-{{- if include "meshd.migratesVolume" . }}
-# The pod that reads the volume of an older release
+{{- if ne (toString .Values.control.migrateVolume) "false" }}
+# A control plane of 0.8.0 that starts during an upgrade waits until it may look for these
 - apiGroups: [""]
-  resources: [podtemplates]
-  resourceNames: [meshd-volume]
+  resources: [podtemplates, persistentvolumeclaims]
+  resourceNames: [meshd-volume, meshd-control]
   verbs: [get]
-- apiGroups: [""]
-  resources: [persistentvolumeclaims]
-  resourceNames: [meshd-control]
-  verbs: [get, patch]
-- apiGroups: [apps]
-  resources: [deployments]
-  resourceNames: [meshd-volume]
-  verbs: [create, patch, delete]
-- apiGroups: [""]
-  resources: [pods/ephemeralcontainers]
-  verbs: [patch]
 {{- end }}
 # Gateways that were there before the webhook are made anew
 - apiGroups: [""]

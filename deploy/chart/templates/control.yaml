@@ -65,9 +65,6 @@ spec:
         - --store=kubernetes://
         - --state=/var/lib/meshd/control
         - --state-secret={{ .Release.Namespace }}/meshd-state
-        {{- if include "meshd.migratesVolume" . }}
-        - --state-volume=meshd-volume
-        {{- end }}
         {{- with .Values.control.abandonRoot }}
         - {{ printf "--abandon-root=%v" . | quote }}
         {{- end }}

@@ -17,12 +17,8 @@ spec:
   - name: tls
     port: 15443
 {{- $values := omit .Values.gateway "name" "serviceAccount" "env" "envoy" "resources" }}
-{{- $labels := merge (dict "istio" "eastwestgateway") $network }}
-{{- /* The label tells other clusters that callers can name an instance. An image before this chart's may not support that. */}}
-{{- $imageVersion := regexFind ":v?[0-9]+[.][0-9]+[.][0-9]+" .Values.image | trimPrefix ":" | default .Chart.AppVersion }}
-{{- if semverCompare (printf ">=0.5.0-0 || >=%s" .Chart.AppVersion) $imageVersion }}
-{{- $_ := set $labels "meshd.dev/instance-routing" "true" }}
-{{- end }}
+{{- /* The second label tells other clusters that callers can name an instance. */}}
+{{- $labels := merge (dict "istio" "eastwestgateway" "meshd.dev/instance-routing" "true") $network }}
 {{- include "meshd.gateway" (list . "meshd-eastwest" $values $labels) }}
 ---
 # It passes mutual TLS on as it is, to services of the mesh and nobody else.

@@ -1,5 +1,12 @@
-{{- /* Older releases kept the CA on a volume (docs/reference/older-releases.md). */}}
+{{- /* The chart of 0.1.0 kept the CA on this claim, which exists until an operator deletes it. */}}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "meshd-control" }}
+{{- if and $claim (not .Values.remote) }}
+{{- $control := lookup "apps/v1" "Deployment" .Release.Namespace "meshd-control" }}
+{{- $isInUse := dig "spec" "template" "spec" "volumes" list $control | toJson | contains `"claimName":"meshd-control"` }}
+{{- if or $isInUse (not (lookup "v1" "Secret" .Release.Namespace "meshd-state")) }}
+{{- fail "the CA and the other state of the mesh are still on the PersistentVolumeClaim meshd-control, which this chart does not read: upgrade to 0.8.0 first, which moves them. Or copy them with `meshd state load` or `meshd state mirror`, and then delete the Deployment meshd-control (docs/install/backup.md)" }}
+{{- end }}
+{{- end }}
 {{- $owner := dig "metadata" "annotations" "meta.helm.sh/release-name" "" $claim }}
 {{- if and (eq $owner .Release.Name) (not (dig "metadata" "deletionTimestamp" "" $claim)) }}
 ---
@@ -15,55 +22,4 @@ spec:
   resources:
     requests:
       storage: {{ $claim.spec.resources.requests.storage | quote }}
-{{- end }}
-{{- if and (not .Values.remote) (include "meshd.migratesVolume" .) }}
----
-# The control planes start this pod only if the claim of an older release exists.
-apiVersion: v1
-kind: PodTemplate
-metadata:
-  name: meshd-volume
-  namespace: {{ .Release.Namespace }}
-  {{- include "meshd.metadata" (list . dict (dict "argocd.argoproj.io/sync-wave" "-1")) }}
-template:
-  metadata:
-    labels:
-      {{- include "meshd.strings" (list .Values.commonLabels (dict "app" "meshd-volume" "sidecar.istio.io/inject" "false")) | nindent 6 }}
-  spec:
-    serviceAccountName: meshd-control
-    {{- with .Values.imagePullSecrets }}
-    imagePullSecrets: {{ toJson . }}
-    {{- end }}
-    {{- with .Values.control.tolerations }}
-    tolerations: {{ toJson . }}
-    {{- end }}
-    # The files on the volume belong to this user.
-    securityContext:
-      runAsUser: 1337
-      runAsGroup: 1337
-      fsGroup: 1337
-      fsGroupChangePolicy: OnRootMismatch
-      seccompProfile:
-        type: RuntimeDefault
-    containers:
-    - name: mirror
-      image: {{ .Values.image }}
-      args:
-      - state
-      - mirror
-      - --state=/var/lib/meshd/control
-      - --store=kubernetes://
-      - --state-secret={{ .Release.Namespace }}/meshd-state
-      env:
-      - {name: HOME, value: /var/lib/meshd}
-      resources:
-        requests: {cpu: 10m, memory: 64Mi}
-      securityContext:
-        {{- include "meshd.restricted" . | nindent 8 }}
-      volumeMounts:
-      - {name: state, mountPath: /var/lib/meshd}
-    volumes:
-    - name: state
-      persistentVolumeClaim:
-        claimName: meshd-control
 {{- end }}

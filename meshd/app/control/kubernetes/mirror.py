@@ -1,4 +1,4 @@
-"""``meshd state mirror``: keeps the volume of an earlier installation and the Secrets of the control planes equal."""
+"""``meshd state mirror``: keeps a state directory and the Secrets of the control planes equal."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.control.kubernetes.state import MIRRORED, open_secret_client, state_store_of
+from meshd.app.control.kubernetes.state import open_secret_client, state_store_of
 from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
@@ -41,24 +41,24 @@ class StateMirror:
 
     async def run(self, deps: ProcessDependencies) -> None:
         files.ensure_directory(self.state)
-        # During an upgrade, two pods may use the volume.
+        # Another mirror may still use the directory.
         while (lock := lock_copy(self.state)) is None:
             if await self._pause():
                 return
         try:
             with closing(open_secret_client(self.store, self.secret, deps)) as client:
                 mirror = Mirror(self.state, state_store_of(client), deps.wall_clock)
-                await self._follow(mirror, Checkpoint(self.state, client, deps.work), deps.hostname)
+                await self._follow(mirror, Checkpoint(self.state, client, deps.work))
         finally:
             os.close(lock)
             self._stopped.set()
 
-    async def _follow(self, mirror: Mirror, checkpoint: Checkpoint, pod: str) -> None:
+    async def _follow(self, mirror: Mirror, checkpoint: Checkpoint) -> None:
         is_copied = is_last = False
         problems = ProblemLog(logger, "the state cannot be mirrored; retrying")
         while True:
             try:
-                is_equal = await mirror.synchronize() if is_copied else await self._copy(mirror, checkpoint, pod)
+                is_equal = await mirror.synchronize() if is_copied else await self._copy(mirror, checkpoint)
             except (MeshdError, OSError) as error:
                 problems.set(error)
             else:
@@ -70,17 +70,16 @@ class StateMirror:
                 return
             is_last = await self._pause()
 
-    async def _copy(self, mirror: Mirror, checkpoint: Checkpoint, pod: str) -> bool:
-        """The first round. It ends with the key for which the new control planes wait."""
+    async def _copy(self, mirror: Mirror, checkpoint: Checkpoint) -> bool:
+        """The first round, which also copies the files that control planes do not share."""
         if not await mirror.store.has_state():
             # The control planes may start as soon as there is a state.
             await checkpoint.save()
         if not await mirror.synchronize():
             return False
         if is_locked(self.state / LOCK_FILE):
-            # The history of the control plane at this volume is newer than that of its successors before a rollback.
+            # A control plane uses the directory, so its history is newer than the checkpoint.
             await checkpoint.save()
-        await mirror.store.client.change((), {MIRRORED: pod.encode()})
         logger.info("the directory and %s have the same state", mirror.store.place)
         return True
 

@@ -21,7 +21,6 @@ from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.peers.table import Peers
 from meshd.control.replicas.checkpoint import Checkpoint
 from meshd.control.replicas.kubernetes.client import SecretClient
-from meshd.control.replicas.kubernetes.volume import Volume, VolumeMigration
 from meshd.control.replicas.state import NoEncryption, StateStore
 from meshd.control.replicas.sync import INITIAL_MARK, read_mark
 from meshd.control.sources.kubernetes.client import ApiServer
@@ -35,8 +34,6 @@ LIMITS: Final = Limits(answer=4 * SECONDS, total=8 * SECONDS, body=64 * 1024 * 1
 """A proxy waits 15 seconds for its certificate."""
 RETRY_DELAY: Final = 1 * SECONDS
 REPAIR_INTERVAL: Final = 600 * SECONDS
-MIRRORED: Final = "mirrored"
-"""The key with the name of the pod whose volume was last copied completely."""
 
 
 def open_secret_client(store: Path, secret: ServiceAddress, deps: ProcessDependencies) -> SecretClient:
@@ -65,7 +62,6 @@ class ClusterState:
 
     client: SecretClient
     checkpoint: Checkpoint
-    migration: VolumeMigration | None
 
     @classmethod
     def open(
@@ -73,12 +69,10 @@ class ClusterState:
     ) -> ClusterState:
         """Raises ConfigError if the API server is unknown."""
         client = open_secret_client(settings.store, secret, deps)
-        name = settings.state_volume
-        migration = VolumeMigration(client.server, secret.namespace, name) if name else None
-        return cls(client, Checkpoint(state, client, deps.work), migration)
+        return cls(client, Checkpoint(state, client, deps.work))
 
     async def prepare(self) -> None:
-        """Wait for the state of an earlier installation, and fill a new directory from the checkpoint.
+        """Fill a new directory from the checkpoint. It waits for the API server.
 
         Raises:
             ConfigError: the Secrets are damaged.
@@ -96,24 +90,10 @@ class ClusterState:
     async def _try_prepare(self) -> str:
         """Return the reason to wait; "" when the directory is ready."""
         try:
-            volume = await self.migration.reconcile() if self.migration is not None else None
-            if volume is not None and not await self._is_copied(volume):
-                return (
-                    f"the state of the claim {volume.claim} is not in {self.client.place} yet. If this persists, read the "
-                    "log of the container that runs `meshd state mirror`; if the volume has no CA, delete the claim"
-                )
             await self.checkpoint.restore()
         except ServiceError as error:
             return str(error)
         return ""
-
-    async def _is_copied(self, volume: Volume) -> bool:
-        if not volume.pods:
-            # From now on, the mesh does not depend on the volume.
-            return await state_store_of(self.client).has_state()
-        # After a rollback, the Secret exists, and lacks the changes of the old control plane.
-        item, _ = await self.client.get(MIRRORED)
-        return item is not None and item.value.decode("utf-8", "replace") in volume.pods
 
     def follow(self, peers: Peers) -> None:
         """Let the reports of control planes expire when these stop."""
@@ -125,8 +105,6 @@ class ClusterState:
         client = self.client
         yield partial(self.checkpoint.run, lambda: all(client.holder < name for name in client.running()))
         yield self._repair
-        if self.migration is not None:
-            yield self.migration.run
 
     async def _repair(self) -> None:
         while True:

@@ -1,4 +1,4 @@
-"""An upgrade moves the state from the volume of a single control plane into Secrets."""
+"""A control plane starts from the state in Secrets, which `meshd state mirror` can copy from a directory."""
 
 from __future__ import annotations
 
@@ -15,29 +15,18 @@ from meshd.app.control.settings import ControlSettings
 from meshd.control.ca.authority import open_authority
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.peers.table import Peer, Peers
-from meshd.control.replicas.kubernetes.volume import CHECK_INTERVAL
 from meshd.control.replicas.mirror import Mirror
 from meshd.control.replicas.sync import INITIAL_MARK, SyncMark
 from meshd.disk import files
 from tests.support.fakes.objects import FakeCluster
 from tests.support.fakes.process import memory_dependencies
 
-SECRET, CORE = ServiceAddress("mesh", "state"), "api/v1/namespaces/mesh"
-CLAIM, OLD_POD = f"{CORE}/persistentvolumeclaims/claim", f"{CORE}/pods/old"
-DEPLOYMENT = "apis/apps/v1/namespaces/mesh/deployments/mirror"
-VOLUMES = [{"name": "tmp"}, {"name": "state", "persistentVolumeClaim": {"claimName": "claim"}}]
-POD = {"spec": {"containers": [{}], "volumes": VOLUMES}, "status": {"phase": "Running"}}
+SECRET = ServiceAddress("mesh", "state")
 
 
 @pytest.fixture
 def cluster():
-    cluster = FakeCluster()
-    cluster.put(f"{CORE}/podtemplates/mirror", {"template": {"spec": POD["spec"]}})
-    cluster.put(CLAIM)
-    cluster.put(f"{CORE}/pods/mirror", POD, labels={"app": "mirror"})
-    cluster.put(f"{CORE}/pods/ended", POD | {"status": {"phase": "Failed"}})
-    cluster.put(f"{CORE}/pods/new", POD | {"spec": {}})
-    return cluster
+    return FakeCluster()
 
 
 @pytest.fixture
@@ -47,7 +36,7 @@ def store(cluster, monkeypatch, tmp_path):
 
 @pytest.fixture
 def state(store, tmp_path):
-    settings = ControlSettings(store=store, state_volume="mirror")
+    settings = ControlSettings(store=store)
     return ClusterState.open(settings, SECRET, files.ensure_directory(tmp_path / "new"), memory_dependencies())
 
 
@@ -64,24 +53,16 @@ async def starts(state):
     return not scope.cancelled_caught
 
 
-async def start_mirror(nursery, volume, store, pod):
+async def start_mirror(nursery, volume, store):
     mirror = StateMirror(volume, store, SECRET)
-    nursery.start_soon(mirror.run, memory_dependencies(hostname=pod))
+    nursery.start_soon(mirror.run, memory_dependencies())
     await trio.sleep(0.5)
     return mirror
 
 
-async def test_a_control_plane_waits_for_the_state_of_the_volume(
-    autojump_clock, nursery, cluster, state, store, volume
-):
+async def test_a_control_plane_starts_with_the_state_of_a_mirror(autojump_clock, nursery, state, store, volume):
     INITIAL_MARK.write(state.checkpoint.state)
-    assert not await starts(state)
-    assert (cluster.writes.count(DEPLOYMENT), cluster.writes.count(CLAIM)) == (1, 2)
-    kept = cluster.objects[CLAIM]["metadata"]["annotations"]
-    assert kept["helm.sh/resource-policy"] == "keep"
-    assert kept["argocd.argoproj.io/sync-options"] == "Prune=false"
-    assert kept["kustomize.toolkit.fluxcd.io/prune"] == "disabled"
-    mirror = await start_mirror(nursery, volume, store, "mirror")
+    mirror = await start_mirror(nursery, volume, store)
     assert await starts(state)
     assert (state.checkpoint.state / "nodes.json").read_text() == "first"
     files.write(files.ensure_directory(volume / "bans") / "last.json", b"{}")
@@ -91,25 +72,21 @@ async def test_a_control_plane_waits_for_the_state_of_the_volume(
 
 
 @pytest.mark.parametrize(("is_running", "expected"), [(True, "second"), (False, "first")])
-async def test_after_a_rollback_it_waits_for_the_old_pod(
-    autojump_clock, nursery, cluster, state, store, volume, is_running, expected
+async def test_a_second_mirror_waits_and_replaces_the_checkpoint_only_from_a_directory_in_use(
+    autojump_clock, nursery, state, store, volume, is_running, expected
 ):
-    cluster.put(OLD_POD, POD)
-    assert not await starts(state)
-    first = await start_mirror(nursery, volume, store, "mirror")
-    await start_mirror(nursery, volume, store, "old")
-    assert not await starts(state), "the second mirror waits for the first"
-    assert cluster.objects.keys() & {DEPLOYMENT, f"{OLD_POD}/ephemeralcontainers"} == {f"{OLD_POD}/ephemeralcontainers"}
-    (volume / "nodes.json").write_text("second")
+    first = await start_mirror(nursery, volume, store)
     use = DirectoryUse.begin({volume: volume / LOCK_FILE} if is_running else {})
+    await start_mirror(nursery, volume, store)
+    (volume / "nodes.json").write_text("second")
     await first.drain()
-    assert await starts(state)
+    await trio.sleep(2)
     use.end()
+    assert await starts(state)
     assert (state.checkpoint.state / "nodes.json").read_text() == expected
 
 
 async def test_only_a_restarted_container_starts_without_the_api_server(autojump_clock, cluster, state):
-    del cluster.objects[CLAIM]
     assert await starts(state)
     cluster.on_request = lambda *_: 503
     assert not await starts(state)
@@ -117,35 +94,21 @@ async def test_only_a_restarted_container_starts_without_the_api_server(autojump
     assert await starts(state)
 
 
-@pytest.mark.parametrize("claim", [None, {"metadata": {"name": "claim", "deletionTimestamp": "now"}}])
-async def test_the_tasks_free_a_deleted_claim_and_keep_the_secrets_complete(
-    autojump_clock, nursery, cluster, state, claim
-):
+async def test_the_tasks_keep_the_secrets_complete(autojump_clock, nursery, cluster, state):
     state.follow(Peers(local=lambda: Peer("new")))
     assert await state.client.grant(1) == "new"
     (state.checkpoint.state / "nodes.json").write_text("{}")
     for task in state.tasks():
         nursery.start_soon(task)
-    await trio.sleep(1)
-    assert DEPLOYMENT in cluster.objects
-    del cluster.objects[CLAIM]
-    cluster.objects |= {CLAIM: claim} if claim else {}
-    await trio.sleep(10 * CHECK_INTERVAL)
-    assert (cluster.objects.get(DEPLOYMENT), cluster.objects.pop(CLAIM, None)) == (None, claim)
+    await trio.sleep(100)
     (part,) = (path for path in cluster.objects if "checkpoint" in path)
     del cluster.objects[part]
     await trio.sleep(REPAIR_INTERVAL)
     assert part in cluster.objects
 
 
-@pytest.mark.parametrize("template", ["", "missing"])
-async def test_without_a_volume_it_starts_and_only_the_first_one_saves(
-    autojump_clock, nursery, cluster, store, volume, template
-):
-    cluster.on_request = lambda _, path, __: path.endswith("/") and 403
-    state = ClusterState.open(
-        ControlSettings(store=store, state_volume=template), SECRET, volume, memory_dependencies()
-    )
+async def test_only_the_first_control_plane_saves(autojump_clock, nursery, store, volume):
+    state = ClusterState.open(ControlSettings(store=store), SECRET, volume, memory_dependencies())
     assert await starts(state)
     state.follow(Mock(running=[Peer("a")], local=lambda: Peer("b")))
     for task in state.tasks():
@@ -154,11 +117,12 @@ async def test_without_a_volume_it_starts_and_only_the_first_one_saves(
     assert not await state.client.get_all("")
 
 
-async def test_the_mirror_reports_only_a_complete_copy(autojump_clock, nursery, state, store, volume, monkeypatch):
+async def test_the_mirror_reports_only_a_complete_copy(autojump_clock, nursery, store, volume, monkeypatch, caplog):
+    caplog.set_level("INFO")
     monkeypatch.setattr(Mirror, "synchronize", AsyncMock(side_effect=[False, False, OSError, True, True, True]))
-    mirror = await start_mirror(nursery, volume / "new", store, "old")
-    assert not await state.client.get_all("")
+    mirror = await start_mirror(nursery, volume / "new", store)
+    assert "have the same state" not in caplog.text
     await trio.sleep(1)
     with trio.fail_after(1):
         await mirror.drain()
-    assert (await state.client.get("mirrored"))[1] == 1
+    assert caplog.text.count("have the same state") == 1
