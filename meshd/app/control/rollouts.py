@@ -95,7 +95,7 @@ def _instances(nodes: Iterable[Node], activity: ServiceActivity | None) -> Itera
         scope, registration = node.scope, node.workload.registration
         labels = dict(scope.labels)
         if registration.ports and BUILD not in labels:
-            # The container has a build, but a sidecar up to 0.4.0 does not report it.
+            # The container has a build, but its registration has no room for more labels.
             scope = attrs.evolve(scope, labels=(*scope.labels, (BUILD, "")))
         elif not (node.workload.serves or node.pod or BUILD in labels):
             continue

@@ -20,7 +20,7 @@ class Sidecar:
     """The value of its label ``version``."""
     build: str = ""
     created: int = 0
-    """When its application's container was created. A sidecar up to 0.4.0 reports neither this nor its build."""
+    """When its application's container was created; 0 if the registration names no build."""
     is_ready: bool = False
     has_listened: bool = True
     """False for a worker, and for a server that is still starting."""

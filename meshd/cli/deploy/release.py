@@ -49,7 +49,7 @@ DELIVERY_TIME: Final = 2 * SECONDS
 PAGE_LOAD_TIME: Final = 5 * SECONDS
 """As in the control plane: after a return, pages that are loading still get their scripts from the other version."""
 MAX_DEPLOY_REQUESTS: Final = 3
-"""A control plane up to 0.5.0 refuses all of them, and releases the newest version that runs."""
+"""If all of them fail, the control plane releases the newest version that runs."""
 LOG_LINES: Final = 20
 PROBE_TIME: Final = 45 * SECONDS
 """How long probes get to bring a verdict. At their default rate, a promotion needs half a minute."""

@@ -46,7 +46,7 @@ class Build:
 
     label: str
     id: str
-    """"" if it is unknown, as with a sidecar up to 0.4.0 in Docker."""
+    """"" if it is unknown, as for a container whose registration has no room for more labels."""
     tag: str = ""
     owner: str = ""
     """The name of the Deployment, or of the service in Compose."""
@@ -59,8 +59,6 @@ class Build:
     version: str = ""
     """The name from ``naming.py``. The following fields are set there too."""
     was_stable: bool = False
-    is_restored: bool = False
-    """Only in the records of 0.5.0, where it stands for the state ``Returning``."""
     gone_at: float = 0.0
     """When its version lost the last instance, ready or not; 0 while it has one."""
 

@@ -8,7 +8,7 @@ import attrs
 
 from meshd.control.releases.intent import Deployed
 from meshd.control.releases.progress import Progress
-from meshd.control.releases.states import Held, Returning
+from meshd.control.releases.states import Held
 from meshd.control.releases.steps import accept_unjudged
 from meshd.errors import ConfigError
 from meshd.protocol.messages.rollouts import (
@@ -18,7 +18,6 @@ from meshd.protocol.messages.rollouts import (
     DEPLOY,
     FAILED,
     PROMOTE,
-    RETURNED,
     START,
     UNJUDGED,
     RolloutRequest,
@@ -87,11 +86,6 @@ def _deploy(progress: Progress, request: RolloutRequest, now: float) -> Progress
 
 
 def _retry(progress: Progress, requested: str | None, ready: Collection[str], now: float) -> Progress:
-    # `meshd rollout deploy` of 0.5.0 asks for a return in this way.
-    if requested is not None and progress.state == Returning(requested):
-        return progress
-    if (requested, progress.cause) == (progress.stable, RETURNED):
-        return progress
     version = _version_to_retry(progress, requested)
     _check_ready(version, ready)
     if progress.is_unwanted(version):

@@ -65,7 +65,7 @@ def _choose_version(
         if known.key == build.key:
             return known.version
     if not build.id or (is_early and build.label in progress.versions) or _is_recreated(build, progress, instances):
-        # The stored versions are labels, from before an upgrade.
+        # The stored versions are labels, from a time without known builds.
         return build.label
     originals = _possible_originals(build, progress)
     if originals and not build.content and not instance.is_serving:
@@ -83,7 +83,7 @@ def _choose_version(
 def _is_recreated(build: Build, progress: Progress, instances: Sequence[Instance]) -> bool:
     """Whether a container takes the place of one with an unknown build, in a service with a label for each version.
 
-    Otherwise ``docker compose down`` and ``up`` after an upgrade would release its old and failed versions again.
+    Otherwise ``docker compose down`` and ``up`` would release its old and failed versions again.
     """
     unknown = {each.label for each in progress.builds if not each.id}
     own = (each for each in progress.builds if each.label == build.label and each.has_same_owner(build))

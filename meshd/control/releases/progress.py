@@ -59,7 +59,7 @@ class Progress:
     intents: tuple[Intent, ...] = ()
     deployed: Deployed | None = None
     builds: tuple[Build, ...] = ()
-    """The oldest first. Without any, only labels count, as they did up to 0.4.0."""
+    """The oldest first. Without any, only labels count."""
     builds_since: float = 0.0
     retried: str | None = None
     """The version that has used its second try (``dependencies.py``)."""

@@ -1,4 +1,4 @@
-"""The stored form of ``Progress``. It is flat, so that control planes since 0.4.0 can share it. Pure."""
+"""The stored form of ``Progress``, and the migration of the records of 0.4.0 and 0.5.0. Pure."""
 
 from __future__ import annotations
 
@@ -28,6 +28,14 @@ from meshd.protocol.messages.rollouts import FAILED, HELD, PROGRESSING, PROMOTED
 
 
 @attrs.frozen
+class StoredBuild(Build):
+    """A build in a record."""
+
+    is_restored: bool = False
+    """Only in the records of 0.5.0, where it stands for the state ``Returning``."""
+
+
+@attrs.frozen
 class Record:
     """The fields of ``Progress`` and of all states."""
 
@@ -52,7 +60,7 @@ class Record:
     """Only in the records of 0.5.0, after a return from ``previous`` to this earlier version."""
     usual: Sample = Sample()
     expected: Sample = Sample()
-    builds: tuple[Build, ...] = ()
+    builds: tuple[StoredBuild, ...] = ()
     builds_since: float = 0.0
     intents: tuple[Intent, ...] = ()
     deployed: Deployed | None = None
@@ -79,7 +87,7 @@ def to_record(progress: Progress) -> Record:
         started=progress.started,
         inactive=progress.inactive,
         usual=progress.usual,
-        builds=progress.builds,
+        builds=tuple(StoredBuild(**attrs.asdict(build)) for build in progress.builds),
         builds_since=progress.builds_since,
         intents=progress.intents,
         deployed=progress.deployed,
@@ -117,7 +125,7 @@ def from_record(record: Record) -> Progress:
         usual=record.usual,
         intents=record.intents,
         deployed=record.deployed,
-        builds=tuple(attrs.evolve(build, is_restored=False) for build in record.builds),
+        builds=tuple(map(_read_build, record.builds)),
         builds_since=record.builds_since,
         retried=record.retried,
         doubt=record.doubt,
@@ -126,6 +134,12 @@ def from_record(record: Record) -> Progress:
         if build.is_restored and build.version not in progress.failed_versions:
             progress = progress.want(build.version, record.since)
     return progress
+
+
+def _read_build(stored: StoredBuild) -> Build:
+    fields = attrs.asdict(stored)
+    del fields["is_restored"]
+    return Build(**fields)
 
 
 def _read_state(record: Record) -> State:

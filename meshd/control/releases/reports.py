@@ -1,7 +1,7 @@
 """Finds the calls to each version of a service in the report of a proxy. Pure.
 
-During a release, a proxy reports the outcomes of each route. Without a release, and from Envoy and proxies up to
-0.4.0, there are only the totals of the service graph.
+During a release, a proxy reports the outcomes of each route. Without a release, and from Envoy, there are only the
+totals of the service graph.
 """
 
 from __future__ import annotations

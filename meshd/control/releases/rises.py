@@ -147,7 +147,7 @@ class Baseline:
     later: tuple[Calls, ...] = ()
     """The calls from the change until each later event that can explain failures, too."""
     counts_redirects: bool = False
-    """Whether a redirect is bad. It is not if the service mostly redirected, or if 0.4.0 has stored the baseline."""
+    """Whether a redirect is bad. It is not if the service mostly redirected. The default is for data stored by 0.4.0."""
 
     @property
     def target(self) -> str:

@@ -64,7 +64,7 @@ class RunningBuild:
     """One image with one configuration (``builds.py``), of which an instance exists."""
 
     id: str
-    """"" for containers with a sidecar up to 0.4.0."""
+    """"" for a container whose registration has no room for the labels of its build."""
     version: str
     label: str = ""
     """The value of its label ``version``."""

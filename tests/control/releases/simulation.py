@@ -114,7 +114,7 @@ def balanced(instances):
 
 
 class Service:
-    """``instances``: their number by version. ``has_routes``: false for Envoy and proxies of 0.4.0 as callers."""
+    """``instances``: their number by version. ``has_routes``: false for Envoy as the caller."""
 
     def __init__(self, rollout=Rollout(), instances=1, *, has_routes=True):
         self.rollout, self.has_routes = rollout, has_routes

@@ -11,7 +11,7 @@ from meshd.control.releases.intent import Deployed, Intent
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Comparing, Failed, Promoted, Returning, Stable, Unjudged
 from meshd.errors import ConfigError
-from meshd.protocol.messages.rollouts import ABORT, BY_OPERATOR, DEPLOY, PROMOTE, RETRY, RETURNED, START, RolloutRequest
+from meshd.protocol.messages.rollouts import ABORT, BY_OPERATOR, DEPLOY, PROMOTE, RETRY, START, RolloutRequest
 
 NOW = 9
 BUILDS = tuple(Build(name, name, owner="shop", version=name, was_stable=name == "v0") for name in ("v0", "v1", "v2"))
@@ -61,8 +61,6 @@ def test_a_command_that_does_not_fit_is_refused(progress, action, version, ready
         (COMPARING, DEPLOY, "v1", Stable()),
         (STABLE, DEPLOY, "v0", Returning("v0")),
         (FAILED, DEPLOY, "v2", FAILED.state),
-        (STABLE.with_state(Returning("v0")), RETRY, "v0", Returning("v0")),
-        (STABLE.with_state(Stable(RETURNED)), RETRY, "v1", Stable(RETURNED)),
     ],
 )
 def test_the_state_after_a_command(progress, action, version, state):

@@ -81,7 +81,7 @@ def test_the_tag_of_an_image(image, tag):
         (instance("a", label="v1"), instance("b", label="v1", owner="east"), ["v1", "v1"]),
         (instance("a", "1.0", "v1"), instance("b", "1.1", "v1", "copy"), ["v1", "1.1"]),
         (instance("a", content="1"), instance("b", owner="spot", content="1"), ["latest", "latest"]),
-        # The old container has a sidecar of 0.4.0.
+        # The build of the old container is unknown.
         (instance("", "", "v1", ""), instance("b", "1.1", "v1"), ["v1", "1.1"]),
         (instance("", "", "v1", ""), instance("b", "1.1", "v1", created=50), ["v1", "v1"]),
         (instance("", "", "", ""), instance("b", created=50), ["", ""]),
@@ -129,7 +129,7 @@ def test_an_upgrade_keeps_a_stored_release():
 
 
 def old_container(label):
-    """A sidecar of 0.4.0 reports no build."""
+    """Its registration names no build."""
     return Instance(Build(label, ""))
 
 
@@ -277,13 +277,13 @@ async def cluster(tmp_path, autojump_clock):
     return cluster
 
 
-async def test_a_new_template_is_released_through_older_proxies_too(cluster, autojump_clock):
+async def test_a_new_template_is_released_under_its_own_name(cluster, autojump_clock):
     cluster.add("b", "1.0", ready=False, digest="")
     assert (await cluster.run()).unready == ("1.0-b",)
     cluster.add("b", "1.0")
     row = await cluster.run()
     assert (row.canary, row.percent, row.newest_version("1.0")) == ("1.0-b", 10, "1.0-b")
-    snapshot = compiled(cluster.documents, attrs.evolve(SIDECAR, reads=9))
+    snapshot = compiled(cluster.documents, SIDECAR)
     (endpoint,) = endpoints(snapshot, f"outbound|80|rollout_canary|{KEY[0]}")
     assert (endpoint.host, endpoint.peer.version) == ("10.0.1.98", "1.0-b")
     assert (await cluster.rollouts.command(RolloutRequest("abort", "shop", version="1.0"), "anna")).phase == "failed"

@@ -8,7 +8,7 @@ from meshd.control.releases import states
 from meshd.control.releases.builds import Build
 from meshd.control.releases.guards import Guard
 from meshd.control.releases.progress import Progress
-from meshd.control.releases.record import Record, from_record, to_record
+from meshd.control.releases.record import Record, StoredBuild, from_record, to_record
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.rollouts import InactiveVersion
 from meshd.protocol.snapshot.codec import read_json
@@ -83,12 +83,12 @@ def test_an_incomplete_or_unknown_state_keeps_the_stable_version(phase, canary):
 
 
 def test_a_restored_build_of_0_5_0_stays_failed():
-    build = Build("", "a", version="v2", was_stable=True, is_restored=True)
+    build = StoredBuild("", "a", version="v2", was_stable=True, is_restored=True)
     record = Record(
         "shop", "default", "stable", "v1", inactive=(InactiveVersion("v2", "", failed=True),), builds=(build,)
     )
     progress = from_record(record)
-    assert (progress.failed_versions, progress.builds[0].is_restored) == (["v2"], False)
+    assert (progress.failed_versions, progress.builds) == (["v2"], (Build("", "a", version="v2", was_stable=True),))
 
 
 def test_a_record_without_a_stable_version_is_undecided():

@@ -360,7 +360,6 @@ def test_a_deployed_return_gets_the_requests_as_its_containers_start():
     service = compose()
     for ready, share in ((1, 33), (2, 66), (3, 100)):
         service.command("deploy", "v1", replicas=3)
-        service.command("retry", "v1")
         service.scale(v1=ready)
         assert percents(service)["v1"] == share
     assert history(service, "v1", 20, v1=DEAD) == [("stable", 100)]

@@ -57,7 +57,7 @@ class Split:
     def for_instances(self, instances: Sequence[Mapping[str, str]]) -> Split:
         """The split for instances with these labels. If none is stable, a build without a name counts by its label.
 
-        All instances may have been replaced while no control plane named builds, as after a rollback to 0.4.0.
+        All instances may have been replaced while no control plane could store the names of their builds.
         """
         if not self.builds or self.stable in map(self.version_of, instances):
             return self
