@@ -34,7 +34,7 @@ from tests.support.system.programs import (
     running_control,
     until,
 )
-from tests.support.system.releases import released
+from tests.support.system.releases import LAST_COMMIT, released
 
 pytestmark = [pytest.mark.timeout(600), needs_linux]
 
@@ -60,8 +60,6 @@ ThreadingHTTPServer.request_queue_size = 128
 ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Orders).serve_forever()
 """
 INGRESS = http_gateway("door", port=8080) + route_to("door", "*", "orders", gateway="door", port=80)
-LAST_RELEASE = "1cb6eff8e"
-"""It has no ``net/http/h1/ending.py``."""
 THREADS = 4
 LONG_DRAIN = (*QUIET, "--drain-timeout", "10")
 
@@ -221,10 +219,10 @@ def test_a_sidecar_calls_envoy(tmp_path, stack):
 @pytest.mark.parametrize("config", ["", PLAIN], ids=["mtls", "plain"])
 def test_the_last_release_calls_a_sidecar(tmp_path, stack, pytestconfig, monkeypatch, config):
     cache = pytestconfig.cache.mkdir("releases")
-    released(LAST_RELEASE, cache)
+    released(LAST_COMMIT, cache)
     mesh = Mesh(tmp_path, stack, config)
     with monkeypatch.context() as patch:
-        patch.setenv("PYTHONPATH", str(cache / LAST_RELEASE))
+        patch.setenv("PYTHONPATH", str(cache / LAST_COMMIT))
         address = mesh.start_caller()
     mesh.restart_and_stop(address, rounds=2)
 

@@ -72,7 +72,7 @@ class Greeting:
     node: str = ""
     """Its name in `meshd proxy-status`, without the namespace."""
     unregisters: bool = False
-    """Whether it understands ``RENAMED``."""
+    """A successor of 0.8.0 sends ``RENAMED`` only if this is set."""
     replaced: bool = False
     """Whether its successor serves, and it only finishes its requests."""
 

@@ -64,7 +64,7 @@ class Takeover:
         """
         try:
             with trio.move_on_after(MESSAGE_TIMEOUT):
-                renamed = self.greeting.unregisters and self.greeting.who != identity
+                renamed = self.greeting.who != identity
                 await self.channel.send(RENAMED if renamed else READY)
                 await self.channel.receive()
         except ConnectionLost as error:
@@ -87,12 +87,6 @@ async def find(directory: Path, identity: ProcessIdentity) -> Takeover | None:
             takeovers.append(Takeover(greeting, channel))
         else:
             channel.close()
-    if serving := [each for each in takeovers if not each.greeting.successor]:
-        # Releases up to 0.2.0 do not say that they are replaced.
-        for takeover in takeovers:
-            if takeover not in serving:
-                takeover.channel.close()
-        takeovers = serving
     problem = _takeover_problem(takeovers, identity)
     if problem:
         for takeover in takeovers:
@@ -115,7 +109,7 @@ async def read_greeting(channel: Channel) -> Greeting | None:
 def _takeover_problem(takeovers: list[Takeover], identity: ProcessIdentity) -> str:
     if not takeovers:
         return ""
-    if len(takeovers) > 1 and not takeovers[0].greeting.successor:
+    if len(takeovers) > 1:
         pids = ", ".join(str(takeover.greeting.pid) for takeover in takeovers)
         return f"several processes run as {identity} ({pids}): stop all but one, or give each one its own name"
     greeting = takeovers[0].greeting

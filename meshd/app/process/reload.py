@@ -77,7 +77,7 @@ async def serve_reloads(
 
 
 async def request_reload(pid: int, environ: Mapping[str, str] | None) -> list[str] | None:
-    """Let a process reload. Returns its errors; None if it has no socket, as earlier releases.
+    """Let a process reload. Returns its errors; None if it has no socket for this.
 
     Args:
         pid: The process.

@@ -53,7 +53,7 @@ class Start:
     held: bool = False
     """Accept nothing before ``Open``, because another process still serves in this proxy's place."""
     reports_loading: bool = False
-    """Whether to set ``Done.loading``, which an older supervisor would reject after an upgrade in place."""
+    """A supervisor of 0.8.0 sends this, and a worker of 0.8.0 sets ``Done.loading`` only with it."""
 
 
 @attrs.frozen

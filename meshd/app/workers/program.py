@@ -132,7 +132,6 @@ class Worker:
         self._spool: Spool | None = None
         self._memo = decoder.DecodeMemo()
         self._config_error = ""
-        self._reports_loading = start.reports_loading
         self._confirmation_scope = trio.CancelScope()
         self._ending = False
         self._events, self._queued_events = trio.open_memory_channel[
@@ -262,7 +261,7 @@ class Worker:
         has_predecessor = opening is not None and not opening.is_set()
         if has_predecessor and (problem := await self._engine.wait_filters()):
             await self._send(messages.TakeoverFailed(problem))
-        loading = self._engine.loading_filter() if self._reports_loading else ""
+        loading = self._engine.loading_filter()
         done = messages.Done(serial, self._engine.ready.reason, self._config_error, loading)
         await self._send(done)
         if loading:
@@ -437,8 +436,3 @@ def main() -> None:
     unblock_output()
     leave_signals_to_parent()
     trio.run(_main, socket.socket(fileno=int(sys.argv[1])), clock=make_clock())
-
-
-# A supervisor of an older release starts this module directly when it replaces a worker after an upgrade in place.
-if __name__ == "__main__":
-    main()

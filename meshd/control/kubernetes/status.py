@@ -119,7 +119,7 @@ class StatusWriter:
             return
         written = await self.server.exchange("PUT", f"{path}/status", existing | {"status": status})
         if written.get("status") != status:
-            # An older resource definition has dropped some fields. Without this note, each check would write again.
+            # The cluster's resource definition has dropped some fields. Without this note, each check would write again.
             self._shortened[path] = (written["metadata"].get("resourceVersion"), status)
 
     def _log_missing_right(self, document: Document) -> None:

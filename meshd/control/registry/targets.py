@@ -24,7 +24,7 @@ from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, Registration
 
 CONTROL_JOB = "meshd-control"
 RELAYED = ":0"
-"""The address of a proxy whose metrics the control plane relays. Earlier releases can parse it in shared state."""
+"""The address of a proxy whose metrics the control plane relays. It is stored in the shared state."""
 
 
 @attrs.frozen

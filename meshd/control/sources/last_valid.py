@@ -101,7 +101,7 @@ class _Index:
             if not self.uses[digest]:
                 del self.uses[digest]
         if versions:
-            # Earlier releases expect a time in the fourth position.
+            # The stored form has a fourth position, which 0.8.0 requires and ignores.
             rows = [[attrs.astuple(key), file, digest, 0] for (key, _), digest in versions.items()]
             self.versions[file], self._rows[file] = versions, json.dumps(rows)[1:-1].encode()
         else:

@@ -40,7 +40,7 @@ from meshd.units import MIB
 T = TypeVar("T")
 
 SIDECARS_FILE = "sidecars.json"
-"""The file of the sidecar history. It is a separate file, because older releases reject unknown fields."""
+"""The file of the sidecar history. It is a separate file, because 0.8.0 rejects unknown fields."""
 CLUSTERS_FILE = "service-clusters.json"
 """The file with the cluster of each known Kubernetes Service. It is separate for the same reason."""
 MAX_FILE_SIZE = 64 * MIB

@@ -52,7 +52,7 @@ def accept_hangup():
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
-def test_an_earlier_release_gets_the_signal(tmp_path):
+def test_a_process_without_a_socket_gets_the_signal(tmp_path):
     with subprocess.Popen(["sleep", "600"], preexec_fn=accept_hangup) as process:  # noqa: PLW1509
         code, text = finished(tmp_path, "reload", str(process.pid))
         assert (code, process.wait()) == (0, -signal.SIGHUP)

@@ -102,7 +102,7 @@ if __name__ == "__main__":
     if module == "meshd":
         from meshd.app.workers import handle
 
-        handle.COMMAND = (sys.executable, "-P", __file__, "-m", "meshd.app.workers.program")
+        handle.COMMAND = (sys.executable, "-P", __file__, *handle.COMMAND[1:])
     else:
         sys.stderr.write(f"worker with the PID {os.getpid()}\n")
     runpy.run_module(module, run_name="__main__")

@@ -50,7 +50,8 @@ class GatewayEnvironments:
         server: The cluster.
         namespace: The namespace of the chart.
         sidecar: Returns the settings of all proxies; None while they are not known.
-        is_required: Whether a missing permission to list the ConfigMaps is reported. Older charts do not grant it.
+        is_required: Whether a missing permission to list the ConfigMaps is reported. A cluster with its own control
+            plane does not grant it to others.
     """
 
     server: ApiServer

@@ -367,13 +367,9 @@ def unused_settings(annotations: Annotations, *, is_tproxy: bool = False) -> Ite
     if IMAGE in annotations and not proxy_image(annotations, ""):
         yield IMAGE, "it is not an image of meshd, so the proxy has the image of the mesh"
     mode = proxy_settings(annotations, {}, mode="TPROXY" if is_tproxy else "REDIRECT").mode
-    if mode == "TPROXY" and not is_gateway(annotations):
-        effect = "the application sees all callers as 127.0.0.6"
-        if envoy_image(annotations, ENVOY_IMAGE):
-            name = next(each for each in (INTERCEPTION, CONFIG, ENVOY) if each in annotations)
-            yield name, f"a pod with Envoy uses REDIRECT instead of TPROXY, so {effect}"
-        elif proxy_image(annotations, ""):
-            yield IMAGE, f"if this image is of a release without TPROXY, {effect}: remove the annotation"
+    if mode == "TPROXY" and not is_gateway(annotations) and envoy_image(annotations, ENVOY_IMAGE):
+        name = next(each for each in (INTERCEPTION, CONFIG, ENVOY) if each in annotations)
+        yield name, "a pod with Envoy uses REDIRECT instead of TPROXY, so the application sees all callers as 127.0.0.6"
     config = _proxy_config(annotations)
     for field in config:
         if field == TOPOLOGY and not is_gateway(annotations):

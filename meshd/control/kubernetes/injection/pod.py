@@ -283,9 +283,7 @@ def _sidecar_containers(pod: Mapping[str, Any], proxy: dict[str, Any], sidecar: 
         flags += ["-m", "TPROXY"] if settings.mode == "TPROXY" else []
         flags += ["--dns"] if settings.captures_dns else []
         if _capture_mode(annotations, sidecar) == "init":
-            # The pod may name the image of an earlier release, which refuses to install these rules.
-            image = {"image": sidecar.image} if settings.mode == "TPROXY" else {}
-            capture = [merge_container(_init_container(proxy | image, flags), find_container(spec, INIT))]
+            capture = [merge_container(_init_container(proxy, flags), find_container(spec, INIT))]
         elif native:
             proxy["args"] = [*proxy["args"], _node_capture(flags)]
         else:
@@ -358,7 +356,6 @@ def _proxy_container(pod: Mapping[str, Any], sidecar: Sidecar, workload: str) ->
     variables = {**settings.metadata, "HOME": STATE_PATH, "MESHD_RUNTIME_DIR": f"{STATE_PATH}/run"}
     application = metrics_settings(annotations, merge=sidecar.merges_metrics).application
     if not is_gateway(annotations):
-        # An older image would refuse a flag that it does not know.
         variables["MESHD_SIDECAR_ISTIO_AGENT"] = f"127.0.0.1:{AGENT_PORT}"
         variables |= {"MESHD_SIDECAR_APP_METRICS": application} if application else {}
     else:

@@ -49,7 +49,7 @@ def read_label(text: str, sites: Iterable[Site] = (Site("*"),)) -> SitePassword 
 
 
 def _read_stored_label(text: str) -> SitePassword | None:
-    """Release 0.6.0 accepted paths with ``..``, which protect nothing. The other paths of such a label stay protected."""
+    """Labels stored by 0.6.0 may have paths with ``..``, which protect nothing. Their other paths stay protected."""
     items = text.replace(",", " ").split()
     paths = [each for each in items if each.startswith("/")]
     void_paths = [path for path in paths if has_dot_segment(path)]

@@ -215,7 +215,7 @@ class PublishedSites:
 
         def order(label: _Label) -> tuple[object, ...]:
             project_since, since = ages.get((label.service, label.location), (math.inf, math.inf))
-            # Projects have the same age after an upgrade, and none with the agent of an earlier release.
+            # The projects of one report have the same age, and have none before their agent's first report.
             owner = self._owners.get(label.location, label)
             project = project_since, label.site.path, owner.namespace != label.namespace, f"{label.namespace}."
             service = not label.port, since, owner.service != label.service, label.service

@@ -490,9 +490,8 @@ def test_a_pod_gets_no_envoy_unless_it_asks_and_is_refused_with_an_unclear_value
         inject(pod(**{"meshd.dev/envoy": "yes"}), SIDECAR)
 
 
-def test_a_pod_with_an_earlier_image_starts_with_tproxy_and_a_warning():
+def test_a_pod_with_its_own_image_uses_it_for_tproxy_too():
     made = pod(**{"sidecar.istio.io/proxyImage": "meshd:0"})
-    assert injection_warnings(made) == []
-    assert "127.0.0.6" in injection_warnings(made, is_tproxy=True)[0]
+    assert injection_warnings(made, is_tproxy=True) == []
     containers = inject(made, attrs.evolve(SIDECAR, is_tproxy=True))["spec"]["initContainers"]
-    assert [each["image"] for each in containers] == ["meshd:1", "meshd:0"]
+    assert [each["image"] for each in containers] == ["meshd:0", "meshd:0"]
