@@ -35,7 +35,7 @@ class OnDemandCallCounter:
         if self._counter is None:
             if names is None:
                 return
-            # Older control planes do not want them, and a sidecar loads only what it uses.
+            # A sidecar loads these modules only if its control plane records calls.
             from meshd.telemetry.calls.counter import CallCounter
             from meshd.telemetry.calls.outcomes import OutcomeCounter
 

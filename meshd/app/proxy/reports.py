@@ -113,7 +113,7 @@ class CallReports:
         if not names or self._uses_envoy:
             self._data_plane.count_calls(None)
             return None
-        # Older control planes do not want them, and a sidecar loads only what it uses.
+        # A sidecar loads these modules only if its control plane records calls.
         from meshd.agent.call_sender import CallKindSender
         from meshd.protocol.messages.calls import ComparedNames
 

@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 
 from meshd.capture.docker.containers import INTERCEPTION_MODE, ContainerWorkload
-from meshd.capture.docker.messages import DNS_PORT, STATS_PORT
+from meshd.capture.docker.messages import DNS_PORT, SIDECAR_USER, STATS_PORT
 from meshd.capture.iptables import PREFIX, REDIRECT, CaptureConfig, Rule, Rules, plan
 
 DOCKER_DNS: Final = "127.0.0.11"
@@ -33,7 +33,7 @@ def has_original_source(workload: ContainerWorkload) -> bool:
 def container_rules(workload: ContainerWorkload, *, has_docker_dns: bool, ipv6: bool) -> Rules:
     """The rules inside a container, for one address family: those of a pod, DNS, and a filter for all but TCP."""
     config = CaptureConfig(
-        uids=(str(workload.sidecar_user),),
+        uids=(str(SIDECAR_USER),),
         gids=(),
         original_source=has_original_source(workload),
         all_inbound=True,
@@ -44,7 +44,7 @@ def container_rules(workload: ContainerWorkload, *, has_docker_dns: bool, ipv6: 
     )
     if ipv6:
         return Rules((*plan(config).ipv6.rules, *_mark_rules(), *_filter_rules(workload, ipv6=True)))
-    dns = _dns_rules(workload.sidecar_user, has_docker_dns=has_docker_dns)
+    dns = _dns_rules(has_docker_dns=has_docker_dns)
     # No machine has a virtual address, so the container answers its own ping.
     ping = Rule("nat", REDIRECT, f"-d {VIRTUAL_RANGE} {echo_request(ipv6=False)} -j REDIRECT")
     return Rules((*plan(config).ipv4.rules, *dns, ping, *_mark_rules(), *_filter_rules(workload, ipv6=False)))
@@ -62,22 +62,24 @@ def _mark_rules() -> Iterator[Rule]:
     yield Rule("nat", "ISTIO_MARK", f"-j CONNMARK --or-mark {CAPTURED_MARK:#x}")
 
 
-def _dns_rules(user: int, *, has_docker_dns: bool) -> Iterator[Rule]:
+def _dns_rules(*, has_docker_dns: bool) -> Iterator[Rule]:
     # Docker's name server forwards queries from inside the container. They must not come back to the sidecar.
     query = f"-p udp --dport 53 -d {DOCKER_DNS}" if has_docker_dns else "-p udp --dport 53"
     # Docker redirects the same queries, so this rule must precede its rules.
     yield Rule("nat", "OUTPUT", "-j ISTIO_OUTPUT_DNS", 1)
-    yield Rule("nat", "ISTIO_OUTPUT_DNS", f"{query} -m owner ! --uid-owner {user} -j REDIRECT --to-port {DNS_PORT}")
+    yield Rule(
+        "nat", "ISTIO_OUTPUT_DNS", f"{query} -m owner ! --uid-owner {SIDECAR_USER} -j REDIRECT --to-port {DNS_PORT}"
+    )
     # The sidecar may get the port of an earlier query of the application. The kernel must not confuse the two.
     yield Rule("raw", "OUTPUT", "-j ISTIO_OUTPUT_DNS")
-    yield Rule("raw", "ISTIO_OUTPUT_DNS", f"{query} -m owner --uid-owner {user} -j CT --zone-orig 1")
+    yield Rule("raw", "ISTIO_OUTPUT_DNS", f"{query} -m owner --uid-owner {SIDECAR_USER} -j CT --zone-orig 1")
 
 
 def _filter_rules(workload: ContainerWorkload, *, ipv6: bool) -> Iterator[Rule]:
     common = ["-p tcp", "-m conntrack --ctstate ESTABLISHED,RELATED"]
     common += [f"-p ipv6-icmp --icmpv6-type {each}" for each in NEIGHBOUR_DISCOVERY] if ipv6 else []
     incoming = ["-i lo", echo_request(ipv6=ipv6), *(f"-p udp --dport {each}" for each in workload.excluded_inbound)]
-    outgoing = ["-o lo", "-m addrtype --dst-type LOCAL", f"-m owner --uid-owner {workload.sidecar_user}"]
+    outgoing = ["-o lo", "-m addrtype --dst-type LOCAL", f"-m owner --uid-owner {SIDECAR_USER}"]
     outgoing += [f"-p udp --dport {each}" for each in (53, *workload.excluded_outbound)]
     incoming += [f"-p udp --dport {each[0]}:{each[-1]}" for each in workload.udp_inbound]
     outgoing += [f"-p udp --dport {each[0]}:{each[-1]}" for each in workload.udp_outbound]

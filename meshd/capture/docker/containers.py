@@ -309,7 +309,6 @@ class ContainerWorkload:
     udp_inbound: tuple[range, ...] = ()
     """The ports that are excluded only for UDP."""
     udp_outbound: tuple[range, ...] = ()
-    sidecar_user: int = SIDECAR_USER
 
     @property
     def host(self) -> str:

@@ -3,7 +3,7 @@
 The proxy gets its ``ProxyPlan`` in a variable. It then connects to the agent at an abstract Unix socket in the network
 namespace of the container. It receives its listening sockets, and then a ``ContainerState`` after each change. It
 sends its ``InboundPorts`` and ``Policies`` in one message when it is ready, and after each change.
-A proxy may be older than its agent, so it ignores unknown members.
+A proxy keeps running while its agent is upgraded, so it ignores unknown members.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SIDECAR_USER: Final = 65523
 """The connections of this user are not captured, so no application may have it by accident. Debian reserves this number,
 systemd leaves it unused, and it exists also in a user namespace with 65536 users, as in LXC."""
 ISTIO_USER: Final = 1337
-"""The user of the gateway, and of the sidecars of earlier releases."""
+"""The user of the gateway."""
 OUTBOUND_PORT: Final = 15001
 INBOUND_PORT: Final = 15006
 TUNNEL_PORT: Final = 15008
@@ -85,7 +85,7 @@ class InboundPorts:
         return self.are_plaintext == (port in self.exceptions)
 
     def encode(self) -> bytes:
-        """The message. It is empty for the defaults, as that of an earlier release."""
+        """The message. It is empty for the defaults."""
         words = (b"f" * self.are_forwarded, b"p" * self.are_plaintext, *(b"%d" % each for each in self.exceptions))
         return b" ".join(filter(None, words))
 

@@ -14,7 +14,7 @@ import attrs
 import trio
 
 from meshd.capture.docker import containers, problems, proxies
-from meshd.capture.docker.capture import CaptureStatus, has_original_source
+from meshd.capture.docker.capture import CaptureStatus
 from meshd.capture.docker.closed_ports import ClosedPorts
 from meshd.capture.docker.containers import (
     OWNER,
@@ -24,7 +24,6 @@ from meshd.capture.docker.containers import (
 )
 from meshd.capture.docker.kernel import Iptables
 from meshd.capture.docker.messages import (
-    ISTIO_USER,
     PROXY_PORTS,
     REPLACEMENT_WAIT,
     SIDECAR_USER,
@@ -101,7 +100,6 @@ class CapturedContainer:
     _status: CaptureStatus = attrs.field(factory=CaptureStatus, init=False)
     _status_version: object = attrs.field(default=None, init=False)
     _installed: trio.Event = attrs.field(factory=trio.Event, init=False)
-    _is_outdated: bool = attrs.field(default=False, init=False)
     """Whether its sidecar is too old to use the address of a caller."""
     _replacement_deadline: float = attrs.field(default=-math.inf, init=False)
     _stop_deadline: float = attrs.field(default=-math.inf, init=False)
@@ -110,7 +108,7 @@ class CapturedContainer:
     _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._link = ProxyLink(self.context, self._note_ready, user=self.workload.sidecar_user)
+        self._link = ProxyLink(self.context, self._note_ready, user=SIDECAR_USER)
         self._pings = Pings(self.context.kernel)
         self._udp_log = UdpLog(self.context.kernel)
         self._closed_ports = ClosedPorts(self.context.kernel)
@@ -157,10 +155,6 @@ class CapturedContainer:
 
     def find_warnings(self) -> Iterator[str]:
         """The problems of its sidecar and its ports."""
-        if self._is_outdated and has_original_source(self.workload):
-            yield "its sidecar is from an earlier release, so it sees all callers as 127.0.0.6: restart the container"
-        elif self.workload.sidecar_user == ISTIO_USER:
-            yield f"its sidecar is from an earlier release, so the user {ISTIO_USER} bypasses it: restart the container"
         if self._status.has_dropped_udp:
             yield f"UDP packets were dropped, because a sidecar handles only TCP: {self._udp_log.hint}"
         yield from filter(None, (self._closed_ports.problem, self._pings.problem))
@@ -169,11 +163,10 @@ class CapturedContainer:
         if site_problem and not (self._is_new or self.is_stopping or self._is_unreachable):
             yield site_problem
 
-    def _owner(self, user: int) -> str:
-        """The agent of an earlier release replaces a sidecar with another user, because it does not know this label."""
-        return " ".join(
-            filter(None, (self.container.run, self.advertise, "" if user == ISTIO_USER else f"user={user}"))
-        )
+    @property
+    def _owner(self) -> str:
+        """The label by which an agent recognizes the sidecar of this run."""
+        return " ".join(filter(None, (self.container.run, self.advertise, f"user={SIDECAR_USER}")))
 
     async def capture(self, container: Container, iptables: Iptables, *, is_retry: bool = False) -> None:
         """Redirect all connections of the container to the ports of its sidecar. A second call replaces the rules.
@@ -185,7 +178,7 @@ class CapturedContainer:
         def install() -> CaptureStatus:
             with self.context.kernel.inside(container):
                 self.context.kernel.capture(container, self.workload, iptables, is_retry=is_retry)
-                self._closed_ports.install(iptables, self.workload.sidecar_user)
+                self._closed_ports.install(iptables, SIDECAR_USER)
                 self._pings.install(iptables, has_ipv6=container.has_ipv6)
                 self._udp_log.install(iptables, has_ipv6=container.has_ipv6)
                 return self._read_status(container, iptables)
@@ -222,15 +215,13 @@ class CapturedContainer:
         return self._status
 
     async def adopt_or_bind(self) -> None:
-        """Find its running sidecar, or bind the ports for a new one."""
-        users = {self._owner(each): each for each in (SIDECAR_USER, ISTIO_USER)}
+        """Find its running sidecar, or bind the ports for a new one. A sidecar that does not fit the rules is removed."""
         for summary in await self.context.engine.list_containers(OWNER):
             labels = summary["Labels"]
-            if labels[OWNER] in users and summary["State"] in {"running", "paused"}:
-                self._link.user = users[labels[OWNER]]
-                self.workload = attrs.evolve(self.workload, sidecar_user=self._link.user)
+            fits_rules = labels[OWNER] == self._owner and ORIGINAL_SOURCE_LABEL in labels
+            if fits_rules and summary["State"] in {"running", "paused"}:
                 self._sidecar, self._tunnel_port = summary["Id"], int(labels[TUNNEL_LABEL])
-                self.is_ready, self._is_outdated = True, ORIGINAL_SOURCE_LABEL not in labels
+                self.is_ready = True
                 return
             if labels[OWNER].startswith(self.container.run):
                 await self.context.engine.remove(summary["Id"])
@@ -282,8 +273,7 @@ class CapturedContainer:
         last_served, has_notice = trio.current_time(), False
         while True:
             await trio.sleep_until(next_tick(SIDECAR_CHECK_INTERVAL))
-            # An outdated sidecar tells only its first agent that it is ready.
-            if self._link.is_serving or self._is_outdated:
+            if self._link.is_serving:
                 last_served, has_notice = trio.current_time(), False
                 continue
             is_overdue = trio.current_time() >= last_served + SIDECAR_TIMEOUT
@@ -347,7 +337,7 @@ class CapturedContainer:
         self.problem = f"its sidecar exited with code {code}, and is restarting"
 
     async def _start_sidecar(self) -> None:
-        workload, self._is_outdated = self.workload, False
+        workload = self.workload
         plan = ProxyPlan(
             hostname=self.container.name,
             namespace=workload.namespace,
@@ -358,13 +348,14 @@ class CapturedContainer:
         )
         # An engine that stops sends its signal to all containers at once. The sidecar ends after its application.
         stop_timeout = self.container.stop_timeout + STOP_TIMEOUT
-        owner, name = self._owner(workload.sidecar_user), self.container.sidecar_name
         settings = {
             "StopTimeout": -1 if math.isinf(stop_timeout) else int(stop_timeout),
-            "Labels": {OWNER: owner, TUNNEL_LABEL: str(self._tunnel_port), ORIGINAL_SOURCE_LABEL: "true"},
+            "Labels": {OWNER: self._owner, TUNNEL_LABEL: str(self._tunnel_port), ORIGINAL_SOURCE_LABEL: "true"},
             "HostConfig": {"NetworkMode": f"container:{self.container.id}"},
         }
-        self._sidecar = await proxies.create_proxy(self.context, name, plan, settings, workload.sidecar_user)
+        self._sidecar = await proxies.create_proxy(
+            self.context, self.container.sidecar_name, plan, settings, SIDECAR_USER
+        )
         await self.context.engine.request("POST", f"/containers/{self._sidecar}/start")
 
     async def _watch_start(self) -> None:

@@ -132,7 +132,7 @@ async def _collect_proxies(report: BugReport, deps: ProcessDependencies) -> None
 
 async def _collect_proxy(report: BugReport, deps: ProcessDependencies, proxy: AdminEndpoint) -> None:
     directory = _proxy_directory(proxy)
-    async with client_of(deps, proxy) as client:
+    async with client_of(deps, proxy, any_release=True) as client:
         await _fetch_pages(report, client, {path: f"{directory}{name}" for path, name in PROXY_PAGES.items()})
     await _collect_log(report, f"{directory}log.txt", proxy.pid)
 

@@ -11,6 +11,7 @@ import attrs
 from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.parser import certificates_of
+from meshd.cli.clients.releases import TOO_OLD, UPGRADE_HINT
 from meshd.control.ca.signing.expiry import expired_line
 from meshd.control.health.configuration import check_findings
 from meshd.control.health.lines import Predicate, first_details, predicate, report
@@ -98,12 +99,12 @@ class ProxyFinding(FindingRow):
 
 @attrs.frozen
 class ProxyStatus:
-    """The page ``/status`` of a proxy. The defaults are for releases without it."""
+    """The page ``/status`` of a proxy. The defaults are for a proxy that does not respond."""
 
     uptime: float = START_PERIOD
     was_ready: bool = True
     agent: AgentState | None = None
-    certificates: CertificateReport | None = None
+    certificates: CertificateReport = CertificateReport()
     identity: str = ""
     roots: str = ""
 
@@ -157,12 +158,22 @@ class LocalProxy:
 
 
 @attrs.frozen
+class OldProxy:
+    """A proxy of this machine whose release is not supported. ``node``: its name at the control plane."""
+
+    name: str
+    node: str
+    release: str
+
+
+@attrs.frozen
 class Link:
     """A control plane, and why this machine cannot use it."""
 
     address: str
     problem: str = ""
     problem_kind: str = ""
+    is_too_old: bool = False
 
 
 @attrs.frozen
@@ -201,12 +212,13 @@ class Machine:
     """The part that all names of this machine's proxies have."""
     links: tuple[Link, ...] = ()
     members: tuple[Membership, ...] = ()
+    too_old: tuple[OldProxy, ...] = ()
 
     @property
     def needs_no_control_plane(self) -> bool:
         """Whether its programs use files, or the control plane of another machine."""
         standalone = [each.findings is not None or each.agent is not None for each in self.proxies]
-        return bool(self.links) or (all(standalone) if standalone else bool(self.agent))
+        return bool(self.links) or (all(standalone) if standalone else bool(self.agent or self.too_old))
 
     def is_changing(self, reported: Collection[str]) -> bool:
         """Whether a problem may end within seconds: a start, or a link that has just returned.
@@ -270,6 +282,9 @@ def check_links(machine: Machine, now: float) -> Iterator[Line]:
     for link in machine.links:
         if not link.problem:
             continue
+        if link.is_too_old:
+            yield Line(CONTROL, ERROR, link.problem, hint=UPGRADE_HINT)
+            continue
         if working and now - _last_contact(machine, link.address) < CONTACT_TIMEOUT:
             yield Line(
                 CONTROL, OK, "one of the control planes failed a moment ago; it may be restarting", (link.problem,)
@@ -332,6 +347,7 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
             removal_hint = f"; if it is no longer needed, remove {each.directory}"
             yield Line(HERE, WARNING if machine.proxies else ERROR, text, hint=REJOIN_HINT + removal_hint)
     running = {each.agent.node for each in machine.proxies if each.agent is not None}
+    running |= {proxy.node for proxy in machine.too_old}
     silent = {name for each in machine.members if each.health for name in each.health.silent}
     stopped = sorted(name for name in silent - running if machine.host in name)
     hint = "start them again, or run `meshd forget NAME` on the control plane's machine"
@@ -343,7 +359,8 @@ def check_identities(machine: Machine, now: float) -> Iterator[Line]:
         hint,
     )
     yield from check_clock(max((each.clock_offset for each in machine.members), key=abs, default=0.0))
-    if machine.members and not (machine.proxies or machine.hanging or machine.unseen or machine.agent):
+    has_processes = machine.proxies or machine.too_old or machine.hanging or machine.unseen or machine.agent
+    if machine.members and not has_processes:
         hint = "start one with `meshd sidecar --upstream :8080`, or start its systemd unit"
         yield Line(HERE, WARNING, "this machine has joined the mesh, but none of your proxies is running", hint=hint)
 
@@ -384,6 +401,9 @@ def check_local_proxies(machine: Machine, reported: Container[str], *, reachable
     reasons |= {f"process {pid}": "it does not respond: it is hung or suspended" for pid in machine.hanging}
     if reasons:
         yield check_proxy_readiness(reasons)
+    for old_proxy in machine.too_old:
+        text = f"{old_proxy.name} is {TOO_OLD}, and cannot be checked"
+        yield Line(HERE, ERROR, text, (f"it runs meshd {old_proxy.release}",), UPGRADE_HINT)
     if machine.unseen:
         yield Line(HERE, OK, f"{format_count(machine.unseen, 'proxy', 'proxies')} with --admin off, not checked here")
     problems: dict[tuple[Predicate, str], list[str]] = {}

@@ -10,14 +10,12 @@ import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from http import HTTPStatus
 from pathlib import Path
 from typing import TypeVar
 
 import attrs
 import trio
 
-from meshd.certs.x509.crypto import describe
 from meshd.cli.check.machine import (
     POD_REJOIN_HINT,
     REJOIN_HINT,
@@ -42,18 +40,18 @@ from meshd.cli.clients.control import (
     query_control_plane,
     resolve_control_plane,
 )
+from meshd.cli.clients.releases import UPGRADE_HINT, ReleaseTooOldError
 from meshd.cli.clock import wall_clock
 from meshd.control.api.served_certs import merge_statuses
-from meshd.control.ca.signing.expiry import EXPIRY_HINTS, ROOT_WARNING_PERIOD, expired_line
+from meshd.control.ca.signing.expiry import expired_line
 from meshd.control.health.certificates import check_served_certificates
 from meshd.control.health.lines import sort_lines
 from meshd.control.health.proxies import check_nodes, is_changing
 from meshd.control.health.requests import check_requests
 from meshd.control.health.rows import status_rows
-from meshd.control.health.verdict import LOG_HINT, Facts, build_verdict
+from meshd.control.health.verdict import LOG_HINT
 from meshd.errors import StartError
 from meshd.net.address import Address, is_loopback
-from meshd.net.clients.service import Service, ServiceError
 from meshd.protocol.messages.health import (
     CONTROL,
     ERROR,
@@ -61,31 +59,12 @@ from meshd.protocol.messages.health import (
     INCIDENTS,
     OK,
     TRAFFIC,
-    WARNING,
-    Check,
     HealthResponse,
     Line,
 )
-from meshd.protocol.messages.operator import FindingRow
-from meshd.protocol.messages.proxy import BundleResponse, NodesResponse
-from meshd.text import format_count
-from meshd.units import DAYS
+from meshd.protocol.messages.proxy import NodesResponse
 
 T = TypeVar("T")
-
-
-def check_root_certificates(expiries: Sequence[float], now: float) -> Line:
-    """Check the roots of an older control plane, which does not check its CA. ``expiries``: when each one expires."""
-    remaining = max(expiries, default=0.0) - now
-    hint = f"{EXPIRY_HINTS['own']}; with your own CA, replace its files"
-    if remaining <= 0:
-        return Line(CONTROL, ERROR, "all root certificates of the mesh have expired", hint=hint)
-    if remaining < ROOT_WARNING_PERIOD:
-        text = f"the last root certificate of the mesh expires in {format_count(int(remaining / DAYS), 'day')}"
-        return Line(CONTROL, WARNING, text, hint=hint)
-    return Line(
-        CONTROL, OK, f"the root certificate of the mesh is valid for {format_count(int(remaining / DAYS), 'day')}"
-    )
 
 
 FALLBACK_HINT = "look at the requests of this machine's proxies with `meshd tap`"
@@ -152,7 +131,7 @@ def _check_as_operator(control: str, now: float, reported: _ReportedState) -> It
     reported.unserved_ports = nodes.unserved_ports
     yield Line(CONTROL, OK, f"{service.name} responds")
     try:
-        verdict = _fetch_verdict(service, nodes, now)
+        verdict = query_control_plane(service, HealthResponse, "verdict")
     except StartError as error:
         yield from check_nodes(nodes, now)
         yield Line(CONTROL, ERROR, str(error), hint=LOG_HINT)
@@ -162,48 +141,12 @@ def _check_as_operator(control: str, now: float, reported: _ReportedState) -> It
     yield from check_clock(wall_clock() - verdict.at)
 
 
-def _status_of(error: StartError) -> int:
-    """The HTTP status of a failed request; 0 without a response."""
-    return error.__cause__.status if isinstance(error.__cause__, ServiceError) else 0
-
-
-def _fetch_verdict(service: Service, nodes: NodesResponse, now: float) -> HealthResponse:
-    try:
-        return query_control_plane(service, HealthResponse, "verdict")
-    except StartError as error:
-        if _status_of(error) != HTTPStatus.NOT_FOUND:
-            raise
-    # Control planes up to 0.6.0 have only the facts.
-    facts = Facts(_fetch_health(service, now), nodes)
-    try:
-        facts = attrs.evolve(facts, findings=query_control_plane(service, tuple[FindingRow, ...], "findings?wait=1"))
-    except StartError as error:
-        if _status_of(error) != HTTPStatus.SERVICE_UNAVAILABLE:
-            verdict = build_verdict(facts)
-            lines = [line for line in verdict.lines if line.check != Check.CONFIGURATION]
-            return attrs.evolve(verdict, lines=(*lines, Line(CONTROL, ERROR, str(error), hint=LOG_HINT)))
-        facts = attrs.evolve(facts, findings_problem=str(error))
-    return build_verdict(facts)
-
-
-def _fetch_health(service: Service, now: float) -> HealthResponse:
-    try:
-        return query_control_plane(service, HealthResponse, "health")
-    except StartError as error:
-        # The first releases do not have this page.
-        if _status_of(error) != HTTPStatus.NOT_FOUND:
-            raise
-    # The console does not return the root certificates.
-    if not service.url.startswith("https:"):
-        return HealthResponse(now)
-    roots = describe(query_control_plane(service, BundleResponse, "bundle").bundle)
-    return HealthResponse(now, (check_root_certificates([root.not_after for root in roots], now),))
-
-
 def _outage_lines(error: StartError, now: float, *, is_local: bool) -> Iterator[Line]:
     """Say that the control plane cannot be used. Its last report shows whether an expired CA is the reason."""
     if isinstance(error, ControlPlaneNotFound):
         problem, _, hint = str(error).partition(": ")
+    elif isinstance(error, ReleaseTooOldError):
+        problem, hint = error.problem, UPGRADE_HINT
     else:
         problem, hint = str(error), hint_for(problem_kind_of(error))
     yield Line(CONTROL, ERROR, problem, hint=hint)
@@ -243,7 +186,7 @@ def _check_machine(machine: Machine, earlier: Sequence[Line], reported: _Reporte
     lines = list(check_local_proxies(machine, reported.proxies, reachable=reachable and not restarted))
     unreported = [proxy for proxy in machine.proxies if proxy.node not in reported.proxies]
     served = merge_statuses(each for proxy in unreported for each in proxy.served)
-    more = sum(proxy.status.certificates.more for proxy in unreported if proxy.status.certificates is not None)
+    more = sum(proxy.status.certificates.more for proxy in unreported)
     lines += (attrs.evolve(line, part=HERE) for line in check_served_certificates(served, now, more))
     has_outage = any(line.part == INCIDENTS and line.state == ERROR for line in earlier)
     # The requests of the other proxies would repeat the incident.

@@ -20,8 +20,17 @@ from meshd.certs.storage import saved_identity
 from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.cli.cert.acme import PAGE
-from meshd.cli.check.certs import certificates_of_orders, certificates_of_proxy, certificates_of_report
-from meshd.cli.check.machine import Link, LocalProxy, Machine, Membership, ProxyFinding, ProxyStatus, SelectingPolicies
+from meshd.cli.check.certs import certificates_of_orders, certificates_of_report
+from meshd.cli.check.machine import (
+    Link,
+    LocalProxy,
+    Machine,
+    Membership,
+    OldProxy,
+    ProxyFinding,
+    ProxyStatus,
+    SelectingPolicies,
+)
 from meshd.cli.clients.control import count_processes, hot_restart_directory
 from meshd.cli.clients.proxy import (
     AdminEndpoint,
@@ -31,29 +40,18 @@ from meshd.cli.clients.proxy import (
     find_proxies,
     unready_reason,
 )
+from meshd.cli.clients.releases import ReleaseTooOldError, is_control_plane_too_old, is_too_old
 from meshd.cli.clients.runner import map_concurrently
 from meshd.control.health.requests import RECENT_PERIOD, SAMPLE_SIZE
 from meshd.errors import StartError, link_fault_of
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust
-from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import HealthResponse
 from meshd.protocol.messages.proxy import CONTROL_PATH, NODE_HEADER
 from meshd.text import json_object
 
 LIMITS: Final = Limits(connect=4.0, answer=8.0, total=8.0, tries=1)
 """Seconds. Nagios waits 10 seconds for a plugin, and a control plane may wait 3 seconds for Vault."""
-
-
-@attrs.frozen
-class _ProxyCertificate:
-    spiffe_id: str = ""
-    bundle_pem: str = ""
-
-
-@attrs.frozen
-class _Certificates:
-    certificates: tuple[_ProxyCertificate, ...] = ()
 
 
 @attrs.frozen
@@ -75,13 +73,16 @@ async def inspect_machine(now: float, *, links: bool) -> Machine:
             running = await find_proxies((), directory, hanging.append)
         except StartError:
             running = ()
-        proxies = await map_concurrently(running, lambda proxy: _inspect_proxy(deps, proxy, now))
+        supported = [proxy for proxy in running if not is_too_old(proxy.release)]
+        too_old = [proxy for proxy in running if is_too_old(proxy.release)]
+        proxies = await map_concurrently(supported, lambda proxy: _inspect_proxy(deps, proxy, now))
         processes = count_processes(directory)
         agent = find_agent(os.environ)
         machine = Machine(
             proxies,
             tuple(sorted(hanging)),
-            unseen=max(0, processes - len(proxies) - len(hanging)),
+            unseen=max(0, processes - len(running) - len(hanging)),
+            too_old=tuple(OldProxy(str(proxy), proxy.node, proxy.release) for proxy in too_old),
             agent=agent,
             agent_problem=_probe_socket(agent) if agent else "",
             # The names of all local proxies contain this part: ".HOST.".
@@ -109,7 +110,7 @@ def _probe_socket(path: str) -> str:
 
 
 async def _inspect_proxy(deps: ProcessDependencies, proxy: AdminEndpoint, now: float) -> LocalProxy:
-    """Older releases and other kinds of proxies lack some of the pages."""
+    """Only a standalone proxy has findings, and only a sidecar has an application."""
     state = LocalProxy(str(proxy), f"{proxy.node}.{proxy.namespace}")
     async with client_of(deps, proxy) as client:
         try:
@@ -147,19 +148,12 @@ async def _fetch_ports(client: ServiceClient) -> frozenset[int]:
 
 
 async def _with_certificates(client: ServiceClient, state: LocalProxy, namespace: str, now: float) -> LocalProxy:
-    status, report = state.status, state.status.certificates
-    if report is not None:
-        state = attrs.evolve(state, identity=status.identity, roots=status.roots)
-        served = [*certificates_of_report(report, state.name, namespace, now)]
-    else:
-        # Older releases have only this page, which is large for a gateway with many hosts.
-        for certificate in (await client.fetch_json(_Certificates, "certs")).certificates[:1]:
-            state = attrs.evolve(state, identity=certificate.spiffe_id, roots=certificate.bundle_pem)
-        served = [*certificates_of_proxy((await client.request("GET", "certs")).body, state.name, namespace, now)]
+    report = state.status.certificates
+    served = [*certificates_of_report(report, state.name, namespace, now)]
     with suppress(ServiceError):
         orders = (await client.request("GET", PAGE)).body
-        served += certificates_of_orders(orders, report or CertificateReport(), state.name, now)
-    return attrs.evolve(state, served=tuple(served))
+        served += certificates_of_orders(orders, report, state.name, now)
+    return attrs.evolve(state, identity=state.status.identity, roots=state.status.roots, served=tuple(served))
 
 
 async def _inspect_links(deps: ProcessDependencies, machine: Machine, now: float) -> Machine:
@@ -178,6 +172,8 @@ async def _inspect_links(deps: ProcessDependencies, machine: Machine, now: float
         try:
             with closing(_client(deps, address, *roots[address])) as client:
                 await client.request("GET", "bundle")
+                if await is_control_plane_too_old(client):
+                    return Link(address, ReleaseTooOldError(client.name).problem, is_too_old=True)
         except ServiceError as error:
             return Link(address, str(error), problem_kind_of(error))
         return Link(address)
@@ -194,9 +190,6 @@ async def _inspect_links(deps: ProcessDependencies, machine: Machine, now: float
             with closing(_client(deps, address, *roots[address], credential=credential, node=member.node)) as client:
                 health = await client.fetch_json(HealthResponse, "health")
         except ServiceError as error:
-            # An older control plane does not have the page, but has accepted the certificate.
-            if error.status == 404:
-                return member
             return attrs.evolve(member, problem=str(error), problem_kind=problem_kind_of(error))
         return attrs.evolve(member, health=health, clock_offset=deps.wall_clock() - health.at)
 

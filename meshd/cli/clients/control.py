@@ -21,13 +21,13 @@ from meshd.app.paths import DEMO_LINK, RUNTIME, SYSTEMD_MARKER
 from meshd.app.state import state_home
 from meshd.app.up.project import find_runtime
 from meshd.cli.clients.logins import Login, find_login
+from meshd.cli.clients.releases import ReleaseTooOldError, is_unknown_path, require_supported_control_plane
 from meshd.cli.clients.runner import open_client, run_async
 from meshd.control import discovery
 from meshd.errors import UNREACHABLE, MeshdError, StartError, describe_os_error
 from meshd.net.address import Address
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust, response_error_message
 from meshd.protocol.messages.proxy import CONTROL_PATH, write
-from meshd.text import json_object
 
 ENABLED_UNIT = Path("/etc/systemd/system/multi-user.target.wants/meshd-control.service")
 """``systemctl enable meshd-control`` creates this link. Its control plane runs as the user ``meshd``."""
@@ -244,7 +244,7 @@ def query_control_plane(
 
     Raises:
         ServiceError: the request is not valid, and ``make_error`` is None.
-        StartError: there is no usable response (exit code 69).
+        StartError: there is no usable response, or the control plane is too old (exit code 69).
     """
     body = request if request is None or isinstance(request, bytes) else write(request)
 
@@ -252,10 +252,25 @@ def query_control_plane(
         async with open_client(service) as client:
             return await client.fetch_json(kind, path, body=body)
 
+    check_release(service)
     try:
         return run_async(send)
     except MeshdError as error:
         raise request_error(service, fallback_hint, error, make_error) from error
+
+
+def check_release(service: Service) -> None:
+    """Check that the commands support a control plane. ``query_control_plane`` does this itself.
+
+    Raises:
+        StartError: it is too old, or does not respond (exit code 69).
+    """
+    try:
+        require_supported_control_plane(service)
+    except ReleaseTooOldError:
+        raise
+    except MeshdError as error:
+        raise request_error(service, "", error) from error
 
 
 def request_error(
@@ -267,8 +282,7 @@ def request_error(
         field = UNKNOWN_FIELD.match(response_error_message(error.body)) if error.status == 400 else None
         if error.status == 400 and field is None:
             return make_error(response_error_message(error.body, MAX_ERROR_LENGTH)) if make_error else error
-        # The errors of a control plane have these two members.
-        if field or (error.status == 404 and {"code", "message"} <= set(json_object(error.body) or ())):
+        if field or is_unknown_path(error):
             missing = f"the option {field[1]}" if field else "the request"
             text = f"{service.name} is older than this command and does not support {missing}: update it"
             text = f"{text}, or {fallback_hint}" if fallback_hint else text

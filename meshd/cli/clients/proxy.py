@@ -23,6 +23,7 @@ from meshd.app.hot_restart.takeover import read_greeting
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.cli.clients.control import needs_sudo
+from meshd.cli.clients.releases import ReleaseTooOldError, fetch_proxy_release, is_too_old
 from meshd.cli.clients.runner import map_concurrently
 from meshd.config.model.hosts import matches_workload_name, select_proxies
 from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
@@ -56,6 +57,8 @@ class AdminEndpoint:
     pid: int = 0
     node: str = ""
     """Its name in `meshd proxy-status`, without the namespace; "" if it is not known."""
+    release: str = ""
+    """Its version of meshd; "" if it is not known."""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.namespace}/{self.name}" if self.kind else f"the proxy at {self.admin}"
@@ -145,7 +148,7 @@ def _proxy_from_greeting(greeting: Greeting) -> AdminEndpoint:
     if is_wildcard_host(admin.host):
         admin = Address("127.0.0.1", admin.port)
     name = _UPSTREAM_ADDRESS_SUFFIX.sub("", identity.name)
-    return AdminEndpoint(name, identity.namespace, identity.kind, admin, greeting.pid, greeting.node)
+    return AdminEndpoint(name, identity.namespace, identity.kind, admin, greeting.pid, greeting.node, greeting.release)
 
 
 def _has_name(proxy: AdminEndpoint, name: str, *, by_pod: bool) -> bool:
@@ -172,10 +175,18 @@ def _not_found_message(name: str, user_proxies: Sequence[AdminEndpoint]) -> str:
 
 
 @asynccontextmanager
-async def client_of(deps: ProcessDependencies, proxy: AdminEndpoint) -> AsyncIterator[ServiceClient]:
-    """The client for a proxy's admin interface. It closes its connections at the end of the block."""
+async def client_of(
+    deps: ProcessDependencies, proxy: AdminEndpoint, *, any_release: bool = False
+) -> AsyncIterator[ServiceClient]:
+    """The client for a proxy's admin interface. It closes its connections at the end of the block.
+
+    Raises:
+        ReleaseTooOldError: the proxy is too old, and ``any_release`` is False.
+    """
     service = Service(str(proxy), f"http://{proxy.admin}/", limits=LIMITS)
     with closing(ServiceClient(service, client_context(deps))) as client:
+        if not any_release and is_too_old(proxy.release or await fetch_proxy_release(client)):
+            raise ReleaseTooOldError(str(proxy))
         yield client
 
 
@@ -199,7 +210,7 @@ async def fetch_application_problem(client: ServiceClient) -> ApplicationProblem
 
 
 def certificate_rows(page: bytes) -> list[dict[str, Any]]:
-    """The rows of the page ``/certs`` or ``/acme``. An Envoy and older releases have other pages, without rows."""
+    """The rows of the page ``/acme``. Another server at that address has none."""
     rows = (json_object(page) or {}).get("certificates")
     return [row for row in rows if isinstance(row, dict)] if isinstance(rows, list) else []
 
@@ -210,14 +221,7 @@ async def fetch_recorded_requests(client: ServiceClient, query: Mapping[str, str
     Raises:
         ServiceError: the proxy does not return them.
     """
-    try:
-        return await client.fetch_json(RecordedRequests, f"requests?{urlencode(query)}")
-    except ServiceError as error:
-        if error.status == 404:
-            raise ServiceError(
-                "the proxy", "does not record requests, because its release is too old", hint="update it"
-            ) from error
-        raise
+    return await client.fetch_json(RecordedRequests, f"requests?{urlencode(query)}")
 
 
 async def fetch_from_proxies(

@@ -57,7 +57,7 @@ def replay_recent_calls(request: ChangeRequest, control: str) -> TrafficResponse
         service = resolve_control_plane(control, fallback_hint="", limits=REPLAY_LIMITS)
         return query_control_plane(service, TrafficResponse, "traffic", replay)
     except MeshdError as error:
-        # The change itself reports invalid files and a missing control plane. An older one has no such replay.
+        # The change itself reports invalid files, and a control plane that is missing or too old.
         cause = error.__cause__
         has_failed = isinstance(cause, ServiceError) and (not cause.status or cause.status >= SERVER_ERROR)
         return TrafficResponse(left_out=int(has_failed))

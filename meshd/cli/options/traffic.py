@@ -86,8 +86,7 @@ def print_notes(notes: Sequence[str], silent: Sequence[str] = (), effect: str = 
         print_message(printable(note))
     if silent:
         print_message(
-            f"some proxies of {first_names(silent)} do not report their calls, because they run"
-            f" Envoy or an older release: {effect}"
+            f"some proxies of {first_names(silent)} do not report their calls, because they run Envoy: {effect}"
         )
 
 

@@ -15,7 +15,7 @@ from meshd.certs.acme.records import WAITING
 from meshd.certs.local.trust import LOCAL_ISSUER
 from meshd.cli.cert.acme import error_explanation, list_control_certificates, trust_instructions, wait_for_orders
 from meshd.cli.clock import wall_clock
-from meshd.cli.config.client import RequestRejected, findings_of, send_request, wait_for_version
+from meshd.cli.config.client import findings_of, send_request, wait_for_version
 from meshd.cli.config.output import NOT_DONE, finish_change, print_rejection, send_change, show_findings
 from meshd.cli.output import emit, print_message
 from meshd.cli.password import ask_for_entry
@@ -34,7 +34,7 @@ from meshd.config.documents.publish import (
 )
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import service_host
-from meshd.errors import UNREACHABLE, ConfigError, MeshdError, StartError
+from meshd.errors import ConfigError, MeshdError
 from meshd.htpasswd import entry_problem
 from meshd.protocol.messages.health import ERROR
 from meshd.protocol.messages.operator import (
@@ -120,16 +120,9 @@ class Change:
     @classmethod
     def read(cls, control: str, *, dry_run: bool, force: bool) -> Change:
         """Fetch the resources."""
-        try:
-            responses = [
-                send_request(control, ObjectsResponse, "objects", ObjectsRequest(each, texts=True)) for each in KINDS
-            ]
-        except RequestRejected as error:
-            # Releases before 0.4.0 send this text for the kind Password.
-            if "there is no kind" not in str(error):
-                raise
-            message = "the control plane is older than this command and does not support it: update the control plane"
-            raise StartError(message, exit_code=UNREACHABLE) from error
+        responses = [
+            send_request(control, ObjectsResponse, "objects", ObjectsRequest(each, texts=True)) for each in KINDS
+        ]
         rows = [row for response in responses for row in response.objects]
         listen_ports = listen_ports_of(send_request(control, NodesResponse, "nodes"))
         planner = Planner(

@@ -385,7 +385,7 @@ class Planner:
         assert resource is not None
         for row, owner in self.stored.passwords(site.host):
             if (owner.path, row.namespace) == (site.path, self.root_namespace):
-                # Earlier releases chose other names. With a second Password, clients would need both.
+                # A stored Password keeps its name. With a second Password, clients would need both.
                 resource["metadata"]["name"] = row.name
         return _annotate(resource, location(site))
 

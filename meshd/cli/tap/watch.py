@@ -11,7 +11,7 @@ import attrs
 import trio
 
 from meshd.app.process.runtime import open_dependencies
-from meshd.cli.clients.control import hot_restart_directory, request_error, resolve_control_plane
+from meshd.cli.clients.control import check_release, hot_restart_directory, request_error, resolve_control_plane
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, fetch_from_proxies, find_proxies
 from meshd.cli.clients.runner import open_client
 from meshd.cli.tap.text import Record
@@ -233,6 +233,7 @@ async def tap_mesh(options: TapOptions, control: str, show: ShowRecord, notify: 
     except ConfigError as error:
         raise StartError(str(error), exit_code=WRONG_USAGE) from error
     service = resolve_control_plane(control, fallback_hint=FALLBACK_HINT, limits=LIMITS)
+    await trio.to_thread.run_sync(check_release, service, abandon_on_cancel=True)
     async with open_client(service) as client:
         await watch_mesh(service, client, options, tap_request, MeshTapOutput(show, notify))
 
@@ -321,7 +322,7 @@ def _response_notices(response: TapResponse, *, live: bool) -> Iterable[str]:
         yield f"{response.silent} of {format_count(response.queried, 'proxy', 'proxies')} did not respond"
     if response.older:
         older = f"{format_count(response.older, 'proxy', 'proxies')} of an older release"
-        yield f"{older} cannot be queried: upgrade meshd there, or run `meshd tap` on that machine"
+        yield f"{older} cannot be queried: upgrade meshd there"
 
 
 def _clamp_seconds(seconds: float) -> int:

@@ -57,7 +57,7 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
     )
     if response.silent:
         queried = format_count(response.queried, "proxy", "proxies")
-        notify(f"{response.silent} of {queried} did not respond (stopped, or running an older release)")
+        notify(f"{response.silent} of {queried} did not respond")
     report_not_recording(response.not_recording, notify)
     return _single_request_hops(
         request,

@@ -62,7 +62,7 @@ class ServingProxy:
     place: Callable[[str], str] = attrs.field(eq=False)
     """Returns the name of a secret for operators."""
     reported: tuple[ReportedCertificate, ...] = ()
-    """Its last report. Older releases send none, or one only about files."""
+    """Its last report."""
     namespace: str = ""
     """It decides the results of ``secret`` and ``place``."""
     delivered: frozenset[str] = frozenset()
@@ -184,7 +184,7 @@ def _served_certificates(proxy: ServingProxy) -> Iterator[NamedCertificate]:
 
 def _find(name: str, proxy: ServingProxy, report: ReportedCertificate) -> _Found | None:
     if name.startswith(FILE_CERTIFICATE):
-        # Nothing is known about a file that an older proxy does not report, or that did not fit into the report.
+        # Nothing is known about a file that the proxy has not reported yet, or that did not fit into the report.
         return _Found(name, report.chain, "", report) if report.chain or report.problem else None
     if name.startswith(ACME_CERTIFICATE):
         return None

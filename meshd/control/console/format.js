@@ -22,7 +22,7 @@ const isPooled = ({ rate: perSecond, open_connections: open }) => open > perSeco
 /** How busy a service or call is: its rate, or its open connections. */
 export function load(measured) {
   if (isPooled(measured)) return `${openConnections(measured)} open`;
-  // Older proxies report only the bytes of an open connection.
+  // A connection that began before the window and has ended in it has only bytes.
   if (!measured.rate && measured.bytes_rate > 0) return `${bytes(measured.bytes_rate)}/s`;
   return rate(measured.rate);
 }

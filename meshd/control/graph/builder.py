@@ -5,7 +5,7 @@ two accounts of a connection into one edge.
 
 Each call counts once. The server's report is preferred for calls that reached it: their duration, and whether they
 failed. The caller's report is used for calls that did not reach the server, for injected delays, and for servers
-without reports: those outside the mesh, and proxies of older releases. It is also used if it has more errors, because a
+without reports: those outside the mesh. It is also used if it has more errors, because a
 server that hangs or crashes reports none. The accounts of the callers alone show each version as they saw it.
 
 The reports of proxies are stored by minute for an hour, and by slots of some seconds for the last two minutes, so
@@ -59,12 +59,12 @@ TLS: Final = 6
 """Requests with TLS other than the mesh's."""
 CLIENT_TLS: Final = 7
 CLIENT_PLAINTEXT: Final = 8
-"""Requests of a gateway by how its clients sent them. Older gateways report neither."""
+"""Requests of a gateway by how its clients sent them."""
 REJECTED: Final = 9
-"""Requests with another 4xx status than those of ``REFUSED``, such as 404. Older proxies report none."""
+"""Requests with another 4xx status than those of ``REFUSED``, such as 404."""
 REDIRECTED: Final = 10
 HANGING: Final = 11
-"""Open requests without a response, which are not yet part of ``REQUESTS``. Older proxies report neither of the two."""
+"""Open requests without a response, which are not yet part of ``REQUESTS``."""
 RETRIES: Final = 12
 OPEN: Final = 13
 """The open TCP connections, multiplied by their seconds."""

@@ -85,7 +85,7 @@ class HealthApi:
         return _response_for(operator, self._verdict)
 
     async def show_health(self, operator: Operator) -> Response:
-        """Respond without the lines about proxies and findings, which the commands up to 0.6.0 add themselves."""
+        """Respond without the lines about proxies and findings."""
         health = await self._context.health.answer("")
         if self._mesh is not None:
             health = await self._mesh.with_remote_health(health)

@@ -55,7 +55,7 @@ def check_refused_callers(
 def hide_addresses(line: Line) -> Line:
     """Return a line for a viewer. The address of a client can identify a person.
 
-    This works on the finished line, because another control plane may have written it, also one of an older release.
+    This works on the finished line, because another control plane may have written it.
     """
     if (line.part, line.check) != (PROXIES, Check.REQUESTS):
         return line

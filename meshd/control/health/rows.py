@@ -11,7 +11,6 @@ from meshd.config.model.hosts import matches_workload_name, select_proxies
 from meshd.errors import MeshdError
 from meshd.protocol.messages.proxy import LaggingNode, NodesResponse, NodeStatus, UnhealthyNode
 
-NOT_RECONNECTED = "it has not connected since the control plane started"
 DOWNLOAD_FAILS = "it cannot download its configuration"
 SHORT_VERSION_LENGTH = 12
 """Characters of a version in the table."""
@@ -39,10 +38,7 @@ def status_rows(answer: NodesResponse, names: Sequence[str] = ()) -> list[dict[s
 
     def row(node: NodeStatus, since: float = 0.0) -> dict[str, Any]:
         key = _proxy_key(node)
-        # An older control plane does not report absent proxies, but the time of the last request is enough.
-        absence = (
-            _last_request_text(node, since) if since else absent.get(key, "" if node.last_seen else NOT_RECONNECTED)
-        )
+        absence = _last_request_text(node, since) if since else absent.get(key, "")
         cells = _row(node, behind.get(key), problems.get(key))
         if node.status in ("NEVER", "STALE") and (download := downloads.get(key)):
             cells["reason"] = "; ".join(filter(None, (f"{DOWNLOAD_FAILS}: {download}", node.reason)))

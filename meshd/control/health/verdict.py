@@ -1,7 +1,6 @@
 """Combines what is known about a mesh into its verdict. Pure.
 
-A control plane does this for ``meshd check``, the console and its metrics. The command does it itself only for an older
-control plane.
+A control plane does this for ``meshd check``, the console and its metrics.
 """
 
 from __future__ import annotations
@@ -45,14 +44,13 @@ def build_verdict(facts: Facts, *, complete: bool = True) -> HealthResponse:
 
 
 def _check_configuration(facts: Facts) -> Iterator[Line]:
-    covered, keys = facts.health.covered, set(facts.health.covered_keys)
+    keys = set(facts.health.covered_keys)
     if not facts.findings_problem:
-        # An older control plane names its covered findings only by their messages.
-        findings = [row for row in facts.findings if finding_key(row) not in keys and row.message not in covered]
+        findings = [row for row in facts.findings if finding_key(row) not in keys]
         explained = (*(container.host for container in facts.nodes.containers), *facts.health.covered_services)
         findings = without_explained_services(findings, explained)
         yield from label(Check.CONFIGURATION, [check_findings(findings)])
-    elif covered:
+    elif keys:
         # The control plane waits for a source that has its own line.
         text = "the control plane has no configuration yet, so new proxies cannot start"
         yield Line(CONTROL, ERROR, text, hint="fix the configuration source that another line reports")

@@ -4,7 +4,7 @@ The control plane cannot read the files of a proxy. The proxy sends the certific
 see, and never the keys. So the control plane judges them in the same way as those in Secrets. The proxy also names each
 Secret that it does not serve.
 
-The report is a header of polls and registrations; older control planes ignore it. It is also on the proxy's page
+The report is a header of polls and registrations. It is also on the proxy's page
 ``/status``. It has its own module, because most proxies never need it.
 """
 

@@ -118,7 +118,7 @@ class EngineReport:
     services: tuple[ContainerService, ...] | None = None
     """None if the agent does not know all of them, or they do not fit into a message."""
     statuses: tuple[ContainerStatus, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
-    """Those with a fault come first. Control planes before format 12 ignore them."""
+    """Those with a fault come first."""
 
 
 def fit_report(report: EngineReport) -> EngineReport:

@@ -88,6 +88,6 @@ class HealthResponse:
     changed: bool = False
     """Whether the configuration has just changed. A proxy that polls another control plane reports this only later."""
     covered_keys: tuple[FindingKey, ...] = ()
-    """The findings of ``covered``. Releases up to 0.6.0 have only their messages."""
+    """The findings of ``covered``."""
     covered_services: tuple[str, ...] = ()
     """The hosts of the services for which another line says why their instances do not work."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 HEARTBEAT_HEADER: Final = b"meshd-heartbeat"
-"""On polls of agents that accept heartbeats. Older control planes ignore it."""
+"""On polls of agents that accept heartbeats."""
 HEARTBEAT_STATUS: Final = 102
 HEARTBEAT_INTERVAL: Final = 5.0
 """Seconds. The first heartbeat comes at once."""

@@ -160,9 +160,9 @@ class ObjectsResponse:
     version: str
     objects: tuple[ObjectRow, ...] = ()
     acme: bool = True
-    """Whether a Gateway can have automatic certificates. Older control planes say so only when they reject one."""
+    """Whether a Gateway can have automatic certificates."""
     root_namespace: str = ""
-    """The namespace whose policies apply to the whole mesh; "" from older control planes."""
+    """The namespace whose policies apply to the whole mesh; "" before the first configuration."""
 
 
 @attrs.frozen
@@ -523,6 +523,6 @@ class GraphResponse:
     left_out: int = 0
     """The number of missing edges, because there are more than the control plane stores."""
     connected: int = -1
-    """The number of workloads with a connected proxy; -1 if the control plane is older and does not report it."""
+    """The number of workloads with a connected proxy. Defaults are not sent, so this one differs from every real number."""
     absent: tuple[str, ...] = ()
     """The IDs of the workloads whose proxies are all not connected now. Their data is old."""

@@ -1,6 +1,6 @@
 """The reports of a proxy to its control plane about ejected endpoints, resources that it cannot apply, and other control planes. Pure.
 
-Each report is a header of polls and registrations; older control planes ignore it. The report about ejected endpoints
+Each report is a header of polls and registrations. The report about ejected endpoints
 has the remaining seconds of each ejection, so the clocks of the two machines may differ. These reports have their own
 module, because most proxies never need them.
 """
@@ -74,7 +74,7 @@ NO_EJECTIONS: Final = Ejections()
 PROBLEMS_HEADER: Final = b"meshd-troubles"
 """``ProblemReport`` as JSON in ASCII; absent when there are none."""
 REFUSED_CALLERS_HEADER: Final = b"meshd-refused-callers"
-"""The same for the callers that STRICT refuses, with addresses as resources. Older control planes would show them as errors."""
+"""The same for the callers that STRICT refuses, with addresses as resources."""
 MAX_PROBLEMS: Final = 8
 """The maximum number of resources in a report: about 5 KiB. The head of a request may have 60 KiB."""
 MAX_PROBLEM_LENGTH: Final = 300
@@ -106,7 +106,7 @@ class ProblemReport:
 
 
 DIFFERENCES_HEADER: Final = b"meshd-differences"
-"""``DifferenceReport`` as JSON in ASCII; absent when there are none. Older control planes would show problems as errors."""
+"""``DifferenceReport`` as JSON in ASCII; absent when there are none."""
 MAX_DIFFERENCES: Final = 64
 MAX_DIFFERENCES_SIZE: Final = 12 * KIB
 """The maximum size of their texts in JSON. The head of a request may have 60 KiB."""
@@ -181,7 +181,7 @@ def problem_report(problems: Iterable[RuntimeProblem]) -> ProblemReport:
 
 
 def _problem_row(problem: RuntimeProblem) -> ReportedProblem:
-    # Refused callers have their own header, in which older control planes expect the address here.
+    # Refused callers have their own header, in which the resource is the address.
     name = problem.resource if problem.kind is ProblemKind.REFUSED_CALLER else subject_of(problem)
     return ReportedProblem(one_line(name), one_line(problem.text), problem.kind.value, one_line(problem.resource))
 

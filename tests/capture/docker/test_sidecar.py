@@ -191,16 +191,25 @@ def test_a_port_on_loopback_is_no_port_of_the_service(tmp_path):
     assert Kernel(tmp_path).listening_ports(container("db")) == {0, 1}
 
 
-@pytest.mark.parametrize(("owner", "user"), [("db now user=65523", 65523), ("db now", 1337)])
-async def test_the_rules_exempt_only_the_user_of_the_running_sidecar(owner, user):
-    labels = {OWNER: owner, TUNNEL_LABEL: "0", ORIGINAL_SOURCE_LABEL: "true"}
-    engine = AsyncMock(list_containers=AsyncMock(return_value=[{"Id": "1", "State": "running", "Labels": labels}]))
+@pytest.mark.parametrize(
+    ("labels", "is_adopted"),
+    [
+        ({OWNER: "db now user=65523", ORIGINAL_SOURCE_LABEL: "true"}, True),
+        ({OWNER: "db now", ORIGINAL_SOURCE_LABEL: "true"}, False),
+        ({OWNER: "db now user=65523"}, False),
+    ],
+    ids=["as 0.8.0 starts it", "another user", "without TPROXY"],
+)
+async def test_a_running_sidecar_is_replaced_unless_it_fits_the_rules(labels, is_adopted, monkeypatch):
+    monkeypatch.setattr("meshd.capture.docker.proxies.bind_sidecar_ports", lambda *_: [])
+    running = {"Id": "1", "State": "running", "Labels": labels | {TUNNEL_LABEL: "0"}}
+    engine = AsyncMock(list_containers=AsyncMock(return_value=[running]))
     db = container("db", started_at="now", user="1337")
     captured = CapturedContainer(db, workload_of(db), attrs.evolve(CONTEXT, engine=engine), "", lambda: None)
     await captured.adopt_or_bind()
+    assert (captured.is_ready, engine.remove.called) == (is_adopted, not is_adopted)
     rules = container_rules(captured.workload, has_docker_dns=True, ipv6=False).restore()
-    assert {each.split()[0] for each in rules.split("-owner ")[1:]} == {str(user)}
-    assert (captured._link.user, "restart the container" in "".join(captured.find_warnings())) == (user, user == 1337)
+    assert {each.split()[0] for each in rules.split("-owner ")[1:]} == {"65523"}
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
-from meshd.cli.check.certs import certificates_of_proxy, certificates_of_report
+from meshd.cli.check.certs import certificates_of_orders, certificates_of_report
 from meshd.protocol.messages.certs import CertificateReport, ReportedCertificate
 from tests.support.builders.pki import DAY
 from tests.support.builders.tls import CA
@@ -16,26 +14,13 @@ CHAIN = CA.issue(dns=["shop.example.com"], not_before=EPOCH - 30 * DAY, not_afte
 PROXY = "gateway default/door"
 
 
-def page(**row: object) -> bytes:
-    return json.dumps({"certificates": [{"spiffe_id": "spiffe://a/b"}, row]}).encode()
-
-
 @pytest.mark.parametrize(
-    ("row", "name", "state", "problem"),
-    [
-        ({"secret": "file-cert:/a.pem~/a.key"}, f"file /a.pem of {PROXY}", "ok", ""),
-        (
-            {"secret": "kubernetes://shop", "problem": "the key is wrong"},
-            "Secret default/shop",
-            "error",
-            "the key is wrong",
-        ),
-        ({"secret": "kubernetes://shop", "error": "missing"}, "Secret default/shop", "error", "missing"),
-    ],
+    ("secret", "name"),
+    [("file-cert:/a.pem~/a.key", f"file /a.pem of {PROXY}"), ("kubernetes://shop", "Secret default/shop")],
 )
-def test_each_certificate_has_a_state(row: dict[str, str], name: str, state: str, problem: str) -> None:
-    (found,) = certificates_of_proxy(page(chain_pem=CHAIN, **row), PROXY, "default", EPOCH)
-    assert (found.name, found.state, found.problem) == (name, state, problem)
+def test_the_name_of_a_certificate(secret: str, name: str) -> None:
+    (found,) = certificates_of_report(CertificateReport((ReportedCertificate(secret, CHAIN),)), PROXY, "default", EPOCH)
+    assert found.name == name
 
 
 @pytest.mark.parametrize(
@@ -55,11 +40,11 @@ def test_the_report_of_a_proxy(fields: dict, state: str) -> None:
 
 
 def test_an_expired_certificate_is_an_error() -> None:
-    row = page(secret="kubernetes://shop", chain_pem=CHAIN)
-    (found,) = certificates_of_proxy(row, PROXY, "default", EPOCH + 1e9)
+    report = CertificateReport((ReportedCertificate("kubernetes://shop", CHAIN),))
+    (found,) = certificates_of_report(report, PROXY, "default", EPOCH + 1e9)
     assert (found.state, "expired" in found.problem) == ("error", True)
 
 
-@pytest.mark.parametrize("other", [b"", b"[]", b"{}", b'{"certificates": 1}', b'{"certificates": [1, {"secret": 2}]}'])
+@pytest.mark.parametrize("other", [b"", b"[]", b"{}", b'{"certificates": 1}', b'{"certificates": [1]}'])
 def test_another_page_has_no_certificates(other: bytes) -> None:
-    assert list(certificates_of_proxy(other, PROXY, "default", EPOCH)) == []
+    assert list(certificates_of_orders(other, CertificateReport(), PROXY, EPOCH)) == []

@@ -9,7 +9,7 @@ import attrs
 import pytest
 
 from meshd.cli.check.machine import check_proxy_readiness
-from meshd.cli.check.mesh import check_mesh, check_root_certificates
+from meshd.cli.check.mesh import check_mesh
 from meshd.control.health.certificates import check_served_certificates
 from meshd.control.health.configuration import check_findings
 from meshd.control.health.proxies import check_proxies
@@ -50,7 +50,7 @@ def test_a_mesh_that_is_well() -> None:
         "all have a valid mesh certificate",
     ]
     assert {line.state for line in lines} == {OK}
-    assert (check_findings(()).state, check_root_certificates([NOW - 1, NOW + 31 * DAYS], NOW).state) == (OK, OK)
+    assert check_findings(()).state == OK
     assert check_proxy_readiness({"sidecar shop/web": ""}).text == "1 local proxy, ready for traffic"
 
 
@@ -126,8 +126,7 @@ def test_after_a_restart_of_the_control_plane_nothing_is_claimed_about_absent_pr
     back = "it has not connected since the control plane started"
     text, lines = "1 of 1 proxy is not connected", (f"db.one.80.shop: {back}",)
     assert problems(RESTORED, absent=(AbsentNode(*KEY, back),)) == {text: (ERROR, lines)}
-    assert problems(RESTORED) == {text: (ERROR, lines)}, "an older control plane does not report absent proxies"
-    assert good(RESTORED) == []
+    assert good(RESTORED, absent=(AbsentNode(*KEY, back),)) == []
 
 
 def test_a_killed_proxy_does_not_run_its_configuration() -> None:
@@ -141,7 +140,8 @@ def test_a_killed_proxy_does_not_run_its_configuration() -> None:
 
 
 def test_rows_for_programs_have_the_same_state_as_the_table() -> None:
-    answer = NodesResponse((WELL, RESTORED), silent=(SilentNode(attrs.evolve(OTHER, name="old"), NOW - 60),))
+    silent = (SilentNode(attrs.evolve(OTHER, name="old"), NOW - 60),)
+    answer = NodesResponse((WELL, RESTORED), silent=silent, absent=(AbsentNode(*KEY, "it has not connected"),))
     found = {row["name"]: (row["status"], row["healthy"], row["health"]) for row in status_rows(answer)}
     assert found == {
         "web.one.80.shop": ("SYNCED", True, "HEALTHY"),
@@ -157,18 +157,10 @@ def test_services_whose_proxies_all_stopped_are_reported() -> None:
     ]
 
 
-def test_configuration_and_authority() -> None:
+def test_the_findings_of_the_configuration() -> None:
     wrong, odd = FindingRow("X", "Error", "no such host", "VirtualService a/b"), FindingRow("Y", "Warning", "odd")
     assert (check_findings((odd,)).state, check_findings((odd, wrong)).state) == (WARNING, ERROR)
     assert check_findings((odd, wrong)).details == ("VirtualService a/b: no such host",)
-    assert (
-        check_root_certificates([NOW + 10 * DAYS], NOW).text
-        == "the last root certificate of the mesh expires in 10 days"
-    )
-    assert (check_root_certificates([NOW + 10 * DAYS], NOW).state, check_root_certificates([NOW - 1], NOW).state) == (
-        WARNING,
-        ERROR,
-    )
 
 
 def test_certificates_for_clients_outside_the_mesh() -> None:

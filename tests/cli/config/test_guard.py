@@ -54,6 +54,7 @@ def test_a_late_or_failed_replay_does_not_look_like_a_good_result(monkeypatch, s
         raise ServiceError("the control plane", "has no result", status=status)
 
     monkeypatch.setattr(control, "run_async", fail)
+    monkeypatch.setattr(control, "check_release", lambda _: None)
     request = ChangeRequest((SentText("new.yaml", "kind: Gateway"),))
     assert guard.replay_recent_calls(request, "http://127.0.0.1:1") == TrafficResponse(left_out=left_out)
 

@@ -20,15 +20,11 @@ def _no_proxies(console: Console) -> None:
     console.answers["/debug/nodes"] = (200, b'{"nodes": []}')
 
 
-@pytest.mark.parametrize(
-    ("message", "shown", "code"),
-    [("there is no kind 'Password'", "older than this command", 69), ("another problem", "another problem", 1)],
-)
-def test_an_unknown_kind_means_an_older_control_plane(console: Console, message: str, shown: str, code: int) -> None:
-    console.answers["/debug/objects"] = (400, json.dumps({"code": "bad_request", "message": message}).encode())
-    with pytest.raises(StartError, match=shown) as raised:
+def test_a_rejected_request_shows_its_reason(console: Console) -> None:
+    console.answers["/debug/objects"] = (400, json.dumps({"code": "bad_request", "message": "a problem"}).encode())
+    with pytest.raises(StartError, match="a problem") as raised:
         Change.read(console.url, dry_run=False, force=False)
-    assert raised.value.exit_code == code
+    assert raised.value.exit_code == 1
 
 
 def test_each_write_names_the_version_that_it_is_based_on(console: Console, capsys) -> None:

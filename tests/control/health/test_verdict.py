@@ -4,7 +4,17 @@ import attrs
 import pytest
 
 from meshd.control.health.verdict import Facts, build_verdict, merge_health, worst_severities
-from meshd.protocol.messages.health import CONTROL, ERROR, INCIDENTS, OK, PROXIES, TRAFFIC, HealthResponse, Line
+from meshd.protocol.messages.health import (
+    CONTROL,
+    ERROR,
+    INCIDENTS,
+    OK,
+    PROXIES,
+    TRAFFIC,
+    FindingKey,
+    HealthResponse,
+    Line,
+)
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.proxy import NodesResponse
 
@@ -20,7 +30,7 @@ def test_incidents_come_first_and_unknown_parts_last():
 def test_a_finding_with_a_line_of_its_own_counts_once():
     facts = attrs.evolve(EMPTY, findings=(FindingRow("X", "Error", "no store"), FindingRow("Y", "Warning", "odd")))
     assert worst_severities(build_verdict(facts).lines)["configuration"] == 2
-    facts = attrs.evolve(facts, health=HealthResponse(0.0, covered=("no store",)))
+    facts = attrs.evolve(facts, health=HealthResponse(0.0, covered_keys=(FindingKey("X"),)))
     assert worst_severities(build_verdict(facts).lines)["configuration"] == 1
 
 
@@ -28,7 +38,7 @@ def test_a_finding_with_a_line_of_its_own_counts_once():
     ("health", "state", "text"),
     [
         (HealthResponse(0.0, restarted=True), OK, "has just started"),
-        (HealthResponse(0.0, covered=("no store",), restarted=True), ERROR, "no configuration yet"),
+        (HealthResponse(0.0, covered_keys=(FindingKey("X"),), restarted=True), ERROR, "no configuration yet"),
         (HealthResponse(0.0), ERROR, "not analyzed"),
     ],
 )

@@ -67,7 +67,7 @@ class ProxyPages:
             )
         finally:
             self._awaited.remove(node.key)
-        silence = "no response; it is not connected, or its release is 0.2.0 or older (see `meshd proxy-status`)"
+        silence = "no response; it is not connected (see `meshd proxy-status`)"
         if problem := results[0].problem if results else silence:
             raise Refusal(400, "no_page", f"{node.full_name}: {printable(problem[:500])}")
         return uncached_response(write(PageResponse(node.full_name, results[0].packed)))
