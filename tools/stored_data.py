@@ -1,6 +1,6 @@
 """Runs a small mesh with the programs of one commit, and saves the files that they write as test data.
 
-``python -m tools.stored_data COMMIT`` writes the archive of the commit's format to ``tests/stored_data/archives``.
+``python -m tools.stored_data COMMIT`` writes the archive of the commit's format to ``tests/robustness/stored_data/archives``.
 The archive's ``facts.json`` has what this tool did, and what those programs answered. No code of the working tree runs.
 """
 
@@ -39,8 +39,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 T = TypeVar("T")
 
 REPOSITORY = Path(__file__).parents[1]
-ARCHIVES = REPOSITORY / "tests/stored_data/archives"
-CONFIGURATION = REPOSITORY / "tests/stored_data/mesh"
+ARCHIVES = REPOSITORY / "tests/robustness/stored_data/archives"
+CONFIGURATION = REPOSITORY / "tests/robustness/stored_data/mesh"
 WORK = Path("/tmp/meshd-data")  # noqa: S108 - the programs record their paths, which must not name a user
 LOOPBACK = "127.0.0.1"
 TIMEOUT = 60.0
