@@ -1,8 +1,10 @@
-"""Durations in Go's format, such as `1h30m`, `2.5s` and `100ms`, and in rough forms for people. Pure."""
+"""Durations in Go's format, such as `1h30m`, `2.5s` and `100ms`, and rounded for people. Pure."""
 
 from __future__ import annotations
 
 import re
+
+from meshd.units import DAYS, HOURS, MILLISECONDS, MINUTES, SECONDS
 
 _UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _PART = re.compile(r"([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h)")
@@ -10,7 +12,14 @@ DURATION_PATTERN = rf"[-+]?(?:{_PART.pattern})+"
 """All durations except ``0``. RE2 understands it, too."""
 _DURATION = re.compile(DURATION_PATTERN)
 
-_UNIT_NAMES = ((86400, "day"), (3600, "hour"), (60, "minute"), (1, "second"))
+_ROUNDED_UNITS = (
+    # The shortest duration in this unit, the unit in seconds, and its name.
+    (2 * DAYS, DAYS, "days"),
+    (2 * HOURS, HOURS, "hours"),
+    (2 * MINUTES, MINUTES, "minutes"),
+    (999.5 * MILLISECONDS, SECONDS, "s"),
+    (0.0, MILLISECONDS, "ms"),
+)
 
 MAX_DURATION = 315_576_000_000.0
 """Maximum seconds: ten thousand years, the limit of protobuf."""
@@ -34,7 +43,7 @@ def parse_duration(text: str) -> float:
 
 
 def format_duration(seconds: float) -> str:
-    """The shortest of these forms: ``90s``, ``1.5s``, ``100ms``."""
+    """The exact value for a configuration: ``90s``, ``1.5s``, ``100ms``."""
     if seconds and abs(seconds) < 1:
         return f"{_format_decimal(seconds * 1000)}ms"
     return f"{_format_decimal(seconds)}s"
@@ -46,30 +55,20 @@ def _format_decimal(number: float) -> str:
     return "0" if text == "-0" else text
 
 
-def truncated_duration(seconds: float) -> str:
-    """Whole units of the largest size that fits: ``1 hour`` for 119 minutes."""
-    for size, unit in _UNIT_NAMES:
-        if count := int(abs(seconds) // size):
-            return _count_with_unit(count, unit)
-    return "a moment"
+def describe_duration(seconds: float) -> str:
+    """A duration for people: ``2.5 ms``, ``42 s``, ``119 minutes``, ``2.5 hours``, ``29 days``.
+
+    A number below 10 has one decimal, so the error is at most 5 % from one millisecond on.
+    """
+    if seconds <= 0:
+        return "0 s"
+    size, name = next((size, name) for shortest, size, name in _ROUNDED_UNITS if seconds >= shortest)
+    count = seconds / size
+    if count >= 10:
+        return f"{count:.0f} {name}"
+    return f"{round(count, 1):g} {name}"
 
 
-def rounded_duration(seconds: float) -> str:
-    """The nearest number of the largest unit that fits about twice: ``90 minutes``, ``2 hours``."""
-    size, unit = next((each for each in _UNIT_NAMES if seconds >= 1.95 * each[0]), _UNIT_NAMES[-1])
-    return _count_with_unit(round(seconds / size), unit)
-
-
-def hours_or_minutes(seconds: float) -> str:
-    """``90 min``, ``23 h``."""
-    return f"{seconds / 3600:.0f} h" if seconds >= 7200 else f"{seconds / 60:.0f} min"
-
-
-def compact_duration(seconds: int) -> str:
-    """For a column of a table: ``42s``, ``12m``, ``3h``, ``2d``."""
-    size, unit = next((each for each in _UNIT_NAMES if seconds >= 2 * each[0]), _UNIT_NAMES[-1])
-    return f"{seconds // size}{unit[0]}"
-
-
-def _count_with_unit(count: int, unit: str) -> str:
-    return f"{count} {unit}{'' if count == 1 else 's'}"
+def describe_milliseconds(milliseconds: float) -> str:
+    """The same for a number of milliseconds."""
+    return describe_duration(milliseconds * MILLISECONDS)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import re
+import textwrap
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
@@ -129,6 +130,19 @@ def _decode_text(source: bytes) -> str:
 def to_utf8(source: bytes) -> bytes:
     """The text of a file as UTF-8 without a byte-order mark, for a search. Invalid bytes are replaced."""
     return source.decode(json.detect_encoding(source), "replace").encode()
+
+
+def wrap_text(text: str, width: int, first_indent: str, indent: str, *, split_words: bool = True) -> list[str]:
+    """The lines of a text, with their indents. ``split_words``: whether to divide a word that is longer than a line."""
+    # Names and flags have hyphens, and people copy them.
+    return textwrap.wrap(  # noqa: TID251 - the only call
+        text,
+        width,
+        initial_indent=first_indent,
+        subsequent_indent=indent,
+        break_long_words=split_words,
+        break_on_hyphens=False,
+    )
 
 
 def format_count(number: int, noun: str, many: str = "") -> str:

@@ -6,7 +6,7 @@ import pytest
 
 from meshd.config.yaml.parser import parse
 from meshd.errors import ConfigError
-from meshd.text import NotText, json_object, parse_json, read_text, similar_names, to_utf8
+from meshd.text import NotText, json_object, parse_json, read_text, similar_names, to_utf8, wrap_text
 
 CLEAN = "# Grüße\na: 1\nb:\n- c: 'ü'\n"
 
@@ -56,6 +56,12 @@ def test_no_text(saved: bytes, place: tuple[int, int], said: str) -> None:
     with pytest.raises(NotText, match=said) as caught:
         read_text(saved)
     assert caught.value.position == place
+
+
+def test_wrapping_keeps_names_with_hyphens() -> None:
+    assert wrap_text("use --no-color", 13, "> ", "  ") == ["> use", "  --no-color"]
+    assert wrap_text("abcdef", 5, "", " ") == ["abcde", " f"]
+    assert wrap_text("abcdef", 5, "", " ", split_words=False) == ["abcdef"]
 
 
 def test_nothing() -> None:

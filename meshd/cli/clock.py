@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from datetime import UTC, datetime
 
-from meshd.durations import compact_duration
+from meshd.durations import describe_duration
 
 
 def wall_clock() -> float:
@@ -19,5 +19,5 @@ def format_time(timestamp: float) -> str:
 
 
 def age(since: str, now: float) -> str:
-    """The time since a moment that a row has as text: ``42s``, ``12m``, ``3h``, ``2d``."""
-    return compact_duration(max(0, int(now - datetime.fromisoformat(since).timestamp())))
+    """The time since a moment that a row has as text, in whole seconds or larger units."""
+    return describe_duration(int(now - datetime.fromisoformat(since).timestamp()))

@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import sys
-import textwrap
 from collections.abc import Sequence
 from functools import partial
 from typing import Annotated, Any, TextIO
@@ -14,7 +13,7 @@ from typing import Annotated, Any, TextIO
 import typer
 
 from meshd.cli.options.parsers import choice
-from meshd.text import mask_unprintable
+from meshd.text import mask_unprintable, wrap_text
 
 FORMATS = ("table", "json", "yaml")
 GAP = "   "
@@ -129,9 +128,7 @@ def _overflow_lines(headings: Sequence[str], texts: Sequence[str], width: int) -
         for heading, text in zip(headings, texts, strict=True)
         if text != "-"
     )
-    return textwrap.wrap(
-        joined, max(width, MIN_WIDTH), initial_indent=GAP, subsequent_indent=GAP, break_on_hyphens=False
-    )
+    return wrap_text(joined, max(width, MIN_WIDTH), GAP, GAP)
 
 
 def _shorten(text: str, width: int) -> str:

@@ -95,7 +95,7 @@ def test_a_ca_that_expires(machines: JoinedMachines) -> None:
     write_ca(machines.control / "ca", root, 2.1 * DAY)
     machines.start("--ca-dir", "ca")
     for home in (machines.control, machines.joined):
-        expect(home, "warning", "signs for the mesh expires in 2 days", "replace the files of --ca-dir")
+        expect(home, "warning", "signs for the mesh expires in 2.1 days", "replace the files of --ca-dir")
     write_ca(machines.control / "ca", root, 100 * DAY)
     expect_green(machines.control, machines.joined)
 

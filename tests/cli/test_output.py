@@ -53,8 +53,6 @@ def test_programs_get_a_line_for_each_row() -> None:
     assert len(table(("name", "status", "reason"), PROXIES).splitlines()) == 3
 
 
-@pytest.mark.parametrize(
-    ("seconds", "shown"), [(0, "0s"), (119, "119s"), (120, "2m"), (7200, "2h"), (400000, "4d"), (-5, "0s")]
-)
+@pytest.mark.parametrize(("seconds", "shown"), [(0.5, "0 s"), (119, "119 s"), (400000, "4.6 days"), (-5, "0 s")])
 def test_ages(seconds: int, shown: str) -> None:
     assert age("2026-12-20T00:00:00Z", 1797724800 + seconds) == shown

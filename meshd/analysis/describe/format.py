@@ -7,16 +7,15 @@ Names may come from untrusted clients, so all text is made printable.
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import attrs
 
-from meshd.durations import hours_or_minutes, rounded_duration
+from meshd.durations import describe_duration, describe_milliseconds
 from meshd.grouping import grouped
 from meshd.protocol.messages.operator import InstanceTraffic
-from meshd.text import first_names, format_count, printable
+from meshd.text import first_names, format_count, printable, wrap_text
 
 DETECTED_PROTOCOL = "detected automatically"
 """The protocol of a port without a declared one."""
@@ -233,9 +232,9 @@ def description_text(description: Description, width: int, now: float) -> Iterat
         now: Seconds since the epoch, to show how long certificates are valid.
     """
     width = max(width, MIN_WIDTH)
-    yield from _wrap_text(f"{description.kind} {description.name}{_file_suffix(description.file)}", "", width)
+    yield from _wrap_entry(f"{description.kind} {description.name}{_file_suffix(description.file)}", "", width)
     if description.services:
-        yield from _wrap_text(f"serves {', '.join(description.services)}", "", width)
+        yield from _wrap_entry(f"serves {', '.join(description.services)}", "", width)
     for title, lines in _sections(description, now):
         listed = list(lines)
         if not listed:
@@ -244,7 +243,7 @@ def description_text(description: Description, width: int, now: float) -> Iterat
         yield title
         for line in listed[:MAX_SECTION_LINES]:
             depth = len(line) - len(line.lstrip())
-            yield from _wrap_text(line.lstrip(), "  " + " " * depth, width)
+            yield from _wrap_entry(line.lstrip(), "  " + " " * depth, width)
         if len(listed) > MAX_SECTION_LINES:
             yield f"  and {len(listed) - MAX_SECTION_LINES} more (-o json shows all)"
 
@@ -273,14 +272,8 @@ def _sections(description: Description, now: float) -> Sequence[tuple[str, Itera
     )
 
 
-def _wrap_text(text: str, indent: str, width: int) -> list[str]:
-    return textwrap.wrap(
-        printable(text),
-        width,
-        initial_indent=indent,
-        subsequent_indent=f"{indent}    ",
-        break_on_hyphens=False,
-    )
+def _wrap_entry(text: str, indent: str, width: int) -> list[str]:
+    return wrap_text(printable(text), width, indent, f"{indent}    ")
 
 
 def _file_suffix(file: str) -> str:
@@ -290,7 +283,7 @@ def _file_suffix(file: str) -> str:
 def _format_workload(line: WorkloadLine, now: float) -> str:
     version = line.labels.get("version", "")
     remaining = line.certificate_expiry - now
-    certificate = "certificate has expired" if remaining <= 0 else f"certificate for {hours_or_minutes(remaining)}"
+    certificate = "certificate has expired" if remaining <= 0 else f"certificate for {describe_duration(remaining)}"
     parts = (
         f"version {version}"
         if version and not line.name.startswith(f"{line.name.partition('-')[0]}-{version}")
@@ -317,17 +310,16 @@ def _format_instance(instance: InstanceTraffic, now: float) -> str:
         parts.append(f"{instance.open_connections:,.0f} open")
     if instance.p50_ms:
         prefix = "wait " if instance.tcp else ""
-        parts += [f"{prefix}p50 {_milliseconds(instance.p50_ms)}", f"{prefix}p99 {_milliseconds(instance.p99_ms)}"]
+        parts += [
+            f"{prefix}p50 {describe_milliseconds(instance.p50_ms)}",
+            f"{prefix}p99 {describe_milliseconds(instance.p99_ms)}",
+        ]
     # The start of an instance can be unknown, or left out.
     if instance.started or instance.restarts:
         parts.append(format_count(instance.restarts, "restart"))
     if instance.started:
-        parts.append(f"up for {rounded_duration(max(1.0, now - instance.started))}")
+        parts.append(f"up for {describe_duration(max(1.0, now - instance.started))}")
     return f"{instance.address or instance.name}: {', '.join(parts)}"
-
-
-def _milliseconds(value: float) -> str:
-    return f"{value:.1f} ms" if value < 10 else f"{value:,.0f} ms"
 
 
 def _format_routes(lines: Iterable[RoutingLine], *, gateways: bool) -> Iterator[str]:

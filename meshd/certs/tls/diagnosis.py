@@ -34,7 +34,7 @@ from meshd.certs.x509.crypto import (
 )
 from meshd.certs.x509.inspection import PURPOSES, key_text
 from meshd.certs.x509.verifier import Refusal, find_path
-from meshd.durations import truncated_duration
+from meshd.durations import describe_duration
 from meshd.errors import IdentityError
 from meshd.net.address import is_ip_literal
 
@@ -153,12 +153,12 @@ def _validity_faults(path: Sequence[x509.Certificate], now: float) -> Iterator[F
         subject = "it" if depth == 0 else f"the CA {_quoted_name(each)} above it"
         if now > end:
             yield Fault(
-                "expired", f"{subject} expired {truncated_duration(now - end)} ago, at {utc_text(end)}", CLOCK_HINT
+                "expired", f"{subject} expired {describe_duration(now - end)} ago, at {utc_text(end)}", CLOCK_HINT
             )
         elif now < begin:
             yield Fault(
                 "not-yet-valid",
-                f"{subject} is not valid before {utc_text(begin)}, which is {truncated_duration(begin - now)} from now by this "
+                f"{subject} is not valid before {utc_text(begin)}, which is {describe_duration(begin - now)} from now by this "
                 "host's clock",
                 "this host's clock and the CA's differ: correct the wrong one",
             )

@@ -25,7 +25,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshd.certs.x509.crypto import CURVE_NAMES, alt_names, extension, load_der, load_private_key, spki, summarize
 from meshd.certs.x509.parser import INTEGER, SEQUENCE, items
-from meshd.durations import truncated_duration
+from meshd.durations import describe_duration
 from meshd.errors import IdentityError
 from meshd.text import NotText, read_text
 
@@ -141,10 +141,10 @@ def lines(description: Description, now: float) -> Iterator[tuple[str, str]]:
 
 def _validity_text(description: Description, now: float) -> str:
     if now > description.not_after:
-        return f"expired {truncated_duration(now - description.not_after)} ago"
+        return f"expired {describe_duration(now - description.not_after)} ago"
     if now < description.not_before:
-        return f"not valid for another {truncated_duration(description.not_before - now)}"
-    return f"{truncated_duration(description.not_after - now)} left"
+        return f"not valid for another {describe_duration(description.not_before - now)}"
+    return f"{describe_duration(description.not_after - now)} left"
 
 
 def _time(seconds: float) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -12,7 +11,7 @@ import attrs
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, IRRELEVANT_KIND, KIND_NOT_SUPPORTED, NO_OBJECT, Level
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
-from meshd.text import first_names, format_count, printable
+from meshd.text import first_names, format_count, printable, wrap_text
 
 COLOURS = {Level.ERROR: "31", Level.WARNING: "33", Level.INFO: "36"}
 BOLD, DIM = "1", "2"
@@ -100,7 +99,7 @@ def grouped_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], 
             yield ""
     if infos.total() > MAX_INFO_FINDINGS:
         names = [f"{number} {code} {_code_name(code, known_codes)}".rstrip() for code, number in infos.most_common()]
-        yield from wrap_text("", f"{infos.total()} infos: {printable_names(names)} (all with -o log).", style)
+        yield from indented_lines("", f"{infos.total()} infos: {printable_names(names)} (all with -o log).", style)
     yield from _footer_lines(counted, listed, known_codes, style)
 
 
@@ -109,8 +108,8 @@ def _group_lines(by_message: Mapping[str, Sequence[Finding]], limit: int, style:
     ordered = sorted(by_message.items(), key=lambda each: -len(each[1]))
     for message, findings in ordered[:limit]:
         places = [f"{each.resource} ({each.origin})" if each.resource else str(each.origin) for each in findings]
-        yield from wrap_text("  ", message, style)
-        yield from wrap_text("    ", printable_names(places), style)
+        yield from indented_lines("  ", message, style)
+        yield from indented_lines("    ", printable_names(places), style)
     if hidden := sum(len(findings) for _, findings in ordered[limit:]):
         yield style.paint(f"  {hidden} more (all with -o log)", DIM)
 
@@ -136,8 +135,8 @@ def _lines_by_file(findings: Sequence[Finding], known_codes: Mapping[str, Code],
     for (level, code, message), places in common.items():
         yield style.paint(f"{len(places)} files", BOLD)
         yield f"  {style.paint(level, COLOURS[level])}  {code}"
-        yield from wrap_text("    ", message, style)
-        yield from wrap_text("    ", printable_names(places), style)
+        yield from indented_lines("    ", message, style)
+        yield from indented_lines("    ", printable_names(places), style)
         yield ""
 
 
@@ -146,7 +145,7 @@ def _footer_lines(
 ) -> Iterator[str]:
     """The number of findings that are only counted, and the advice."""
     if counted:
-        yield from wrap_text("", _counted_summary(counted, style), style)
+        yield from indented_lines("", _counted_summary(counted, style), style)
         yield ""
     hints = [
         (code, known_codes[code].hint)
@@ -156,7 +155,7 @@ def _footer_lines(
     if hints:
         yield style.paint("How to fix it", BOLD)
         for code, hint in hints:
-            yield from wrap_text(f"  {code}  ", hint, style)
+            yield from indented_lines(f"  {code}  ", hint, style)
         yield ""
 
 
@@ -215,7 +214,7 @@ def _file_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], st
         level = style.paint(f"{finding.level:<{level_width}}", COLOURS[finding.level])
         yield f"  {style.paint(f'{place:<{place_width}}', DIM)}  {level}  {finding.code}  {finding.resource}".rstrip()
         indent = " " * (place_width + 4)
-        yield from wrap_text(indent, _finding_text(finding), style)
+        yield from indented_lines(indent, _finding_text(finding), style)
     for code, number in hidden.items():
         yield style.paint(f"  {number} more {code} {_code_name(code, known_codes)} (all with {style.show_all})", DIM)
 
@@ -242,19 +241,12 @@ def _condense_findings(findings: Sequence[Finding]) -> tuple[list[Finding], dict
     }
 
 
-def wrap_text(indent: str, text: str, style: Style) -> Iterator[str]:
+def indented_lines(indent: str, text: str, style: Style) -> Iterator[str]:
     """Text with an indent, wrapped at the width. Words are never split."""
     if style.width < len(indent) + 20:
         yield indent + text
         return
-    yield from textwrap.wrap(
-        text,
-        style.width,
-        initial_indent=indent,
-        subsequent_indent=" " * len(indent),
-        break_long_words=False,
-        break_on_hyphens=False,
-    )
+    yield from wrap_text(text, style.width, indent, " " * len(indent), split_words=False)
 
 
 def summary(

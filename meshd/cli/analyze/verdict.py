@@ -8,7 +8,7 @@ from typing import Final, TypeGuard
 
 from meshd.analysis.repository.selection import Extent
 from meshd.analysis.repository.skipped import SkippedInput
-from meshd.cli.analyze.report import BOLD, Style, printable_names, wrap_text
+from meshd.cli.analyze.report import BOLD, Style, indented_lines, printable_names
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, Level, MissingKind
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import DEFINED_TWICE, SUBSTITUTE_IN_FORCE, Finding
@@ -70,14 +70,16 @@ def verdict_lines(
     with_errors -= closed | _resources(different)
     unchanged = set(resources) - closed - _resources(different) - _resources(uncertain) - with_errors
     yield style.paint("Verdict", BOLD)
-    yield from wrap_text("  ", _unchanged_line(unchanged, len(closed.union(resources, _resources(different)))), style)
+    yield from indented_lines(
+        "  ", _unchanged_line(unchanged, len(closed.union(resources, _resources(different)))), style
+    )
     groups = {"Differs": different, "Would be closed": refused, "Depends on other sources": uncertain}
     for heading, group in groups.items():
         if group:
             yield f"  {heading}: {format_count(len(_resources(group)), 'resource')}"
             yield from _reason_lines(group, known_codes, style)
     if with_errors:
-        yield from wrap_text("  ", f"Has errors: {printable_names(sorted(with_errors))}", style)
+        yield from indented_lines("  ", f"Has errors: {printable_names(sorted(with_errors))}", style)
     yield from _omission_lines(findings, resources, known_codes, style)
 
 
@@ -88,7 +90,7 @@ def _omission_lines(
     duplicates = {each.resource for each in findings if each.code == DEFINED_TWICE} & set(resources)
     if duplicates:
         text = f"Defined twice: {format_count(len(duplicates), 'resource')}; only one definition of each is analyzed"
-        yield from wrap_text("  ", text, style)
+        yield from indented_lines("  ", text, style)
     if skipped := [each for each in findings if is_skipped(each)]:
         yield f"  Not analyzed ({', '.join(sorted({each.code for each in skipped}))}): {skipped_text(skipped)}"
         yield from _reason_lines(skipped, known_codes, style)
@@ -104,7 +106,7 @@ def coverage_lines(checked: int, unchecked: Mapping[str, int], style: Style) -> 
     yield f"  Checked: {checked} of {format_count(checked + sum(unchecked.values()), 'resource')}"
     if unchecked:
         reasons = (f"{number} {reason}" for reason, number in Counter(unchecked).most_common())
-        yield from wrap_text("  ", f"Not checked: {', '.join(reasons)}", style)
+        yield from indented_lines("  ", f"Not checked: {', '.join(reasons)}", style)
 
 
 def is_about_absence(finding: Finding) -> bool:
@@ -114,14 +116,14 @@ def is_about_absence(finding: Finding) -> bool:
 
 def extent_lines(extent: Extent, findings: Iterable[Finding], style: Style) -> Iterator[str]:
     """What the analysis has assumed about resources that are not in its input, and what it could not check."""
-    yield from wrap_text("", _EXTENTS[extent], style)
+    yield from indented_lines("", _EXTENTS[extent], style)
     unchecked = sum(finding.level is Level.INFO and is_about_absence(finding) for finding in findings)
     if unchecked and extent is not Extent.COMPLETE:
         text = (
             f"{format_count(unchecked, 'reference')} could not be checked. To fail on those that a change breaks, "
             "use --against REV."
         )
-        yield from wrap_text("", text, style)
+        yield from indented_lines("", text, style)
 
 
 def without_repetition(findings: Sequence[Finding]) -> Sequence[Finding]:
@@ -160,7 +162,7 @@ def _reason_lines(findings: Sequence[Finding], known_codes: Mapping[str, Code], 
         ranks.setdefault(reason, (finding.level is not Level.ERROR, finding.resource.startswith(_WORKLOADS)))
     ordered = sorted(names.items(), key=lambda each: (ranks[each[0]], -len(each[1])))
     for reason, group in ordered[:MAX_REASONS]:
-        yield from wrap_text("    ", f"{printable_names(list(group), limit=2)}: {reason}", style)
+        yield from indented_lines("    ", f"{printable_names(list(group), limit=2)}: {reason}", style)
     if len(ordered) > MAX_REASONS:
         yield f"    {format_count(len(ordered) - MAX_REASONS, 'more reason')} (all with -o log)"
 

@@ -18,7 +18,7 @@ from meshd.control.health.lines import Predicate, first_details, predicate, repo
 from meshd.control.health.outages import OUTAGES
 from meshd.control.health.proxies import UNSERVED_GATEWAYS
 from meshd.control.health.requests import SAMPLE_SIZE, RecentRequests
-from meshd.durations import rounded_duration
+from meshd.durations import describe_duration
 from meshd.errors import LinkFault, ProblemKind
 from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import (
@@ -270,7 +270,7 @@ def with_standalone_gateways(lines: Iterable[Line], ports: Collection[int], mach
 def check_clock(offset: float) -> Iterator[Line]:
     """Compare the clocks. ``offset``: the seconds by which this machine is ahead of the control plane."""
     if abs(offset) > CLOCK_TOLERANCE:
-        text = f"the clock is {rounded_duration(abs(offset))} {'ahead of' if offset > 0 else 'behind'} that of the control plane"
+        text = f"the clock is {describe_duration(abs(offset))} {'ahead of' if offset > 0 else 'behind'} that of the control plane"
         yield Line(HERE, WARNING, text, hint=CLOCK_HINT)
 
 

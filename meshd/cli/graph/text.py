@@ -11,6 +11,7 @@ from typing import Final
 
 from meshd.cli.output import table
 from meshd.cli.top.load import Load
+from meshd.durations import describe_milliseconds
 from meshd.grouping import grouped
 from meshd.protocol.messages.operator import GraphEdge, GraphNode, GraphResponse
 from meshd.text import printable
@@ -105,7 +106,7 @@ def _durations(protocol: str, *milliseconds: float) -> list[str]:
     """The cells for the median and further durations. The median is 0 only if there is no data."""
     if protocol == "tcp":
         return ["tcp"] * len(milliseconds)
-    return [format_duration(each) if milliseconds[0] else _NO_DATA for each in milliseconds]
+    return [describe_milliseconds(each) if milliseconds[0] else _NO_DATA for each in milliseconds]
 
 
 def _protection(edge: GraphEdge) -> str:
@@ -132,15 +133,6 @@ def format_share(value: float) -> str:
     if 0.995 <= value < 1:
         return "99%"
     return f"{100 * value:.0f}%" if value >= 0.0995 else f"{max(100 * value, 0.1):.1f}%"
-
-
-def format_duration(milliseconds: float) -> str:
-    """A time with its unit, in three digits."""
-    if milliseconds < 10:
-        return f"{milliseconds:.1f}ms"
-    if milliseconds < 999.5:
-        return f"{milliseconds:.0f}ms"
-    return f"{milliseconds / 1000:.1f}s" if milliseconds < 99_950 else f"{milliseconds / 1000:.0f}s"
 
 
 _SHAPES: Final = {"gateway": "house", "outside": "ellipse", "unknown": "ellipse"}
@@ -202,7 +194,7 @@ def _edge_label(edge: GraphEdge) -> str:
     failed += f", {format_share(edge.refused)} refused" if edge.refused else ""
     if edge.protocol == "tcp":
         return f"{format_rate(edge.rate)} connections/s{failed}"
-    median = f", {format_duration(edge.p50_ms)}" if edge.p50_ms else ""
+    median = f", {describe_milliseconds(edge.p50_ms)}" if edge.p50_ms else ""
     return f"{format_rate(edge.rate)}/s{median}{failed}"
 
 

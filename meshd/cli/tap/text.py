@@ -6,15 +6,15 @@ All values may come from untrusted clients. Control characters are therefore mad
 from __future__ import annotations
 
 import re
-import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, tzinfo
 from typing import Any, Final
 
 import attrs
 
+from meshd.durations import describe_milliseconds
 from meshd.protocol.snapshot.names import SPECIAL, cluster_text
-from meshd.text import printable
+from meshd.text import printable, wrap_text
 
 Record = Mapping[str, Any]
 """A request in the form of ``telemetry/recorder/json.py``."""
@@ -76,7 +76,7 @@ def connection_reason(record: Record, width: int) -> Iterator[str]:
     A connection has no status and no response, so only the reason explains it.
     """
     if record["reason"] and not record["method"]:
-        yield from _wrap_text(_INDENT[:9], record["reason"], width or len(record["reason"]) * 2)
+        yield from _wrap_fact(_INDENT[:9], record["reason"], width or len(record["reason"]) * 2)
 
 
 def _format_start_time(record: Record, zone: Zone) -> str:
@@ -105,37 +105,37 @@ def request_details(
 ) -> Iterator[str]:
     """A summary, the details hop by hop, and the conclusions. ``hops`` are in order."""
     first = hops[0].record
-    yield from _wrap_text("", request_summary(first), width)
+    yield from _wrap_fact("", request_summary(first), width)
     yield printable(f"request {first['id'] or '-'}{f', trace {trace}' if (trace := first['trace']) else ''}")
     yield ""
     for sentence in _summary_lines(hops):
-        yield from _wrap_text("", sentence, width)
+        yield from _wrap_fact("", sentence, width)
     if len(hops) > 1:
         # Many hops do not fit on a screen, so both ends of the output have the result.
         for conclusion in conclusions:
-            yield from _wrap_text("", conclusion.headline, width)
+            yield from _wrap_fact("", conclusion.headline, width)
     for number, hop in enumerate(hops, 1):
         yield ""
         record = hop.record
         direction = "" if record["direction"] == "gateway" else f", {record['direction']}"
-        yield from _wrap_text(
+        yield from _wrap_fact(
             "",
-            f"{number}. {hop.proxy}{direction}, at {_format_start_time(record, zone)} for {format_ms(record['duration_ms'])}",
+            f"{number}. {hop.proxy}{direction}, at {_format_start_time(record, zone)} for {describe_milliseconds(record['duration_ms'])}",
             width,
         )
         for name, text in _details(record):
             if text:
-                yield from _wrap_text(f"   {name:10}", text, width)
+                yield from _wrap_fact(f"   {name:10}", text, width)
     for conclusion in conclusions:
         yield ""
-        yield from _wrap_text("", conclusion.headline, width)
-        yield from _wrap_text(f"   {'details':10}", conclusion.details, width)
+        yield from _wrap_fact("", conclusion.headline, width)
+        yield from _wrap_fact(f"   {'details':10}", conclusion.details, width)
 
 
 def _summary_lines(hops: Sequence[Hop]) -> Iterator[str]:
     """The client's response, and each proxy that changed or decided something."""
     first = hops[0].record
-    yield f"{_outcome(first)} after {format_ms(first['duration_ms'])}."
+    yield f"{_outcome(first)} after {describe_milliseconds(first['duration_ms'])}."
     for number, hop in enumerate(hops, 1):
         record = hop.record
         sentence = record["reason"] or record["failure"] or (record["detail"] if record["answered_by"] else "")
@@ -169,7 +169,8 @@ def _details(record: Record) -> Iterator[tuple[str, str]]:
     for number, attempt in enumerate(record["tries"], max(1, record["attempts"] - len(record["tries"]))):
         yield f"attempt {number}", _attempt_text(attempt)
     if record["host"]:
-        duration = f"; it responded in {record['service_time_ms']} ms" if record["service_time_ms"] >= 0 else ""
+        service_time = record["service_time_ms"]
+        duration = f"; it responded in {describe_milliseconds(service_time)}" if service_time >= 0 else ""
         mtls = ", mutual TLS" if record["upstream_mtls"] else ""
         last = f"attempt {record['attempts']}" if record["tries"] else "endpoint"
         yield last, f"{record['host']}{mtls}{duration}"
@@ -182,24 +183,13 @@ def _details(record: Record) -> Iterator[tuple[str, str]]:
     yield "version", f"configuration {record['version'][:12]}" if record["version"] else ""
 
 
-def format_ms(milliseconds: float) -> str:
-    """A duration with its unit."""
-    return f"{milliseconds:.{1 if milliseconds < 100 else 0}f} ms"
-
-
 def _attempt_text(attempt: Record) -> str:
     outcome = f"status {attempt['outcome']}" if attempt["outcome"].isdigit() else attempt["outcome"]
-    return f"{attempt['host'] or 'no endpoint'}: {outcome}, after {format_ms(attempt['duration_ms'])}; then a retry"
+    return f"{attempt['host'] or 'no endpoint'}: {outcome}, after {describe_milliseconds(attempt['duration_ms'])}; then a retry"
 
 
-def _wrap_text(start: str, text: str, width: int) -> Iterator[str]:
+def _wrap_fact(start: str, text: str, width: int) -> Iterator[str]:
     """Text after a name, wrapped at the width."""
     indent = _INDENT if start else "   "
     text = _POLICY.sub(r"AuthorizationPolicy \1/\2", text)
-    yield from textwrap.wrap(
-        printable(text),
-        max(width, _MIN_WIDTH),
-        initial_indent=start,
-        subsequent_indent=indent,
-        break_on_hyphens=False,
-    )
+    yield from wrap_text(printable(text), max(width, _MIN_WIDTH), start, indent)

@@ -11,7 +11,8 @@ from typing import Final
 
 import attrs
 
-from meshd.cli.tap.text import Conclusion, Hop, Record, format_ms
+from meshd.cli.tap.text import Conclusion, Hop, Record
+from meshd.durations import describe_milliseconds
 from meshd.errors import ResponseFlag
 from meshd.protocol.snapshot.names import SPECIAL, cluster_text
 
@@ -142,7 +143,7 @@ def _describe_failure(node: _Node) -> Conclusion:
     status = str(record["status"])
     if record["grpc_status"] > 0:
         status = f"gRPC status {record['grpc_status']}"
-    duration = format_ms(record["duration_ms"])
+    duration = describe_milliseconds(record["duration_ms"])
     if not record["method"]:
         result = f"the connection failed after {duration}"
     elif not record["status"] and record["host"]:
@@ -163,13 +164,13 @@ def _describe_failure(node: _Node) -> Conclusion:
 
 def _describe_slowest(node: _Node) -> Conclusion:
     record = node.record
-    headline = f"Slowest hop: {_place(node)}: {format_ms(_own_ms(node))} of its own."
+    headline = f"Slowest hop: {_place(node)}: {describe_milliseconds(_own_ms(node))} of its own."
     if node.is_inbound:
         details = "this includes any wait for calls without this request's ID, such as over TCP or HTTPS"
     elif node.children:
         details = "this time passed in the proxy or the network, or in attempts without a record"
     elif record["service_time_ms"] >= 0:
-        details = f"this server responded in {record['service_time_ms']} ms"
+        details = f"this server responded in {describe_milliseconds(record['service_time_ms'])}"
     else:
         details = ""
     return Conclusion(headline, details)

@@ -10,7 +10,7 @@ from meshd.protocol.messages.operator import InstanceTraffic
     ("reported", "expected"),
     [
         ({}, "web-1: 0 requests/s"),
-        ({"started": 940}, "web-1: 0 requests/s, 0 restarts, up for 60 seconds"),
+        ({"started": 940}, "web-1: 0 requests/s, 0 restarts, up for 60 s"),
         ({"restarts": 2}, "web-1: 0 requests/s, 2 restarts"),
     ],
 )

@@ -231,7 +231,7 @@ def test_what_proxies_say_of_a_workload() -> None:
     (line,) = found.workloads
     assert (line.status, line.certificate_expiry) == ("STALE", 7200.0)
     assert line.ejected == "ejected by web.default after 5 errors in a row, for 20 s more"
-    assert "certificate for 2 h" in " ".join("\n".join(description_text(found, 80, 0.0)).split())
+    assert "certificate for 2 hours" in " ".join("\n".join(description_text(found, 80, 0.0)).split())
 
 
 def test_ports_lead_to_where_instances_listen() -> None:

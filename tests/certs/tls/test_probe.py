@@ -19,13 +19,13 @@ from meshd.errors import MeshdError
 from meshd.net.abc import Connection
 from meshd.net.memory import memory_pair
 from meshd.net.tls.connection import NO_APPLICATION_PROTOCOL, wrap_server
-from tests.support.builders.pki import HOUR, RATINGS, REVIEWS, make_ca
+from tests.support.builders.pki import DAY, RATINGS, REVIEWS, make_ca
 from tests.support.builders.tls import with_chains
 
 CA, OTHER = make_ca(), make_ca("other")
 SERVER_SIDE = CA.issue(REVIEWS)
 US = CA.issue(RATINGS)
-EXPIRED = CA.issue(RATINGS, not_before=time.time() - 2 * HOUR, not_after=time.time() - HOUR)
+EXPIRED = CA.issue(RATINGS, not_before=time.time() - 21 * DAY, not_after=time.time() - 20 * DAY)
 
 Serve = Callable[[Connection], Awaitable[None]]
 
@@ -71,7 +71,7 @@ CASES: dict[str, tuple[Serve, Identity | None, str, str]] = {
         CLIENT,
         "does not trust the CA that signed our certificate, 'CN=other'",
     ),
-    "we have expired": (mesh(), EXPIRED, CLIENT, "rejects our certificate: it expired 1 hour ago"),
+    "we have expired": (mesh(), EXPIRED, CLIENT, "rejects our certificate: it expired 20 days ago"),
     "another domain there": (mesh(domain="else"), US, CLIENT, "after it had received our certificate"),
 }
 

@@ -10,7 +10,6 @@ from meshd.cli.graph.text import (
     displayed_names,
     dot_lines,
     edge_table,
-    format_duration,
     format_rate,
     format_share,
     load_table,
@@ -24,22 +23,22 @@ from tests.cli.graphs import GATEWAY, OUTSIDE, PAGE, RATINGS, REVIEWS, SLOW, edg
 
 def test_the_mesh_is_a_table_in_the_order_of_a_request() -> None:
     assert edge_table(SLOW, sort_edges_by_call_order(SLOW.edges), 80) == [
-        "FROM                  TO                    REQ/S  ERRORS   P50   P99  MTLS",
-        "(outside)             istio-ingressgateway    5.0    5.0%  2.0s  2.0s    no",
-        "istio-ingressgateway  productpage-v1          5.0    5.0%  2.0s  2.0s   yes",
-        "productpage-v1        reviews-v1              5.0       -  2.0s  2.0s   yes",
-        "reviews-v1            ratings-v1              5.0       -  2.0s  2.0s   yes",
+        "FROM                  TO                    REQ/S  ERRORS  P50  P99  MTLS",
+        "(outside)             istio-ingressgateway    5.0    5.0%  2 s  2 s    no",
+        "istio-ingressgateway  productpage-v1          5.0    5.0%  2 s  2 s   yes",
+        "productpage-v1        reviews-v1              5.0       -  2 s  2 s   yes",
+        "reviews-v1            ratings-v1              5.0       -  2 s  2 s   yes",
     ]
 
 
 def test_refusals_have_a_column_when_there_are_any() -> None:
     found = graph(edge(PAGE, REVIEWS, 4.0, refused=0.25), edge(REVIEWS, RATINGS, 2.0))
     assert edge_table(found, found.edges, 80) == [
-        "FROM            TO          REQ/S  ERRORS  REFUSED    P50    P99  MTLS",
-        "productpage-v1  reviews-v1    5.0       -      25%  4.0ms  4.0ms   yes",
-        "reviews-v1      ratings-v1    5.0       -        -  2.0ms  2.0ms   yes",
+        "FROM            TO          REQ/S  ERRORS  REFUSED   P50   P99  MTLS",
+        "productpage-v1  reviews-v1    5.0       -      25%  4 ms  4 ms   yes",
+        "reviews-v1      ratings-v1    5.0       -        -  2 ms  2 ms   yes",
     ]
-    assert 'label="5.0/s, 4.0ms, 25% refused", color=orange' in "".join(dot_lines(found))
+    assert 'label="5.0/s, 4 ms, 25% refused", color=orange' in "".join(dot_lines(found))
     assert "12% refused" in header_lines(found, "rate", "now", "")[0]
 
 
@@ -53,13 +52,13 @@ def test_no_data_is_not_zero_and_tls_is_not_plaintext() -> None:
         nodes=(gone,),
     )
     assert edge_table(found, found.edges, 100) == [
-        "FROM            TO                    REQ/S  ERRORS    P50    P99     MTLS",
-        "(outside)       istio-ingressgateway    5.0       -  4.0ms  4.0ms      tls",
-        "(outside)       productpage-v1          5.0       -  4.0ms  4.0ms  99% tls",
-        "productpage-v1  reviews.default (v2)    5.0    100%    n/a    n/a      n/a",
-        "productpage-v1  ratings-v1              0.0     n/a    tcp    tcp      yes",
+        "FROM            TO                    REQ/S  ERRORS   P50   P99     MTLS",
+        "(outside)       istio-ingressgateway    5.0       -  4 ms  4 ms      tls",
+        "(outside)       productpage-v1          5.0       -  4 ms  4 ms  99% tls",
+        "productpage-v1  reviews.default (v2)    5.0    100%   n/a   n/a      n/a",
+        "productpage-v1  ratings-v1              0.0     n/a   tcp   tcp      yes",
     ]
-    assert "0.0ms" not in "".join((*dot_lines(found), *load_table(found, Ranking.of(found, (), "rate").loads[2:], 80)))
+    assert "0 s" not in "".join((*dot_lines(found), *load_table(found, Ranking.of(found, (), "rate").loads[2:], 80)))
     assert header_lines(graph(), "rate", "now", "")[0] == "now  no requests in the last 60 s"
 
 
@@ -161,13 +160,13 @@ def test_pictures_are_what_graphviz_and_mermaid_read() -> None:
     found = attrs.evolve(found, nodes=(quoted, RATINGS, REVIEWS))
     lines = list(dot_lines(found))
     assert '  "default/productpage-v1" [label="a\\"b\\\\", shape=box];' in lines
-    assert '  "default/productpage-v1" -> "default/ratings-v1" [label="5.0/s, 3.0ms, 50% fail", color=red];' in lines
+    assert '  "default/productpage-v1" -> "default/ratings-v1" [label="5.0/s, 3 ms, 50% fail", color=red];' in lines
     assert list(mermaid_lines(found)) == [
         "flowchart LR",
         '  n0["a#34;b#92;"]',
         '  n1["ratings-v1"]',
         '  n2["reviews-v1"]',
-        '  n0 -->|"5.0/s, 3.0ms, 50% fail"| n1',
+        '  n0 -->|"5.0/s, 3 ms, 50% fail"| n1',
         '  n2 -->|"5.0 connections/s"| n1',
         "  linkStyle 0 stroke:red",
     ]
@@ -183,9 +182,6 @@ def test_numbers_are_short_and_never_hide_anything() -> None:
         "12k",
     ]
     assert [format_share(each) for each in (0, 0.00001, 0.0123, 0.0996, 1)] == ["-", "0.1%", "1.2%", "10%", "100%"]
-    assert [format_duration(each) for each in (0.42, 9.99, 10, 999.7, 1234, 3_600_000)] == [
-        "0.4ms", "10.0ms", "10ms", "1.0s", "1.2s", "3600s"
-    ]  # fmt: skip
 
 
 def test_a_proxy_of_proxy_status_is_its_workload() -> None:

@@ -80,7 +80,7 @@ def test_a_story_tells_of_every_try_and_of_who_decided() -> None:
     text = "\n".join(request_details(hops, 100))
     assert [hop.proxy for hop in hops] == ["sidecar default/web", "sidecar default/reviews"]
     assert "Hop 1, sidecar default/web, made 2 attempts." in text
-    assert "attempt 1 10.0.0.2:9080: status 503, after 2.0 ms; then a retry" in text
+    assert "attempt 1 10.0.0.2:9080: status 503, after 2 ms; then a retry" in text
     assert "attempt 2 10.0.0.3:9080; it responded in 3 ms" in text
     assert "Hop 2, sidecar default/reviews, decided 403: denied by AuthorizationPolicy default/no rule 0" in text
     assert hops[1].record["policies"] == [{"document": "AuthorizationPolicy default/no", "rule": 0}]

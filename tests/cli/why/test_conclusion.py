@@ -33,7 +33,7 @@ def conclude(*hops: Hop) -> str:
 @pytest.mark.parametrize("skew", [0, -5000, 5000])
 def test_the_deepest_failure_also_with_different_clocks(skew: float) -> None:
     text = conclude(*call("web", "orders", 0, 100, status=500), *call("orders", "stock", 10, 50, skew, status=500))
-    assert "sidecar default/stock, instance stock-1:80: its application responded with 500 after 38.0 ms" in text
+    assert "sidecar default/stock, instance stock-1:80: its application responded with 500 after 38 ms" in text
 
 
 def test_an_outside_server_that_refuses() -> None:
@@ -55,7 +55,7 @@ def test_a_process_that_hangs() -> None:
 
 def test_a_response_of_the_proxy_has_its_reason() -> None:
     text = conclude(hop("web", "stock", 0, 5, status=503, host="", detail="no_healthy_upstream", reason="no endpoint"))
-    assert text.endswith("to stock port 80: the proxy responded with 503 after 5.0 ms. no endpoint")
+    assert text.endswith("to stock port 80: the proxy responded with 503 after 5 ms. no endpoint")
 
 
 def test_a_failure_that_reached_the_client_comes_before_a_handled_one() -> None:

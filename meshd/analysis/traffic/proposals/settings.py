@@ -16,6 +16,7 @@ from meshd.analysis.traffic.report import minute_text
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import covers, resolve
 from meshd.config.yaml.flow import flow_yaml
+from meshd.durations import describe_milliseconds
 from meshd.grouping import grouped
 from meshd.protocol.messages.calls import RecordedCalls
 from meshd.protocol.messages.graph import DURATION_BUCKETS
@@ -84,7 +85,7 @@ def propose_timeouts(config: MeshConfiguration, calls: Iterable[RecordedCalls], 
         ports = [each.number for each in service.ports if each.protocol.may_be_http]
         timeout = max(MIN_TIMEOUT, math.ceil(slowest * TIMEOUT_FACTOR / 1000))
         yield _resource_yaml(
-            f"99.9 % of the requests take at most {slowest:g} ms; the timeout is {TIMEOUT_FACTOR} times as long. {_basis_comment(requests)}.",
+            f"99.9 % of the requests take at most {describe_milliseconds(slowest)}; the timeout is {TIMEOUT_FACTOR} times as long. {_basis_comment(requests)}.",
             ("VirtualService", _unused_name(config, "VirtualService", service, taken), service.namespace),
             {
                 "hosts": [service.host],

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from meshd.certs.renewal import Rotation
-from meshd.durations import rounded_duration
+from meshd.durations import describe_duration
 from meshd.protocol.messages.health import CONTROL, ERROR, OK, WARNING, Line
 from meshd.units import DAYS
 
@@ -63,10 +63,10 @@ def check_chain(chain: SigningChain, now: float) -> Iterator[Line]:
     if chain.source != "vault":
         yield _check_expiry(CA, left, CA_WARNING_PERIOD, chain.source)
     elif left < Rotation().alarm * (chain.ends - chain.begins):
-        when = f"expires in {rounded_duration(left)}" if left > 0 else "has expired"
+        when = f"expires in {describe_duration(left)}" if left > 0 else "has expired"
         yield Line(CONTROL, ERROR, f"{CA} {when}, and Vault has not renewed it", hint=EXPIRED_HINTS["vault"])
     else:
-        yield Line(CONTROL, OK, f"{CA} is valid for {rounded_duration(left)}, and is renewed automatically")
+        yield Line(CONTROL, OK, f"{CA} is valid for {describe_duration(left)}, and is renewed automatically")
 
 
 def expired_line(name: str, source: str) -> Line:
@@ -79,6 +79,6 @@ def _check_expiry(name: str, left: float, soon: float, source: str) -> Line:
     if left <= 0:
         return expired_line(name, source)
     if left >= soon:
-        return Line(CONTROL, OK, f"{name} is valid for {rounded_duration(left)}")
-    text = f"{name} expires in {rounded_duration(left)}; then all connections in the mesh fail"
+        return Line(CONTROL, OK, f"{name} is valid for {describe_duration(left)}")
+    text = f"{name} expires in {describe_duration(left)}; then all connections in the mesh fail"
     return Line(CONTROL, ERROR if left < ERROR_PERIOD else WARNING, text, hint=EXPIRY_HINTS[source])

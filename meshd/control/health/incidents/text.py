@@ -11,6 +11,7 @@ from meshd.control.graph.builder import HOUR, UNKNOWN_CALLERS, UNKNOWN_HOSTS, WA
 from meshd.control.graph.instances import Instance, instance_names
 from meshd.control.health.incidents.measures import LATENCY_FACTOR, Comparison, Kind
 from meshd.control.releases.verdict import percent
+from meshd.durations import describe_milliseconds
 from meshd.protocol.messages.operator import GraphNode
 from meshd.protocol.messages.outcomes import HANG_TIME
 from meshd.text import format_count
@@ -72,18 +73,16 @@ def clock_text(moment: float) -> str:
 
 def duration_text(milliseconds: float) -> str:
     """Return a duration with two digits. Its bucket is not more precise."""
-    if milliseconds >= 995:
-        return f"{_two_digits(milliseconds / 1000)} s"
-    return f"{_two_digits(milliseconds)} ms"
+    return describe_milliseconds(_two_digits(milliseconds))
 
 
 def rate_text(per_second: float) -> str:
     """Return a rate with two digits."""
-    return f"{_two_digits(per_second)}/s"
+    return f"{_two_digits(per_second):,g}/s"
 
 
-def _two_digits(number: float) -> str:
-    return f"{float(f'{number:.2g}'):,g}"
+def _two_digits(number: float) -> float:
+    return float(f"{number:.2g}")
 
 
 def headline(comparison: Comparison, *, is_tcp: bool) -> Headline:
