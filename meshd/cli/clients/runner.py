@@ -25,7 +25,8 @@ def run_async(function: Callable[..., Awaitable[T]], *arguments: object) -> T:
         error = expected_error(group)
         if error is None:
             raise
-        raise error from None
+        # The cause tells why a connection has failed.
+        raise error from error.__cause__
 
 
 async def map_concurrently(items: Sequence[T], fetch: Callable[[T], Awaitable[R]]) -> tuple[R, ...]:

@@ -152,7 +152,7 @@ def test_files_on_the_machine_of_a_proxy(report: ReportedCertificate, state: str
     assert problem in found.problem
 
 
-def test_an_older_proxy_does_not_report_its_files_or_only_the_first_chains() -> None:
+def test_a_proxy_has_not_reported_its_files_or_only_the_first_chains() -> None:
     assert certificate_statuses([proxy("gw", NAME)], NOW) == ()
     assert certificate_statuses([proxy("gw", NAME, files=(ReportedCertificate(NAME),))], NOW) == ()
     assert [each.state for each in certificate_statuses([proxy("gw", NAME, "other")], NOW)] == ["ok"]

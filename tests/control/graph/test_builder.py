@@ -126,7 +126,7 @@ def test_a_gateway_reports_all_its_clients() -> None:
         return edge.rate, edge.tls, edge.tls_unknown
 
     assert clients(client_tls=45, client_plaintext=15) == (2.0, 0.75, False)
-    assert clients() == (2.0, 0.0, True), "an older gateway does not report how its clients connect"
+    assert clients() == (2.0, 0.0, True), "the gateway has not reported how its clients connect"
 
 
 def test_strangers_and_hosts_outside_are_shown() -> None:

@@ -188,8 +188,6 @@ async def keep_roots(*_: object) -> None:
 
 
 async def test_a_proxy_that_keeps_a_removed_root(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Release 0.1.0 does this."""
-
     await mesh.service("page")
     await remove_by_force(mesh)
     await mesh.sleep(130)

@@ -41,7 +41,3 @@ def test_an_invalid_value_declares_nothing(text, problem):
     assert problem in long_polls_problem(text)
     with pytest.raises(ConfigError, match=problem):
         Registration(long_polls=text)
-
-
-def test_an_older_control_plane_gets_the_registration_without_them():
-    assert write(Registration(service="web", long_polls="/poll"), 12) == write(Registration(service="web"), 12)

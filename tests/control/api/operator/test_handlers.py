@@ -56,4 +56,4 @@ async def test_proxies_report_certificates_from_files(control: RunningControl) -
     (node,) = control.nodes
     assert [(each.name, each.chain) for each in node.certificates.rows] == [("file-cert:/a.crt~/a.key", "PEM")]
     await proxy.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="reviews-1")
-    assert node.certificates.rows == (), "an older release reports none"
+    assert node.certificates.rows == ()
