@@ -136,8 +136,3 @@ class EngineDependencies:
     def on_problem(self, resource: str, part: str, problem: str, /) -> None:
         """Report why the proxy cannot apply a part of a resource; "" when it can again."""
         self.report_problem(RuntimeProblem(ProblemKind.RESOURCE, resource, problem, part))
-
-    @property
-    def on_trouble(self) -> Callable[[str, str, str], None]:
-        """The name of ``on_problem`` in earlier releases. Filters reach it through ``FilterContext``."""
-        return self.on_problem

@@ -483,14 +483,6 @@ class Exchange:
         Without a proxy it does not run, so that an explanation has no effects.
         """
 
-    def ask(self, question: Subrequest) -> Awaitable[SubrequestResult]:
-        """The name of ``send_subrequest`` in earlier releases."""
-        return self.send_subrequest(question)
-
-    def beside(self, work: Callable[[], Awaitable[None]]) -> None:
-        """The name of ``start_task`` in earlier releases."""
-        self.start_task(work)
-
     def replace_body(self, data: bytes) -> None:
         """Send this body instead of the one that ``hold_body`` returned."""
         self._body = data

@@ -10,8 +10,9 @@ import attrs
 import pytest
 
 from meshd.policy import chain
-from meshd.policy.exchange import TOO_LARGE, Exchange, FilterContext, Next, Reply, Response
+from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.filters import RateLimits
+from meshd.request.exchange import TOO_LARGE, Exchange, Next, Reply, Response
 from meshd.testing import Gateway, Mesh, echo
 from tests.support.builders.resources import ingress_policy, ingress_routes
 
