@@ -24,7 +24,7 @@ metadata:
     pod-security.kubernetes.io/enforce: privileged
 """
 # Helm 3 and Helm 4 give these kinds in different orders.
-LAST_KINDS = ("MutatingWebhookConfiguration", "PodTemplate", "ValidatingWebhookConfiguration")
+LAST_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
 
 
 def _position(document: str) -> int:

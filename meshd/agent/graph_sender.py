@@ -1,6 +1,6 @@
 """Sends reports of the proxy's calls to the control planes, between two renewals of its registration.
 
-The control plane sets the interval. Older releases send none, and receive no reports. Failed reports are sent later.
+The control plane sets the interval. Failed reports are sent later.
 A report may count twice if its response is lost.
 """
 
@@ -11,24 +11,19 @@ from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
-import attrs
 import trio
 
 from meshd.agent.client import EXPECTED_ERRORS, Channel, ControlPlaneRequest, fill_message, request_all
 from meshd.errors import ConfigError
 from meshd.protocol.messages.graph import (
     CALLS_HEADER,
-    EXITS_FORMAT,
     MAX_REPORT_ROWS,
-    OUTCOMES_FORMAT,
-    REASONS_FORMAT,
     SIGNALS_HEADER,
     Signals,
     Starts,
     TrafficRow,
 )
-from meshd.protocol.messages.proxy import Headers, format_of
-from meshd.protocol.snapshot.formats import FIRST_FORMAT
+from meshd.protocol.messages.proxy import Headers
 from meshd.units import MINUTES
 
 if TYPE_CHECKING:
@@ -77,7 +72,6 @@ class CallReportSender:
         self.kinds: CallKindSender | None = None
         """Sends the kinds of the calls. Created when a control plane wants them."""
         self._calls_header = b""
-        self._format = FIRST_FORMAT
         self._interval = 0.0
         self._has_interval = trio.Event()
         self._since = trio.current_time()
@@ -100,8 +94,7 @@ class CallReportSender:
         self._exit_code = exit_code
 
     def read_response(self, headers: Headers) -> None:
-        """Read the interval and the format from the response to a registration."""
-        self._format = format_of(headers)
+        """Read the interval and the wanted kinds of calls from the response to a registration."""
         value = headers.get(SIGNALS_HEADER) or b""
         self._interval = float(value) if value.isdigit() and len(value) < 6 else 0.0
         if self._interval > 0:
@@ -147,10 +140,6 @@ class CallReportSender:
             self._next_report_at = trio.current_time() + self._interval * self._rng.uniform(0.8, 1.0)
             await self._report(channels)
 
-    @property
-    def _sends_outcomes(self) -> bool:
-        return self.kinds is not None and self._format >= OUTCOMES_FORMAT
-
     async def _report(self, channels: Sequence[Channel]) -> None:
         assert self._calls is not None
         unsent: list[ReportedCalls] = []
@@ -159,9 +148,6 @@ class CallReportSender:
             unsent += counters
             await trio.lowlevel.checkpoint()
         has_new_start = self._start_count != self._reported_start_count or bool(self._exit_code)
-        if self._format < REASONS_FORMAT:
-            unsent = [(row, confirm) for row, confirm in unsent if row.has_traffic]
-            has_new_start = False
         try:
             if has_new_start and not unsent:
                 await self._send(channels, (), now - self._since)
@@ -169,10 +155,8 @@ class CallReportSender:
                 unsent = unsent[await self._send(channels, unsent, now - self._since) :]
             if (kinds := self.kinds) is not None:
                 await kinds.send(channels)
-                if self._sends_outcomes:
-                    await kinds.send_outcomes(channels, now - self._since)
-                if self._format >= REASONS_FORMAT:
-                    await kinds.send_hanging(channels, now - self._since)
+                await kinds.send_outcomes(channels, now - self._since)
+                await kinds.send_hanging(channels, now - self._since)
         except EXPECTED_ERRORS:
             # The registration already reports problems with the control plane.
             return
@@ -184,13 +168,18 @@ class CallReportSender:
         One successful control plane is sufficient.
         """
         starts = None
-        if self._start_count and self._format >= REASONS_FORMAT:
-            starts = Starts(self._process, self._start_count, round(trio.current_time() - self._started_at))
-            if self._format >= EXITS_FORMAT:
-                starts = attrs.evolve(starts, runs_application=self._runs_application, exit_code=self._exit_code)
+        if self._start_count:
+            age = round(trio.current_time() - self._started_at)
+            starts = Starts(
+                self._process,
+                self._start_count,
+                age,
+                runs_application=self._runs_application,
+                exit_code=self._exit_code,
+            )
         count, body = fill_message(
-            tuple(row.for_format(self._format) for row, _ in unsent[:MAX_REPORT_ROWS]),
-            lambda rows: Signals(seconds, rows, has_outcomes=self._sends_outcomes, starts=starts),
+            tuple(row for row, _ in unsent[:MAX_REPORT_ROWS]),
+            lambda rows: Signals(seconds, rows, has_outcomes=self.kinds is not None, starts=starts),
         )
         await request_all(channels, ControlPlaneRequest(b"POST", "/v1/signals", body, timeout=TIMEOUT))
         if starts is not None:

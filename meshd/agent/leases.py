@@ -11,7 +11,7 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.agent.client import Channel, ControlError, ControlPlaneRequest, Unreachable
+from meshd.agent.client import Channel, ControlPlaneRequest, Unreachable
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, read, write
 from meshd.protocol.messages.quota import AllowanceRequest, AllowanceResponse, LeaseRequest, LeaseResponse
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
@@ -22,8 +22,6 @@ TIMEOUT: Final = 1.5
 """Seconds. Less than the caller's ``RESPONSE_TIMEOUT``, because a cancelled request does not cause a failover."""
 MAX_BATCH_SIZE: Final = MAX_MESSAGE_SIZE // 2
 """Bytes of combined requests. A lease can be four times as long as its report."""
-UPGRADE_CHECK_INTERVAL: Final = 60.0
-"""Seconds for which a control plane that has refused sequence numbers gets none."""
 MISMATCH: Final = "the control plane's response does not match the request"
 
 
@@ -43,7 +41,6 @@ class ControlPool:
         self._channel = channel
         self._waiting: dict[_PendingRequest, None] = {}
         self._next_request_at = 0.0
-        self._unnumbered_until = 0.0
 
     def close(self) -> None:
         """Close the connection, if there is one."""
@@ -99,20 +96,7 @@ class ControlPool:
             each.woken.set()
 
     async def _send(self, requests: Sequence[AllowanceRequest]) -> tuple[AllowanceResponse, ...]:
-        is_numbered = trio.current_time() >= self._unnumbered_until
-        body = write(LeaseRequest(tuple(requests if is_numbered else map(_without_sequence, requests))))
+        body = write(LeaseRequest(tuple(requests)))
         request = ControlPlaneRequest(b"POST", "/v1/leases", body, limit=4 * MAX_MESSAGE_SIZE, timeout=TIMEOUT)
-        try:
-            response = await self._channel.request(request)
-        except ControlError as error:
-            if error.code != "bad_request" or not is_numbered:
-                raise
-            # Control planes up to 0.2.0 refuse the unknown fields, before they count anything.
-            self._unnumbered_until = trio.current_time() + UPGRADE_CHECK_INTERVAL
-            return await self._send(requests)
+        response = await self._channel.request(request)
         return read(LeaseResponse, response.body, limit=4 * MAX_MESSAGE_SIZE, lenient=True).replies
-
-
-def _without_sequence(request: AllowanceRequest) -> AllowanceRequest:
-    reports = tuple(attrs.evolve(report, sequence=0, since=0, answered=0) for report in request.reports)
-    return AllowanceRequest(request.allowance, reports)

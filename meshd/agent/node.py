@@ -72,7 +72,6 @@ MAX_IMMEDIATE_POLLS = 5
 without end."""
 POLL_ACTIVITY = "the request for the identities of this machine"
 _SUPPORTED_FORMAT = (FORMAT_HEADER, str(FORMAT).encode())
-"""Agents of older releases send no format, and poll only one control plane."""
 
 
 class NodeAgent:

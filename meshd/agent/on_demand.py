@@ -15,7 +15,7 @@ from meshd.agent.client import Channel
 from meshd.agent.spool import Spool
 from meshd.certs.storage import Keystore
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.packs import digests_of, split_packs
+from meshd.protocol.snapshot.packs import WRITTEN_FORMAT, digests_of, split_packs
 from meshd.protocol.snapshot.root import Snapshot
 
 BATCH_SIZE: Final = 32
@@ -44,7 +44,11 @@ class OnDemandStore:
             # A file of the right size would not be written again.
             self._keystore.remove_parts((digest,))
             raise ConfigError("this pack is missing or damaged", path=f"pack {digest[:12]}")
-        return self._spool.attach(snapshot)
+        packed = self._spool.attach(snapshot)
+        if packed.catalog.get(WRITTEN_FORMAT, ""):
+            return packed
+        # Packs of a format before 8 lack the listeners of services, and their migration needs the whole snapshot.
+        return packed.unpacked()
 
     async def fetch(self, channel: Channel, snapshot: Snapshot, included: bytes) -> Snapshot:
         """A snapshot with its packs: the available ones, those in the response, and the fetched others.

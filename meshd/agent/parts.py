@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from urllib.parse import quote
 
-from meshd.agent.client import Channel, ControlError, fill_message
+from meshd.agent.client import Channel, fill_message
 from meshd.certs.spiffe.svid import SecretMaterial
 from meshd.errors import ConfigError
 from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, SecretResponse, SecretsRequest, read
@@ -58,24 +57,16 @@ async def fetch_secrets(
             missing.append(ref.name)
     for name in fetched.keys() - secrets.keys():
         del fetched[name]
-    done, has_batches = 0, True
+    done = 0
     while done < len(missing):
         names = tuple(missing[done : done + MAX_BATCH_PARTS])
-        lines = await _fetch_batch(channel, names) if has_batches else []
+        _, request = fill_message(names, SecretsRequest)
+        # The response has as many of the first secrets as fit into it.
+        lines = (await channel.download(b"POST", "/v1/secrets", request)).splitlines()
         if not lines:
-            has_batches, lines = False, [await channel.download(b"GET", "/v1/secrets/" + quote(names[0], safe=""))]
+            raise ConfigError(f"the response lacks the secret {names[0]}")
         for name, line in zip(names, lines, strict=False):
             each = read(SecretResponse, line, limit=channel.limits.max_parts, lenient=True)
             fetched[name] = SecretMaterial(name, each.version, each.certificate, each.key, each.ca, each.crl)
             done += 1
     return {ref.name: secrets.get(ref.name) or fetched[ref.name] for ref in refs}
-
-
-async def _fetch_batch(channel: Channel, names: tuple[str, ...]) -> list[bytes]:
-    """Return the first of these secrets; none from an older control plane, which sends only single ones."""
-    try:
-        return (await channel.download(b"POST", "/v1/secrets", fill_message(names, SecretsRequest)[1])).splitlines()
-    except ControlError as error:
-        if error.code != "not_found":
-            raise
-        return []

@@ -49,6 +49,7 @@ from meshd.protocol.snapshot.decoder import (
     split_response,
 )
 from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.migration import with_service_listeners
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
 
 if TYPE_CHECKING:
@@ -92,7 +93,6 @@ class ConfigPoller:
         keystore: Keystore | None,
         bundle_version: Callable[[], str],
         report_headers: Callable[[], ReportHeaders],
-        may_lack_proxies: Callable[[], bool],
     ) -> None:
         """Create a poller without a configuration.
 
@@ -103,8 +103,6 @@ class ConfigPoller:
             keystore: Stores the applied configuration, if there is one.
             bundle_version: Returns the version of the trusted roots.
             report_headers: Returns the reports for a poll.
-            may_lack_proxies: Whether the polled control plane may not know all proxies yet. An applied configuration
-                then stays.
         """
         self._limits = control.config.limits
         self._holder = control.holder
@@ -114,7 +112,6 @@ class ConfigPoller:
         self._keystore = keystore
         self._bundle_version = bundle_version
         self._report_headers = report_headers
-        self._may_lack_proxies = may_lack_proxies
         self.applied = ""
         self.confirmed = ""
         """The version that the control plane counts as applied: the last one that had no ``unconfirmed_reason``."""
@@ -173,7 +170,7 @@ class ConfigPoller:
         self._parts = parts
         if self._on_demand is not None:
             self._on_demand.adopt(snapshot)
-        self.saved = snapshot
+        self.saved = with_service_listeners(snapshot)
         self._lacks_secrets = bool(_find_unmatched(snapshot.secrets, self._secrets))
         return True
 
@@ -225,7 +222,7 @@ class ConfigPoller:
             manifest, included = split_response(body, reply.headers.get(NEWS_HEADER))
             reply = attrs.evolve(reply, body=manifest)
             version = self._version_of(reply)
-            changed = self._is_changed(reply, version, versions) and not (self.applied and self._may_lack_proxies())
+            changed = self._is_changed(reply, version, versions)
             if version == saved:
                 self.use_saved(is_current=True)
             self.downloading_since = trio.current_time()

@@ -6,11 +6,9 @@ Each control plane gets the registration, so that each is sufficient alone.
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Awaitable, Callable
 from typing import NoReturn
 
-import attrs
 import trio
 
 from meshd.agent.callbacks import ReportHeaders
@@ -29,13 +27,9 @@ from meshd.agent.graph_sender import CallReportSender
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.address import Address
 from meshd.protocol.messages.proxy import Registration, RegistrationReply, format_of, read, write
-from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
-from meshd.units import SECONDS
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, unsupported_release
 
 log = logging.getLogger(__name__)
-
-ROLLBACK_PERIOD = 15 * SECONDS
-"""The time in which all proxies register after a rollback to the first format: a rejected renewal, and its retry."""
 
 
 class ProxyRegistrar:
@@ -77,12 +71,8 @@ class ProxyRegistrar:
         self.failing_since: float | None = None
         """trio's clock: when the first of the failed registrations began. None: the last one has worked."""
         self.registered = False
-        # A proxy with a group must never be registered without it, not even briefly. Therefore begin with the newest
-        # format.
-        self._format = FORMAT if config.registration.group else FIRST_FORMAT
-        self._supported_format = FIRST_FORMAT
-        self._is_format_confirmed = False
-        self._incomplete_until = -math.inf
+        self.release_problem = ""
+        """Why the proxy must take no configuration from this control plane; "" if it may."""
         self._refused_reason = ""
         self._renew_now = trio.Event()
         self._renewed_early = False
@@ -91,10 +81,6 @@ class ProxyRegistrar:
     async def wait_known(self) -> None:
         """Wait until the control plane has our registration."""
         await self._accepted.wait()
-
-    def may_lack_proxies(self) -> bool:
-        """Whether the control plane's configuration may lack proxies that have not registered again yet."""
-        return self._supported_format == FIRST_FORMAT and trio.current_time() < self._incomplete_until
 
     def register_now(self) -> None:
         """Register again now, because the registration has changed."""
@@ -122,9 +108,6 @@ class ProxyRegistrar:
                 if self.failing_since is None:
                     self.failing_since = started
                     self._on_link_change()
-                if not self._registration().group or (isinstance(error, ControlError) and error.final):
-                    # An older release may have replaced the control plane.
-                    self._format, self._is_format_confirmed = FIRST_FORMAT, False
                 await self._replace_identity(error)
                 await trio.sleep(self.contact.pause(error, failures))
                 continue
@@ -154,39 +137,28 @@ class ProxyRegistrar:
         Raises:
             Unreachable, ControlError, IdentityError, ConfigError: the proxy is not registered.
         """
-        wanted = registration = self._registration()
-        if wanted.ports or wanted.topology is not None:
-            # Without its ports, a container would leave its service for a moment.
-            # Without its topology, a gateway would check the wrong client address.
-            self._format = FORMAT
-        if wanted.group and self._format == FIRST_FORMAT:
-            # The control plane has rejected the unknown group. Until it is upgraded, this proxy gets no requests.
-            registration = attrs.evolve(wanted, group="", healthy=False)
-        elif wanted.problem and self._format == FIRST_FORMAT and not self._is_format_confirmed:
-            # This format omits the problem. The application would be ready for a moment, which starts its release.
-            registration = attrs.evolve(wanted, healthy=False)
-        request = ControlPlaneRequest(b"PUT", "/v1/registration", write(registration, self._format), self._headers())
+        # The last release ignores the new fields that are marked as optional, and refuses the others.
+        request = ControlPlaneRequest(b"PUT", "/v1/registration", write(self._registration(), FORMAT), self._headers())
         before, self.registered = self.registered, True
         try:
             # If this request is cancelled, the proxy may be registered nevertheless, and must unregister.
             reply = await channel.request(request)
-        except EXPECTED_ERRORS:
+        except EXPECTED_ERRORS as error:
             self.registered = before
+            if isinstance(error, ControlError) and error.code == "bad_request":
+                # The proxy has checked its registration by the rules of its own release.
+                self.release_problem = (
+                    f"the control plane at {self._address} cannot read this proxy's registration ({error}):"
+                    " upgrade the control plane to the release of this proxy"
+                )
+                raise ConfigError(self.release_problem) from error
             raise
+        if format_of(reply.headers) < FIRST_FORMAT:
+            self.release_problem = unsupported_release(f"the control plane at {self._address}")
+            raise ConfigError(self.release_problem)
+        self.release_problem = ""
         self._call_reports.read_response(reply.headers)
-        supported = format_of(reply.headers)
-        self._detect_rollback(supported)
-        if wanted.group and supported == FIRST_FORMAT:
-            raise ConfigError(
-                f"the release of the control plane at {self._address} does not support WorkloadGroups:"
-                " upgrade it, or start this proxy without --group"
-            )
-        if write(wanted, supported) != request.body:
-            # The control plane has another release than expected. Register again in its format.
-            self._renew_now.set()
-        self._format, self._is_format_confirmed = supported, True
-        if registration.group == wanted.group:
-            self._accepted.set()
+        self._accepted.set()
         result = read(RegistrationReply, reply.body, lenient=True)
         if result.refused and result.refused != self._refused_reason:
             log.warning("this proxy gets no requests from callers: %s", result.refused)
@@ -194,16 +166,6 @@ class ProxyRegistrar:
             log.info("this proxy gets requests from callers again")
         self._refused_reason = result.refused
         return float(result.ttl)
-
-    def _detect_rollback(self, supported: int) -> None:
-        # The first format discards all stored registrations if one has a newer field, and then publishes without them.
-        if supported == FIRST_FORMAT < self._supported_format:
-            self._incomplete_until = trio.current_time() + ROLLBACK_PERIOD
-            log.info(
-                "the control plane was rolled back: this proxy keeps its configuration while the others register",
-                extra={"control": str(self._address), "seconds": int(ROLLBACK_PERIOD)},
-            )
-        self._supported_format = supported
 
     async def leave(self, channel: Channel) -> None:
         """Unregister, if the proxy may be registered. Takes at most ``leave_timeout``, and never fails."""

@@ -44,6 +44,7 @@ from meshd.certs.credentials import Credentials
 from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import Keystore
+from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.timers import next_tick
@@ -104,7 +105,6 @@ class Agent:
             keystore=self._keystore,
             bundle_version=lambda: self._enrolment.bundle_version,
             report_headers=self._report_headers,
-            may_lack_proxies=self._may_lack_proxies,
         )
         self.call_reports = CallReportSender(deps.rng, callbacks.calls, self._save_compared_names)
         self._registration = config.registration
@@ -349,9 +349,6 @@ class Agent:
         else:
             self._poller.use_saved()
 
-    def _may_lack_proxies(self) -> bool:
-        return self._registrars[self._failover.current].may_lack_proxies()
-
     def _has_link(self) -> bool:
         return any(each.failing_since is None for each in self._registrars.values())
 
@@ -477,6 +474,10 @@ class Agent:
                 await trio.sleep(limits.news_interval)
 
     async def _poll_once(self, channel: Channel, *, waits: bool) -> PollResult:
+        address = self._failover.current
+        if problem := self._registrars[address].release_problem:
+            self._failover.leave(address)
+            raise ConfigError(problem)
         if self._poller.confirmed != self._poller.applied and not self._poller.pending_change():
             self._report_version()
         try:

@@ -283,12 +283,8 @@ class Publisher(Generic[M, S]):
         """Wait until the ``Deviation`` of any scope changes."""
         await self._deviation_changed.wait()
 
-    def part(self, scope: S, digest: str) -> bytes | None:
-        """Return a part of one of the last versions of a scope. Parts of other scopes cannot be read."""
-        return next(self.parts(scope, (digest,)))
-
     def parts(self, scope: S, digests: Iterable[str]) -> Iterator[bytes | None]:
-        """Return several parts. A starting proxy requests thousands."""
+        """Return parts of the last versions of a scope. Parts of other scopes cannot be read."""
         latest, *earlier = [each.joined.parts for each in self._newest_first(scope)] or [_NOTHING]
         for digest in digests:
             part = latest.get(digest)

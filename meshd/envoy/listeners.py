@@ -48,7 +48,6 @@ from meshd.protocol.snapshot.chains import (
 from meshd.protocol.snapshot.cluster import Cluster, Discovery
 from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, FilterSpec
-from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
@@ -75,7 +74,7 @@ class MatchedFilterChain:
 
 def addressed_listeners(snapshot: Snapshot) -> tuple[Listener, ...]:
     """The listeners that Envoy gets. It finds them only by address, so that of a service has a copy for each one."""
-    listeners = with_service_listeners(snapshot).listeners
+    listeners = snapshot.listeners
     kept = kept_addresses(listeners)
     virtual = {} if kept is None else virtual_addresses(snapshot.clusters) | kept
     others = [each for each in listeners if not each.service]

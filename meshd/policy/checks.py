@@ -15,7 +15,7 @@ from meshd.telemetry.attributes import vocabulary
 from meshd.telemetry.cel.compiler import compile_cel
 from meshd.telemetry.cel.parser import CelError
 from meshd.telemetry.logs.formatter import compile_format
-from meshd.telemetry.logs.operators import OPERATOR, OPERATORS
+from meshd.telemetry.logs.operators import OPERATOR
 from meshd.telemetry.metrics.labels import REQUEST_LABELS
 
 LABELS: Final = frozenset(REQUEST_LABELS)
@@ -50,16 +50,6 @@ def unknown_operators(layout: str) -> list[str]:
 def _is_unknown(match: re.Match[str]) -> bool:
     # In a JSON format, the quotes of an expression are still escaped here.
     return match[1] not in (None, "CEL") and bool(log_format_error(AccessLog(layout=match[0])))
-
-
-def layout_for(layout: str, snapshot_format: int) -> str:
-    """A format with ``-`` for the operators that a proxy of an older release would reject."""
-
-    def replace(match: re.Match[str]) -> str:
-        operator = OPERATORS.get(match[1])
-        return "-" if operator is not None and operator.since > snapshot_format else match[0]
-
-    return OPERATOR.sub(replace, layout)
 
 
 def usable_layout(settings: AccessLog) -> str:

@@ -1,6 +1,6 @@
 """A sidecar announces in the TLS handshake that it confirms waiting uploads (``http/reachability.py``). Pure.
 
-A caller with ``endpoint-wait`` offers one more ALPN name. Envoy and older proxies ignore it. As with ``ANY_HTTP_ALPN``,
+A caller with ``endpoint-wait`` offers one more ALPN name. Envoy ignores it. As with ``ANY_HTTP_ALPN``,
 the first bytes then show the HTTP version.
 """
 

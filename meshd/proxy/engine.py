@@ -31,7 +31,6 @@ from meshd.net.http.handler import IDLE_GRACE
 from meshd.net.owners import run_job
 from meshd.policy.outages import Outages
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, TlsMode, UpstreamTls
-from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD
 from meshd.protocol.snapshot.root import Snapshot
@@ -166,7 +165,6 @@ class Engine:
         Raises:
             ConfigError: the proxy cannot run the snapshot; the message says what is wrong and where.
         """
-        snapshot = with_service_listeners(snapshot)
         if snapshot.on_demand:
             return self._prepare_with_services(snapshot, isolate=isolate, sweep=sweep)
         config = self.config

@@ -29,7 +29,7 @@ def missing_destination_reason(clusters: Iterable[Cluster], cluster: str, missin
     Args:
         clusters: All clusters of the proxy.
         cluster: The name of the missing one.
-        missing: The reasons from the control plane (``Forward.missing``). Older control planes send none.
+        missing: The reasons from the control plane (``Forward.missing``).
     """
     if reason := dict(missing).get(cluster):
         return reason

@@ -16,8 +16,6 @@ from meshd.errors import ConfigError
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
 from meshd.protocol.messages.graph import CALLS_HEADER, MAX_REPORT_ROWS, SERVER, SIGNALS_HEADER, TrafficRow
-from meshd.protocol.messages.proxy import write
-from meshd.protocol.snapshot.formats import FORMAT
 from tests.support.mesh.control import Launch, RunningAgent, RunningControl
 
 
@@ -67,18 +65,6 @@ async def test_reports_come_as_often_as_they_are_wanted(control: RunningControl,
     assert 12 <= len(reports(control)) <= 16
     registrations = [path for _, path in control.requests].count("/v1/registration")
     assert registrations <= 9, "these come no more often for it"
-
-
-def test_an_older_control_plane_gets_no_new_fields() -> None:
-    row = TrafficRow("client", "http", requests=2, tls=1, client_tls=1, client_plaintext=1)
-    assert b"tls" not in write(row.for_format(8))
-    assert row.for_format(FORMAT) == row
-
-
-def test_a_control_plane_before_format_12_gets_no_reasons_and_no_waits() -> None:
-    row = TrafficRow("client", "tcp", requests=2, times=(1.0,), counts=(9,), reasons=(("UF", 1),), retries=1, open=3)
-    assert row.for_format(11) == TrafficRow("client", "tcp", requests=2)
-    assert row.for_format(12) == row
 
 
 @pytest.mark.slow

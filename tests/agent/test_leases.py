@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 import trio
 
-from meshd.agent.client import ControlError
-from meshd.agent.leases import REQUEST_INTERVAL, ControlPool
+from meshd.agent.leases import REQUEST_INTERVAL
 from meshd.errors import MeshdError
-from meshd.protocol.messages.proxy import ErrorBody
 from meshd.protocol.snapshot.filters import Quota, Quotas
-from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance, LeaseReport
+from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, Allowance
+from tests.support.builders.leases import lease_report
 from tests.support.builders.snapshots import forward, inbound, route
 from tests.support.mesh.control import Launch, RunningAgent, RunningControl
 
@@ -41,7 +38,7 @@ async def test_what_is_asked_together_goes_together(
     granted: list[int] = []
 
     async def ask(allowance: Allowance, key: str) -> None:
-        (lease,) = await agent.agent.request_leases(allowance, [LeaseReport(key, "1", wanted=5, needed=5)])
+        (lease,) = await agent.agent.request_leases(allowance, [lease_report(key, "1", wanted=5, needed=5)])
         granted.append(lease.granted)
 
     async with trio.open_nursery() as nursery:
@@ -55,7 +52,7 @@ async def test_what_is_asked_together_goes_together(
 async def test_a_proxy_asks_no_more_often_than_it_may(control: RunningControl, agent: RunningAgent) -> None:
     began = trio.current_time()
     for _ in range(200):
-        await agent.agent.request_leases(PLANS, [LeaseReport(str(number), "1") for number in range(MAX_LEASE_KEYS)])
+        await agent.agent.request_leases(PLANS, [lease_report(str(number), "1") for number in range(MAX_LEASE_KEYS)])
     assert trio.current_time() - began >= 199 * REQUEST_INTERVAL
 
 
@@ -63,49 +60,33 @@ async def test_a_proxy_asks_no_more_often_than_it_may(control: RunningControl, a
 async def test_without_a_control_plane_it_is_told_soon(
     control: RunningControl, agent: RunningAgent, nursery: trio.Nursery
 ) -> None:
-    await agent.agent.request_leases(PLANS, [LeaseReport("a", "1", used=7)])
+    await agent.agent.request_leases(PLANS, [lease_report("a", "1", used=7)])
     await trio.sleep(1)
     await control.stop()
     began = trio.current_time()
     with pytest.raises(MeshdError):
-        await agent.agent.request_leases(PLANS, [LeaseReport("a", "1")])
+        await agent.agent.request_leases(PLANS, [lease_report("a", "1")])
     assert trio.current_time() - began < 3
     await control.start(nursery)
     control.publish(reviews=agent.applied[-1])
     await trio.sleep(20)
-    (lease,) = await agent.agent.request_leases(PLANS, [LeaseReport("a", "1", used=7, confirmed=7)])
+    (lease,) = await agent.agent.request_leases(PLANS, [lease_report("a", "1", used=7, confirmed=7)])
     assert lease.left == 993
 
 
 @pytest.mark.slow
 async def test_one_who_gives_up_spoils_it_for_nobody(control: RunningControl, agent: RunningAgent) -> None:
     async def ask() -> None:
-        assert await agent.agent.request_leases(PLANS, [LeaseReport("a", "1")])
+        assert await agent.agent.request_leases(PLANS, [lease_report("a", "1")])
 
     async with trio.open_nursery() as nursery:
         with trio.move_on_after(0.0001):
             nursery.start_soon(ask)
             nursery.start_soon(ask)
-            await agent.agent.request_leases(PLANS, [LeaseReport("a", "1")])
+            await agent.agent.request_leases(PLANS, [lease_report("a", "1")])
 
 
 @pytest.mark.slow
 async def test_what_is_not_ours_is_refused_with_a_reason(control: RunningControl, agent: RunningAgent) -> None:
     with pytest.raises(MeshdError, match="has no shared limit 'Quota other/plans'"):
-        await agent.agent.request_leases(Allowance("Quota other/plans", 1, period="day"), [LeaseReport("a", "1")])
-
-
-async def test_an_older_control_plane_gets_no_sequence_numbers(autojump_clock):
-    numbered = []
-
-    async def request(message):
-        numbered.append(b"sequence" in message.body)
-        if numbered[-1]:
-            raise ControlError(400, ErrorBody("bad_request", "unknown field"))
-        return SimpleNamespace(body=b'{"replies": [{"leases": [{"granted": 5}]}]}')
-
-    pool = ControlPool(SimpleNamespace(request=request))
-    for pause in (0, 1, 60):
-        await trio.sleep(pause)
-        assert (await pool.request_leases(PLANS, [LeaseReport("a", "1", sequence=1)]))[0].granted == 5
-    assert numbered == [True, False, False, True, False]
+        await agent.agent.request_leases(Allowance("Quota other/plans", 1, period="day"), [lease_report("a", "1")])

@@ -51,11 +51,10 @@ async def test_a_proxy_that_does_not_ask_for_packs_gets_all_services(mesh: Mesh)
     await mesh.service("client")
     components = mesh.control.components
     scope = next(iter(components.nodes)).scope
-    for older in (attrs.evolve(scope, packs=False), attrs.evolve(scope, reads=3)):
-        published = components.publisher.current(older)
-        snapshot = decode(published.manifest, published.parts.__getitem__)
-        assert not snapshot.on_demand
-        assert len(snapshot.clusters) > 110
+    published = components.publisher.current(attrs.evolve(scope, packs=False))
+    snapshot = decode(published.manifest, published.parts.__getitem__)
+    assert not snapshot.on_demand
+    assert len(snapshot.clusters) > 110
 
 
 async def test_a_confirmed_rule_applies_and_old_packs_leave_the_disk(mesh: Mesh) -> None:

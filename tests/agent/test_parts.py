@@ -9,10 +9,8 @@ import pytest
 import trio
 
 from meshd.agent import parts, poller
-from meshd.control.api.context import ApiLimits
 from meshd.control.api.requests import Refusal
 from meshd.control.api.server import refusal_response, respond
-from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.proxy import MAX_PEM_SIZE, SecretResponse
 from meshd.protocol.snapshot.root import SecretRef
 from tests.support.mesh.control import mark_of, snapshot
@@ -121,19 +119,6 @@ async def test_a_version_whose_download_was_interrupted_can_return(start, launch
         control.publish(reviews=with_secrets(20 if mark == "many" else 0, mark))
         await trio.sleep(10)
         assert mark_of(gateway.applied[-1]) == applied
-
-
-async def test_an_older_control_plane_sends_single_secrets_at_its_rate(
-    start, launch, asked, monkeypatch, autojump_clock
-):
-    monkeypatch.setattr("meshd.control.api.server.SECRET_COST", 1.0)
-    control = await start(limits=ApiLimits(per_caller=Rate(0.2, 10.0)))
-    del control.api._by_path[b"POST", "/v1/secrets"]
-    control.publish(reviews=with_secrets(25))
-    gateway = launch(control)
-    await trio.sleep(300)
-    assert_complete(gateway, 25)
-    assert len(asked) == 25
 
 
 async def test_only_a_renewed_secret_is_fetched(start, launch, asked, autojump_clock):

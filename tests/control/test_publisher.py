@@ -135,15 +135,15 @@ async def test_parts_are_those_of_the_scopes_own_last_versions(publisher: Publis
     for version in versions[-MAX_VERSIONS_PER_SCOPE:]:
         assert version is not None
         for digest, part in version.parts.items():
-            assert publisher.part("a", digest) == part
+            assert next(publisher.parts("a", (digest,))) == part
     assert versions[0] is not None
     gone = set(versions[0].parts) - {digest for version in versions[1:] if version for digest in version.parts}
     assert gone
-    assert all(publisher.part("a", digest) is None for digest in gone)
+    assert all(next(publisher.parts("a", (digest,))) is None for digest in gone)
     foreign = set(others.parts) - {digest for version in versions if version for digest in version.parts}
     assert foreign
-    assert all(publisher.part("a", digest) is None for digest in foreign)
-    assert publisher.part("nobody", next(iter(others.parts))) is None
+    assert all(next(publisher.parts("a", (digest,))) is None for digest in foreign)
+    assert next(publisher.parts("nobody", (next(iter(others.parts)),))) is None
 
 
 async def test_forgetting(publisher: Publisher[Mesh, str]) -> None:

@@ -11,9 +11,10 @@ from meshd.control.quotas.counters import SharedQuotas
 from meshd.disk import deadlines, files
 from meshd.disk.deadlines import DISKS, DiskStalled
 from meshd.net.writes import WriteThread
-from meshd.protocol.snapshot.limits import Allowance, LeaseReport
+from meshd.protocol.snapshot.limits import Allowance
 from meshd.proxy.http.spool import SpooledBody
 from meshd.request.exchange import SpoolSpace
+from tests.support.builders.leases import lease_report
 from tests.support.system.programs import PATIENCE, until
 
 
@@ -132,10 +133,10 @@ async def test_a_quota_counts_a_late_write_once(tmp_path, delay):
     quotas = SharedQuotas(tmp_path / "quotas", lambda: 1e9)
     join = delay("write", lambda: resumed.wait(PATIENCE))
     for used in (10, 12):
-        await quotas.request_leases(plans, [LeaseReport("alice", "a", used=used)])
+        await quotas.request_leases(plans, [lease_report("alice", "a", used=used)])
     assert not (tmp_path / "quotas").read_bytes()
     resumed.set()
     join()
     assert (tmp_path / "quotas").read_bytes()
-    await quotas.request_leases(plans, [LeaseReport("alice", "a", used=15)])
+    await quotas.request_leases(plans, [lease_report("alice", "a", used=15)])
     assert quotas.used(plans) == SharedQuotas(tmp_path / "quotas", lambda: 1e9).used(plans) == {"alice": 15}

@@ -44,7 +44,7 @@ from meshd.protocol.snapshot.envoy import (
     ListenerCondition,
     RouteCondition,
 )
-from meshd.protocol.snapshot.formats import features_by_part
+from meshd.protocol.snapshot.formats import FEATURES
 from meshd.protocol.snapshot.listener import (
     DownstreamTls,
     FilterChain,
@@ -88,7 +88,6 @@ IGNORED = {
         Snapshot.trust_domain RateLimit.redis AccessList.refresh AccessList.fail_open Scoped.resources
     """,
     "It moves the listeners of services, which robustness/right_service checks.": "Listener.kept_addresses",
-    "No proxy gets it: it reports a gap of older ones.": "Listener.needs_aliases Listener.needs_first_line",
     "Envoy keeps sessions only by their cookie, as docs/traffic/load-balancing.md says.": "Session.by_visitor",
     "Envoy's retries cannot depend on who has sent a response.": "Cluster.opaque",
     "It only explains a decision or an error of meshd's own proxy.": """
@@ -109,7 +108,22 @@ IGNORED = {
     "Envoy refuses each upgrade that is not allowed.": "HttpManager.disabled_upgrades",
     "Envoy decodes the text of a call while it arrives, and keeps none of it.": "GrpcWeb.max_text_size",
 }
-PROTECTING = {part for part, feature in features_by_part(filters.SNAPSHOT_FEATURES).items() if feature.protects}
+RELEASED_PROTECTIONS = """
+    AccessList.secret Adapter.threads AuthRequest.request_headers AuthRequest.script AuthRequest.variables
+    AuthorizationRule.claims AuthorizationRule.pseudo_headers Cluster.tcp_refusal ConnectionLimits.least_retries
+    ConnectionLimits.max_concurrent_streams ConnectionLimits.retry_interval ConnectionLimits.retry_percent
+    DownstreamTls.certificate_hashes DownstreamTls.ecdh_curves DownstreamTls.key_hashes DownstreamTls.revocations
+    Endpoint.via ExternalAuthorization.appended_headers ExternalAuthorization.context
+    ExternalAuthorization.hidden_headers ExternalAuthorization.mark_failures ExternalAuthorization.metadata_headers
+    ExternalAuthorization.metadata_namespaces ExternalAuthorization.only_if ExternalAuthorization.path
+    ExternalAuthorization.resource Forwarding.recursive Listener.addresses Listener.service NginxLocation.added_headers
+    NginxLocation.address_rules NginxLocation.forwarding NginxLocation.input_headers
+    NginxLocation.lookups NginxLocation.script NginxLocation.server_script NginxLocation.variables
+    Route.disabled_upgrades Route.variants RouteMatch.claims Snapshot.envoy Snapshot.packs Source.not_request_principals
+    Source.request_principals StringMatch.decoded TokenRule.keys_cluster TokenRule.refresh TokenRule.required
+    UpstreamTls.cipher_suites UpstreamTls.ecdh_curves UpstreamTls.revocations UpstreamTls.validation
+"""
+PROTECTING = {*RELEASED_PROTECTIONS.split(), *(part for each in FEATURES if each.protects for part in each.covers)}
 MAX_PLACES = 16
 """The objects of a class that the search tries before it gives up."""
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-import attrs
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,9 +13,7 @@ from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.policy.authz.rules import compile_rule, compile_scope
 from meshd.policy.lists.filter import WaitingAccessCheck
 from meshd.policy.scopes import merge_checks, scoped_filter
-from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, AuthorizationRule, Operation, Scoped
-from meshd.protocol.snapshot.listener import Listener
+from meshd.protocol.snapshot.filters import AuthorizationRule, Operation, Scoped
 from meshd.protocol.snapshot.spellings import (
     canonical_path,
     has_all_spellings,
@@ -25,7 +22,6 @@ from meshd.protocol.snapshot.spellings import (
 )
 from meshd.request.exchange import Exchange, NamedFilter
 from tests.support.builders import exchanges
-from tests.support.builders.compiled import compiled
 from tests.support.builders.exchanges import connection, exchange
 from tests.support.builders.scopes import USERS, resource, to
 from tests.support.mesh.proxies import CLIENT, UNDECLARED, start_proxy
@@ -233,25 +229,6 @@ async def test_an_adapter_gets_only_the_requests_and_responses_in_its_scope(nurs
     for path, seen in (("/", (None, None)), ("//API/x/", ("a.test/api/x", b"yes"))):
         response = await proxy.client.request(proxy.address(80), "GET", path, host="A.test.:80")
         assert (proxy.received("seen"), response.headers.get(b"seen")) == seen
-
-
-@pytest.mark.parametrize(
-    ("kind", "spec"), [("Password", USERS), ("Adapter", "file: a.py"), ("AccessList", "secret: a")]
-)
-async def test_an_older_proxy_denies_only_the_scope(nursery, autojump_clock, kind, spec):
-    snapshot = compiled(resource(kind, f"{spec}, {API}", "a", "other"), attrs.evolve(UNDECLARED, reads=8))
-    codecs = Codecs(8, features=SNAPSHOT_FEATURES)
-    codec = codecs.of(Listener)
-    proxy = await start_proxy(nursery, "", UNDECLARED)
-    proxy.running.apply(
-        attrs.evolve(snapshot, listeners=tuple(codec.read(codec.write(each), "") for each in snapshot.listeners))
-    )
-    omitted = codecs.take_omitted()[-1]
-    assert "scopes" in omitted
-    assert len(omitted) <= 80, "`meshd check` would cut it"
-    assert [await proxy.status(each) for each in ("/", "//API")] == [200, 403]
-    assert not await proxy.forwards(b"GET /api HTTP/1.0\r\n\r\n")
-    assert await proxy.forwards()
 
 
 @pytest.mark.slow

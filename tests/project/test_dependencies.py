@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import tomllib
 
-from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.formats import FORMAT, Feature
 from tests.support.system.paths import ROOT
 from tools.dependency_costs import MODULES
 from tools.reference import formats
@@ -36,6 +36,14 @@ def test_the_page_names_the_current_format() -> None:
 def test_the_list_of_formats_is_current() -> None:
     text = (REFERENCE / "formats.md").read_text(encoding="utf-8")
     assert text == formats.page(), "run `make docs-reference`"
-    assert "| error pages | works without it |" in section("formats.md", "Format 3")
-    assert "| rate limits | accepts no changes |" in section("formats.md", "Format 2")
-    assert "(its routes respond with 500) | refuses the requests |" in section("formats.md", "Format 7")
+
+
+def test_the_list_of_formats_has_the_effect_of_each_feature(monkeypatch) -> None:
+    features = (
+        Feature("pages", 14, "HeaderRule.page", protects=False),
+        Feature("limits", 14, "Limits", protects=True),
+        Feature("scopes", 14, "Scoped", protects=True),
+    )
+    monkeypatch.setattr(formats, "FEATURES", features)
+    rows = ["| limits | accepts no changes |", "| pages | works without it |", "| scopes | refuses the requests |"]
+    assert formats.page().splitlines()[-3:] == rows

@@ -24,7 +24,7 @@ from meshd.net.sniffing import SniffResult
 from meshd.net.tcp import LAST_DATA_TIMEOUT, socket_of
 from meshd.protocol.snapshot.cluster import RemoteNetwork, Tunnel
 from meshd.protocol.snapshot.listener import Direction, DownstreamTls, FilterChainMatch
-from meshd.protocol.snapshot.names import REUSE_ALPN, TCP_OFFER
+from meshd.protocol.snapshot.names import REUSE_ALPN
 from meshd.proxy.addresses import Binding, Bindings
 from meshd.proxy.downstream import dispatch
 from meshd.proxy.downstream import reuse as downstream
@@ -32,7 +32,7 @@ from meshd.proxy.downstream.inspector import ListenerConnection
 from meshd.proxy.limits import ProxyLimits
 from meshd.proxy.tls.handshakes import TlsKeys
 from meshd.proxy.tls.provider import MeshTls
-from meshd.proxy.upstream.reuse import ACCEPT_TIMEOUT, IDLE_TIMEOUT, MAX_AGE, MAX_IDLE_PER_HOST, TcpPool, _allows_reuse
+from meshd.proxy.upstream.reuse import ACCEPT_TIMEOUT, IDLE_TIMEOUT, MAX_AGE, MAX_IDLE_PER_HOST, _allows_reuse
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_crl
 from tests.support.builders.resources import joined, mesh_config, resource
@@ -249,21 +249,6 @@ async def test_a_reset_is_passed_on_and_the_next_stream_gets_none_of_its_data(si
     assert sidecars.reused == 1
 
 
-@pytest.mark.parametrize("order", [1, -1], ids=["client", "server"])
-async def test_the_first_protocol_ends_the_connection_for_a_reset(sidecars, order, autojump_clock):
-    connector = next(iter(sidecars.proxies["web"].engine.upstreams.values())).connector
-
-    async def connect(cluster, host, _alpn):
-        return await connector.open_tcp(cluster, host, (*TCP_OFFER, REUSE_ALPN))
-
-    connector.tcp_pool = TcpPool(connect, connector.tls, connector.timers)
-    await sidecars.call()
-    lost, other = (await sidecars.open())[::order]
-    lost.abort(ConnectionLost("reset"))
-    await expect_reset(other)
-    assert (sidecars.reused, await sidecars.count_connections()) == (1, 0)
-
-
 async def test_a_reset_without_a_response_ends_the_connection(sidecars, network, autojump_clock):
     _, server = await sidecars.open()
     wire_between(network).stall()
@@ -337,13 +322,10 @@ async def test_a_stream_that_ends_makes_room_for_a_waiting_client(sidecars, auto
         await sidecars.app.accept()
 
 
-@pytest.mark.parametrize(
-    ("setting", "reads", "expected"),
-    [("null", 11, True), ("false", 11, False), ("null", 10, False), ("true", 10, True), ("null", 3, False)],
-)
-def test_older_proxies_keep_their_default(setting, reads, expected):
+@pytest.mark.parametrize(("setting", "expected"), [("null", True), ("true", True), ("false", False)])
+def test_reuse_is_on_by_default(setting, expected):
     mesh = Mesh.of(documents(mesh_config(f"{{tcpConnectionReuse: {setting}}}")))
-    compiled = compile_snapshot(mesh, ProxyAttributes(reads=reads))
+    compiled = compile_snapshot(mesh, ProxyAttributes())
     assert (compiled.reuses_tcp, compiled.process is not None) == (expected, expected)
 
 

@@ -106,7 +106,7 @@ async def test_each_route_has_a_row(mesh: Mesh) -> None:
     await mesh.settled()
     context = mesh.control.components.api_context
     api = ControlApi(context, _whole_mesh(context, mesh.control.components.identity, memory_dependencies()))
-    routes = {f"{method.decode()} {path}" for method, path in (*api._by_path, *api._by_prefix)}
+    routes = {f"{method.decode()} {path}" for method, path in api._by_path}
     assert routes == {each.partition("{")[0] for each in documented_permissions()}
 
 

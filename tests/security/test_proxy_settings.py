@@ -30,7 +30,7 @@ from meshd.errors import ConfigError
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
-from meshd.protocol.messages.proxy import CLIENT_CERT_DETAILS, GatewayTopology, Registration, write
+from meshd.protocol.messages.proxy import CLIENT_CERT_DETAILS
 from meshd.protocol.messages.scraping import scraping_settings
 from meshd.proxy.admin.server import METRICS_PATHS, Action, Page, health_server
 from tests.support.builders.documents import documents
@@ -108,11 +108,6 @@ def test_each_field_of_a_gateway_overrides_that_of_the_mesh(fields, expected):
 def test_a_gateway_has_the_same_fields_as_the_mesh():
     assert tuple(attrs.fields_dict(Topology)) == TOPOLOGY_FIELDS
     assert tuple(each.value for each in ForwardClientCertDetails) == CLIENT_CERT_DETAILS
-
-
-def test_a_gateway_never_registers_without_its_topology():
-    with pytest.raises(ConfigError, match="gatewayTopology"):
-        write(Registration(topology=GatewayTopology(1)), 7)
 
 
 def test_a_gateway_of_the_gateway_api_passes_its_topology_to_its_own_proxies():

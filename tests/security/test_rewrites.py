@@ -12,9 +12,6 @@ import trio
 from meshd.config.model.discovery.split import Split
 from meshd.errors import MeshdError
 from meshd.net.address import Address
-from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
-from meshd.protocol.snapshot.listener import Listener
 from tests.support.builders import scopes
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents
@@ -31,7 +28,7 @@ from tests.support.builders.scopes import HASH, to
 from tests.support.builders.tokens import basic
 from tests.support.fakes.backends import FakeUpstream, answer
 from tests.support.mesh.nginx import ingress
-from tests.support.mesh.proxies import CLIENT, GATEWAY, HOST, SERVICES, SIDECAR, UNDECLARED, start_proxy
+from tests.support.mesh.proxies import CLIENT, GATEWAY, HOST, UNDECLARED, start_proxy
 
 KEY = {"key": "a", **basic("ann:secret")}
 WITHOUT_KEY = "when: [{key: 'request.headers[key]', notValues: [a]}]"
@@ -256,26 +253,6 @@ async def test_a_bare_request_does_not_pass_as_tcp(nursery, autojump_clock, tmp_
 
 
 ADMIN = password(to("paths: [/admin]"))
-
-
-@pytest.mark.parametrize(
-    ("text", "attributes", "gap"),
-    [
-        *(
-            pytest.param(text + ADMIN, GATEWAY, "rewritten", id=name)
-            for name, text in (REWRITES | LATE_REWRITES).items()
-        ),
-        pytest.param(routes() + ADMIN, GATEWAY, "", id="no rewrite"),
-        pytest.param(REWRITES["both"] + protected_port(), GATEWAY, "", id="no scope"),
-        pytest.param(protected_port(), UNDECLARED, "undeclared", id="undeclared"),
-        pytest.param(protected_port(), SIDECAR, "", id="declared"),
-    ],
-)
-def test_the_gaps_of_an_older_proxy_are_reported(text, attributes, gap):
-    codecs = Codecs(9, features=SNAPSHOT_FEATURES)
-    for listener in compiled((*SERVICES, *documents(text)), attrs.evolve(attributes, reads=9)).listeners:
-        codecs.of(Listener).write(listener)
-    assert [gap in each for each in codecs.take_omitted()] == ([True] if gap else [])
 
 
 async def test_a_scope_covers_a_route_without_a_backend_and_an_overridden_method(proxy):

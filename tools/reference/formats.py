@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from typing import get_args
 
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, FilterSpec
-from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Feature
+from meshd.protocol.snapshot.filters import FilterSpec
+from meshd.protocol.snapshot.formats import FEATURES, FIRST_FORMAT, FIRST_RELEASE, FORMAT, Feature
 
 HEAD = f"""# Settings that need a newer proxy
 
-This page lists the settings that each [configuration format](compatibility.md#versions-of-meshd) added.
+This page lists the settings that proxies of release {FIRST_RELEASE} do not support.
 `make docs-reference` generates it.
 
-`meshd version` prints a proxy's format, which is {FORMAT} in this version.
-A proxy supports the settings of its own format and of all lower ones.
-If its configuration has a newer setting, the proxy does one of these things:
+`meshd version` prints a proxy's [configuration format](compatibility.md#versions-of-meshd), which is {FORMAT} in this version and {FIRST_FORMAT} in {FIRST_RELEASE}.
+If its configuration has a setting of a newer format, the proxy does one of these things:
 
 | an older proxy | meaning |
 |---|---|
@@ -33,11 +32,8 @@ def _effect(feature: Feature) -> str:
 
 def page() -> str:
     """The text of the page."""
-    text = HEAD
-    for number in range(FORMAT, FIRST_FORMAT, -1):
-        features = [each for each in SNAPSHOT_FEATURES if each.since == number and each.name]
-        if features:
-            text += f"\n## Format {number}\n\n| setting | an older proxy |\n|---|---|\n"
-            features.sort(key=lambda each: each.name.lower())
-            text += "".join(f"| {each.name} | {_effect(each)} |\n" for each in features)
-    return text
+    features = sorted((feature for feature in FEATURES if feature.name), key=lambda feature: feature.name.lower())
+    if not features:
+        return f"{HEAD}\nThis version has no such setting.\n"
+    rows = "".join(f"| {feature.name} | {_effect(feature)} |\n" for feature in features)
+    return f"{HEAD}\n## Settings\n\n| setting | an older proxy |\n|---|---|\n{rows}"

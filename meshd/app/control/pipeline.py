@@ -405,7 +405,7 @@ class ConfigPipeline:
         nodes = self._components.nodes
         origins = Origins(self._components.publisher.mesh or Mesh(), self._analysis.merged.documents)
         named = ((node.full_name, named_problems(node, origins.of_report)) for node in nodes)
-        deviations = map(self._components.api_context.deviation, nodes)
+        deviations = (self._components.api_context.publisher.deviation(node.scope) for node in nodes)
         reports = (ProxyDifferences(node.full_name, node.scope, node.differences.differences()) for node in nodes)
         differences = reported_findings(reports, origins)
         return (

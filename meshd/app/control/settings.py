@@ -82,8 +82,6 @@ class ControlSettings:
     """
     state_secret: ServiceAddress | None = None
     """The Secret with the shared state, in the cluster of ``store``."""
-    state_volume: str = ""
-    """The PodTemplate for the volume of an earlier installation, in the namespace of that Secret."""
     abandon_root: str = ""
     """The ID of a root whose lost CA may be replaced by a new one."""
     listen: ListenAddress = ListenAddress.default("", 15012)

@@ -17,7 +17,6 @@ from meshd.control.staleness.version_file import STATE_VERSIONS, VersionFile
 from meshd.control.state.files import UnreadableState
 from meshd.errors import ConfigError
 from meshd.net.writes import STATE_WRITES
-from meshd.protocol.snapshot.formats import FORMAT
 
 if TYPE_CHECKING:
     from meshd.control.replicas.transactions import Replica
@@ -32,7 +31,7 @@ def open_gate(
     gate = api.gate = StaleGate(
         store,
         _open_copy(state),
-        bundle_version=partial(components.authority.version_for, FORMAT),
+        bundle_version=lambda: components.authority.bundle_version,
         end_polls=api.polling.end_polls,
         has_saved_roots=components.domains.has_saved_roots,
         has_stale_registry=pipeline.has_stale_source,
@@ -76,7 +75,7 @@ class _StateInForce:
     def version(self) -> str:
         authority = self.components.authority
         if self.replica is None:
-            return hash_version(authority.version_for(FORMAT))
+            return hash_version(authority.bundle_version)
         mark = self.replica.copy.mark
         # A ban is in force before the store has accepted it.
         bans = sorted(ban.key for ban in authority.bans.all)

@@ -40,7 +40,6 @@ from meshd.protocol.snapshot.chains import VIRTUAL_OUTBOUND_IPV6
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.envoy import EnvoyPatches
-from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction, single_secrets
 from meshd.protocol.snapshot.root import FILE_CERTIFICATE, BothMeasures, Snapshot, Telemetry
@@ -191,7 +190,6 @@ class SnapshotTranslator:
             report(difference)
         if self._peers.serials:
             report(Difference("Envoy still accepts servers with a banned certificate", "ban their identities too"))
-        snapshot = with_service_listeners(snapshot)
         if VIRTUAL_OUTBOUND_IPV6 in addresses:
             # A listener of Envoy can have a second address, so it needs no copy.
             others = tuple(each for each in snapshot.listeners if each.name != VIRTUAL_OUTBOUND_IPV6)

@@ -8,7 +8,6 @@ import attrs
 
 from meshd.app.settings import ServiceBind
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup
-from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH_CHAIN, outbound_cluster, service_listener
@@ -31,7 +30,7 @@ def with_binds(snapshot: Snapshot, binds: Iterable[ServiceBind]) -> Snapshot:
     binds = tuple(binds)
     if not binds:
         return snapshot
-    extended = with_bound_services(with_service_listeners(snapshot), binds)
+    extended = with_bound_services(snapshot, binds)
     by_name = {cluster.name: (cluster, group) for bind in binds for cluster, group in _workload_cluster(extended, bind)}
     if by_name:
         clusters, groups = zip(*by_name.values(), strict=True)

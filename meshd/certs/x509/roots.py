@@ -105,11 +105,6 @@ class TrustBundle:
         return attrs.evolve(self, roots=tuple(roots[:MAX_ROOTS]), foreign=trusted_foreign)
 
     @property
-    def roots_only(self) -> TrustBundle:
-        """The roots without all later additions, for proxies of the first release."""
-        return TrustBundle(self.trust_domain, self.roots)
-
-    @property
     def pem(self) -> str:
         """All roots, concatenated."""
         return "".join(self.roots)

@@ -7,8 +7,6 @@ Source: Istio's ``architecture/ambient/ztunnel.md``.
 
 from __future__ import annotations
 
-from typing import Final
-
 import attrs
 
 from meshd.config.compiler.policies.authn import disables_mtls, peer_authentications_for
@@ -23,13 +21,10 @@ from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Tl
 from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 
-POD_ADDRESSES_SINCE: Final = 5
-"""The snapshot format. An older proxy would use mutual TLS for all unknown destinations."""
-
 
 def knows_pod_addresses(scope: ProxyAttributes) -> bool:
     """Whether a proxy gets the addresses."""
-    return scope.ambient and not scope.envoy and scope.reads >= POD_ADDRESSES_SINCE
+    return scope.ambient and not scope.envoy
 
 
 def pod_address_differences(mesh: Mesh, scope: ProxyAttributes) -> set[Difference]:

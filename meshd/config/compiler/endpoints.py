@@ -36,15 +36,13 @@ from meshd.incremental.persistent import changed_keys
 from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Endpoint, EndpointGroup, Peer
 
-UNREADY_ENDPOINTS_SINCE: Final = 6
-"""The snapshot format. An older proxy would send balanced requests to them."""
 WEIGHT_PER_PERCENT: Final = 100
 """The weight that the endpoints of a version share for each percent of its traffic."""
 
 
 def knows_unready_endpoints(scope: ProxyAttributes) -> bool:
     """Whether a proxy gets the unready endpoints of headless services."""
-    return scope.kind == "sidecar" and not scope.envoy and scope.reads >= UNREADY_ENDPOINTS_SINCE
+    return scope.kind == "sidecar" and not scope.envoy
 
 
 _CLUSTER_FIELDS: Final = ("services", "backends", "serving", "by_host", "clusters")
@@ -182,7 +180,7 @@ def _order_endpoints(
     if access is None:
         return ordered
     ordered = merge_duplicate_gateways(ordered)
-    if access.is_entry and access.is_current:
+    if access.is_entry and access.names_instances:
         return with_named_instances(ordered, exposed, access)
     return ordered
 
@@ -224,7 +222,7 @@ def _endpoint(
     )
     peer = _peer(backend, identity)
     if service.split is not None:
-        # Proxies of all releases report their calls by this version.
+        # Proxies report their calls by this version.
         peer = attrs.evolve(peer, version=service.split.version_of(backend.labels))
     return Endpoint(
         host=backend.host,

@@ -3,7 +3,7 @@
 An east-west gateway forwards mesh mTLS by its server name, so only instances with mesh mTLS are reachable. Each of them
 is an endpoint like a local one, with the addresses of its gateways.
 
-Istio's gateways and older proxies cannot name an instance. The gateway is then the endpoint for all instances behind it.
+Istio's gateways cannot name an instance. The gateway is then the endpoint for all instances behind it.
 Source: Istio's ``pilot/pkg/xds/endpoints/ep_filters.go`` (``EndpointsByNetworkFilter``).
 """
 
@@ -25,8 +25,6 @@ from meshd.config.model.discovery.workloads import Backend
 from meshd.grouping import grouped
 from meshd.protocol.snapshot.cluster import Endpoint, Peer, RemoteNetwork
 
-REMOTE_INSTANCES_SINCE: Final = 10
-"""The snapshot format. An older proxy would connect to the instance's own address."""
 MAX_GATEWAYS_PER_INSTANCE: Final = 8
 """With a NodePort, each node of a cluster is a gateway. A caller tries all gateways of an instance that is down."""
 UNKNOWN_VERSION: Final = Peer(version="unknown")
@@ -45,18 +43,12 @@ class NetworkAccess:
     is_entry: bool = False
     """Whether it is a gateway into its network. It does not forward requests to further networks, because they could
     come back."""
-    is_current: bool = True
-    """Whether it reads ``REMOTE_INSTANCES_SINCE``."""
-
-    @classmethod
-    def of(cls, network: str, networks: Networks, reads: int) -> NetworkAccess:
-        """The value for a proxy that reads this snapshot format."""
-        access = cls(network, networks)
-        return access if reads >= REMOTE_INSTANCES_SINCE else access.without_instances()
+    names_instances: bool = True
+    """Whether the caller can tell a gateway which instance it wants."""
 
     def without_instances(self) -> NetworkAccess:
         """The value for a caller that cannot name an instance."""
-        return attrs.evolve(self, networks=attrs.evolve(self.networks, by_instance=frozenset()), is_current=False)
+        return attrs.evolve(self, networks=attrs.evolve(self.networks, by_instance=frozenset()), names_instances=False)
 
     def network_of(self, backend: Backend) -> str:
         return self.networks.network_of(backend.labels, backend.host, backend.cluster)
@@ -158,7 +150,7 @@ def _gateway_endpoints(instances: Instances, access: NetworkAccess) -> Iterator[
     for (network, locality, (host, port)), share in shares.items():
         # The gateway may forward to any of them; if all have the same identity, the server must have it.
         identity = next(iter(share.identities)) if len(share.identities) == 1 else ""
-        members = f"{checksums[network]:08x}" if access.is_current else ""
+        members = f"{checksums[network]:08x}" if access.names_instances else ""
         endpoint = Endpoint(host, port, share.weight, mtls=True, identity=identity, locality=locality, members=members)
         yield Backend(host, port, port, labels=Map({NETWORK: network}), mtls=True, locality=locality), endpoint
 

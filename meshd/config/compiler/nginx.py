@@ -47,7 +47,6 @@ def with_server_settings(chain: FilterChain, additions: ServerAdditions) -> Filt
         chain.http,
         accept_http_10=True,
         records_headers=True,
-        any_upgrade=True,
         limits=additions.limits,
         body_timeout=additions.body_timeout,
     )
@@ -85,9 +84,6 @@ def compile_backends(view: ProxyView, used: Iterable[str]) -> ExtraClusters:
         destination = _destination(view, view.aliases.get(host, host), int(port), names.rollout_subset(name))
         if destination is not None:
             cluster, endpoints = destination
-            if cluster.subset:
-                # Gateways up to 0.5.0 do not know such a name, and would not report its calls.
-                cluster = attrs.evolve(cluster, version=names.EITHER_VERSION)
             clusters.append(_with_settings(attrs.evolve(cluster, name=name, addresses=()), backend))
             groups += (attrs.evolve(each, cluster=name) for each in endpoints)
     return ExtraClusters(tuple(clusters), tuple(groups))

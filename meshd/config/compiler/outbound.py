@@ -44,7 +44,7 @@ from meshd.config.compiler.services import (
 )
 from meshd.config.compiler.telemetry.tracing import with_tracing
 from meshd.config.compiler.tls import secret_refs, web_tls
-from meshd.config.compiler.view import SERVICE_LISTENERS_SINCE, ProxyView, SharedView
+from meshd.config.compiler.view import ProxyView, SharedView
 from meshd.config.compiler.visibility import replaced_routes
 from meshd.config.kinds.networking.destination_rule import ClientTLSmode
 from meshd.config.model.discovery.services import NO_ADDRESS, Port, Protocol, Service, Source, default_port, protocol_of
@@ -257,13 +257,10 @@ class _Builder:
 
     def _takes_whole_port(self, service: Service) -> bool:
         """Whether a service without an address gets the connections to all unknown addresses at its ports."""
-        scope = self.view.scope
-        if scope.reads < SERVICE_LISTENERS_SINCE:
-            return True
         has_instances = bool(service.selector) or service.source is Source.WORKLOADS
         if service.registry or (has_instances and service.host.endswith(_REGISTRY_DOMAINS)):
             return False
-        return not (scope.dns and all(map(needs_virtual, filter(is_service, self.view.clusters(service)))))
+        return not (self.view.scope.dns and all(map(needs_virtual, filter(is_service, self.view.clusters(service)))))
 
     def _sniffed_http(self, service: Service, port: Port, host: str) -> FilterChain:
         table = str(port.number)
@@ -271,8 +268,7 @@ class _Builder:
             table = names.virtual_host(service.host, port.number)
             self.sniffed[service.host, port.number] = (service, port.number)
         # The name of a shared chain must not depend on the service that comes first.
-        is_shared = not host and self.view.scope.reads >= SERVICE_LISTENERS_SINCE
-        name = names.listener("", port.number) if is_shared else f"{table}-http"
+        name = f"{table}-http" if host else names.listener("", port.number)
         return FilterChain(name, SNIFFED_HTTP, http=self.view.manager(table))
 
     def _chains(
@@ -449,8 +445,7 @@ def _capture_of(view: ProxyView) -> _Capture:
     assert view.sidecar is not None, "a gateway has no outbound side"
     listeners, sniffed = compile_listeners(view, view.sidecar)
     tables = tuple(compile_tables(view, view.sidecar, sniffed))
-    if view.scope.reads >= SERVICE_LISTENERS_SINCE:
-        listeners += compile_service_listeners(view, view.sidecar, tables)
+    listeners += compile_service_listeners(view, view.sidecar, tables)
     return _Capture(tuple(sorted(listeners, key=_NAME)), tuple(sorted(tables, key=_NAME)))
 
 

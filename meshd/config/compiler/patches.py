@@ -42,7 +42,6 @@ from meshd.config.model.providers import find_service
 from meshd.config.model.unsupported.parts import Chains, Clusters, Routes
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
-from meshd.policy.checks import layout_for
 from meshd.protocol.snapshot.cluster import Cluster, by_cluster, by_name
 from meshd.protocol.snapshot.envoy import MANAGER, ROUTER, EnvoyPatch
 from meshd.protocol.snapshot.filters import (
@@ -85,8 +84,6 @@ def envoy_filters_for(view: ProxyView) -> tuple[EnvoyFilter, ...]:
 
 def patches_for(view: ProxyView, direction: Direction) -> tuple[TranslatedPatch, ...]:
     """The patches that have an effect on one side of a proxy. All sides can use an added cluster."""
-    if view.scope.reads < refusals.PATCHES_SINCE:
-        return ()
     patches = (each for envoy_filter in envoy_filters_for(view) for each in envoy_filter.patches if each.effects)
     matching = tuple(each for each in patches if direction in each.patch.directions or _adds_cluster(each))
     return () if all(map(_adds_cluster, matching)) else matching
@@ -103,8 +100,8 @@ def apply_patches(
     snapshot = _Patcher(snapshot, patches, view, direction).patched() if patches else snapshot
     if direction is Direction.INBOUND:
         # Sidecars share their outbound side, so this part has the access logs of both.
-        snapshot = _with_access_logs(snapshot, patches_for(view, Direction.OUTBOUND), view, Direction.OUTBOUND)
-    return snapshot if direction is Direction.OUTBOUND else _with_access_logs(snapshot, patches, view, direction)
+        snapshot = _with_access_logs(snapshot, patches_for(view, Direction.OUTBOUND), Direction.OUTBOUND)
+    return snapshot if direction is Direction.OUTBOUND else _with_access_logs(snapshot, patches, direction)
 
 
 @attrs.define
@@ -154,13 +151,11 @@ def patch_clusters(snapshot: Snapshot, patches: tuple[TranslatedPatch, ...], kin
     return attrs.evolve(snapshot, clusters=tuple(map(patched, snapshot.clusters)))
 
 
-def _with_access_logs(
-    snapshot: Snapshot, patches: Iterable[TranslatedPatch], view: ProxyView, direction: Direction
-) -> Snapshot:
+def _with_access_logs(snapshot: Snapshot, patches: Iterable[TranslatedPatch], direction: Direction) -> Snapshot:
     """The proxy's own part with the further access logs of one side."""
     logs = [(each.patch.traffic, one) for each in patches for one in each.effects if isinstance(one, AddedLog)]
     targets = [
-        attrs.evolve(one, layout=layout_for(one.layout, view.scope.reads))
+        one
         for chains, log in logs
         if isinstance(chains, Chains)
         for one in _log_targets(snapshot, chains, log, direction)

@@ -9,16 +9,14 @@ from meshd.protocol.snapshot.root import ProcessSettings
 
 MIN_WINDOW_SIZE = 65_535
 """RFC 9113 section 6.9.2."""
-DEFAULT_REUSE_SINCE = 11
-"""The snapshot format. Older proxies keep their own default, so they lack no setting that an operator has made."""
 
 
-def process_settings(mesh_config: MeshConfig, snapshot_format: int) -> ProcessSettings | None:
+def process_settings(mesh_config: MeshConfig) -> ProcessSettings | None:
     """None if the configuration has no such setting."""
     config = mesh_config.defaultConfig
     reuses_tcp = mesh_config.tcpConnectionReuse
     if reuses_tcp is None:
-        reuses_tcp = snapshot_format >= DEFAULT_REUSE_SINCE
+        reuses_tcp = True
     settings = ProcessSettings(
         _seconds(config.terminationDrainDuration),
         _seconds(config.drainDuration),

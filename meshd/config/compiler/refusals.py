@@ -1,6 +1,6 @@
 """Makes a snapshot refuse the traffic that meshd cannot protect as configured (``config/model/unsupported``). Pure.
 
-The result has only parts that every release and Envoy support: DENY policies on filter chains, routes with a direct
+The result has only parts that every proxy and Envoy support: DENY policies on filter chains, routes with a direct
 response, and clusters without endpoints. A proxy that got an unknown part would keep its old, open configuration.
 Outbound requests are refused by their routes, because explicit proxy ports and ``--bind`` use the route tables but
 not the filter chains.
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable
-from typing import Final
 
 import attrs
 
@@ -43,9 +42,6 @@ from meshd.protocol.snapshot.names import parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Route, RouteTable, VirtualHost
 
-PATCHES_SINCE: Final = 4
-"""The first format of snapshots with the effects of EnvoyFilters."""
-
 
 def refusals_for(view: ProxyView, direction: Direction) -> tuple[TrafficRefusal, ...]:
     """The refusals for one side of a proxy. They name no workloads any more, so that proxies can share results."""
@@ -62,11 +58,7 @@ def refusals_for(view: ProxyView, direction: Direction) -> tuple[TrafficRefusal,
     run_by_envoy = {each.refusal for each in view.mesh.raw_resources} if view.scope.envoy else set()
 
     def is_carried_out(refusal: TrafficRefusal) -> bool:
-        return (
-            refusal.name in run_by_envoy
-            if view.scope.envoy
-            else refusal.translated and view.scope.reads >= PATCHES_SINCE
-        )
+        return refusal.name in run_by_envoy if view.scope.envoy else refusal.translated
 
     return tuple(
         attrs.evolve(
@@ -222,7 +214,6 @@ def _refuse_chains(snapshot: Snapshot, refusal: TrafficRefusal, test: ChainTest)
             return chain
         outbound = listener.direction is Direction.OUTBOUND
         if chain.http is None:
-            # ``--bind`` of an older proxy copies only the destination of a chain.
             closed = TcpProxy(((refusal.name, 1),), missing=((refusal.name, refusal.reason),))
             return attrs.evolve(
                 chain, filters=_with_deny_policy(chain.filters, refusal), tcp=closed if outbound else chain.tcp

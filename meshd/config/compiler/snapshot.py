@@ -31,7 +31,6 @@ from meshd.config.compiler.policies.ext_authz import CompiledAuthorizers, compil
 from meshd.config.compiler.policies.extensions import compile_extensions
 from meshd.config.compiler.policies.issuers import with_issuer_clusters
 from meshd.config.compiler.policies.mixer import compile_adapter_clusters, compile_mixer, compile_reports
-from meshd.config.compiler.policies.older_proxies import COMPLETE_SINCE, with_needed_checks
 from meshd.config.compiler.policies.selection import mention_labels
 from meshd.config.compiler.policies.waypoints import WaypointPolicies, authorizations, policies_by_port, telemetries_of
 from meshd.config.compiler.policies.ztunnel import as_in_ztunnel
@@ -276,8 +275,6 @@ def _compile_own_part(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) ->
         unknown = (each for each in outbound if each.selection.traffic == UNKNOWN_HOSTS)
         refused = refused_clusters(snapshot, received)
         snapshot = refuse_traffic(snapshot, (*received, *unknown), view.targets)
-    if scope.reads < COMPLETE_SINCE:
-        snapshot = with_needed_checks(snapshot, envoy=bool(scope.envoy))
     snapshot, static_outbound = add_tracing_to_snapshot(view, snapshot, sending, receiving), None
     if view.is_gateway:
         destinations = SnapshotHalf(Snapshot(clusters=snapshot.clusters, endpoints=snapshot.endpoints), place=scope)
@@ -449,7 +446,7 @@ def _assemble(
         endpoints=by_cluster((*authorizers.endpoints, *part.endpoints, *adapters.endpoints, *collectors.endpoints)),
         telemetry=Telemetry(
             node=node,
-            access_log=access_log(view.own_config, scope.reads),
+            access_log=access_log(view.own_config),
             mixer=compile_reports(view),
             measures=compile_measures(telemetries, view.config, _attributes(view) if telemetries else ()),
             access_logs=logs,
@@ -461,7 +458,7 @@ def _assemble(
             view.mesh.secrets,
         ),
         trust_domain=scope.trust_domain,
-        process=process_settings(view.own_config, scope.reads),
+        process=process_settings(view.own_config),
         concurrency=max(0, view.own_config.defaultConfig.concurrency or 0),
     )
 

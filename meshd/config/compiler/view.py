@@ -36,7 +36,6 @@ from meshd.config.compiler.copies import (
 )
 from meshd.config.compiler.dataflow import MeshDataflow, backends_of, members_where
 from meshd.config.compiler.endpoints import (
-    UNREADY_ENDPOINTS_SINCE,
     Caller,
     compile_endpoints,
     knows_unready_endpoints,
@@ -101,17 +100,6 @@ from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.route import Route, Session, VirtualHost
 
 _LOCALITY_LABELS: Final = frozenset({NETWORK, REGION, ZONE, SUBZONE})
-SERVICE_LISTENERS_SINCE: Final = 8
-"""Older proxies derive these listeners themselves, from that of the port."""
-WORKLOAD_ADDRESSES_SINCE: Final = 12
-"""The snapshot format. An older proxy could send a request for the address of a workload to another one."""
-_OUTBOUND_FORMATS: Final = (
-    UNREADY_ENDPOINTS_SINCE - 1,
-    UNREADY_ENDPOINTS_SINCE,
-    SERVICE_LISTENERS_SINCE,
-    WORKLOAD_ADDRESSES_SINCE,
-)
-"""The formats for which the outbound side differs."""
 
 
 @attrs.frozen
@@ -213,7 +201,6 @@ def without_unused_properties(scope: ProxyAttributes, used: SelectingFields) -> 
         ambient=scope.ambient,
         dns=scope.dns,
         envoy=scope.envoy,
-        reads=max(each for each in _OUTBOUND_FORMATS if each <= max(scope.reads, _OUTBOUND_FORMATS[0])),
     )
 
 
@@ -623,9 +610,7 @@ class ProxyView:
             return self.shared.network_access
         networks, scope = self.mesh.networks, self.scope
         # The proxy's labels already contain its network.
-        return (
-            NetworkAccess.of(networks.network_of(dict(scope.labels), ""), networks, scope.reads) if networks else None
-        )
+        return NetworkAccess(networks.network_of(dict(scope.labels), ""), networks) if networks else None
 
     def endpoints(self, service: Service, *, is_entry: bool = False) -> tuple[EndpointGroup, ...]:
         """The endpoints of all clusters of a service; ``is_entry``: for clients from another network."""

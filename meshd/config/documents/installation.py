@@ -60,7 +60,7 @@ def choose_settings(
     if chosen is None:
         return None, tuple(findings)
     if look_up(freeze(written_settings(chosen)), "mesh", "rootNamespace") not in (None, NAMESPACE):
-        # Earlier releases ignored this IstioOperator. An upgrade must not limit the policies of the mesh to one namespace.
+        # A stored IstioOperator must not limit the policies of the mesh to one namespace.
         reason = (
             f"with their rootNamespace, the policies in {NAMESPACE} would stop protecting the whole mesh: "
             f"if you want that, put the settings into the ConfigMap {NAME}"

@@ -24,7 +24,7 @@ from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import BANNED, OTHER_DOMAINS, REVOCATION, Deviation, Node
+from meshd.control.registry.status import Deviation, Node
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.apply import ConfigurationChanger
@@ -33,7 +33,6 @@ from meshd.protocol.messages.health import HealthResponse, Line
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, GoneContainer, NodeStatus
 from meshd.protocol.messages.reports import ProblemReport
 from meshd.protocol.messages.rollouts import RolloutRequest, RolloutRow
-from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.units import SECONDS
 
 
@@ -190,13 +189,5 @@ class ApiContext:
     """The other control planes."""
 
     def deviation(self, node: Node) -> Deviation:
-        """Return how the configuration of a proxy differs from the published one.
-
-        This includes bans that its release cannot apply.
-        """
-        deviation = self.publisher.deviation(node.scope)
-        if node.scope.reads > FIRST_FORMAT:
-            return deviation
-        bundle = self.authority.bundle
-        lists = ((bundle.revocations, REVOCATION), (bundle.banned, BANNED), (bundle.foreign, OTHER_DOMAINS))
-        return attrs.evolve(deviation, left_out=(*deviation.left_out, *(name for text, name in lists if text)))
+        """Return how the configuration of a proxy differs from the published one."""
+        return self.publisher.deviation(node.scope)

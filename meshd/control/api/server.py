@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import math
+import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache, partial
@@ -76,6 +77,7 @@ from meshd.protocol.messages.proxy import (
     read,
     write,
 )
+from meshd.protocol.snapshot.formats import FIRST_RELEASE, unsupported_release
 
 if TYPE_CHECKING:
     from meshd.control.api.operator.whole_mesh import WholeMesh
@@ -85,11 +87,11 @@ log = logging.getLogger(__name__)
 
 FULL_DISK_RETRY = 10.0
 """Seconds after which clients should retry when a file could not be written."""
-SECRET_COST = 0.01
-"""The part of a request that one secret counts as. Older gateways fetch thousands one by one, and begin again after a
-refusal."""
 REGISTRATION_COST = 0.1
-"""The same for a first registration. All proxies of an identity register at once at a new control plane."""
+"""The part of a request that a first registration counts as. All proxies of an identity register at once at a new
+control plane."""
+_MESHD_CLIENT = re.compile(rb"meshd/(\d{1,6})\.(\d{1,6})\.")
+_FIRST_RELEASE = tuple(map(int, FIRST_RELEASE.split(".")[:2]))
 
 POLL_PATHS = frozenset({"/v1/config", "/v1/node/entries"})
 RESOURCE_PATHS = frozenset({"/v1/apply", "/v1/delete", "/v1/traffic", EXCHANGE_PATH})
@@ -112,7 +114,7 @@ class ControlApi:
             context.publisher,
             context.nodes,
             epoch=context.epoch,
-            bundle_version=context.authority.version_for,
+            bundle_version=lambda: context.authority.bundle_version,
             secrets=context.secrets,
             check_secrets=context.check_secrets,
             limits=context.limits.polls,
@@ -151,10 +153,6 @@ class ControlApi:
             **context.routes,
             **(mesh.routes if mesh else {}),
         }
-        self._by_prefix: dict[tuple[bytes, str], Handler] = {
-            (b"GET", "/v1/parts/"): polling.part,
-            (b"GET", "/v1/secrets/"): polling.secret,
-        }
 
     def _routes_of_calls(self) -> Routes:
         """The handlers for the record of the kinds of calls."""
@@ -189,7 +187,8 @@ class ControlApi:
     async def handle(self, stream: ServerStream) -> None:
         """Respond to one request on port 15012."""
         method, path = stream.request.method, path_of(stream)
-        name, handler = self._find(method, path)
+        handler = self._by_path.get((method, path))
+        name = "unknown" if handler is None else path
         try:
             with _cancel_on_disconnect(stream):
                 if stream.request.headers.get(HEARTBEAT_HEADER) is None or not stream.body.ended:
@@ -210,6 +209,7 @@ class ControlApi:
 
     async def _answer(self, stream: ServerStream, path: str, handler: Handler | None) -> Response:
         try:
+            _check_release(stream)
             caller = self._admit(stream)
             if handler is None:
                 return refusal_response(self._no_route_error(stream.request.method, path))
@@ -252,17 +252,8 @@ class ControlApi:
         self._context.access.require(caller, Role.VIEWER, "see the configuration")
         return resource_request_limits(limits)
 
-    def _find(self, method: bytes, path: str) -> tuple[str, Handler | None]:
-        if handler := self._by_path.get((method, path)):
-            return path, handler
-        for (known, prefix), handler in self._by_prefix.items():
-            if known == method and path.startswith(prefix) and len(path) > len(prefix):
-                return prefix + "*", handler
-        return "unknown", None
-
     def _no_route_error(self, method: bytes, path: str) -> Refusal:
-        known = {at for _, at in self._by_path} | {prefix for _, prefix in self._by_prefix}
-        if path in known or any(path.startswith(prefix) for _, prefix in self._by_prefix):
+        if any(path == known for _, known in self._by_path):
             return Refusal(
                 405, "method_not_allowed", f"the method {method.decode('latin-1')[:16]} is not allowed for {path[:80]}"
             )
@@ -344,11 +335,17 @@ class ControlApi:
         return uncached_response(write(await self._context.authority.agreement.settle(issue)))
 
 
+def _check_release(stream: ServerStream) -> None:
+    """Raise Refusal for a command or a control plane that could misread the response. Other clients name no release."""
+    client = _MESHD_CLIENT.match(stream.request.headers.get(b"user-agent") or b"")
+    if client is not None and (int(client[1]), int(client[2])) < _FIRST_RELEASE:
+        raise Refusal(400, "unsupported_release", unsupported_release("this client"))
+
+
 def _cost_of(caller: Caller, path: str) -> float:
     """Return how much of the caller's rate a request uses."""
-    if caller.registered:
-        return SECRET_COST if path.startswith("/v1/secrets/") else 1.0
-    return REGISTRATION_COST if caller.spiffe is not None and path == "/v1/registration" else 1.0
+    is_first_registration = path == "/v1/registration" and caller.spiffe is not None and not caller.registered
+    return REGISTRATION_COST if is_first_registration else 1.0
 
 
 @contextmanager
@@ -416,6 +413,7 @@ def refusal_response(refusal: Refusal) -> Response:
 async def serve_request(stream: ServerStream, answer: Callable[[ServerStream], Awaitable[Response]]) -> None:
     """Send the response that ``answer`` returns, or the one for its error."""
     try:
+        _check_release(stream)
         await respond(stream, await answer(stream))
     except Refusal as refusal:
         await respond(stream, refusal_response(refusal))

@@ -37,7 +37,6 @@ from meshd.control.state.files import load_state, read_state
 from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE
-from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.reloader import Reloader, classify_pem
 from meshd.text import NotText, read_text
 
@@ -329,9 +328,9 @@ class Authority:
 
         Unusable files are skipped and logged.
         """
-        has_new_signer, before = self._renew_signer(), self._versions
+        has_new_signer, before = self._renew_signer(), self.bundle_version
         self._renew_trust()
-        return has_new_signer or self._versions != before
+        return has_new_signer or self.bundle_version != before
 
     def offer(self, ca: CertificateAuthority) -> bool:
         """Sign with another CA: immediately, or when every proxy trusts its root. Return whether this changes anything.
@@ -376,13 +375,6 @@ class Authority:
         if self._lists is not None:
             self._lists.warn_if_overdue()
         return self.bans.changed() or (self._lists is not None and self._lists.changed())
-
-    def version_for(self, reads: int) -> str:
-        """Return the bundle's version for a proxy that reads this snapshot format.
-
-        The first format contains only the roots.
-        """
-        return self._versions[reads > FIRST_FORMAT]
 
     def _source_changed(self) -> bool:
         return self.source.stamp() != self._last_stamp
@@ -430,8 +422,8 @@ class Authority:
         known = self.removed_roots | dict.fromkeys(map(der, self.bundle.roots), self.wall_clock())
         self.bundle, self._cross_signed = self._collect_roots()
         self.removed_roots = {root: known[root] for root in known.keys() - map(der, self.bundle.roots)}
-        # The versions of the roots alone, and of the whole bundle, are kept, because every waiting poll compares them.
-        self._versions = self.bundle.roots_only.version, self.bundle.version
+        # The version is kept, because every waiting poll compares it.
+        self.bundle_version = self.bundle.version
 
     def _collect_roots(self) -> tuple[TrustBundle, str]:
         """Collect the trusted roots, and the certificates that connect older roots to the signing root."""
@@ -562,7 +554,7 @@ def _cross_sign_from_own(own_ca: OwnCa, authority: Authority, roots: Roots) -> N
 
 
 def _record_former_roots(roots: Roots, state: Path) -> None:
-    """Older releases did not store when the certificates of a former root end. Find it in the audit log."""
+    """Migrate a state without the time when the certificates of a former root end. The audit log has it."""
     unknown = [name for name in roots.remembered() if roots.has_unknown_use(name)]
     if unknown and (latest := latest_expiry(state / AUDIT_LOG)):
         for name in unknown:

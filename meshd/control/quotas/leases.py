@@ -79,13 +79,9 @@ class Holder:
 
         ``replicated``: what other control planes have confirmed arrives from them, so it must not count here.
         """
-        if report.sequence:
-            known_since = max(report.since, report.answered) if replicated else report.since
-            counted = self.used if self.sequence > known_since else report.confirmed
-            self.used = report.used
-        else:
-            counted = max(self.used, report.confirmed) if replicated else self.used
-            self.used = max(counted, report.used)
+        known_since = max(report.since, report.answered) if replicated else report.since
+        counted = self.used if self.sequence > known_since else report.confirmed
+        self.used = report.used
         self.sequence, self.is_stored = report.sequence, False
         return self.used - counted
 
@@ -191,7 +187,7 @@ class Account:
     ) -> Lease:
         """Record a holder's report, and lend it the available amount. ``replicated``: see ``Holder.count``."""
         end = self.advance(allowance, now, wall)
-        if report.holder in self.holders and 0 < report.sequence < self.holders[report.holder].sequence:
+        if report.holder in self.holders and report.sequence < self.holders[report.holder].sequence:
             # A later report has overtaken this one, so nobody waits for the response.
             return Lease(0)
         holder = self.holders.pop(report.holder, None)
@@ -371,7 +367,7 @@ class Accounts:
         lease = account.answer(allowance, report, now, wall, replicated=self.delta is not None)
         if allowance.period and self.delta is not None and self.delta.latest is None:
             self.delta.latest = Row(allowance.name, report.key, account.begun, 0)
-        if allowance.period and report.sequence:
+        if allowance.period:
             self._changed.setdefault((allowance.name, report.key), set()).add(report.holder)
         if allowance.period and account.spent != (before if account.begun == begun else 0.0):
             self._changed.setdefault((allowance.name, report.key), set())

@@ -572,7 +572,7 @@ class NodeFile:
         await save_on_change(lambda: self._nodes.changed, self._prepare_save, "registrations")
 
     def _prepare_save(self) -> Write:
-        # After a rollback, the older release refuses the whole file if a new field is not marked as optional.
+        # After a rollback, the last release refuses the whole file if a new field is not marked as optional.
         data = encode_json(tuple[SavedNode, ...], tuple(_to_saved_node(node) for node in self._nodes), FORMAT)
         is_confirmed = self._nodes.is_from_backup and all(node.last_seen for node in self._nodes)
 

@@ -44,11 +44,6 @@ AGENT_TIMEOUT = 15.0
 
 LEFT_OUT = "MD0090"
 HELD_BACK = "MD0091"
-REVOCATION = "revocation lists of the mesh's CA"
-BANNED = "bans (`meshd cert banned`)"
-OTHER_DOMAINS = "other trust domains"
-"""Proxies that read only the first format do not support them. They are not part of a configuration, so no
-configuration is incomplete."""
 UNFULFILLED = "MD0105"
 DUPLICATE_NAME = "MD0100"
 PROXY_STATUS_HINT = "`meshd proxy-status` shows which ones"

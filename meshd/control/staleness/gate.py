@@ -15,12 +15,11 @@ only the shared state      the trust bundle, so that bans arrive. The roots from
 not the shared state       503, so that it tries another control plane
 =========================  =======================================================================================
 
-Clients before format 10 return no stamps. For the first proof, the gate remembers what it has sent to them.
+A client may have no stamps yet. For the first proof, the gate remembers what it has sent to it.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from typing import Final
 
@@ -34,27 +33,22 @@ from meshd.control.staleness.copies import Copy
 from meshd.control.staleness.stamps import Stamp, read_stamps, write_stamps
 from meshd.net.http.headers import Headers
 from meshd.net.timers import next_tick
-from meshd.protocol.messages.heartbeat import HEARTBEAT_HEADER
 from meshd.protocol.messages.proxy import (
     BUNDLE_HEADER,
     STALE_REGISTRY,
     STALE_STORE,
     STAMP_HEADER,
     UNCONFIRMED_HEADER,
-    format_of,
 )
 from meshd.units import SECONDS
 
 UNCONFIRMED: Final = "unconfirmed"
 """The code of the gate's refusals."""
-STAMP_FORMAT: Final = 10
 CONFIRM_TIMEOUT: Final = 3 * SECONDS
 """How long a poll waits for a read. The read continues, and counts for the client's next poll."""
 CHECK_INTERVAL: Final = 2 * SECONDS
 MAX_STALE_WAIT: Final = 10 * SECONDS
 """The longest poll at a stale control plane. A client changes to another one only between two polls."""
-REDIRECT_INTERVAL: Final = 30 * SECONDS
-"""How often a stale control plane lets an older client try the others."""
 REPLACED_CHECKS: Final = 3
 """The checks in a row that must find a current peer. Control planes notice the same outage some seconds apart."""
 MAX_CLIENTS: Final = 40_000
@@ -81,7 +75,6 @@ class _Client:
     sent_version: str | None = None
     sent_bundle: str | None = None
     is_store_confirmed: bool = False
-    redirected_at: float = -math.inf
 
 
 @attrs.define(eq=False)
@@ -150,13 +143,14 @@ class StaleGate:
         if request.caller.spiffe is None:
             return await handler(request)
         client, held = self._admit(request)
-        self._redirect(client, request.headers)
+        if reason := self.unready_reason():
+            raise Refusal(503, UNCONFIRMED, reason)
         has_store, has_state = await self._confirm(client, held)
         client.is_store_confirmed = has_store
         if not (has_store and has_state):
             response = await handler(_limit_wait(request, 0))
             if not self._is_unchanged(held, request.headers, response):
-                return self._partial_response(client, held, request.headers, response, has_state=has_state)
+                return self._partial_response(client, held, response, has_state=has_state)
         elif held.bundle != self.bundle_version() and BUNDLE_HEADER in request.headers:
             response = await handler(_limit_wait(request, 0))
         elif self.problem:
@@ -170,7 +164,7 @@ class StaleGate:
     def _admit(self, request: Request) -> tuple[_Client, _Held]:
         key, headers = _key_of(request.caller), request.headers
         client = put_newest(self._clients, key, self._clients.get(key) or _Client(), MAX_CLIENTS)
-        # The first release names no bundle, but fetches that of each response before it polls again.
+        # A node agent names no bundle in the polls that only show another control plane that it runs.
         bundle = client.sent_bundle or ""
         if (named := headers.get(BUNDLE_HEADER)) is not None:
             bundle = named.decode("ascii", "replace")
@@ -179,19 +173,6 @@ class StaleGate:
             client.held = held
             client.store_read, client.state_read = self.store.next_read, self.state.next_read
         return client, held
-
-    def _redirect(self, client: _Client, headers: Headers) -> None:
-        """Raise Refusal for a client that leaves a stale control plane only after an error."""
-        if reason := self.unready_reason():
-            raise Refusal(503, UNCONFIRMED, reason)
-        # A client asks for heartbeats if it may have another control plane.
-        can_choose = self.has_current_peer is None and HEARTBEAT_HEADER in headers
-        if format_of(headers) >= STAMP_FORMAT or not can_choose or not preferred_wait(headers):
-            return
-        now = trio.current_time()
-        if self.store.version() and self.problem and now >= client.redirected_at + REDIRECT_INTERVAL:
-            client.redirected_at = now
-            raise Refusal(503, UNCONFIRMED, f"another control plane may have a newer configuration: {self.problem}")
 
     async def _confirm(self, client: _Client, held: _Held) -> tuple[bool, bool]:
         """Return whether the store and the shared state are confirmed."""
@@ -214,13 +195,9 @@ class StaleGate:
             return False
         return response.status == 304 and held.bundle == self.bundle_version()
 
-    def _partial_response(
-        self, client: _Client, held: _Held, headers: Headers, response: Response, *, has_state: bool
-    ) -> Response:
+    def _partial_response(self, client: _Client, held: _Held, response: Response, *, has_state: bool) -> Response:
         """Remove from a response what may be older than the data of the client."""
-        # Older clients would take the roots of a stale store once they name the version of this bundle.
-        keeps_roots = format_of(headers) >= STAMP_FORMAT or not self.store.version()
-        gets_bundle = has_state and keeps_roots and held.bundle != self.bundle_version()
+        gets_bundle = has_state and held.bundle != self.bundle_version()
         if _has_nothing_newer(client, held):
             client.sent_version = _version_of(response)
         elif gets_bundle and held.versions:

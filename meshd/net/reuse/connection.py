@@ -35,14 +35,13 @@ MAX_DISCARDED_SIZE: Final = 64 * KIB
 class ReusableConnection:
     """One side of the connection. Its creator wraps it in the first ``Stream``, and closes it between two streams."""
 
-    __slots__ = ("framing", "is_idle", "secured", "supports_reset")
+    __slots__ = ("framing", "is_idle", "secured")
 
-    def __init__(self, secured: Connection, *, is_client: bool, supports_reset: bool) -> None:
+    def __init__(self, secured: Connection, *, is_client: bool) -> None:
         assert isinstance(secured, TlsConnection)
         secured.joins_records = False
         self.secured: TlsConnection = secured
         self.framing: Final = Framing(is_client=is_client)
-        self.supports_reset: Final = supports_reset
         self.is_idle = False
         """Whether the last stream was closed after the end of both directions."""
 
@@ -289,10 +288,8 @@ class Stream:
     def _can_end_in_order(self) -> bool:
         if self._error is not None or self._has_partial_frame or self._truncated:
             return False
-        if self._framing.has_sent_end:
-            # A peer that still sends reads no frame after END, so only ``abort`` can stop it.
-            return self._framing.has_received_end
-        return self._reusable.supports_reset
+        # A peer that still sends reads no frame after END, so only ``abort`` can stop it.
+        return self._framing.has_received_end or not self._framing.has_sent_end
 
     async def reset(self, error: Exception, timers: Timers) -> None:
         """The same as ``abort`` for the peer's application, but the connection stays open if the peer responds in time.

@@ -9,7 +9,7 @@ A frame begins with one byte for its type, and three for the size of its payload
 
 RESET can take the place of END. It says that the sender's application has reset its connection, and reads no more. Many
 do that routinely: PostgreSQL closes its socket without reading the client's last TLS record. After any other failure,
-the whole connection is reset. The first version of the protocol has no RESET.
+the whole connection is reset.
 
 Rules:
 

@@ -61,7 +61,7 @@ LOG: Final = 9
 OUTPUT: Final = 10
 """``stdout`` or ``stderr``, and the text."""
 CONFLICT: Final = 11
-"""No items. The next ``LOADED`` has a problem because a port or a lock is in use. Older proxies ignore this message."""
+"""No items. The next ``LOADED`` has a problem because a port or a lock is in use."""
 
 _LENGTH: Final = struct.Struct("!I")
 _MARSHAL_VERSION: Final = 2

@@ -72,7 +72,7 @@ class LocationFilter:
         self._names = names = {*dict(location.variables), *(each.name for each in location.lookups), *passed, "cors"}
         self._server_name = dict(location.variables).get("server_name", "").encode()
         self._lookups = {each.name: compile_lookup(each, names) for each in location.lookups}
-        # Without ``server``, that block has no directives, or the control plane is older.
+        # Without ``server``, that block has no directives, or the snapshot was saved before format 7.
         self._server_location = location.server or NginxLocation(
             location.resource,
             forwarding=location.forwarding,

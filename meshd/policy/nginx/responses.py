@@ -41,7 +41,7 @@ class _Replacer:
     def __call__(self, request: NginxRequest, value: bytes) -> bytes | None:
         if (groups := self._find(value)) is None:
             return None
-        # Older control planes mark nothing.
+        # A snapshot that was saved before format 7 has no series.
         if self._replacement.sets_groups or not self._replacement.series:
             request.groups = groups if self._replacement.header == "location" else ()
         return b"".join(

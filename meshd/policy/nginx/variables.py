@@ -97,21 +97,6 @@ def _upstream_cookie(key: bytes) -> Template:
 
 
 _UPGRADE, _CLIENT_ID, _CHAIN = map(_header, (b"upgrade", b"x_request_id", b"x_forwarded_for"))
-EXTENDED_VARIABLES: Final[Mapping[str, Template]] = {
-    "msec": lambda request: b"%.3f" % request.wall_clock(),
-    "time_iso8601": lambda request: datetime.fromtimestamp(int(request.wall_clock()), UTC).isoformat().encode(),
-    "remote_port": _cached("remote_port", lambda request: request.client.port),
-    "upstream_status": lambda request: b" : ".join(request.upstream_statuses),
-    "connection_upgrade": lambda request: b"upgrade" if _UPGRADE(request) else b"",
-    "ssl_protocol": _tls_field("version"),
-    "ssl_cipher": _tls_field("cipher"),
-    # The check of the client certificate sets these.
-    "ssl_client_verify": lambda request: (
-        request.variable("ssl_client_verify") or (b"NONE" if request.exchange.connection.tls else b"")
-    ),
-    **{name: _assigned(name) for name in ("ssl_client_s_dn", "ssl_client_i_dn", "ssl_client_escaped_cert")},
-}
-"""These need ``NginxLocation.extended_syntax``."""
 _CACHED_VARIABLES: Final[Mapping[str, Template]] = {
     "remote_addr": lambda request: request.address.encode(),
     "binary_remote_addr": lambda request: ip_address(request.address).packed if request.address else b"",
@@ -123,7 +108,6 @@ _CACHED_VARIABLES: Final[Mapping[str, Template]] = {
     "content_type": lambda request: request.header(b"content-type"),
 }
 VARIABLES: Final[Mapping[str, Template]] = {
-    **EXTENDED_VARIABLES,
     **{name: _cached(name, read) for name, read in _CACHED_VARIABLES.items()},
     # Only a location with a backend sets these.
     **{name: _assigned(name) for name in ("best_http_host", "pass_access_scheme", "pass_port", "pass_server_port")},
@@ -146,6 +130,18 @@ VARIABLES: Final[Mapping[str, Template]] = {
     "request_id": lambda request: request.request_id,
     "ssl_server_name": lambda request: request.exchange.connection.server_name.encode(),
     "literal_dollar": lambda _request: b"$",
+    "msec": lambda request: b"%.3f" % request.wall_clock(),
+    "time_iso8601": lambda request: datetime.fromtimestamp(int(request.wall_clock()), UTC).isoformat().encode(),
+    "remote_port": _cached("remote_port", lambda request: request.client.port),
+    "upstream_status": lambda request: b" : ".join(request.upstream_statuses),
+    "connection_upgrade": lambda request: b"upgrade" if _UPGRADE(request) else b"",
+    "ssl_protocol": _tls_field("version"),
+    "ssl_cipher": _tls_field("cipher"),
+    # The check of the client certificate sets these.
+    "ssl_client_verify": lambda request: (
+        request.variable("ssl_client_verify") or (b"NONE" if request.exchange.connection.tls else b"")
+    ),
+    **{name: _assigned(name) for name in ("ssl_client_s_dn", "ssl_client_i_dn", "ssl_client_escaped_cert")},
 }
 FAMILIES: Final[Mapping[str, Callable[[bytes], Template]]] = {
     "http_": _header,

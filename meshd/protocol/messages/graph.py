@@ -56,14 +56,6 @@ NO_ROUTE_PREFIX: Final = "no route: "
 WAYS: Final = (SERVER, CLIENT, LOST, HELD)
 PROTOCOLS: Final = ("http", "grpc", "tcp")
 
-TLS_FORMAT: Final = 9
-"""The first format in which a row counts TLS other than the mesh's, and rejected requests."""
-OUTCOMES_FORMAT: Final = 10
-"""The first format in which a row counts redirects, and a report has outcomes."""
-REASONS_FORMAT: Final = 12
-"""The first format in which a row has reasons, retries and the waits of TCP, and a report has the start."""
-EXITS_FORMAT: Final = 13
-"""The first format whose ``Starts`` tell a crash from a reload or a stop."""
 MAX_REASONS: Final = 16
 """The most frequent reasons that a row has."""
 MAX_REPORT_ROWS = 512
@@ -159,24 +151,6 @@ class TrafficRow:
             if len(self.reasons) > MAX_REASONS or not 0 <= min(numbers) <= max(numbers) < 2**53:
                 raise ConfigError(f"expected at most {MAX_REASONS} reasons, and no negative number")
 
-    @property
-    def has_traffic(self) -> bool:
-        """False for a row that only has open connections or waits."""
-        return bool(self.requests or self.bytes or (self.counts and self.protocol != "tcp"))
-
-    def for_format(self, reader: int) -> TrafficRow:
-        """The row for a control plane of this format. Older ones reject a report with unknown fields."""
-        if reader >= REASONS_FORMAT:
-            return self
-        row = attrs.evolve(self, reasons=(), retries=0, open=0, waiting=0)
-        if self.protocol == "tcp":
-            row = attrs.evolve(row, times=(), counts=())
-        if reader >= OUTCOMES_FORMAT:
-            return row
-        if reader >= TLS_FORMAT:
-            return attrs.evolve(row, redirected=0)
-        return attrs.evolve(row, redirected=0, tls=0, client_tls=0, client_plaintext=0, rejected=0)
-
 
 @attrs.frozen
 class OutcomeRow:
@@ -185,7 +159,7 @@ class OutcomeRow:
     service: str = attrs.field(validator=_name)
     version: str = attrs.field(validator=_name)
     route: str = attrs.field(validator=_name)
-    """Such as ``GET /orders/*`` or ``TCP 5432``. Proxies up to 0.7.0 send "" for calls that no Rollout divides."""
+    """Such as ``GET /orders/*`` or ``TCP 5432``."""
     outcome: str = attrs.field(validator=one_of(*OUTCOMES))
     count: int = attrs.field(validator=check_count)
     times: tuple[float, ...] = ()

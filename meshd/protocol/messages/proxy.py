@@ -3,11 +3,9 @@
 Every message is a JSON object (``docs/develop/private-api.md``). Rules:
 
 - The reader of a request refuses an unknown member, so that no setting is silently ignored. Members whose name ends
-  with ``?`` are an exception: the sender allows the reader to ignore them. The first release refuses these, too.
-  Therefore a registration is written for the format that the control plane has named (``protocol/snapshot/formats.py``). The other
-  requests get no new members, but headers.
-- The reader of a response ignores unknown members, so a control plane can be upgraded before its proxies. The first
-  release ignores them only at the top level.
+  with ``?`` are an exception: the sender allows the reader to ignore them. Only a registration is written with these
+  marks (``protocol/snapshot/formats.py``). The other requests get no new members, but headers.
+- The reader of a response ignores unknown members, so a control plane can be upgraded before its proxies.
 - This module defines the limits of every text, list and number for both sides.
 - No message contains the identity of its sender, because the certificate has it.
 """
@@ -26,7 +24,7 @@ from meshd.protocol.messages.long_polls import long_polls_problem
 from meshd.protocol.messages.problems import HARMLESS_FAULTS, ApplicationFault, application_fault
 from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of, require
 from meshd.protocol.snapshot.codec import cached_codec, read_json
-from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
+from meshd.protocol.snapshot.formats import FORMAT
 from meshd.text import mask_unprintable
 from meshd.units import KIB, MIB
 
@@ -58,12 +56,11 @@ NODE_HEADER = b"meshd-node"
 """The name of the node, on every request of an agent. It distinguishes the proxies of one identity and is unique among
 them."""
 FORMAT_HEADER = b"meshd-format"
-"""The format that the sender reads (``protocol/snapshot/formats.py``), on every poll and every response to a registration. Without the
-header, it is the first format."""
+"""The format that the sender reads (``protocol/snapshot/formats.py``), on every poll and every response to a
+registration."""
 BUNDLE_HEADER = b"meshd-bundle"
 """On every response to a poll: the version of the trust bundle. If the agent has another version, it must fetch the new
-one. Readers of the first format get a version of the root certificates only, because they do not know revocation
-lists. On every poll: the version that the agent has. So the control plane uses a new root certificate only when all
+one. On every poll: the version that the agent has. So the control plane uses a new root certificate only when all
 proxies trust it."""
 RECALL_HEADER = b"meshd-asked"
 """On some responses to polls: a number, a space, and the beginning of a request ID (``recorder.py``)."""
@@ -483,10 +480,7 @@ class GoneContainer:
 
 @attrs.frozen
 class NodesResponse:
-    """All nodes that a control plane knows.
-
-    ``NodeStatus`` gets no new members, because the first release reads it strictly. New data has its own fields here.
-    """
+    """All nodes that a control plane knows."""
 
     nodes: tuple[NodeStatus, ...]
     behind: tuple[LaggingNode, ...] = ()
@@ -571,12 +565,12 @@ def header_text(text: str) -> bytes:
 
 
 def format_of(headers: Headers) -> int:
-    """The format that the other side reads.
+    """The format that the other side reads; 0 if it names none.
 
     If it reads a newer format than this release, the result is the format of this release.
     """
     value = headers.get(FORMAT_HEADER) or b""
-    return min(max(int(value), FIRST_FORMAT), FORMAT) if value.isdigit() and len(value) < 6 else FIRST_FORMAT
+    return min(int(value), FORMAT) if value.isdigit() and len(value) < 6 else 0
 
 
 def write(message: object, reader: int | None = None) -> bytes:

@@ -9,6 +9,7 @@ have rules.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -16,13 +17,12 @@ from typing import Any, Final, NamedTuple
 import attrs
 
 from meshd.caches import put_newest
-from meshd.protocol.snapshot import legacy, packs
+from meshd.protocol.snapshot import packs
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup, Peer, common_peer
 from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.listener import FilterChain, Listener
-from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.merkle import parse
-from meshd.protocol.snapshot.names import outbound_cluster, service_listener
+from meshd.protocol.snapshot.names import service_listener
 from meshd.protocol.snapshot.packs import PLACES, EntryType, Pack, key_of, place_of
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
@@ -93,6 +93,13 @@ class Catalog:
         """All values of a kind, in the order of the packs."""
         return (self.decode(kind, key, text) for key, text in self.entries(kind))
 
+    def texts_by_owner(self, kind: EntryType) -> dict[str, dict[bytes, None]]:
+        """The different texts of a kind by the first name of their keys: that of a listener or a table."""
+        by_owner: dict[str, dict[bytes, None]] = defaultdict(dict)
+        for key, text in self.entries(kind):
+            by_owner[key.decode("unicode_escape").split(" ")[1]][text] = None
+        return by_owner
+
     # Clusters.
 
     def cluster(self, name: str) -> Cluster | None:
@@ -154,26 +161,18 @@ class Catalog:
         """The listeners of exactly this address; "" for all addresses. They may lack chains: see ``with_chains``."""
         return self.get(packs.LISTENER, packs.listener_key(host, port))
 
+    def every_listener(self) -> Iterator[Listener]:
+        """All listeners with all their chains."""
+        chains = self.texts_by_owner(packs.CHAIN)
+        for listener in self.every(packs.LISTENER):
+            texts = chains.get(listener.name, ())
+            yield merge_chains(listener, (self.decode(packs.CHAIN, b"", text) for text in texts))
+        yield from self.every(packs.SERVICE_LISTENER)
+
     def service_listener(self, host: str, port: int) -> Listener | None:
         """The listener of a service's port."""
         listener: Listener | None = self.first(packs.SERVICE_LISTENER, service_listener(host, port))
-        if listener is not None or self.get(packs.WRITTEN_FORMAT, ""):
-            return listener
-        cluster = self.cluster(outbound_cluster(port, "", host))
-        if cluster is None:
-            return None
-        listeners = (each for address in (*cluster.addresses[:1], "") for each in self.listeners(address, port))
-        rules = self.get(packs.RULE, cluster.name)[:1]
-        table = self.table(str(port), self.hosts_for(host.lower()))
-        excerpt = Snapshot(
-            listeners=(
-                *(self.with_chains(each, packs.keys_for(host.lower())) for each in listeners),
-                *(Listener(name, port, Direction.OUTBOUND, (chain,), bound=False) for name, chain in rules),
-            ),
-            route_tables=() if table is None else (table,),
-            clusters=(cluster,),
-        )
-        return next(legacy.service_listeners(excerpt))
+        return listener
 
     def with_chains(self, listener: Listener, keys: Iterable[str]) -> Listener:
         """A listener with the filter chains for these server names."""
@@ -245,6 +244,24 @@ class PackedSnapshot(Snapshot):
     def of(cls, snapshot: Snapshot, catalog: Catalog) -> PackedSnapshot:
         """Add the packs to a snapshot that lists them."""
         return cls(**attrs.asdict(snapshot, recurse=False), catalog=catalog)
+
+    def unpacked(self) -> Snapshot:
+        """The same snapshot with all values of its packs in its collections."""
+        catalog = self.catalog
+        texts = catalog.texts_by_owner(packs.HOST)
+        tables = []
+        for table in catalog.every(packs.TABLE):
+            hosts = (catalog.decode(packs.HOST, b"", text) for text in texts.get(table.name, ()))
+            tables.append(RouteTable(table.name, tuple(sorted((*table.virtual_hosts, *hosts), key=_NAME))))
+        fields = {field.name: getattr(self, field.name) for field in attrs.fields(Snapshot)}
+        return attrs.evolve(
+            Snapshot(**fields),
+            listeners=(*self.listeners, *catalog.every_listener()),
+            route_tables=(*self.route_tables, *tables),
+            clusters=(*self.clusters, *catalog.every(packs.CLUSTER)),
+            endpoints=(*self.endpoints, *catalog.every(packs.ENDPOINTS)),
+            on_demand=(),
+        )
 
 
 def catalog_of(snapshot: Snapshot) -> Catalog:

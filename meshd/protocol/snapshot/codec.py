@@ -74,7 +74,7 @@ class Codecs:
             reader: The format that the reading process knows. None for data that this release reads itself,
                 and for people: everything, without marks.
             lenient: Ignore all unknown fields, marked or not, and accept an integer for a float.
-            features: The features that were added after the first format.
+            features: The features that the last release lacks.
         """
         self.reader = reader
         self.lenient = lenient

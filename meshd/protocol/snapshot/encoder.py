@@ -25,8 +25,8 @@ from meshd.incremental.persistent import SortedMap
 from meshd.protocol.snapshot.codec import Codecs, OmittedValue
 from meshd.protocol.snapshot.decoder import BRANCHES, MANIFEST, Encoded
 from meshd.protocol.snapshot.diff import MAX_REPLACEMENTS, find_replacements
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, Quotas, RateLimits
-from meshd.protocol.snapshot.formats import FORMAT, Feature
+from meshd.protocol.snapshot.filters import Quotas, RateLimits
+from meshd.protocol.snapshot.formats import FEATURES, FIRST_FORMAT, FORMAT, Feature, unsupported_release
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.merkle import Limits, Names, Node, canonical, digest, write_digests
@@ -66,7 +66,7 @@ class Leaf:
     """The parts that refuse their traffic, so that the leaf fits."""
 
 
-_CURRENT_CODECS: Final = Codecs(FORMAT, features=SNAPSHOT_FEATURES)
+_CURRENT_CODECS: Final = Codecs(FORMAT)
 """All caches share them, because to create codecs takes longer than to write a small snapshot.
 
 They leave nothing out, so they have no state that belongs to one snapshot.
@@ -82,9 +82,9 @@ class EncodeMemo:
 
     # An entry of a written leaf keeps its object, so that the id stays unique. Leaves and halves have two generations:
     # those used since the last turn, and those before it.
-    def __init__(self, features: tuple[Feature, ...] = SNAPSHOT_FEATURES) -> None:
+    def __init__(self, features: tuple[Feature, ...] = FEATURES) -> None:
         self._features = features
-        self._codecs: dict[int, Codecs] = {FORMAT: _CURRENT_CODECS} if features is SNAPSHOT_FEATURES else {}
+        self._codecs: dict[int, Codecs] = {FORMAT: _CURRENT_CODECS} if features is FEATURES else {}
         self._now: dict[tuple[int, str, str, int], Leaf] = {}
         self._before: dict[tuple[int, str, str, int], Leaf] = {}
         self._last_now: dict[Hashable, Any] = {}
@@ -104,7 +104,13 @@ class EncodeMemo:
         self._last_now[place] = written
 
     def codecs(self, reader: int) -> Codecs:
-        """The codecs for readers of a format."""
+        """The codecs for readers of a format.
+
+        Raises:
+            ConfigError: the format is no longer supported, so its readers could misread a snapshot.
+        """
+        if reader < FIRST_FORMAT:
+            raise ConfigError(unsupported_release("the proxy"))
         if reader not in self._codecs:
             self._codecs[reader] = Codecs(reader, features=self._features)
         return self._codecs[reader]

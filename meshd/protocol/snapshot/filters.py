@@ -10,7 +10,6 @@ from enum import StrEnum
 
 import attrs
 
-from meshd.protocol.snapshot.formats import FEATURES, Feature
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.lua import LuaScript
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, Percent, Redirect, RouteMatch, StringMatch
@@ -64,7 +63,7 @@ class Compression:
     """The responses that are compressed."""
 
     algorithms: tuple[str, ...] = ()
-    """``zstd``, ``br`` and ``gzip`` in the order of preference; empty for zstd and gzip. Older proxies skip ``br``."""
+    """``zstd``, ``br`` and ``gzip`` in the order of preference; empty for zstd and gzip."""
     content_types: tuple[str, ...] = ()
     """Content types in lower case, such as ``text/*``; empty for text, JSON, JavaScript and XML."""
     min_length: int = 512
@@ -349,7 +348,7 @@ class BodyLimit:
     hold: bool = False
     """The request continues only when its body is complete, so the body must fit into memory."""
     superseded: bool = False
-    """It is only for proxies that do not know ``NginxLocation.max_body``."""
+    """Formats 7 to 13 have such a copy of ``NginxLocation.max_body``. It must not run."""
 
 
 @attrs.frozen
@@ -440,7 +439,7 @@ class ResponseCompression:
     skip_tagged: bool = False
     """Do not compress responses with an ``ETag``."""
     superseded: bool = False
-    """It is only for proxies that do not know ``NginxLocation.codings``."""
+    """Formats 7 to 13 have such a copy of ``NginxLocation.codings``. It must not run."""
 
 
 @attrs.frozen
@@ -646,11 +645,6 @@ class RouteAuthorization:
     request_headers: HeaderOperations = HeaderOperations()
     """The changes before the check."""
 
-    @property
-    def substitute(self) -> Fault:
-        """The filter for older proxies. All releases support it for a route, also with Envoy."""
-        return Fault(abort=FaultAbort(Percent(1_000_000), http_status=500))
-
 
 @attrs.frozen
 class FilterVariant:
@@ -703,7 +697,7 @@ class Scoped:
 
     @property
     def substitute(self) -> Authorization:
-        """The filter for older proxies. It denies the same traffic."""
+        """The filter for an Envoy that cannot enforce this one. It denies the same traffic."""
         names = ", ".join(self.resources)
         reason = f"this proxy cannot enforce {names}: upgrade it, or start it without --envoy"
         return Authorization(
@@ -747,94 +741,3 @@ FilterSpec = (
     | Password
     | Scoped
 )
-
-SNAPSHOT_FEATURES = (
-    Feature("adapters", 2, "Adapter", protects=True),
-    Feature("access lists", 2, "AccessLists", protects=True),
-    Feature("header policies", 2, "HeaderPolicies", protects=True),
-    Feature("quotas", 2, "Quotas", protects=True),
-    Feature("rules of Istio 1.4 (Mixer)", 2, "MixerRules", protects=True),
-    Feature("rate limits", 2, "RateLimits", protects=True),
-    Feature("rate limit services", 2, "RateLimitService", protects=True),
-    Feature("gRPC-Web", 2, "GrpcWeb", protects=False),
-    Feature("automatic certificates (ACME)", 3, "ChallengeResponses", protects=False),
-    Feature("traces", 2, "Tracing", protects=False),
-    Feature("external authorization (CUSTOM)", 2, "ExternalAuthorization", protects=True),
-    Feature("limits for the size of request bodies", 4, "BodyLimit", protects=True),
-    Feature("Lua scripts", 4, "LuaScript", protects=True),
-    Feature(
-        "ext_authz of an EnvoyFilter",
-        4,
-        "ExternalAuthorization.resource",
-        "ExternalAuthorization.only_if",
-        "ExternalAuthorization.path",
-        "ExternalAuthorization.hidden_headers",
-        "ExternalAuthorization.appended_headers",
-        "ExternalAuthorization.metadata_headers",
-        "ExternalAuthorization.context",
-        "ExternalAuthorization.metadata_namespaces",
-        "ExternalAuthorization.mark_failures",
-        protects=True,
-    ),
-    Feature(
-        "jwt_authn of an EnvoyFilter",
-        4,
-        "TokenRequirements",
-        "TokenRule.keys_cluster",
-        "TokenRule.refresh",
-        protects=True,
-    ),
-    Feature("rbac of an EnvoyFilter", 4, "RbacRules", protects=True),
-    Feature("rate limits of an EnvoyFilter", 4, "LocalRateLimit", "GlobalRateLimit", protects=True),
-    # A change may remove a header that a client has forged.
-    Feature("header_mutation of an EnvoyFilter", 4, "HeaderMutations", protects=True),
-    Feature(
-        "compressor, cors and local_reply_config of an EnvoyFilter",
-        4,
-        "ResponseCompression",
-        "ResponseDecompression",
-        "RouteCors",
-        "LocalReplies",
-        protects=False,
-    ),
-    Feature("Ingresses of ingress-nginx", 4, "NginxLocation", "StringMatch.decoded", protects=True),
-    Feature(
-        "snippets, blocked clients and trusted load balancers of ingress-nginx",
-        5,
-        *(f"NginxLocation.{each}" for each in ("forwarding", "variables", "server_script", "script", "address_rules")),
-        *("NginxLocation.input_headers", "NginxLocation.added_headers"),
-        *("AuthRequest.script", "AuthRequest.request_headers", "AuthRequest.variables"),
-        protects=True,
-    ),
-    Feature(
-        "response headers, error pages and other settings of ingress-nginx",
-        5,
-        *(f"NginxLocation.{each}" for each in ("hidden_headers", "response_headers", "replacements", "errors", "hsts")),
-        *(f"NginxLocation.{each}" for each in ("https_status", "relative_redirects", "limit_statuses", "max_line")),
-        *(f"NginxLocation.{each}" for each in ("keeps_underscores", "keeps_invalid_names", "creates_request_id")),
-        *("NginxLocation.buffers_body", "HttpManager.body_timeout", "Forward.fallback"),
-        *("Cluster.max_response_head", "RetryPolicy.read_timeout"),
-        protects=False,
-    ),
-    Feature(
-        "",
-        5,
-        "HttpManager.records_headers",
-        "HttpManager.any_upgrade",
-        "HttpManager.shares_hosts",
-        "Route.any_upgrade",
-        protects=False,
-    ),
-    Feature("the network filter rbac of an EnvoyFilter", 5, "ConnectionRbac", protects=True),
-    Feature("filters between the rules of a CUSTOM policy and its authorizer", 5, "CustomMatch", protects=False),
-    Feature("the filter ExternalAuth (its routes respond with 500)", 7, "RouteAuthorization", protects=True),
-    Feature("401 instead of 403 (meshd.dev/www-authenticate)", 7, "AuthorizationPolicy.challenge", protects=False),
-    Feature(
-        "passwords, scopes, threaded adapters, lists in Secrets (all respond with 403)", 9, "Scoped", protects=True
-    ),
-    # These occur only inside of ``Scoped``.
-    Feature("threaded adapters", 9, "Adapter.threads", protects=True),
-    Feature("passwords and lists in Secrets", 9, "Password", "AccessList.secret", protects=True),
-    *FEATURES,
-)
-"""The format that added each filter, and all other additions (see ``formats.py``). The encoder uses this list."""

@@ -71,7 +71,7 @@ class LeaseReport:
     ago: float = attrs.field(default=0.0, validator=_check_count)
     """The mean age in seconds of the unconfirmed part."""
     sequence: int = attrs.field(default=0, validator=_check_count)
-    """Increases with each report of the holder. 0 in older releases, whose totals count only if they increase."""
+    """Increases with each report of the holder."""
     since: int = attrs.field(default=0, validator=_check_count)
     """The sequence number after which ``used`` began at zero. A holder forgets keys when its table is full."""
     answered: int = attrs.field(default=0, validator=_check_count)

@@ -132,7 +132,7 @@ class HttpManager:
     request_headers_timeout: float = 0.0
     """0 uses the proxy's own limit."""
     accept_http_10: bool = False
-    """After protocol detection, HTTP/1.0 is read as HTTP and not forwarded as TCP. Without it, older proxies refuse it."""
+    """After protocol detection, HTTP/1.0 is read as HTTP and not forwarded as TCP."""
     upgrades: tuple[str, ...] = ("websocket",)
     """The protocols to which a request may change, in lower case."""
     limits: HttpOverrides | None = None
@@ -149,7 +149,7 @@ class HttpManager:
     shares_hosts: bool = False
     """For ingress-nginx: the chain also serves the hosts of other such chains with the same ``route_table``."""
     any_upgrade: bool = False
-    """Other protocols than WebSocket may be allowed. Only older proxies need to know this."""
+    """Unused. Snapshots of formats 5 to 13 have it."""
     body_timeout: float = 0.0
     """Replaces the limit of the process for slow request bodies; 0 keeps it."""
     request_timeout: float = 0.0
@@ -241,7 +241,7 @@ class FilterChain:
 
     @property
     def patch_names(self) -> tuple[str, ...]:
-        """The names by which an EnvoyFilter selects it. Before format 8, detected HTTP had the chain ``PORT-http``."""
+        """The names by which an EnvoyFilter selects it. Stored EnvoyFilters may name detected HTTP ``PORT-http``."""
         return (self.name,) if self.http is None else (self.name, f"{self.http.route_table}-http")
 
 
@@ -285,9 +285,6 @@ class Listener:
     kept_addresses: tuple[tuple[str, str], ...] | None = None
     """Set in ``virtualOutbound`` by a sidecar that answers DNS queries: hosts with virtual addresses that replace the
     computed ones (``proxy/dns/leases.py``)."""
-    needs_aliases: bool = False
-    needs_first_line: bool = False
-    """Set only for older proxies, which lack these two checks. The encoder leaves the fields out, and reports that."""
 
     @property
     def every_chain(self) -> tuple[FilterChain, ...]:

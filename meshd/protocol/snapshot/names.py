@@ -37,7 +37,7 @@ CANARY_SUBSET: Final = "rollout_canary"
 """The subsets of a Rollout during a release. No DestinationRule can have a subset with an underscore."""
 EITHER_VERSION: Final = "unknown"
 """The version of the service's other clusters during a release, which tells a proxy to report the outcomes of its calls.
-Metrics have the same value for a missing version, so it changes nothing for older proxies."""
+Metrics have the same value for a missing version."""
 SPECIAL: Final = {
     BLACK_HOLE: "no destination",
     PASSTHROUGH: "the original address of the call, which the mesh does not know",
@@ -58,10 +58,9 @@ H2_OFFER: Final = ("istio-h2", "istio", "h2")
 HTTP1_OFFER: Final = ("istio-http/1.1", "istio", "http/1.1")
 TCP_OFFER: Final = ("istio-peer-exchange", "istio")
 """The ALPN names that a client in the mesh offers for each protocol."""
-REUSE_ALPN: Final = "meshd-tcp/1"
-REUSE_WITH_RESET_ALPN: Final = "meshd-tcp/2"
-REUSE_OFFER: Final = (*TCP_OFFER, REUSE_ALPN, REUSE_WITH_RESET_ALPN)
-"""For TCP with ``tcpConnectionReuse``. If the server selects one of meshd's names, both use ``net/reuse/framing.py``."""
+REUSE_ALPN: Final = "meshd-tcp/2"
+REUSE_OFFER: Final = (*TCP_OFFER, REUSE_ALPN)
+"""For TCP with ``tcpConnectionReuse``. If the server selects meshd's name, both use ``net/reuse/framing.py``."""
 UNREAD_HTTP_OFFER: Final = ("istio-http/1.1", "istio")
 """For HTTP that a sidecar forwards as TCP. The server's policies for requests apply. It selects none of these names, and
 so knows that no proxy has checked the headers."""

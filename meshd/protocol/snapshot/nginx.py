@@ -111,7 +111,7 @@ class Branch:
     response_headers: tuple[HeaderChange, ...] = ()
     """Only those of the last branch with a fulfilled condition apply."""
     superseded: bool = False
-    """It is only for proxies that know neither ``NginxLocation.inner`` nor ``method_rules``."""
+    """It only repeats ``NginxLocation.inner`` or ``method_rules``, and must not run. Formats 7 to 13 send such copies."""
 
 
 @attrs.frozen
@@ -169,7 +169,7 @@ class ErrorRedirect:
     """The new status: 0 for that of the target, and None for the original one."""
     script: tuple[Branch, ...] = ()
     response_headers: tuple[HeaderChange, ...] = ()
-    """Two parts of the location ``@NAME``, for proxies that do not know ``NginxLocation.named``."""
+    """Two parts of the location ``@NAME``. They count only in a snapshot that was saved before format 7."""
 
 
 @attrs.frozen
@@ -304,7 +304,7 @@ class NginxLocation:
     intercepts_errors: bool = False
     """Whether ``error_redirects`` also replace the responses of the application."""
     extended_syntax: bool = False
-    """The location or its route has a pattern for PCRE2, or a variable that format 5 lacks. Older proxies must not get it."""
+    """Unused. Snapshots of formats 6 to 13 have it."""
     content: str = ""
     """The source of its responses; "" for the action of the route."""
     server: NginxLocation | None = None

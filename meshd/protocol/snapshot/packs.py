@@ -74,12 +74,10 @@ SHORT: Final = EntryType("short", str, in_index=True)
 """The same by the name without a namespace."""
 LIKE: Final = EntryType("like", str, in_index=True)
 """The names of a few clusters, by the first letters of their services."""
-RULE: Final = EntryType("rule", tuple[str, FilterChain], in_index=True)
-"""Before format 8: the filter chains of ``tcp`` rules with the names of their listeners, by the name of the cluster."""
 SERVICE_ADDRESS: Final = EntryType("ip", str, in_index=True)
 """The host of a service by the ``listener_key`` of each of ``Listener.addresses``."""
 WRITTEN_FORMAT: Final = EntryType("format", int, in_index=True)
-"""The only key is "". It exists since format 8."""
+"""The only key is "". Saved packs of a format before 8 lack it."""
 ADDRESS: Final = EntryType("address", str, in_index=True)
 OWNER: Final = EntryType("owner", str, in_index=True)
 """The virtual address by the host of a service, and the host by the address."""

@@ -23,11 +23,6 @@ def covers_route_rewrites(specification: FilterSpec) -> bool:
     return any(map(has_all_spellings, _policy_rules(specification)))
 
 
-def reads_url(specification: FilterSpec) -> bool:
-    """Whether a filter has a rule with hosts or paths."""
-    return any(rule.reads_url for rule in (*_scopes(specification), *_policy_rules(specification)))
-
-
 def _scopes(specification: FilterSpec) -> Iterator[AuthorizationRule]:
     match specification:
         case Scoped():

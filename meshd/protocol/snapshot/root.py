@@ -143,8 +143,7 @@ class AccessLog:
     encoding: str = "TEXT"
     format: str = ""
     layout: str = ""
-    """Replaces ``format`` and may have operators that the first release does not know. That release uses Istio's default
-    instead."""
+    """Replaces ``format``, which only saved snapshots of format 1 have."""
 
 
 @attrs.frozen

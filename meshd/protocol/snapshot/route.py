@@ -170,7 +170,7 @@ class DirectResponse:
     reason: str = ""
     """Why the route refuses requests that its rule would serve; "" if the rule itself has this response."""
     binary_body: str = ""
-    """A body that is not UTF-8, in base64. It replaces ``body``, which older proxies send."""
+    """A body that is not UTF-8, in base64. It replaces ``body``."""
 
 
 @attrs.frozen

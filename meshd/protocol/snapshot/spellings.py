@@ -4,7 +4,7 @@ A proxy forwards ``//a``, ``/%2Fa``, ``/a;x``, ``/A`` and ``/a/`` unchanged, and
 path is in ``paths`` if any reading matches, and in ``notPaths`` only if all do. Servers resolve ``..`` in too many ways,
 so a path that still has such a segment after normalization is in all ``paths``, and in no ``notPaths``.
 
-Envoy and older proxies get regular expressions that select at least the same requests.
+Envoy gets regular expressions that select at least the same requests.
 """
 
 from __future__ import annotations

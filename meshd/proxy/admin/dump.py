@@ -6,7 +6,6 @@ The text is created in pieces while it is sent. So a sidecar needs little memory
 from __future__ import annotations
 
 import json
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any
@@ -14,7 +13,7 @@ from typing import Any
 import attrs
 
 from meshd.protocol.snapshot import packs
-from meshd.protocol.snapshot.catalog import Catalog, catalog_of, merge_chains
+from meshd.protocol.snapshot.catalog import Catalog, catalog_of
 from meshd.protocol.snapshot.root import Snapshot
 
 Pieces = Iterable[bytes]
@@ -34,13 +33,8 @@ def dump_with_services(snapshot: Snapshot) -> Iterator[bytes]:
         return (_dump_value(catalog, each) for each in values)
 
     rest = attrs.evolve(snapshot, listeners=(), route_tables=(), clusters=(), endpoints=(), on_demand=())
-    chains = _by_owner(catalog, packs.CHAIN)
-    listeners = (
-        merge_chains(each, (catalog.decode(packs.CHAIN, b"", text) for text in chains.get(each.name, ())))
-        for each in catalog.every(packs.LISTENER)
-    )
     lists = {
-        "listeners": written(chain(snapshot.listeners, listeners, catalog.every(packs.SERVICE_LISTENER))),
+        "listeners": written(chain(snapshot.listeners, catalog.every_listener())),
         "route_tables": chain(written(snapshot.route_tables), _dump_tables(catalog)),
         "clusters": written(chain(snapshot.clusters, catalog.every(packs.CLUSTER))),
         "endpoints": written(chain(snapshot.endpoints, catalog.every(packs.ENDPOINTS))),
@@ -51,19 +45,11 @@ def dump_with_services(snapshot: Snapshot) -> Iterator[bytes]:
 
 
 def _dump_tables(catalog: Catalog) -> Iterator[Pieces]:
-    hosts = _by_owner(catalog, packs.HOST)
+    hosts = catalog.texts_by_owner(packs.HOST)
     for table in catalog.every(packs.TABLE):
         packed_hosts = (catalog.decode(packs.HOST, b"", text) for text in hosts.pop(table.name, ()))
         all_hosts = (_dump_value(catalog, host) for host in chain(table.virtual_hosts, packed_hosts))
         yield _dump_object({"name": table.name}, {"virtual_hosts": all_hosts})
-
-
-def _by_owner(catalog: Catalog, kind: packs.EntryType) -> dict[str, dict[bytes, None]]:
-    """The different texts of a kind by the first name of their keys: that of a listener or a table."""
-    by_owner: dict[str, dict[bytes, None]] = defaultdict(dict)
-    for key, text in catalog.entries(kind):
-        by_owner[key.decode("unicode_escape").split(" ")[1]][text] = None
-    return by_owner
 
 
 def _dump_value(catalog: Catalog, value: object) -> Pieces:

@@ -45,7 +45,6 @@ from meshd.protocol.snapshot.names import (
     H2_OFFER,
     HTTP1_OFFER,
     REUSE_ALPN,
-    REUSE_WITH_RESET_ALPN,
     VIRTUAL_INBOUND,
     VIRTUAL_OUTBOUND,
 )
@@ -558,7 +557,7 @@ async def _accept_reusable(
     context: DownstreamContext, accepted: NewConnection, tls: DownstreamTls, sniffed: SniffResult
 ) -> Connection:
     """A handshake that selects the newest protocol for reuse. Returns the first stream."""
-    selecting = attrs.evolve(tls, alpn=(REUSE_WITH_RESET_ALPN, REUSE_ALPN))
+    selecting = attrs.evolve(tls, alpn=(REUSE_ALPN,))
     secured = await context.deps.tls.accept(accepted.connection, selecting, sniffed.server_name)
     accepted.session = ReuseSession(secured, sniffed, tls)
     return accepted.session.first_stream()

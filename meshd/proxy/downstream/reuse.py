@@ -17,7 +17,6 @@ from meshd.net.reuse.connection import CONNECTION_ERRORS, ReusableConnection, St
 from meshd.net.sniffing import SniffResult
 from meshd.net.timers import Timers
 from meshd.protocol.snapshot.listener import DownstreamTls
-from meshd.protocol.snapshot.names import REUSE_WITH_RESET_ALPN
 from meshd.units import SECONDS
 
 IDLE_TIMEOUT: Final = 15 * SECONDS
@@ -28,8 +27,7 @@ class ReuseSession:
     """A reusable connection, with the ClientHello and the settings of its handshake (``IdleConnection``)."""
 
     def __init__(self, secured: Connection, sniffed: SniffResult, tls: DownstreamTls) -> None:
-        supports_reset = secured.tls is not None and secured.tls.alpn == REUSE_WITH_RESET_ALPN
-        self.reusable: Final = ReusableConnection(secured, is_client=False, supports_reset=supports_reset)
+        self.reusable: Final = ReusableConnection(secured, is_client=False)
         self.sniffed: Final = sniffed
         self.tls: Final = tls
         self._idle_until: float | None = None

@@ -594,5 +594,5 @@ class _Relay:
             await wait_delivered(source)
         sock = socket_of(source)
         if sock is not None and not sock.is_closed and not _can_reset(sink):
-            # The data may be complete: older proxies send a reset for a program that sends no close_notify.
+            # The data may be complete: a peer can reset a connection after its last byte.
             await wait_delivered(sink)

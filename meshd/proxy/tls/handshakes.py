@@ -271,7 +271,7 @@ async def _curves(connection: Connection, tls: DownstreamTls) -> tuple[str, ...]
 
 def _mesh_context(keys: TlsKeys, tls: DownstreamTls) -> ssl.SSLContext:
     """Context with the workload's own certificate."""
-    # Snapshots lack this name, because older proxies would take it for HTTP/1.1.
+    # Snapshots lack this name, because only meshd's own proxy supports it.
     alpn = (*tls.alpn, ANY_HTTP_ALPN) if tls.alpn and tls.of_the_mesh else tls.alpn
     if tls.revocations or tls.trust_anyone:
         return mesh_server(

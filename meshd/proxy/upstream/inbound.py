@@ -4,7 +4,7 @@ Applications trust callers from 127.0.0.1, and protect ports by listening only t
 traffic connects to the address that the caller used, from 127.0.0.6 or, in the mode TPROXY, from the caller's address.
 Only ``defaultEndpoint`` of a Sidecar resource leads to loopback.
 
-The sidecar changes its snapshot itself, so this also works with a control plane of an older release.
+The sidecar changes its snapshot itself.
 
 Source: Istio since 1.10, ``buildInboundCluster`` in ``pilot/pkg/networking/core/cluster_builder.go``.
 """

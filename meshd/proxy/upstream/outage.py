@@ -14,7 +14,7 @@ from meshd.net.timers import Timer, Timers
 PROBE_INTERVAL: Final = 0.25
 """Seconds (the default of Caddy's ``lb_try_interval``)."""
 SLOW_PROBE_INTERVAL: Final = 1.0
-"""For Envoy and sidecars up to 0.3.0, whose filters count each probe."""
+"""For Envoy, whose filters count each probe."""
 
 
 class Outage:

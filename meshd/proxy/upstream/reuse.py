@@ -18,7 +18,7 @@ from meshd.net.reuse.connection import CONNECTION_ERRORS, ReusableConnection, St
 from meshd.net.tcp import socket_of
 from meshd.net.timers import Timer, Timers
 from meshd.protocol.snapshot.cluster import Cluster
-from meshd.protocol.snapshot.names import REUSE_ALPN, REUSE_OFFER, REUSE_WITH_RESET_ALPN, TCP_OFFER
+from meshd.protocol.snapshot.names import REUSE_ALPN, REUSE_OFFER, TCP_OFFER
 from meshd.proxy.overload import TLS_CONNECTION_SIZE
 from meshd.proxy.tls.provider import TlsProvider
 from meshd.proxy.upstream.endpoint import Host
@@ -86,10 +86,9 @@ class TcpPool:
             self.close_host(host)
         generation = self._generation
         connection = await self._connect(cluster, host, REUSE_OFFER)
-        if connection.tls is None or connection.tls.alpn not in (REUSE_ALPN, REUSE_WITH_RESET_ALPN):
+        if connection.tls is None or connection.tls.alpn != REUSE_ALPN:
             return connection
-        supports_reset = connection.tls.alpn == REUSE_WITH_RESET_ALPN
-        reusable = ReusableConnection(connection, is_client=True, supports_reset=supports_reset)
+        reusable = ReusableConnection(connection, is_client=True)
         return self._lend(_KeptConnection(reusable, cluster, host, generation), Stream(reusable))
 
     def close_host(self, host: Host) -> None:

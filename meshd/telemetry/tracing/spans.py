@@ -50,7 +50,7 @@ class Tags:
         specification: The tracing settings of the chain.
         node: The workload of the proxy.
         environment: The environment variables of its process.
-        node_id: Istio's name for the proxy; "" from an older control plane.
+        node_id: Istio's name for the proxy; "" in a snapshot that was saved before format 9.
 
     Raises (when created):
         ConfigError: the format of a tag is invalid.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from urllib.parse import quote
 
 import attrs
 import pytest
@@ -98,8 +97,7 @@ async def test_only_the_certificate_of_a_proxy_unlocks_private_material(mesh: Me
             send = partial(client.ask, meshd_node="istio-ingressgateway")
             claims = {"kind": "gateway", "labels": [["istio", "ingressgateway"]]}
             assert (await send("PUT", "/v1/registration", claims, meshd_format=str(FORMAT))).status == 200
-            single = await send("GET", f"/v1/secrets/{quote(name, safe='')}")
-            assert (await send("POST", "/v1/secrets", {"names": [name]})).status == single.status
+            single = await send("POST", "/v1/secrets", {"names": [name]})
             (node,) = components.nodes
             # The lookup must also refuse a name that an older configuration has.
             assert bool(components.api_context.secrets(node.scope, name)) == (single.status == 200)

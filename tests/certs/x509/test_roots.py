@@ -93,6 +93,6 @@ def test_a_valid_certificate_in_a_long_or_damaged_text() -> None:
             split_pem(text)
 
 
-def test_the_version_of_the_roots_is_that_of_older_proxies() -> None:
+def test_the_version_of_the_roots_is_that_of_the_last_release() -> None:
     bundle = TrustBundle.of("a", make_ca().pem)
     assert bundle.version == hashlib.sha256(f"a\0{bundle.roots[0]}".encode()).hexdigest()

@@ -94,7 +94,7 @@ def test_the_addresses_of_pods_follow_changes():
     assert addresses(compiled(AMBIENT_NAMESPACE + WEB, flow=flow, builder=builder)) == ["10.0.0.1"]
 
 
-@pytest.mark.parametrize("scope", [WITH_SIDECAR, attrs.evolve(AMBIENT, reads=4), attrs.evolve(AMBIENT, envoy=True)])
+@pytest.mark.parametrize("scope", [WITH_SIDECAR, attrs.evolve(AMBIENT, envoy=True)])
 def test_other_proxies_get_no_addresses(scope):
     snapshot = compiled(AMBIENT_NAMESPACE + WEB, scope)
     assert not addresses(snapshot)

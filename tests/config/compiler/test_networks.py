@@ -49,11 +49,6 @@ def test_all_gateways_must_announce_it(announcements):
     assert [each.name for each in seen(TWO + gateway_pods(*announcements))] == ["192.0.2.2:15443"]
 
 
-def test_an_older_caller_gets_the_gateway():
-    [gateway] = seen(TWO + gateway_pods("true"), reads=9)
-    assert (gateway.name, gateway.via, gateway.members) == ("192.0.2.2:15443", None, "")
-
-
 def test_a_gateway_changes_with_the_instances_behind_it():
     [before] = seen(TWO + gateway_pods())
     [after] = seen(TWO.replace("10.2.0.2", "10.2.0.3") + gateway_pods())

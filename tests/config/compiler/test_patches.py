@@ -17,8 +17,6 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.cluster import Peer
-from meshd.protocol.snapshot.encoder import encode
-from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.request.exchange import ConnectionInfo, Exchange
@@ -241,12 +239,6 @@ async def test_a_lost_filter_that_another_resource_enables(mesh: Mesh) -> None:
 def compiled(*patches: Any, scope: ProxyAttributes = GATEWAY) -> Snapshot:
     web = guard("v1", "Service", {"ports": [{"name": "http", "port": 9080}]}, name="web")
     return compile_snapshot(MeshModel.of(documents(TWO_SITES + web + at_gateway(*patches))), scope, MeshDataflow())
-
-
-def test_an_older_proxy_gets_the_closure() -> None:
-    old = ProxyAttributes("gateway", "istio-system", labels=GATEWAY.labels, reads=FIRST_FORMAT)
-    assert b"unenforced[" in b"".join(encode(compiled(GUARD, scope=old), reader=FIRST_FORMAT).parts.values())
-    assert b"unenforced[" not in b"".join(encode(compiled(GUARD)).parts.values())
 
 
 def test_settings_of_listeners_and_clusters() -> None:

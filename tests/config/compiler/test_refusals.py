@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-import attrs
 import pytest
 
 from meshd.errors import MeshdError
-from meshd.protocol.snapshot.encoder import encode
-from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.testing import Mesh, echo
-from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.envoy import patch
 from tests.support.builders.envoy_filters import (
     ACCEPTED,
@@ -67,12 +63,6 @@ async def test_gateways_refuse_what_is_selected(mesh: Mesh, case: str) -> None:
     text, refused = GATEWAY_CASES[case]
     assert not [each for each in mesh.put(TWO_SITES + text) if each.level == "Error"]
     assert await refused_urls(mesh, SITE_URLS) == refused
-
-
-@pytest.mark.parametrize("case", GATEWAY_CASES)
-def test_the_first_release_can_read_it(case: str) -> None:
-    snapshot = compiled(TWO_SITES + GATEWAY_CASES[case][0], attrs.evolve(GATEWAY, reads=FIRST_FORMAT))
-    assert not encode(snapshot, reader=FIRST_FORMAT).left_out
 
 
 @pytest.mark.parametrize(

@@ -74,7 +74,6 @@ SERVICES = documents(
     + static_service("db.test", "10.0.0.9", number=5432, protocol="TCP")
 )
 WEB = documents(static_service("web.default.svc.cluster.local", "10.0.0.7", number=9080))
-OLD_GATEWAY = attrs.evolve(GATEWAY, reads=3)
 NETWORKING = "networking.istio.io/v1"
 MUTUAL = RequestOptions(tls="mtls", peer="spiffe://cluster.local/ns/default/sa/web")
 CALLS = {
@@ -427,7 +426,7 @@ async def test_http_10_does_not_pass_as_tcp(nursery: trio.Nursery, autojump_cloc
 
 
 async def test_a_real_gateway(nursery: trio.Nursery, autojump_clock) -> None:
-    proxy = await start_proxy(nursery, PLAIN_SITE + new_route({"prefix": "/admin"}), OLD_GATEWAY)
+    proxy = await start_proxy(nursery, PLAIN_SITE + new_route({"prefix": "/admin"}), GATEWAY)
     assert [await proxy.status(), await proxy.status("/admin")] == [200, 403]
     assert await proxy.forwards(HTTP_10, port=80)
     assert not await proxy.forwards(HTTP_10.replace(b"/", b"/admin", 1), port=80)
@@ -447,11 +446,10 @@ TRANSLATED = envoy_filter(patch("HTTP_FILTER", "INSERT_FIRST", LUA, INBOUND))
     ("text", "proxy", "refused"),
     [
         (TRANSLATED, {}, False),
-        (TRANSLATED, {"reads": 3}, True),
         (SIDECARS["inbound"][0], {"envoy": True}, False),
         (SIDECARS["old rbac"][0], {"envoy": True}, True),
     ],
-    ids=["translated", "older release", "Envoy runs it", "Envoy does not run it"],
+    ids=["translated", "Envoy runs it", "Envoy does not run it"],
 )
 def test_only_proxies_without_support_refuse(text: str, proxy: dict[str, Any], *, refused: bool) -> None:
     assert is_refused(compile_for(attrs.evolve(REVIEWS_SIDECAR, **proxy), text, SERVICES), *CALLS["http"]) == refused
@@ -540,8 +538,7 @@ GATEWAYS = {
 @pytest.mark.parametrize("case", GATEWAYS)
 def test_gateway(case: str) -> None:
     text, refused = GATEWAYS[case]
-    # A current proxy carries out the new routes and hosts itself. The slow tests use such a proxy.
-    assert refused_urls(text, URLS, OLD_GATEWAY, SITES) == set(refused)
+    assert refused_urls(text, URLS, GATEWAY, SITES) == set(refused)
 
 
 def server(number: int, protocol: str, host: str, name: str = "a", **tls: str) -> dict[str, Any]:
@@ -588,7 +585,7 @@ SERVER_CASES = {
 @pytest.mark.parametrize("case", SERVER_CASES)
 def test_several_servers(case: str) -> None:
     text, refused = SERVER_CASES[case]
-    snapshot = compile_for(OLD_GATEWAY, text, (*WEB, *SERVERS))
+    snapshot = compile_for(GATEWAY, text, (*WEB, *SERVERS))
     calls = {name: Call.of("GET", url) for name, url in SERVER_URLS.items()}
     assert [name for name, call in calls.items() if is_refused(snapshot, Direction.GATEWAY, call)] == refused.split()
 

@@ -24,7 +24,6 @@ from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.encoder import encode
-from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.protocol.snapshot.root import Probe
 
 SCOPE = ProxyAttributes(service_account="reviews", app_ports=(9080,), group="vms")
@@ -58,7 +57,6 @@ def test_its_probe_travels() -> None:
     mesh = Mesh.of((group("reviews", ReadinessProbe(tcpSocket=TCPHealthCheckConfig(port=9080))),))
     encoded = encode(compile_snapshot(mesh, SCOPE))
     assert decode(encoded.manifest, encoded.parts.__getitem__).probe == Probe("tcp", port=9080)
-    assert "health probes" in encode(compile_snapshot(mesh, SCOPE), reader=FIRST_FORMAT).left_out
     assert compile_snapshot(mesh, ProxyAttributes(service_account="reviews", app_ports=(9080,))).probe is None
 
 

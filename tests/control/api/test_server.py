@@ -198,10 +198,8 @@ async def test_a_wrong_local_credential(control: RunningControl) -> None:
         ("GET", "/v1/config"),
         ("PUT", "/v1/registration"),
         ("DELETE", "/v1/registration"),
-        ("GET", "/v1/parts/" + "0" * 64),
         ("POST", "/v1/parts"),
         ("POST", "/v1/secrets"),
-        ("GET", "/v1/secrets/kubernetes%3A%2F%2Fweb"),
     ],
 )
 async def test_a_stranger_gets_nothing(control: RunningControl, method: str, path: str) -> None:
@@ -266,11 +264,12 @@ async def test_parts_of_others_do_not_exist(control: RunningControl) -> None:
     assert mine is not None
     assert theirs is not None
     for digest in mine.parts:
-        assert (await reviews.ask("GET", f"/v1/parts/{digest}", meshd_node="n1")).body == mine.parts[digest]
+        answer = await reviews.ask("POST", "/v1/parts", {"digests": [digest]}, meshd_node="n1")
+        assert answer.body == mine.parts[digest] + b"\n"
     foreign = sorted(set(theirs.parts) - set(mine.parts))
     assert foreign
-    for digest in [*foreign, "0" * 64, "x", "../../etc/passwd"]:
-        answer = await reviews.ask("GET", f"/v1/parts/{digest}", meshd_node="n1")
+    for digest in [*foreign, "0" * 64]:
+        answer = await reviews.ask("POST", "/v1/parts", {"digests": [digest]}, meshd_node="n1")
         assert (answer.status, answer.code) == (404, "no_part")
     both = [next(iter(mine.parts)), foreign[0]]
     assert (await reviews.ask("POST", "/v1/parts", {"digests": both}, meshd_node="n1")).status == 404
@@ -285,28 +284,21 @@ async def test_secrets_are_for_those_whose_configuration_names_them(
     await control.restart(nursery, secrets=lambda _scope, asked: SecretResponse(asked, "v1", "CERT", "KEY"))
     control.publish(gateway=snapshot("g", secrets=(SecretRef(name, "v1"),)), reviews=snapshot("one"))
     gateway, reviews = [await registered_client(control, each, "n1") for each in ("gateway", "reviews")]
-    path = "/v1/secrets/kubernetes%3A%2F%2Fweb"
-    assert (await gateway.ask("GET", path, meshd_node="n1")).json["key"] == "KEY"
-    for proxy, where in ((reviews, path), (gateway, path + "x"), (gateway, "/v1/secrets/%2e%2e")):
-        answer = await proxy.ask("GET", where, meshd_node="n1")
-        assert (answer.status, answer.code) == (404, "no_secret")
     assert (await gateway.ask("POST", "/v1/secrets", {"names": [name]}, meshd_node="n1")).json["key"] == "KEY"
     for proxy, names in ((reviews, [name]), (gateway, [name, name + "x"])):
         answer = await proxy.ask("POST", "/v1/secrets", {"names": names}, meshd_node="n1")
         assert (answer.status, answer.code) == (404, "no_secret")
 
 
-async def test_the_rates_allow_what_many_proxies_and_older_gateways_send_at_their_start(
+async def test_the_rates_allow_what_many_proxies_send_at_their_start(
     control: RunningControl, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     limits = ApiLimits(per_caller=Rate(1.0, 3.0))
-    await control.restart(nursery, limits=limits, secrets=lambda _scope, asked: SecretResponse(asked, "v1"))
-    control.publish(gateway=snapshot("g", secrets=(SecretRef("web", "v1"),)))
+    await control.restart(nursery, limits=limits)
     gateway = Client(control, identity_of(control, "gateway"))
     for number in range(15):
         assert (await gateway.ask("PUT", "/v1/registration", REGISTRATION, meshd_node=f"n{number}")).status == 200
-    assert {(await gateway.ask("GET", "/v1/secrets/web", meshd_node="n1")).status for _ in range(30)} == {200}
-    statuses = [(await gateway.ask("GET", "/v1/secrets/web", meshd_node="other")).status for _ in range(2)]
+    statuses = [(await gateway.ask("GET", "/v1/config", meshd_node="other")).status for _ in range(2)]
     assert statuses == [409, 429]
 
 
@@ -438,7 +430,7 @@ async def test_unknown_places(stranger: Client) -> None:
     for method, path, status in (
         ("GET", "/", 404),
         ("GET", "/v2/config", 404),
-        ("GET", "/v1/parts/", 405),
+        ("GET", "/v1/parts", 405),
         ("DELETE", "/v1/bundle", 405),
         ("PUT", "/v1/certificates", 405),
         ("GET", "/v1/%2e%2e/config", 404),
@@ -467,7 +459,7 @@ async def test_rates_by_caller(nursery: trio.Nursery, control: RunningControl, a
     assert (await proxy.ask("GET", "/v1/bundle", meshd_node="a")).status == 200, "a registered proxy has its own limit"
     peer = Client(control, identity_of(control, "control", namespace="meshd-system"))
     assert {(await peer.ask("GET", "/v1/bundle")).status for _ in range(4)} == {200}
-    assert (await peer.ask("DELETE", "/v1/parts/a")).status == 405
+    assert (await peer.ask("DELETE", "/v1/parts")).status == 405
 
 
 async def test_guessing_tokens_is_slow(stranger: Client, autojump_clock: MockClock) -> None:
@@ -665,7 +657,7 @@ def api_documentation() -> str:
 
 async def test_the_documentation_names_every_request(control: RunningControl) -> None:
     text = api_documentation()
-    for method, path in [*control.api._by_path, *control.api._by_prefix]:
+    for method, path in control.api._by_path:
         assert f"`{method.decode()} {path}" in text, path
 
 
@@ -748,7 +740,6 @@ async def test_the_right_to_read_a_secret_is_checked_for_each_request(
     )
     control.publish(gateway=snapshot("g", secrets=(SecretRef("web", "v1"),)))
     gateway = await registered_client(control, "gateway", "n1")
-    assert (await gateway.ask("GET", "/v1/secrets/web", meshd_node="n1")).code == "denied"
     assert (await gateway.ask("POST", "/v1/secrets", {"names": ["web"]}, meshd_node="n1")).code == "denied"
 
 
@@ -817,7 +808,7 @@ def test_polls_and_anonymous_registrations_have_the_full_cost(registered, path) 
 
 async def test_a_replica_gets_its_leases_from_the_whole_mesh(control: RunningControl) -> None:
     mesh = Mock(routes={})
-    _, handler = ControlApi(control.api._context, mesh)._find(b"POST", "/v1/leases")
+    handler = ControlApi(control.api._context, mesh)._by_path[b"POST", "/v1/leases"]
     assert handler.__self__.lend is mesh.lend
 
 

@@ -10,17 +10,26 @@ import pytest
 import trio
 import trio.testing
 
+from meshd import __version__
+from meshd.control.ca.bans import IDENTITY, Ban
 from meshd.protocol.snapshot.decoder import decode
-from meshd.protocol.snapshot.formats import FORMAT, Feature
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Feature
 from meshd.protocol.snapshot.merkle import canonical
 from meshd.protocol.snapshot.root import Snapshot
-from tests.support.builders.pki import load_ca, make_crl
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl, snapshot
-from tests.support.mesh.control_client import Answer, Client, registered_client, start_control
+from tests.support.mesh.control_client import (
+    Answer,
+    Client,
+    ask_operators,
+    machine_client,
+    registered_client,
+    start_control,
+)
 
+NEXT_FORMAT = FORMAT + 1
 NEW = (
-    Feature("subsets", FORMAT, "Cluster.subset", protects=False),
-    Feature("quotas", FORMAT, "ConnectionLimits.max_requests", protects=True),
+    Feature("subsets", NEXT_FORMAT, "Cluster.subset", protects=False),
+    Feature("quotas", NEXT_FORMAT, "ConnectionLimits.max_requests", protects=True),
 )
 
 
@@ -36,7 +45,9 @@ def with_quota(mark: str) -> Snapshot:
 
 
 @pytest.fixture
-async def control(tmp_path: Path, nursery: trio.Nursery) -> RunningControl:
+async def control(tmp_path: Path, nursery: trio.Nursery, monkeypatch) -> RunningControl:
+    """A control plane of an invented next format."""
+    monkeypatch.setattr("meshd.protocol.messages.proxy.FORMAT", NEXT_FORMAT)
     control = await start_control(tmp_path, nursery, features=NEW)
     control.publish(reviews=with_subset("one"))
     return control
@@ -58,7 +69,7 @@ async def configured(client: Client, poll: Answer, node: str) -> Snapshot:
             return decode(poll.body, get)
         except Missing as missing:
             digest = str(missing)
-            parts[digest] = (await client.ask("GET", f"/v1/parts/{digest}", meshd_node=node)).body
+            parts[digest] = (await client.ask("POST", "/v1/parts", {"digests": [digest]}, meshd_node=node)).body.strip()
 
 
 async def behind(control: RunningControl) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
@@ -70,10 +81,10 @@ async def behind(control: RunningControl) -> tuple[list[dict[str, Any]], list[di
 
 
 @pytest.mark.slow
-async def test_a_proxy_of_the_first_release_does_without_what_it_lacks(control: RunningControl) -> None:
+async def test_a_proxy_of_the_last_release_does_without_what_it_lacks(control: RunningControl) -> None:
     old, new = await registered_client(control, node="old"), await registered_client(control, node="new")
     of_old = await old.ask("GET", "/v1/config", meshd_node="old")
-    of_new = await new.ask("GET", "/v1/config", meshd_node="new", meshd_format=str(FORMAT))
+    of_new = await new.ask("GET", "/v1/config", meshd_node="new", meshd_format=str(NEXT_FORMAT))
     assert {cluster.subset for cluster in (await configured(old, of_old, "old")).clusters} == {""}
     assert {cluster.subset for cluster in (await configured(new, of_new, "new")).clusters} == {"v1"}
     listed, found = await behind(control)
@@ -91,7 +102,7 @@ async def test_what_protects_holds_an_older_proxy_back(control: RunningControl) 
     applied = before.headers.get(b"etag").decode()
     after = await old.ask("GET", "/v1/config", meshd_node="old", if_none_match=applied)
     assert (after.status, after.headers.get(b"etag").decode()) == (304, applied)
-    assert (await new.ask("GET", "/v1/config", meshd_node="new", meshd_format=str(FORMAT))).status == 200
+    assert (await new.ask("GET", "/v1/config", meshd_node="new", meshd_format=str(NEXT_FORMAT))).status == 200
     listed, found = await behind(control)
     reason = "the new configuration needs quotas, which this release of the proxy does not support; upgrade the proxy"
     assert [(each["name"], each["held_back"]) for each in listed] == [("old", reason)]
@@ -106,34 +117,13 @@ async def test_what_protects_holds_an_older_proxy_back(control: RunningControl) 
     assert await behind(control) == ([], [])
 
 
-async def test_a_proxy_of_the_first_release_knows_no_revocation_lists(control: RunningControl) -> None:
-    control.publish(reviews=snapshot("plain"))
-    old, new = await registered_client(control, node="old"), await registered_client(control, node="new")
-
-    async def bundles() -> list[str]:
-        polls = [(old, {"meshd_node": "old"}), (new, {"meshd_node": "new", "meshd_format": str(FORMAT)})]
-        answers = [await client.ask("GET", "/v1/config", **headers) for client, headers in polls]
-        return [answer.headers.get(b"meshd-bundle").decode() for answer in answers]
-
-    roots, same = await bundles()
-    assert roots == same
-    directory = control.state / "ca"
-    (directory / "ca-crl.pem").write_text(make_crl(load_ca(directory)))
-    assert control.authority.reload()
-    # It would fetch the same roots again after every poll.
-    reported, news = await bundles()
-    assert (reported, news != roots) == (roots, True)
-    listed, _ = await behind(control)
-    assert [(each["name"], each["left_out"]) for each in listed] == [("old", ["revocation lists of the mesh's CA"])]
-
-
 async def test_a_proxy_that_was_renewed_gets_everything(control: RunningControl) -> None:
     proxy = await registered_client(control, node="reviews-1")
     before = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1")
-    after = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=str(FORMAT))
+    after = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=str(NEXT_FORMAT))
     assert before.headers.get(b"etag") != after.headers.get(b"etag")
     await registered_client(control, node="reviews-1")
-    again = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=str(FORMAT))
+    again = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=str(NEXT_FORMAT))
     assert again.headers.get(b"etag") == after.headers.get(b"etag")
     assert await behind(control) == ([], [])
 
@@ -149,20 +139,90 @@ async def test_while_a_proxy_is_renewed_each_process_gets_its_own(control: Runni
     async with trio.open_nursery() as waiting:
         waiting.start_soon(wait)
         await trio.testing.wait_all_tasks_blocked()
-        await newer.ask("GET", "/v1/config", meshd_node="a", meshd_format=str(FORMAT))
+        await newer.ask("GET", "/v1/config", meshd_node="a", meshd_format=str(NEXT_FORMAT))
         control.publish(reviews=with_subset("two"))
     assert [answer.status for answer in answers] == [304], "it asks again, and says what it reads"
     again = await older.ask("GET", "/v1/config", meshd_node="a", if_none_match=applied)
     assert {cluster.subset for cluster in (await configured(older, again, "a")).clusters} == {""}
 
 
-@pytest.mark.parametrize("content", ["99", "99999999999999999999", "x", "-1", "0", ""])
 @pytest.mark.slow
-async def test_a_format_of_the_future_or_none_at_all(control: RunningControl, content: str) -> None:
+async def test_a_proxy_of_a_later_format_gets_everything(control: RunningControl) -> None:
     proxy = await registered_client(control, node="reviews-1")
-    answer = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format=content)
-    clusters = (await configured(proxy, answer, "reviews-1")).clusters
-    assert {cluster.subset for cluster in clusters} == {"v1" if content == "99" else ""}
+    answer = await proxy.ask("GET", "/v1/config", meshd_node="reviews-1", meshd_format="99")
+    assert {cluster.subset for cluster in (await configured(proxy, answer, "reviews-1")).clusters} == {"v1"}
+
+
+TOO_OLD = f"is older than meshd 0.8.0, and does not work with meshd {__version__}: upgrade it"
+
+
+@pytest.mark.parametrize("content", [str(FIRST_FORMAT - 1), "1", "99999999999999999999", "x", "-1", ""])
+async def test_a_proxy_of_an_unsupported_format_gets_no_configuration(control: RunningControl, content: str) -> None:
+    proxy = await registered_client(control, node="old")
+    digests = list(control.publisher.current(next(iter(control.nodes)).scope).parts)
+    answer = await proxy.ask("GET", "/v1/config", meshd_node="old", meshd_format=content)
+    assert (answer.status, answer.code) == (503, "no_configuration")
+    assert TOO_OLD in answer.json["message"]
+    assert (await proxy.ask("POST", "/v1/parts", {"digests": digests}, meshd_node="old")).status == 404
+    [listed], [finding] = await behind(control)
+    assert TOO_OLD in listed["held_back"]
+    assert (finding["code"], finding["level"]) == ("MD0091", "Error")
+    assert (await proxy.ask("GET", "/v1/config", meshd_node="old", meshd_format=str(NEXT_FORMAT))).status == 200
+    assert await behind(control) == ([], [])
+
+
+async def test_an_unsupported_proxy_still_learns_of_a_ban(control: RunningControl) -> None:
+    control.authority.bans.add(Ban(IDENTITY, "spiffe://cluster.local/ns/default/sa/thief", control.clock(), "stolen"))
+    control.authority.reload()
+    proxy, version = await registered_client(control, node="old"), "0" * 64
+    answer = await proxy.ask(
+        "GET",
+        "/v1/config",
+        meshd_node="old",
+        meshd_format=str(FIRST_FORMAT - 1),
+        meshd_bundle="another",
+        meshd_status=canonical({"applied": version}).decode(),
+        if_none_match=f'"{version}"',
+    )
+    assert (answer.status, answer.headers.get(b"meshd-bundle").decode()) == (304, control.authority.bundle_version)
+
+
+async def test_an_unsupported_proxy_does_not_get_the_configuration_of_its_successor(tmp_path, nursery, autojump_clock):
+    control = await start_control(tmp_path, nursery)
+    old, new = await registered_client(control, node="a"), await registered_client(control, node="a")
+    statuses = {}
+
+    async def poll(client, reads):
+        statuses[reads] = (await client.ask("GET", "/v1/config", meshd_node="a", meshd_format=str(reads))).status
+
+    # Both polls wait for the first configuration.
+    async with trio.open_nursery() as polls:
+        for client, reads in ((old, FIRST_FORMAT - 1), (new, FORMAT)):
+            polls.start_soon(poll, client, reads)
+            await trio.sleep(0.1)
+        control.publish(reviews=snapshot("one"))
+    assert statuses == {FIRST_FORMAT - 1: 503, FORMAT: 200}
+
+
+async def test_a_node_agent_of_an_unsupported_format_gets_no_entries(control: RunningControl) -> None:
+    agent = machine_client(control, "vm1")
+    answer = await agent.ask("GET", "/v1/node/entries", meshd_format=str(FIRST_FORMAT - 1))
+    assert (answer.status, TOO_OLD in answer.json["message"]) == (503, True)
+    [row] = control.workloads.rows()
+    assert (row.status, TOO_OLD in row.reason) == ("NEVER", True)
+    assert (await agent.ask("GET", "/v1/node/entries")).status == 200
+    assert [row.reason for row in control.workloads.rows()] == [""]
+
+
+@pytest.mark.parametrize(
+    ("agent", "status"),
+    [("meshd/0.7.0", 400), ("meshd/0.3.0rc1", 400), ("meshd/0.8.0", 200), ("meshd/0.10.0", 200), ("curl/0.1.0", 200)],
+)
+async def test_a_command_of_an_unsupported_release_is_refused(control: RunningControl, agent: str, status: int) -> None:
+    answer = await Client(control).ask("GET", "/v1/nodes", authorization=f"Bearer {LOCAL_SECRET}", user_agent=agent)
+    at_console = await ask_operators(control, "/debug/nodes", agent=agent)
+    for found, body in ((answer.status, answer.body), at_console):
+        assert (found, TOO_OLD in body.decode()) == (status, status == 400)
 
 
 async def test_findings_are_for_administrators(control: RunningControl) -> None:

@@ -23,7 +23,6 @@ from meshd.certs.x509.crypto import describe, key_to_pem
 from meshd.control.ca.authority import AUDIT_LOG, PREVIOUS_CA, SIGNING_ROOT, Authority, RevocationLists, open_authority
 from meshd.control.ca.issuer import ControlIdentity
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from tests.support.builders.pki import REVIEWS, make_ca, make_crl
 from tests.support.fakes.authorities import StaticSource
 from tests.support.mesh.control import WallClock
@@ -216,15 +215,13 @@ def open_with(directory: Path, text: str | None, *, needed: bool = False) -> Aut
 
 def test_lists_travel_with_the_roots_and_count_as_soon_as_they_change(tmp_path: Path) -> None:
     authority = open_with(tmp_path, None)
-    roots = authority.version_for(FORMAT)
+    roots = authority.bundle_version
     assert not authority.lists_changed()
     (tmp_path / "ca-crl.pem").write_text("Certificate Revocation List:\n" + make_crl(CA, SOMEBODY) + make_crl(ROOT))
     assert authority.lists_changed()
     assert authority.reload()
     assert authority.bundle.revocations.count("BEGIN") == 2
-    assert authority.version_for(FIRST_FORMAT) == roots != authority.version_for(FORMAT), (
-        "older proxies know roots only"
-    )
+    assert authority.bundle_version != roots
     assert not authority.lists_changed()
     assert not authority.reload()
 

@@ -18,7 +18,6 @@ from meshd.control.audit import AuditLog, unexpired_certificates
 from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans, check_name, node_names
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.operator import BanRequest
-from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT
 from tests.support.mesh.control import LOCAL_SECRET, RunningControl
 from tests.support.mesh.control_client import REGISTRATION, Client, audit_lines, identity_of, request
 
@@ -101,7 +100,6 @@ async def test_the_api_refuses_who_is_banned_with_the_reason(control: RunningCon
     headers = {"meshd_node": "vm7"}
     assert (await client.ask("POST", "/v1/certificates", request(), **headers)).status == 200
     name = {IDENTITY: REVIEWS, NODE: "vm7", SERIAL: mine.serial}[kind]
-    before = control.authority.version_for(FORMAT), control.authority.version_for(FIRST_FORMAT)
     serials = {mine.serial: mine.not_after} if kind == SERIAL else {}
     Bans(control.state / "bans", control.clock).add(Ban(kind, name, control.clock(), "stolen", serials))
     assert control.authority.lists_changed()
@@ -115,8 +113,6 @@ async def test_the_api_refuses_who_is_banned_with_the_reason(control: RunningCon
         "POST", "/v1/certificates", request(), authorization=f"Bearer {control.token()}", **headers
     )
     assert joining.status == (200 if kind == SERIAL else 403)
-    after = control.authority.version_for(FORMAT), control.authority.version_for(FIRST_FORMAT)
-    assert after[1] == before[1], "the first release knows roots only"
     other = Client(control, identity_of(control, "ratings"))
     assert (await other.ask("POST", "/v1/certificates", request(), meshd_node="vm8")).status == 200
 

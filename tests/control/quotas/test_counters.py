@@ -11,7 +11,8 @@ from trio.testing import MockClock
 from meshd.control.quotas import counters, leases
 from meshd.control.quotas.counters import QuotaUsageFile, SharedQuotas
 from meshd.control.quotas.leases import Row
-from meshd.protocol.snapshot.limits import Allowance, LeaseReport
+from meshd.protocol.snapshot.limits import Allowance
+from tests.support.builders.leases import lease_report
 
 PLANS = Allowance("Quota default/plans", 100, period="day")
 NOON = 1_767_268_800.0
@@ -28,7 +29,7 @@ async def test_a_killed_process_loses_less_than_a_second(
     quotas = SharedQuotas(path, clock)
     nursery.start_soon(quotas.run)
     for used in range(1, 21):
-        quotas.lend(PLANS, [LeaseReport("alice", "a", used=used)])
+        quotas.lend(PLANS, [lease_report("alice", "a", used=used)])
         await trio.sleep(0.1)
     # Nobody closes anything.
     assert SharedQuotas(path, clock).used(PLANS)["alice"] >= 17
@@ -59,7 +60,7 @@ async def test_the_file_is_written_anew_when_most_of_it_is_old(
     quotas = SharedQuotas(path, clock)
     nursery.start_soon(quotas.run)
     for used in range(1, 200):
-        quotas.lend(PLANS, [LeaseReport(name, "a", used=used) for name in ("alice", "bob", "carol", "dave", "eve")])
+        quotas.lend(PLANS, [lease_report(name, "a", used=used) for name in ("alice", "bob", "carol", "dave", "eve")])
         await trio.sleep(0.21)
         assert path.stat().st_size < 5000
     await trio.sleep(1)
@@ -73,7 +74,7 @@ async def test_a_full_disk_is_tried_again(
     path = tmp_path / "state" / "quotas.jsonl"
     quotas = SharedQuotas(path, clock)
     nursery.start_soon(quotas.run)
-    quotas.lend(PLANS, [LeaseReport("alice", "a", used=5)])
+    quotas.lend(PLANS, [lease_report("alice", "a", used=5)])
     await trio.sleep(10)
     assert "the quotas cannot be written to disk" in caplog.text
     (tmp_path / "state").unlink()
@@ -85,7 +86,7 @@ async def test_lost_consumers_are_logged(autojump_clock, nursery, caplog):
     quotas = SharedQuotas(None, clock)
     quotas.accounts = leases.Accounts(max_keys=2)
     nursery.start_soon(quotas.run)
-    quotas.lend(PLANS, [LeaseReport(key, "a", used=1) for key in "abcde"])
+    quotas.lend(PLANS, [lease_report(key, "a", used=1) for key in "abcde"])
     await trio.sleep(130)
     assert [(each.limit, each.consumers) for each in caplog.records] == [(PLANS.name, 3)]
 
@@ -95,8 +96,8 @@ async def test_the_count_continues_while_another_process_keeps_the_lock(tmp_path
     path = tmp_path / "quotas.jsonl"
     one, other = SharedQuotas(path, lambda: NOON), SharedQuotas(path, lambda: NOON)
     with QuotaUsageFile(path).locked():
-        await one.request_leases(PLANS, [LeaseReport("alice", "a", used=5)])
+        await one.request_leases(PLANS, [lease_report("alice", "a", used=5)])
         assert not path.read_bytes()
-    await other.request_leases(PLANS, [LeaseReport("alice", "b", used=7)])
-    (lease,) = await one.request_leases(PLANS, [LeaseReport("alice", "a", used=6)])
+    await other.request_leases(PLANS, [lease_report("alice", "b", used=7)])
+    (lease,) = await one.request_leases(PLANS, [lease_report("alice", "a", used=6)])
     assert lease.left == 100 - 7 - 6

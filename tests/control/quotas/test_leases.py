@@ -13,7 +13,8 @@ from meshd.control.quotas.leases import (
     Accounts,
     Row,
 )
-from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
+from meshd.protocol.snapshot.limits import Allowance, Lease
+from tests.support.builders.leases import lease_report
 
 BUDGET = Allowance("Quota default/plans", 100, period="day")
 BUCKET = Allowance("RateLimit default/reviews 0", 100, per_second=10.0)
@@ -22,7 +23,11 @@ DAY = 86_400.0
 
 
 def ask(account: Account, allowance: Allowance, now: float = 0.0, holder: str = "a", **content: int) -> Lease:
-    return account.answer(allowance, LeaseReport("alice", holder, **content), now, NOON + now)
+    return account.answer(allowance, lease_report("alice", holder, **content), now, NOON + now)
+
+
+def counted_changes(accounts: Accounts) -> list[Row]:
+    return [row for row in accounts.changes() if isinstance(row, Row)]
 
 
 def need(number: int) -> dict[str, int]:
@@ -76,21 +81,21 @@ def test_a_new_day_brings_a_new_budget(account: Account) -> None:
 
 
 def test_what_was_used_before_midnight_is_not_of_the_new_day(account: Account) -> None:
-    account.answer(BUDGET, LeaseReport("alice", "a", wanted=10), 0.0, NOON + DAY / 2 - 1)
-    account.answer(BUDGET, LeaseReport("alice", "a", used=5, ago=0.7), 1.5, NOON + DAY / 2 + 0.5)
+    account.answer(BUDGET, lease_report("alice", "a", wanted=10), 0.0, NOON + DAY / 2 - 1)
+    account.answer(BUDGET, lease_report("alice", "a", used=5, ago=0.7), 1.5, NOON + DAY / 2 + 0.5)
     assert account.spent == 0
-    account.answer(BUDGET, LeaseReport("alice", "a", used=8, ago=0.1), 2.0, NOON + DAY / 2 + 1)
+    account.answer(BUDGET, lease_report("alice", "a", used=8, ago=0.1), 2.0, NOON + DAY / 2 + 1)
     assert account.spent == 3
 
 
 def test_a_clock_that_is_set_back_gives_nobody_a_new_budget(account: Account) -> None:
     midnight = NOON + DAY / 2
-    account.answer(BUDGET, LeaseReport("alice", "a", used=80), 0.0, midnight)
-    account.answer(BUDGET, LeaseReport("alice", "a", used=80), 1.0, midnight - 2)
-    account.answer(BUDGET, LeaseReport("alice", "a", used=80), 2.0, midnight + 1)
+    account.answer(BUDGET, lease_report("alice", "a", used=80), 0.0, midnight)
+    account.answer(BUDGET, lease_report("alice", "a", used=80), 1.0, midnight - 2)
+    account.answer(BUDGET, lease_report("alice", "a", used=80), 2.0, midnight + 1)
     assert account.spent == 80
     # One that was years ahead must not keep it for years.
-    account.answer(BUDGET, LeaseReport("alice", "a", used=80), 3.0, midnight - 400 * DAY)
+    account.answer(BUDGET, lease_report("alice", "a", used=80), 3.0, midnight - 400 * DAY)
     assert account.spent == 0
 
 
@@ -140,9 +145,9 @@ MONTHLY = Allowance("Quota default/monthly", 100, period="month")
 
 def test_strangers_names_push_out_each_other_and_nobody_else() -> None:
     accounts = Accounts(max_keys=50)
-    accounts.request_leases(DAILY, [LeaseReport("alice", "a", used=20)], 0.0, NOON)
+    accounts.request_leases(DAILY, [lease_report("alice", "a", used=20)], 0.0, NOON)
     for number in range(1000):
-        accounts.request_leases(DAILY, [LeaseReport(f"nobody-{number}", "a", used=1)], 0.0, NOON)
+        accounts.request_leases(DAILY, [lease_report(f"nobody-{number}", "a", used=1)], 0.0, NOON)
     assert accounts.statistics()["keys"] <= 50
     assert accounts.used(DAILY, NOON)["alice"] == 20
 
@@ -152,9 +157,9 @@ def test_what_was_kept_is_there_again_also_before_anybody_asks() -> None:
     first = int(NOON - DAY / 2)
     accounts.restore([Row("Quota default/monthly", "alice", first, 7), Row("Quota default/gone", "bob", first, 8)])
     list(accounts.prune(0.0, NOON + 20 * DAY))
-    (lease,) = accounts.request_leases(MONTHLY, [LeaseReport("alice", "a", used=1)], 0.0, NOON + 20 * DAY)
+    (lease,) = accounts.request_leases(MONTHLY, [lease_report("alice", "a", used=1)], 0.0, NOON + 20 * DAY)
     assert lease.left == 92
-    assert set(accounts.changes()) == {Row("Quota default/monthly", "alice", first, 8)}
+    assert counted_changes(accounts) == [Row("Quota default/monthly", "alice", first, 8)]
     assert {row.key for rows in accounts.slices() for row in rows} == {"alice", "bob"}
     list(accounts.prune(20 * DAY, NOON + 40 * DAY))
     assert [row for rows in accounts.slices() for row in rows] == []
@@ -162,17 +167,18 @@ def test_what_was_kept_is_there_again_also_before_anybody_asks() -> None:
 
 def test_only_changes_are_written_down() -> None:
     accounts = Accounts()
-    accounts.request_leases(DAILY, [LeaseReport("alice", "a", used=1), LeaseReport("bob", "a", wanted=1)], 0.0, NOON)
-    assert [row.key for row in accounts.changes()] == ["alice"]
+    accounts.request_leases(DAILY, [lease_report("alice", "a", used=1), lease_report("bob", "a", wanted=1)], 0.0, NOON)
+    assert [row.key for row in counted_changes(accounts) if row.used] == ["alice"]
     accounts.mark_stored()
-    accounts.request_leases(DAILY, [LeaseReport("alice", "a", used=1)], 0.0, NOON)
     assert accounts.changes() == []
+    accounts.request_leases(DAILY, [lease_report("alice", "a", used=2)], 0.0, NOON)
+    assert [(row.key, row.used) for row in counted_changes(accounts)] == [("alice", 2)]
 
 
 def test_a_consumer_can_begin_anew() -> None:
     accounts = Accounts()
-    accounts.request_leases(DAILY, [LeaseReport("alice", "a", used=100)], 0.0, NOON)
+    accounts.request_leases(DAILY, [lease_report("alice", "a", used=100)], 0.0, NOON)
     assert accounts.reset(DAILY.name, "alice")
     assert not accounts.reset(DAILY.name, "bob")
-    (lease,) = accounts.request_leases(DAILY, [LeaseReport("alice", "a", used=100, wanted=1, needed=1)], 0.0, NOON)
+    (lease,) = accounts.request_leases(DAILY, [lease_report("alice", "a", used=100, wanted=1, needed=1)], 0.0, NOON)
     assert lease.granted == 1

@@ -418,10 +418,9 @@ async def test_changes_are_published_and_renewals_are_not(autojump_clock: MockCl
     assert {each.document.annotations[LAST_CHOICE] for each in seen[-1].entries if each.document} == {"true"}
 
 
-async def test_an_older_release_may_ignore_the_stored_address_of_the_metrics(tmp_path: Path) -> None:
+async def test_the_address_of_the_metrics_is_stored(tmp_path: Path) -> None:
     before, after, path = Nodes(lambda: 0.0), Nodes(lambda: 0.0), tmp_path / "nodes.json"
     register(before, metrics="10.0.0.5:15090")
     NodeFile(path, before)._prepare_save()()
-    assert json.loads(path.read_bytes())[0]["registration"]["metrics?"] == "10.0.0.5:15090"
     NodeFile(path, after).load()
     assert after.workloads == before.workloads

@@ -39,7 +39,7 @@ async def poll(gate, stamps=(), version=THEIRS, bundle=THEIRS, more=()):
     headers = [(b"if-none-match", f'"{version}"'.encode()), (b"meshd-bundle", bundle.encode()), *more]
     if stamps:
         value = write_stamps([Stamp(hash_version(each), 0) for each in stamps])
-        headers += [(b"meshd-format", b"10"), (b"meshd-stamp", value)]
+        headers += [(b"meshd-stamp", value)]
     try:
         response = await gate.poll(respond, Request(b"GET", "/v1/config", Headers.of(headers), b"", CALLER))
     except Refusal:
@@ -104,13 +104,13 @@ async def test_a_control_plane_that_has_not_read_its_store_confirms_no_configura
     assert await poll(gate, (THEIRS, OURS), version="") == NOTHING
 
 
-@pytest.mark.parametrize(("has_read_store", "expected"), [(True, NOTHING), (False, ONLY_BANS)])
-async def test_an_older_client_gets_no_roots_of_a_stale_store(autojump_clock, nursery, has_read_store, expected):
+@pytest.mark.parametrize("has_read_store", [True, False])
+async def test_a_client_without_stamps_gets_only_the_bans_of_a_stale_store(autojump_clock, nursery, has_read_store):
     gate = start_gate(nursery)
     gate.state.catch_up = trio.lowlevel.checkpoint
     if not has_read_store:
         gate.store.version = str
-    assert await poll(gate) == expected
+    assert await poll(gate) == ONLY_BANS
 
 
 async def test_a_client_that_got_its_first_configuration_here_can_poll_again(autojump_clock, nursery):
@@ -120,9 +120,7 @@ async def test_a_client_that_got_its_first_configuration_here_can_poll_again(aut
 
 async def test_new_bans_come_with_their_stamp_and_keep_that_of_the_store(autojump_clock, nursery):
     stamps = write_stamps([Stamp(hash_version(each), 0) for each in (THEIRS, OURS)])
-    headers = Headers.of(
-        [(b"if-none-match", f'"{THEIRS}"'.encode()), (b"meshd-format", b"10"), (b"meshd-stamp", stamps)]
-    )
+    headers = Headers.of([(b"if-none-match", f'"{THEIRS}"'.encode()), (b"meshd-stamp", stamps)])
     response = await start_gate(nursery).poll(respond, Request(b"GET", "/v1/config", headers, b"", CALLER))
     assert read_stamps(dict(response.headers)[b"meshd-stamp"])[0] == read_stamps(stamps)[0]
 
@@ -138,7 +136,7 @@ async def test_a_client_that_returns_with_newer_data_is_no_longer_confirmed(auto
     assert await poll(gate, (OURS, THEIRS), bundle=OURS) == NOTHING
 
 
-async def test_an_older_client_with_this_bundle_gets_its_successor(autojump_clock, nursery):
+async def test_a_client_without_stamps_and_with_this_bundle_gets_its_successor(autojump_clock, nursery):
     gate = start_gate(nursery)
     gate.store.version = str
     assert await poll(gate, bundle=OURS) == NOTHING

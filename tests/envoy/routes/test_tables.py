@@ -17,9 +17,9 @@ from meshd.envoy.routes.tables import Routing, explicit_proxy, route_configurati
 from meshd.envoy.values import Json
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Cluster, HashCookie, Hashing, TlsMode, UpstreamTls
-from meshd.protocol.snapshot.legacy import with_service_listeners
 from meshd.protocol.snapshot.listener import FilterChain, HttpManager, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction, HeaderMatch, HeaderOperations, MatchKind, Percent, StringMatch
+from meshd.protocol.snapshot.migration import with_service_listeners
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import (
     DirectResponse,

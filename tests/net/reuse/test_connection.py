@@ -25,7 +25,7 @@ async def sides():
 
 
 def reusable(client, server):
-    return [ReusableConnection(side, is_client=side is client, supports_reset=True) for side in (client, server)]
+    return [ReusableConnection(side, is_client=side is client) for side in (client, server)]
 
 
 async def finish(*streams):

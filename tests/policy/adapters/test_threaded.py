@@ -6,7 +6,6 @@ import os
 import signal
 from pathlib import Path
 
-import attrs
 import pytest
 import trio
 import trio.testing
@@ -14,13 +13,8 @@ import trio.testing
 from meshd.errors import ProblemKind
 from meshd.net.owners import process_problems
 from meshd.net.virtual_time import real_time
-from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
-from meshd.protocol.snapshot.listener import Listener
 from meshd.units import MIB
-from tests.support.builders.compiled import compiled
 from tests.support.builders.resources import resource
-from tests.support.mesh.proxies import UNDECLARED, start_proxy
 from tests.support.system.programs import PATIENCE, needs_linux
 
 THREADED = "threaded: true, timeout: 60s"
@@ -370,13 +364,3 @@ class adapter:
     proxy = await start(nursery, HELPERS + code, f"threaded: {threaded}, timeout: 60s")
     answer = await send(proxy)
     assert answer.headers.get_all(b"set-cookie") == [b"a=1; Path=/app", b"b=2, 3; Path=/app"]
-
-
-async def test_an_older_proxy_denies_the_requests(nursery, autojump_clock):
-    text = resource("Adapter", "a", "{file: a.py, threaded: true, failOpen: true}", namespace="other")
-    snapshot = compiled(text, attrs.evolve(UNDECLARED, reads=8))
-    codec = Codecs(8, features=SNAPSHOT_FEATURES).of(Listener)
-    proxy = await start_proxy(nursery, "", UNDECLARED)
-    listeners = tuple(codec.read(codec.write(each), "") for each in snapshot.listeners)
-    proxy.running.apply(attrs.evolve(snapshot, listeners=listeners))
-    assert await proxy.status() == 403

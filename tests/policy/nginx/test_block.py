@@ -3,43 +3,25 @@
 from __future__ import annotations
 
 import ssl
-from itertools import product
 
-import attrs
 import pytest
 
-from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.gateway_api.annotations import CREDENTIAL
-from meshd.config.model.mesh import Mesh
 from meshd.net.tls.connection import wrap_client
 from meshd.policy.nginx.client import MAX_ADDRESSES
-from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
-from meshd.protocol.snapshot.formats import FORMAT
-from meshd.protocol.snapshot.route import RouteTable
-from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_ca
 from tests.support.builders.resources import authorization_policy
 from tests.support.builders.tls import FakeSecret
 from tests.support.fakes.backends import answer
 from tests.support.fakes.connections import receive_until_closed
 from tests.support.mesh.nginx import SETTING, config_map, ingress, secret
-from tests.support.mesh.proxies import CLIENT, GATEWAY, SERVICES, start_proxy
+from tests.support.mesh.proxies import CLIENT, GATEWAY, start_proxy
 
 LOGIN = {"auth-url": "http://login.default.svc/"}
 
 
 def location(text: str, **more: str) -> str:
     return ingress({"configuration-snippet": text, **more})
-
-
-async def start_with_format(nursery, text: str, reader: int):
-    proxy = await start_proxy(nursery, "", GATEWAY)
-    snapshot = compile_snapshot(Mesh.of((*SERVICES, *documents(SETTING + text))), GATEWAY)
-    codec = Codecs(reader, features=SNAPSHOT_FEATURES).of(RouteTable)
-    tables = tuple(codec.read(codec.write(each), "") for each in snapshot.route_tables)
-    proxy.running.apply(attrs.evolve(snapshot, route_tables=tables))
-    return proxy
 
 
 async def send(proxy, target: str, lines: str = "", body: str = "") -> int:
@@ -139,7 +121,7 @@ ORDER_OF_CHECKS = {
         {"GET /%z": 204},
     ),
 }
-OF_OLDER_CONTROL_PLANES = {
+SIMPLE_CASES = {
     "limit_except": (location("limit_except GET { deny all; }"), {"GET /": 200, "PUT /": 403}),
     "allowed client": (location(f"limit_except GET {{ allow {CLIENT}; deny all; }}"), {"PUT /": 200}),
     "all allowed": (location("limit_except GET { allow all; }"), {"PUT /": 200}),
@@ -157,13 +139,10 @@ OF_OLDER_CONTROL_PLANES = {
 }
 
 
-@pytest.mark.parametrize(
-    ("case", "reader"),
-    [*product(ORDER_OF_CHECKS, [FORMAT]), *product(CASES, [7]), *product(OF_OLDER_CONTROL_PLANES, [6])],
-)
-async def test_statuses(nursery, autojump_clock, case: str, reader: int) -> None:
-    text, expected = (CASES | ORDER_OF_CHECKS | OF_OLDER_CONTROL_PLANES)[case]
-    proxy = await start_with_format(nursery, text, reader)
+@pytest.mark.parametrize("case", [*ORDER_OF_CHECKS, *CASES, *SIMPLE_CASES])
+async def test_statuses(nursery, autojump_clock, case: str) -> None:
+    text, expected = (CASES | ORDER_OF_CHECKS | SIMPLE_CASES)[case]
+    proxy = await start_proxy(nursery, SETTING + text, GATEWAY)
     proxy.login.default = answer(401)
     for request, status in expected.items():
         method, target = request.split()
@@ -258,9 +237,3 @@ async def test_a_location_refuses_a_client_behind_too_many_of_its_proxies(nurser
     proxy = await start_proxy(nursery, SETTING + location("real_ip_header x-forwarded-for;", **server), GATEWAY)
     assert await proxy.status() == 200
     assert await proxy.status("/", {"x-forwarded-for": "192.0.2.66" + f",{CLIENT}" * MAX_ADDRESSES}) == 403
-
-
-async def test_with_an_older_control_plane_the_login_gets_the_path_of_the_client(nursery, autojump_clock) -> None:
-    proxy = await start_with_format(nursery, ingress({"auth-request-redirect": "$uri", **LOGIN}), 6)
-    await proxy.status("/a")
-    assert proxy.login.requests[0].headers.get(b"x-auth-request-redirect") == b"/a"

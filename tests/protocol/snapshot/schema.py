@@ -16,7 +16,6 @@ import attrs
 from meshd.protocol.messages import proxy
 from meshd.protocol.snapshot import decoder
 from meshd.protocol.snapshot.codec import Codecs, hints_of, key_of
-from meshd.protocol.snapshot.formats import FORMAT
 from meshd.telemetry.logs.operators import OPERATORS
 
 SENT_BY_PROXIES = (
@@ -89,14 +88,10 @@ def _default(field: attrs.Attribute[typing.Any]) -> str:
     return f" = {default.value if isinstance(default, Enum) else default!r}"
 
 
-def operators(number: int) -> dict[str, str]:
-    """The ``%OPERATORS%`` of a format, and where they can be used."""
-    return {
-        f"%{name}%": "logs, headers" if each.in_headers else "logs"
-        for name, each in OPERATORS.items()
-        if each.since <= number
-    }
+def operators() -> dict[str, str]:
+    """The ``%OPERATORS%``, and where they can be used."""
+    return {f"%{name}%": "logs, headers" if each.in_headers else "logs" for name, each in OPERATORS.items()}
 
 
 if __name__ == "__main__":
-    print(*(f"{part}: {what}" for part, what in sorted((operators(FORMAT) | schema()).items())), sep="\n")  # noqa: T201 - that is its job
+    print(*(f"{part}: {what}" for part, what in sorted((operators() | schema()).items())), sep="\n")  # noqa: T201 - that is its job

@@ -38,6 +38,16 @@ def test_dns_names_are_the_same(both) -> None:
     assert {names.owner(address): address for address in table.virtual.values()} == table.virtual
 
 
+def test_unpacking_gives_the_whole_snapshot(both) -> None:
+    packed, whole = both
+    unpacked = packed.unpacked()
+    assert (type(unpacked), unpacked.on_demand) == (Snapshot, ())
+    for name in ("route_tables", "clusters", "endpoints"):
+        assert set(getattr(unpacked, name)) == set(getattr(whole, name)), name
+    chains = [{each.name: set(each.every_chain) for each in snapshot.listeners} for snapshot in (unpacked, whole)]
+    assert chains[0] == chains[1]
+
+
 def test_callers_are_the_same(both) -> None:
     packed, whole = both
     callers = Callers(whole.endpoints)

@@ -287,35 +287,38 @@ def test_an_encode_memo_forgets_what_two_turns_did_not_use() -> None:
     assert len(made) == 2
 
 
+NEXT_FORMAT = FORMAT + 1
+
+
 def test_what_has_nothing_new_is_the_same_for_every_reader() -> None:
-    assert encode(wide(3), reader=FIRST_FORMAT) == encode(wide(3))
+    assert encode(wide(3), reader=FIRST_FORMAT) == encode(wide(3), reader=NEXT_FORMAT)
 
 
 def test_an_older_reader_gets_what_it_knows() -> None:
     snapshot = Snapshot(
         clusters=(Cluster("a"), Cluster("b", subset="v1")), endpoints=(EndpointGroup("a", (Endpoint("h", 1, 7),)),)
     )
-    memo = EncodeMemo((Feature("subsets", FORMAT, "Cluster.subset", protects=False),))
+    memo = EncodeMemo((Feature("subsets", NEXT_FORMAT, "Cluster.subset", protects=False),))
     old = encode(snapshot, memo, reader=FIRST_FORMAT)
     assert old.left_out == ("subsets",)
     assert encode(snapshot, memo, reader=FIRST_FORMAT).left_out == ("subsets",), "also when it was written before"
     assert read(old).clusters == (Cluster("a"), Cluster("b"))
     assert encode(attrs.evolve(snapshot, clusters=()), memo, reader=FIRST_FORMAT).left_out == ()
-    new = encode(snapshot, memo)
+    new = encode(snapshot, memo, NEXT_FORMAT)
     assert read(new).clusters == snapshot.clusters
     assert new.left_out == ()
 
 
 def test_what_an_older_reader_lacks_and_protects_is_an_error() -> None:
-    memo = EncodeMemo((Feature("subsets", FORMAT, "Cluster.subset", protects=True),))
+    memo = EncodeMemo((Feature("subsets", NEXT_FORMAT, "Cluster.subset", protects=True),))
     assert encode(wide(1), memo, reader=FIRST_FORMAT) == encode(wide(1))
     with pytest.raises(ConfigError, match="needs subsets, which this release of the proxy does not support"):
         encode(Snapshot(clusters=(Cluster("b", subset="v1"),)), memo, reader=FIRST_FORMAT)
 
 
 def test_a_whole_collection_that_an_older_reader_lacks() -> None:
-    memo = EncodeMemo((Feature("groups", FORMAT, "Snapshot.endpoints", protects=False),))
-    old, new = encode(wide(1), memo, reader=FIRST_FORMAT), encode(wide(1), memo)
+    memo = EncodeMemo((Feature("groups", NEXT_FORMAT, "Snapshot.endpoints", protects=False),))
+    old, new = encode(wide(1), memo, reader=FIRST_FORMAT), encode(wide(1), memo, NEXT_FORMAT)
     assert (old.left_out, read(old).endpoints) == (("groups",), ())
     assert read(new).endpoints == wide(1).endpoints
     assert encode(Snapshot(), memo, reader=FIRST_FORMAT).left_out == ()

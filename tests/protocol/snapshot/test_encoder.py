@@ -52,7 +52,10 @@ def slowly(after: Joined, before: Joined) -> set[bytes]:
 
 
 @pytest.mark.slow
-@given(st.lists(st.tuples(CHANGING, CHANGING, st.booleans()), min_size=1, max_size=4), st.sampled_from((1, FORMAT)))
+@given(
+    st.lists(st.tuples(CHANGING, CHANGING, st.booleans()), min_size=1, max_size=4),
+    st.sampled_from((FORMAT, FORMAT + 1)),
+)
 def test_it_is_written_as_if_it_were_one(
     versions: list[tuple[dict[str, int], dict[str, int], bool]], reader: int
 ) -> None:

@@ -11,12 +11,13 @@ import pytest
 
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
-from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Feature, features_by_part
+from meshd.protocol.snapshot.formats import FEATURES, FIRST_FORMAT, FORMAT, Feature, features_by_part
 from tests.protocol.snapshot.schema import operators, schema
 
-FORMATS = {int(path.stem): path for path in (Path(__file__).parent / "formats").glob("*.txt")}
-"""What each released format has, as that release's own code said (``schema.py``)."""
+RECORD = Path(__file__).parent / "formats" / f"{FIRST_FORMAT}.txt"
+"""What the last release has, as its own code said (``schema.py``)."""
+
+NEVER_WRITTEN = {"Listener.needs_aliases", "Listener.needs_first_line"}
 
 GUARDS = {
     *("Authorization", "AuthorizationPolicy", "AuthorizationRule", "Source", "Operation", "Condition"),
@@ -25,65 +26,46 @@ GUARDS = {
 }
 """Whatever these gain decides who gets through, or which rule counts."""
 
-NOT_STRICTER = {
-    "AuthorizationPolicy.stands_in",
-    "AuthorizationPolicy.reason",
-    "AuthorizationPolicy.challenge",
-    "ConnectionLimits.names_default_idle_timeout",
-    "DownstreamTls.certificates",
-    "DownstreamTls.trust_anyone",
-}
+NOT_STRICTER = set()
 """Whoever does not know these lets in no more than others."""
 
 
-def released(number: int) -> dict[str, str]:
-    return dict(line.split(": ", 1) for line in FORMATS[number].read_text(encoding="utf-8").splitlines())
+def released() -> dict[str, str]:
+    return dict(line.split(": ", 1) for line in RECORD.read_text(encoding="utf-8").splitlines())
 
 
-@pytest.mark.parametrize("number", sorted(FORMATS))
-def test_a_proxy_of_a_released_format_gets_exactly_what_that_format_has(number: int) -> None:
-    features = features_by_part(SNAPSHOT_FEATURES)
-    known, now = released(number), schema(lambda part: part not in features or features[part].since <= number)
-    classes = {part.partition(".")[0] for part in known}
-    new = sorted(part for part in now.keys() - known.keys() if part.partition(".")[0] in classes)
-    assert new == [], (
-        f"new since format {number}: write a line for each into FEATURES of meshd/protocol/snapshot/formats.py"
-    )
+def test_a_proxy_of_the_last_release_gets_exactly_what_its_format_has() -> None:
+    features = features_by_part(FEATURES)
+    known, now = released(), schema(lambda part: part not in features)
+    new = sorted(now.keys() - known.keys())
+    assert new == [], "write a line for each into FEATURES of meshd/protocol/snapshot/formats.py"
     changed = {part: (known[part], now[part]) for part in now.keys() & known.keys() if known[part] != now[part]}
     assert changed == {}, (
-        f"proxies of format {number} read these otherwise. A class that a union has gained is a line of FEATURES; "
+        "released proxies read these otherwise. A class that a union has gained is a line of FEATURES; "
         "anything else stays as it was, with something new beside it"
     )
-    assert now.keys() <= known.keys()
-    needed = sorted(part for part in known.keys() - now.keys() if "." in part and " = " not in known[part])
-    assert needed == [], f"proxies of format {number} cannot do without these"
+    removed = {part for part in known.keys() - now.keys() if not part.startswith("%")}
+    assert removed <= NEVER_WRITTEN, "saved snapshots may have these"
 
 
-@pytest.mark.parametrize("number", sorted(FORMATS))
-def test_each_operator_has_the_format_that_introduced_it(number: int) -> None:
-    assert operators(number) == {part: use for part, use in released(number).items() if part.startswith("%")}
-
-
-def test_headers_have_no_new_operator() -> None:
-    new = [name for name, use in operators(FORMAT).items() if "headers" in use and name not in released(2)]
-    assert new == [], "layout_for changes only logs and traces, so older proxies would reject a header with these"
+def test_logs_and_headers_have_the_operators_of_the_last_release() -> None:
+    known = {part: use for part, use in released().items() if part.startswith("%")}
+    assert operators() == known, "released proxies reject a new operator, so its format needs a field in FEATURES"
 
 
 @pytest.mark.slow
 def test_features_are_of_a_format_and_name_what_there_is() -> None:
-    assert {feature.since for feature in SNAPSHOT_FEATURES} <= set(range(FIRST_FORMAT + 1, FORMAT + 1))
+    assert {feature.since for feature in FEATURES} <= set(range(FIRST_FORMAT + 1, FORMAT + 1))
     names = {part.partition(".")[0] for part in schema()}
-    unknown = [part for part in features_by_part(SNAPSHOT_FEATURES) if part not in schema() and part not in names]
+    unknown = [part for part in features_by_part(FEATURES) if part not in schema() and part not in names]
     assert unknown == [], "no field, class, member or branch of the snapshot has this name"
-    assert len(features_by_part(SNAPSHOT_FEATURES)) == sum(len(feature.covers) for feature in SNAPSHOT_FEATURES), (
-        "a part came once"
-    )
+    assert len(features_by_part(FEATURES)) == sum(len(feature.covers) for feature in FEATURES), "a part came once"
 
 
 def test_what_decides_who_gets_through_protects() -> None:
     lax = [
         part
-        for part, feature in features_by_part(SNAPSHOT_FEATURES).items()
+        for part, feature in features_by_part(FEATURES).items()
         if part.partition(".")[0] in GUARDS and not feature.protects
     ]
     assert set(lax) == NOT_STRICTER
@@ -91,16 +73,14 @@ def test_what_decides_who_gets_through_protects() -> None:
 
 def test_only_a_registration_is_written_for_its_reader() -> None:
     others = {"CertificateRequest", "PollStatus", "PartsRequest"}
-    assert [part for part in features_by_part(SNAPSHOT_FEATURES) if part.partition(".")[0] in others] == [], (
-        "say it in a header"
-    )
+    assert [part for part in features_by_part(FEATURES) if part.partition(".")[0] in others] == [], "say it in a header"
 
 
 def test_what_a_feature_covers_can_be_left_out() -> None:
     parts = schema()
     needed = [
         part
-        for part in features_by_part(SNAPSHOT_FEATURES)
+        for part in features_by_part(FEATURES)
         if "." in part and part in parts and _is_needed_field(part, parts[part])
     ]
     assert needed == [], "a new field needs a default"

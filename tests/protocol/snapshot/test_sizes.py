@@ -16,7 +16,7 @@ LIMIT = 40_000
 LARGE = "x" * LIMIT
 
 
-@pytest.fixture(params=[1, 7, FORMAT])
+@pytest.fixture(params=[FORMAT, FORMAT + 1])
 def send(request, monkeypatch):
     for name, size in (("MAX_LEAF_SIZE", LIMIT), ("MAX_BRANCH_SIZE", LIMIT), ("SMALL_LEAF_SIZE", LIMIT // 4)):
         monkeypatch.setattr(encoder, name, size)

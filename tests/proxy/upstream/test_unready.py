@@ -72,8 +72,7 @@ async def test_a_new_connection_has_mutual_tls(nursery, autojump_clock):
     assert b"istio" in await (await listener.accept()).receive()
 
 
-@pytest.mark.parametrize("other", [{"reads": 5}, {"envoy": True}])
-async def test_other_proxies_get_neither_the_endpoint_nor_its_listener(nursery, other):
-    engine = (await start_proxy(nursery, in_slice(ready=False), attrs.evolve(SIDECAR, **other))).running.engine
+async def test_envoy_gets_neither_the_endpoint_nor_its_listener(nursery):
+    engine = (await start_proxy(nursery, in_slice(ready=False), attrs.evolve(SIDECAR, envoy=True))).running.engine
     assert [each.address.host for each in engine.upstreams[CLUSTER].hosts.values()] == [SECOND]
     assert [name for name in engine.config.listeners if name.endswith("_7000")] == [f"{SECOND}_7000"]

@@ -192,7 +192,7 @@ async def test_no_call_waits_long_while_another_locality_works(nursery, autojump
     assert max(each.outcomes.failures for each in proxy.engine.upstreams["c"].hosts.values()) == 1
 
 
-async def test_an_older_sidecar_gets_one_probe_a_second(nursery, autojump_clock):
+async def test_an_envoy_sidecar_gets_one_probe_a_second(nursery, autojump_clock):
     proxy = await RunningProxy.start(nursery, serving(endpoint(A, mtls=True)), limits=LIMITS)
     sidecar = await proxy.upstream(A, "old", answer(503, b"", [UNREACHABLE]))
     proxy.get_soon(nursery, 2)

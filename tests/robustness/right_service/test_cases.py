@@ -11,7 +11,6 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.envoy.listeners import addressed_listeners
 from meshd.envoy.routes.tunnels import tunnels
 from meshd.net.address import Address
-from meshd.protocol.snapshot import packs
 from meshd.protocol.snapshot.addresses import allocate
 from meshd.proxy.dns import leases
 from meshd.proxy.engine import SWEEP_INTERVAL
@@ -73,23 +72,6 @@ async def test_the_lease_with_the_oldest_query_ends(nursery, autojump_clock, mon
     addresses = [caller.resolve(each) for each in ("db", "web", "db", "other")]
     caller.apply(snapshot_of())
     assert [*map(caller.proxy.engine.config.names().owner, addresses)] == [DB.host, "", DB.host, OTHER.host]
-
-
-@both_forms
-async def test_a_snapshot_of_format_7_still_distinguishes_services(nursery, autojump_clock, packed, monkeypatch):
-    calls = {
-        Call(way, each.name, 5432, each.ports[0][1], "www.example"): server_of(each)
-        for way in ("dns", "bind", "connect")
-        for each in (DB, OTHER, WEB)
-    }
-    with monkeypatch.context() as older:
-        older.setattr(packs, "WRITTEN_FORMAT", packs.WRITTEN_FORMAT._replace(word="unknown"))
-        snapshot = snapshot_of(DB, OTHER, WEB, packed=packed, reads=7)
-    assert not any(each.service for each in snapshot.listeners)
-    caller = await Caller.start(nursery, calls, SERVERS, dns=True)
-    caller.apply(snapshot)
-    for _ in range(3):
-        assert {each: await caller.reached(each) for each in calls} == calls
 
 
 @pytest.mark.parametrize("dns", [False, True])

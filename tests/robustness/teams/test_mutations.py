@@ -17,7 +17,6 @@ from meshd.errors import MeshdError
 from meshd.net.tls.connection import wrap_client
 from meshd.protocol.snapshot.decoder import DecodeMemo, decode
 from meshd.protocol.snapshot.encoder import encode
-from meshd.protocol.snapshot.formats import FORMAT
 from tests.robustness.teams.envoy import EnvoyJudge
 from tests.robustness.teams.mutations import DOCUMENTS, MUTATIONS, Mutation
 from tests.support.builders.documents import documents
@@ -92,7 +91,7 @@ class Team:
         """Move team b's endpoint, deny another path, revoke another client, and see all. Returns the running snapshot."""
         self.changes += 1
         port = PORTS[self.changes % 2]
-        scope = attrs.evolve(self.proxy.attributes, reads=FORMAT if self.changes % 3 else 7)
+        scope = self.proxy.attributes
         self.secrets.mesh = Mesh.of((*team_a, *TEAM_B[port]))
         compiled = compile_snapshot(self.secrets.mesh, scope, self.flow)
         encoded = encode(compiled, self.flow.encoded, scope.reads)

@@ -24,9 +24,11 @@ from meshd.net.http.h1.client import H1ClientConnection
 from meshd.net.http.headers import RequestHead
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.protocol.snapshot.filters import Quota, Quotas
+from meshd.protocol.snapshot.formats import FORMAT
 from meshd.protocol.snapshot.limits import Allowance
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import Mesh
+from tests.support.builders.leases import SEQUENCES
 from tests.support.builders.snapshots import forward, inbound, route
 from tests.support.mesh.control import CONTROL, OPERATORS, RunningControl, WallClock
 
@@ -65,6 +67,7 @@ class Client:
 
     async def ask(self, method: str, path: str, body: object = b"", **headers: str) -> Answer:
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
+        headers = {"meshd_format": str(FORMAT), **headers}
         lines = tuple((name.replace("_", "-").encode(), value.encode()) for name, value in headers.items())
         exchange = ControlPlaneRequest(method.encode(), path, data, lines, 10_000_000, 100.0)
         try:
@@ -97,12 +100,15 @@ async def ask_operators(
     body: bytes = b"",
     origin: bytes = b"",
     credential: str = "",
+    agent: str = "",
 ) -> tuple[int, bytes]:
     client = H1ClientConnection(await control.network.connect(OPERATORS))
     stream = client.open()
     request = RequestHead(method, path.encode(), host, length=len(body))
     if origin:
         request.headers.add(b"origin", origin)
+    if agent:
+        request.headers.add(b"user-agent", agent.encode())
     if credential:
         request.headers.add(b"authorization", b"Bearer " + credential.encode())
     await stream.send_head(request, body, end=True)
@@ -136,7 +142,10 @@ def lease_request(*asks: dict[str, object], allowance: str = "Quota default/plan
 
 async def lease(client: Client, node: str = "one", **content: object) -> Any:
     answer = await client.ask(
-        "POST", "/v1/leases", lease_request({"key": "a", "holder": "1", **content}), meshd_node=node
+        "POST",
+        "/v1/leases",
+        lease_request({"key": "a", "holder": "1", "sequence": next(SEQUENCES), **content}),
+        meshd_node=node,
     )
     (reply,) = answer.json["replies"]
     (found,) = reply["leases"]

@@ -48,7 +48,8 @@ class Sidecar:
         for _, confirm in named:
             confirm()
         self.rows = [row for row, _ in named]
-        return {(row.service, row.way, row.protocol, row.requests, row.errors) for row in self.rows if row.has_traffic}
+        with_traffic = (row for row in self.rows if row.requests or row.bytes)
+        return {(row.service, row.way, row.protocol, row.requests, row.errors) for row in with_traffic}
 
 
 async def start_sidecar(nursery, **options) -> Sidecar:

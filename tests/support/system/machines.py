@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -188,12 +188,8 @@ class UnitMachine:
             deadline = time.monotonic() + PATIENCE
             while "http.server" not in self.commands[unit]:
                 assert time.monotonic() < deadline, f"{unit} does not become ready"
-                try:
+                with suppress(TimeoutError):
                     if b"READY=1" in notify.recv(4096):
-                        return
-                except TimeoutError:
-                    # The first control plane did not notify systemd.
-                    if "INFO serving" in log.read_text(errors="replace"):
                         return
 
 

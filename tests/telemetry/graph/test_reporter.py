@@ -149,7 +149,7 @@ def test_tls_of_the_application_is_reported(reporter) -> None:
         made = reviews_exchange(direction, **SENT)
         made.connection = attrs.evolve(made.connection, server_name="api.example")
         reporter.tcp.count_opened(made)
-        assert [(seen.requests, seen.tls) for seen in reporter.tell() if seen.has_traffic] == [(1, 1)], direction
+        assert [(seen.requests, seen.tls) for seen in reporter.tell() if seen.requests] == [(1, 1)], direction
 
 
 def test_refusals_are_no_errors(reporter) -> None:

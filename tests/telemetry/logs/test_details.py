@@ -78,8 +78,7 @@ async def test_times_and_certificates(mesh: Mesh, monkeypatch: pytest.MonkeyPatc
     assert re.fullmatch(r"[0-9a-f]{64} [0-9a-f]+ 20\S+Z", shown(certificate, *server))
 
 
-@pytest.mark.parametrize(("reads", "expected"), [(3, "%DURATION% - -"), (4, "%DURATION% %RESPONSE_DURATION% -")])
-def test_a_proxy_gets_only_the_operators_that_it_has(reads: int, expected: str) -> None:
+def test_a_proxy_gets_only_the_operators_that_it_has() -> None:
     settings = json.dumps({"accessLogFormat": "%DURATION% %RESPONSE_DURATION% %COMMON_DURATION(a:b)%"})
     mesh = MeshModel.of(documents(resource("ConfigMap", "istio", {"mesh": settings}, namespace="istio-system")))
-    assert compile_snapshot(mesh, ProxyAttributes(reads=reads)).telemetry.access_log.layout == expected
+    assert compile_snapshot(mesh, ProxyAttributes()).telemetry.access_log.layout == "%DURATION% %RESPONSE_DURATION% -"

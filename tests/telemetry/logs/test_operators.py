@@ -2,21 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 import pytest
 
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import ConfigError
-from meshd.protocol.snapshot.formats import FORMAT
 from meshd.request.exchange import Exchange
-from meshd.telemetry.logs.operators import LOG_OPERATORS, OPERATORS, clock, parse_format
-from tests.support.builders.compiled import compiled
-from tests.support.builders.envoy import manager
-from tests.support.builders.envoy_filters import envoy_filter, within
+from meshd.telemetry.logs.operators import LOG_OPERATORS, clock, parse_format
 from tests.support.builders.exchanges import finished, opaque, refused
-from tests.support.builders.resources import resource
 
 NOW = 104.0256
 WALL = 1_700_000_000.0256
@@ -153,43 +146,3 @@ def test_the_manual_lists_all_operators() -> None:
     text = (Path(__file__).parents[3] / "docs/observe/access-logs.md").read_text(encoding="utf-8")
     listed = text.partition("### Operators for access logs")[2].partition("\n#")[0]
     assert sorted(name for name in LOG_OPERATORS if f"`{name}`" not in listed) == []
-
-
-LAYOUT = "new=%PROTOCOL%"
-LOGGER = {"@type": "type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog"}
-PATCH = manager({"access_log": [{"typed_config": {**LOGGER, "log_format": {"text_format": LAYOUT}}}]})
-COLLECTOR = {"service": "collector.test", "port": 4317}
-
-
-def mesh_settings(**settings):
-    return resource("ConfigMap", "istio", {"mesh": json.dumps(settings)}, namespace="istio-system")
-
-
-def log_provider(**provider):
-    return mesh_settings(extensionProviders=[{"name": "a", **provider}], defaultProviders={"accessLogging": ["a"]})
-
-
-PLACES = {
-    "mesh": mesh_settings(accessLogFormat=LAYOUT),
-    "file": log_provider(envoyFileAccessLog={"logFormat": {"text": LAYOUT}}),
-    "label": log_provider(envoyOtelAls={**COLLECTOR, "logFormat": {"labels": {"a": LAYOUT}}}),
-    "patch": envoy_filter(within("SIDECAR_OUTBOUND", PATCH)),
-    "tag": mesh_settings(extensionProviders=[{"name": "a", "opentelemetry": COLLECTOR}])
-    + resource(
-        "Telemetry",
-        "a",
-        {"tracing": [{"providers": [{"name": "a"}], "customTags": {"a": {"formatter": {"value": LAYOUT}}}}]},
-    ),
-}
-
-
-@pytest.mark.fast_sample(2)
-@pytest.mark.parametrize("place", PLACES)
-def test_an_older_proxy_gets_no_new_operator(place, monkeypatch):
-    monkeypatch.setitem(OPERATORS, "PROTOCOL", OPERATORS["PROTOCOL"]._replace(since=FORMAT))
-    old, new = (repr(compiled(PLACES[place], ProxyAttributes(reads=each))) for each in (FORMAT - 1, FORMAT))
-    assert ("new=-" in old, LAYOUT in old, LAYOUT in new, "new=-" in new) == (True, False, True, False)
-
-
-def test_no_operator_has_a_future_format():
-    assert max(each.since for each in OPERATORS.values()) <= FORMAT

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 import attrs
 
@@ -20,17 +20,10 @@ from meshd.config.kinds.security import Action, AuthorizationPolicy, Rule
 from meshd.config.model.providers import find_service
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.secrets import policy_secret
-from meshd.protocol.snapshot.filters import AccessList, AccessLists, AuthorizationRule, Operation, Scoped
+from meshd.protocol.snapshot.filters import AuthorizationRule, Operation
 from meshd.protocol.snapshot.matches import HeaderOperations, Redirect, RouteMatch
 from meshd.protocol.snapshot.matching import compile_any
 from meshd.protocol.snapshot.spellings import host_pattern
-
-ENVOY_POLICIES_SINCE: Final = 12
-"""The snapshot format. An older proxy with Envoy refuses the requests of a policy that has a secret."""
-_FORMATS_WITHOUT_SCOPES: Final = range(2, 9)
-_REQUIRE_HTTP: Final = AccessLists((AccessList("AccessList scopes", by="request.headers[authorization]"),))
-"""An empty list, which denies nothing. Without a filter that reads requests, an older sidecar forwards unusual ones as
-TCP at a port without a declared protocol, where they would bypass ``Scoped.substitute``."""
 
 
 def compile_extensions(
@@ -49,10 +42,7 @@ def compile_extensions(
         selected = [each for each in policies if each.kind == kind.name]
         if selected and kind.compile is not None:
             compiled += kind.compile(selected, compiler)
-    if scope.reads in _FORMATS_WITHOUT_SCOPES and any(isinstance(each, Scoped) for each in compiled.http):
-        return compiled + CompiledFilters(http=() if view.is_gateway else (_REQUIRE_HTTP,))
-    needs_secrets = not scope.envoy or scope.reads >= ENVOY_POLICIES_SINCE
-    secrets = filter(None, map(policy_secret, policies if needs_secrets else ()))
+    secrets = filter(None, map(policy_secret, policies))
     return attrs.evolve(
         compiled, secrets=tuple(each for each in secrets if (scope.namespace, each) in mesh.gateway_secrets)
     )

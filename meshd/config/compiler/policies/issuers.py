@@ -5,7 +5,6 @@ A direct request would have no client certificate, and DNS may not know the name
 
 from __future__ import annotations
 
-from typing import Final
 from urllib.parse import urlsplit
 
 import attrs
@@ -19,13 +18,10 @@ from meshd.config.model.mesh import Mesh
 from meshd.protocol.messages.docker import service_address
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
 
-ISSUER_CLUSTERS_SINCE: Final = 8
-"""The first format whose proxies use ``keys_cluster`` also for discovery and with Envoy."""
-
 
 def with_issuer_clusters(view: ProxyView, tokens: TokenRules | None) -> tuple[TokenRules | None, list[ServiceCluster]]:
     """The same rules with their ``keys_cluster``, and these clusters."""
-    if tokens is None or view.scope.reads < ISSUER_CLUSTERS_SINCE:
+    if tokens is None:
         return tokens, []
     pairs = [(rule, _issuer_cluster(view, rule)) for rule in tokens.rules]
     rules = (rule if cluster is None else attrs.evolve(rule, keys_cluster=cluster.cluster) for rule, cluster in pairs)

@@ -3,7 +3,7 @@
 The receiving sidecar checks every connection, so a caller gains nothing by a pod's address or by having no sidecar.
 The Host header and the server name of mutual TLS show which service the caller meant. If they do not, the policies of
 each service on the port must allow a request. Then those of the workload must allow it. Each of these steps is an
-ordinary authorization filter, which older proxies and Envoy support.
+ordinary authorization filter, which Envoy also supports.
 """
 
 from __future__ import annotations

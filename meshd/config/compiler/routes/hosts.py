@@ -21,7 +21,7 @@ import attrs
 from meshd.config.compiler.copies import TOO_MANY_ROUTES
 from meshd.config.compiler.routes import http
 from meshd.config.compiler.routes.split import split_route
-from meshd.config.compiler.view import WORKLOAD_ADDRESSES_SINCE, ProxyView
+from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
 from meshd.config.model.discovery.services import NO_ADDRESS, Service
 from meshd.config.model.hosts import NameIndex, address_literals, domains, is_wildcard
@@ -255,7 +255,7 @@ def _service_host(view: ProxyView, service: Service, number: int, routes: tuple[
 
 def _workload_addresses(view: ProxyView, service: Service, number: int) -> tuple[str, ...]:
     """The addresses by which HTTP clients call single workloads. For other protocols, each of them has a listener."""
-    if not service.is_called_by_workload_address or view.scope.reads < WORKLOAD_ADDRESSES_SINCE:
+    if not service.is_called_by_workload_address:
         return ()
     port = service.port(number)
     if port is None or not port.protocol.http or NO_ADDRESS not in service.addresses_at(number):

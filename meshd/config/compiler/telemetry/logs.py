@@ -35,8 +35,7 @@ from meshd.config.model.hosts import DOMAIN
 from meshd.config.model.providers import PEER_FILTER_STATES, attributes_of, log_format_of
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource
-from meshd.policy.checks import layout_for, log_format_error, usable_layout
-from meshd.protocol.snapshot.formats import FORMAT
+from meshd.policy.checks import log_format_error, usable_layout
 from meshd.protocol.snapshot.root import AccessLog, BothAccessLogs, LogCollector, LogForm, LogTarget
 
 LogService = EnvoyHttpGrpcV3LogProvider | EnvoyTcpGrpcV3LogProvider | EnvoyOpenTelemetryLogProvider
@@ -83,7 +82,6 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> tuple[Bo
     clusters: dict[str, ServiceCluster] = {}
 
     def with_cluster(target: LogTarget) -> LogTarget:
-        target = attrs.evolve(target, layout=layout_for(target.layout, view.scope.reads))
         original = target.collector
         if original is None:
             return target
@@ -92,7 +90,6 @@ def resolve_collectors(view: ProxyView, logs: BothAccessLogs | None) -> tuple[Bo
         cluster = clusters[original.provider] = find_collector_cluster(view, service.service, service.port, http2=True)
         collector = attrs.evolve(
             original,
-            labels=tuple((name, layout_for(form, view.scope.reads)) for name, form in original.labels),
             cluster=cluster.cluster,
             host=cluster.host,
             own_ports=cluster.own_ports,
@@ -119,13 +116,13 @@ BUILT_IN_PROVIDER: Final = "envoy"
 """The provider to which MeshConfig's format applies."""
 
 
-def access_log(config: MeshConfig, snapshot_format: int = FORMAT) -> AccessLog:
+def access_log(config: MeshConfig) -> AccessLog:
     """The access log with ``accessLogEncoding`` and ``accessLogFormat``.
 
     If they are not valid, it has Istio's default format, and validation warns about them.
     """
     log = AccessLog(encoding=config.accessLogEncoding.value, layout=config.accessLogFormat)
-    return attrs.evolve(log, layout=layout_for(usable_layout(log), snapshot_format)) if log.layout else log
+    return attrs.evolve(log, layout=usable_layout(log)) if log.layout else log
 
 
 def compile_access_logs(telemetries: Iterable[NamedResource[Telemetry]], config: MeshConfig) -> BothAccessLogs | None:

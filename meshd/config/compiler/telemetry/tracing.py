@@ -21,7 +21,7 @@ from meshd.config.kinds.mesh.proxy_config import ProxyConfig, TracingServiceName
 from meshd.config.kinds.mesh.proxy_config import Tracing as ProxyTracing
 from meshd.config.kinds.telemetry import CustomTag, WorkloadMode
 from meshd.config.kinds.telemetry import Tracing as TelemetryTracing
-from meshd.policy.checks import layout_for, log_format_error
+from meshd.policy.checks import log_format_error
 from meshd.protocol.snapshot.cluster import by_cluster, by_name
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -188,20 +188,20 @@ def _base_settings(
         provider,
         target.collector,
         per_ten_thousand=round(share * 100),
-        tags=_tags(tags or proxy_tracing.customTags, proxy_config, view.scope.reads),
+        tags=_tags(tags or proxy_tracing.customTags, proxy_config),
         longest_path=proxy_tracing.maxPathTagLength or DEFAULT_MAX_PATH_LENGTH,
         mesh=proxy_config.meshId,
         naming=_NAMINGS[proxy_config.tracingServiceName],
     )
 
 
-def _tags(tags: Mapping[str, CustomTag | ProxyTag], proxy_config: ProxyConfig, snapshot_format: int) -> tuple[Tag, ...]:
+def _tags(tags: Mapping[str, CustomTag | ProxyTag], proxy_config: ProxyConfig) -> tuple[Tag, ...]:
     """Sorted by name. A tag with an invalid format is omitted, and validation warns about it."""
-    found = (_tag(name, each, proxy_config.proxyMetadata, snapshot_format) for name, each in sorted(tags.items()))
+    found = (_tag(name, each, proxy_config.proxyMetadata) for name, each in sorted(tags.items()))
     return tuple(each for each in found if each is not None)
 
 
-def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str], snapshot_format: int) -> Tag | None:
+def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str]) -> Tag | None:
     if tag.literal is not None:
         return Tag(name, TagKind.LITERAL, tag.literal.value)
     if (variable := tag.environment) is not None:
@@ -212,7 +212,7 @@ def _tag(name: str, tag: CustomTag | ProxyTag, metadata: Mapping[str, str], snap
     if tag.header is not None:
         return Tag(name, TagKind.HEADER, tag.header.name, tag.header.defaultValue)
     formatter = tag.formatter if isinstance(tag, CustomTag) else None
-    form = "" if formatter is None else layout_for(formatter.value, snapshot_format)
+    form = "" if formatter is None else formatter.value
     return Tag(name, TagKind.FORMAT, form) if form and not log_format_error(AccessLog(layout=form)) else None
 
 

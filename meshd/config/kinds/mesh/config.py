@@ -388,7 +388,7 @@ class MeshConfig:
     """A field of meshd: pods in ambient mode get sidecars, and these carry out the policies of waypoints."""
     tcpConnectionReuse: bool | None = None
     """A field of meshd: two proxies keep a mutual TLS connection open for the next TCP connection of a client.
-    Without a value, this is on, except for proxies of older releases."""
+    Without a value, this is on."""
 
     UNSUPPORTED: ClassVar[frozenset[str]] = frozenset(
         {

@@ -81,7 +81,7 @@ def _skips_script(snippet: Snippet, *, has_script: bool, has_login: bool) -> boo
     """Whether nginx lets other methods pass without the script. Behind the controller, they get 503."""
     rules = [each.address_rules for each in snippet.method_rules]
     may_pass = any(has_login or each[:1] != ((DENY, "all"),) for each in rules)
-    return may_pass and (has_script or any(not each.superseded for each in (*snippet.guards, *snippet.script)))
+    return may_pass and (has_script or bool(snippet.branches))
 
 
 def _reads_groups_in_response(blocks: Blocks) -> bool:

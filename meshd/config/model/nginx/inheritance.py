@@ -22,7 +22,6 @@ from meshd.config.model.nginx.snippets import (
     ordered_locations,
     with_content_type,
 )
-from meshd.policy.nginx.variables import EXTENDED_VARIABLES
 from meshd.protocol.snapshot.nginx import (
     CONSTANTS,
     FILES,
@@ -35,7 +34,6 @@ from meshd.protocol.snapshot.nginx import (
     NginxLocation,
     Substitutions,
 )
-from meshd.protocol.snapshot.pcre import needs_pcre
 
 Item = TypeVar("Item")
 
@@ -114,7 +112,6 @@ def inherit(location: NginxLocation, blocks: Blocks, constants: Mapping[str, str
         found,
         variables=tuple((name, value) for name, value in values.items() if name in needed and name not in lookups),
         lookups=tuple(each for name, each in lookups.items() if each and name in used),
-        extended_syntax=not used.isdisjoint(EXTENDED_VARIABLES) or any(map(needs_pcre, filter(None, _patterns(found)))),
     )
 
 
@@ -130,7 +127,7 @@ def _with_directives(location: NginxLocation, blocks: Blocks) -> NginxLocation:
     return attrs.evolve(
         location,
         forwarding=_forwarding(blocks),
-        script=with_content_type((*inner.guards, *inner.script), blocks.option("default_type")),
+        script=with_content_type(inner.branches, blocks.option("default_type")),
         method_rules=next(iter(inner.method_rules), None),
         address_rules=rules,
         satisfy_any=blocks.satisfies_any(),
@@ -289,28 +286,14 @@ def _error_pages(
             attrs.evolve(each, statuses=tuple(sorted({*each.statuses} - taken))) for each in http
         )
     return (
-        tuple(_with_named_location(each, blocks) for each in redirects),
+        tuple(_without_missing_target(each, blocks) for each in redirects),
         errors and attrs.evolve(errors, of_application=switch == "on"),
         bool(redirects or has_signin) and switch == "on",
     )
 
 
-def _with_named_location(redirect: ErrorRedirect, blocks: Blocks) -> ErrorRedirect:
+def _without_missing_target(redirect: ErrorRedirect, blocks: Blocks) -> ErrorRedirect:
     if not redirect.target.startswith("@"):
         return redirect
-    named_snippet = next((each.snippet for each in blocks.server.named_locations if each.path == redirect.target), None)
-    if named_snippet is None:
-        return ErrorRedirect(redirect.statuses)
-    headers = _response_headers(attrs.evolve(blocks.outer, inner=named_snippet))
-    return attrs.evolve(redirect, script=(*named_snippet.guards, *named_snippet.script), response_headers=headers)
-
-
-def _patterns(location: NginxLocation) -> Iterator[str]:
-    """The patterns in the fields that older proxies read."""
-    yield from (location.pattern, *(each.pattern for each in location.replacements))
-    if location.client_certificate is not None:
-        yield location.client_certificate.subject
-    for branch in (*location.server_script, *location.script, *(location.auth.script if location.auth else ())):
-        if branch.operator == "~":
-            yield branch.operand
-        yield from (each.subject for each in branch.statements if each.action == "rewrite")
+    exists = any(location.path == redirect.target for location in blocks.server.named_locations)
+    return redirect if exists else ErrorRedirect(redirect.statuses)

@@ -37,7 +37,6 @@ from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.grouping import grouped
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
-from meshd.protocol.snapshot.filters import Compression, FilterSpec, ResponseCompression
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.names import outbound_cluster
 from meshd.protocol.snapshot.nginx import (
@@ -51,7 +50,7 @@ from meshd.protocol.snapshot.nginx import (
     NginxLocation,
     Statement,
 )
-from meshd.protocol.snapshot.pcre import match_path, needs_pcre
+from meshd.protocol.snapshot.pcre import match_path
 from meshd.protocol.snapshot.regex import MatchLimitError
 from meshd.protocol.snapshot.route import WeightedCluster
 from meshd.text import printable
@@ -212,8 +211,7 @@ class HostRules:
             yield refusal
             return
         for match in self._matches[host.name]:
-            rules = self._of_match(host, match)
-            yield from map(_with_extended_syntax, rules) if match.uri.regex and needs_pcre(match.uri.regex) else rules
+            yield from self._of_match(host, match)
         yield from (self._other_paths(host, each) for each in self._default_match(host))
 
     def _of_match(self, host: Host, match: Match) -> Iterator[Rule]:
@@ -310,12 +308,8 @@ class HostRules:
         uri, location = match.uri, self._with_directives(host, location)
         settings, canary = location.settings, location.canary
         specification = self._specification(host, match, location)
-        limit = settings.body_limit and attrs.evolve(settings.body_limit, superseded=True)
-        filters: tuple[FilterSpec | None, ...] = (limit, specification, _older_compression(specification))
         subset = self._subset(self._backend(host, settings))
-        additions = RuleAdditions(
-            tuple(filter(None, filters)), subset, self._fallback(location), settings.backend.hashed
-        )
+        additions = RuleAdditions((specification,), subset, self._fallback(location), settings.backend.hashed)
         origin = (specification.resource, location.rule)
         if location.destination is None:
             yield Rule(HTTPRoute(match=(HTTPMatchRequest(uri=uri),), directResponse=_NO_BACKEND), additions, origin)
@@ -530,29 +524,6 @@ def tls_entries(settings: Settings) -> list[TlsEntry]:
         hosts, secret = tuple(str(name).lower() for name in look_up_list(each, "hosts")), look_up(each, "secretName")
         entries.append(TlsEntry(hosts, f"{document.namespace}/{secret}" if secret else ""))
     return entries
-
-
-def _with_extended_syntax(rule: Rule) -> Rule:
-    filters = (
-        attrs.evolve(each, extended_syntax=True) if isinstance(each, NginxLocation) else each
-        for each in rule.additions.filters
-    )
-    return attrs.evolve(rule, additions=attrs.evolve(rule.additions, filters=tuple(filters)))
-
-
-def _older_compression(location: NginxLocation) -> ResponseCompression | None:
-    """The filter for proxies that do not know ``codings``. It has the same conditions for all algorithms."""
-    if not location.codings:
-        return None
-    types = {name for each in location.codings for name in each.content_types}
-    if "*" in types:
-        types = {f"{each}/*" for each in ("application", "font", "image", "text")}
-    compression = Compression(
-        tuple(each.name for each in location.codings),
-        tuple(sorted(each for each in types if "/" in each)),
-        min(each.min_length for each in location.codings),
-    )
-    return ResponseCompression(location.resource, compression, superseded=True)
 
 
 def _cluster(destination: Destination, subset: str) -> str:

@@ -132,6 +132,11 @@ class Snippet:
     inner_locations: tuple[SnippetLocation, ...] = ()
     method_rules: tuple[MethodRules, ...] = ()
 
+    @property
+    def branches(self) -> tuple[Branch, ...]:
+        """The guards and the script, without the guards that ``inner_locations`` or ``method_rules`` enforce."""
+        return tuple(branch for branch in (*self.guards, *self.script) if not branch.superseded)
+
     def option(self, name: str, default: str = "") -> str:
         """The value of a directive in ``options``."""
         return dict(self.options).get(name, default)

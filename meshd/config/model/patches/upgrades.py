@@ -32,8 +32,6 @@ def _with_upgrade(part: Part, protocol: str, enabled: bool) -> Part:  # noqa: FB
     """The settings with a protocol that is allowed or forbidden."""
     states = dict.fromkeys(part.upgrades, True) | dict.fromkeys(part.disabled_upgrades, False) | {protocol: enabled}
     upgrades = tuple(name for name, state in states.items() if state)
-    if isinstance(part, HttpManager):
-        part = attrs.evolve(part, any_upgrade=part.any_upgrade or (enabled and protocol != "websocket"))
     return attrs.evolve(
         part, upgrades=upgrades, disabled_upgrades=tuple(each for each in states if each not in upgrades)
     )

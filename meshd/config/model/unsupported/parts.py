@@ -126,7 +126,7 @@ class TrafficRefusal:
     exemptions: tuple[Selection, ...] = ()
     """Routes that disable the unsupported filter."""
     translated: bool = False
-    """Only proxies of older releases refuse the traffic, because the others carry out the resource."""
+    """meshd's own proxy carries out the resource, so only an Envoy may have to refuse the traffic."""
 
 
 def accepts_unenforced(document: Document) -> bool:

@@ -11,14 +11,13 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
-from urllib.parse import unquote
 
 import attrs
 import trio
 
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.api.requests import JSON, NO_STORE, Refusal, Request, Response, uncached_response
+from meshd.control.api.requests import JSON, NO_STORE, Refusal, Request, Response
 from meshd.control.audit import AuditWriteError
 from meshd.control.graph.builder import report_interval
 from meshd.control.publisher import PublishedConfig, Publisher
@@ -144,7 +143,7 @@ class ProxyApi:
     _publisher: Publisher[object, ProxyAttributes]
     _nodes: Nodes
     _epoch: str
-    _bundle_version: Callable[[int], str]
+    _bundle_version: Callable[[], str]
     _secrets: SecretLookup
     _limits: PollLimits
     _refusal: Callable[[Workload], str] = lambda _workload: ""
@@ -206,7 +205,6 @@ class ProxyApi:
             self._publisher.wake()
         ttl = max(1, int(self._nodes.limits.ttl))
         calls = self._calls()
-        # Add new members only for agents that announce support for them.
         return Response(
             200,
             write(RegistrationReply(ttl, str(spiffe), workload.refused)),
@@ -235,9 +233,7 @@ class ProxyApi:
         self._nodes.report(node, status, format_of(request.headers))
         self._store_reports(node, request.headers)
         node.supports_tap = request.headers.get(TAP_SUPPORT_HEADER) is not None
-        # The first release does not report its trust bundle, but it fetches the bundle of the last response before it
-        # polls again.
-        node.trusts = (request.headers.get(BUNDLE_HEADER) or node.sent_bundle.encode()).decode("ascii", "replace")
+        node.trusts = (request.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
         versions = known_versions(request.headers)
         try:
             return await self._poll(request, node, status, versions)
@@ -245,20 +241,21 @@ class ProxyApi:
             if refusal.status != 503 or status.applied not in versions or not self._needs_bundle(node):
                 raise
         # A ban must not wait for a configuration, and proxies fetch the bundle only after a successful poll.
-        return Response(304, headers=self._poll_headers(node, status.applied))
+        return Response(304, headers=self._poll_headers(status.applied))
 
     def _needs_bundle(self, node: Node) -> bool:
-        return node.trusts not in ("", self._bundle_version(node.scope.reads)) and self._may_send_bundle()
+        return node.trusts not in ("", self._bundle_version()) and self._may_send_bundle()
 
-    def _poll_headers(self, node: Node, version: str) -> tuple[Header, ...]:
+    def _poll_headers(self, version: str) -> tuple[Header, ...]:
         return (
             (b"etag", f'"{version}"'.encode()),
-            (BUNDLE_HEADER, self._bundle_version(node.scope.reads).encode()),
+            (BUNDLE_HEADER, self._bundle_version().encode()),
             (GENERATION_HEADER, f"{self._epoch}.{self._publisher.generation}".encode()),
             NO_STORE,
         )
 
     async def _poll(self, request: Request, node: Node, status: PollStatus, versions: frozenset[str]) -> Response:
+        reads = node.scope.reads
         try:
             if not self._publisher.generation and not (status.applied and self._needs_bundle(node)):
                 # The control plane has just started. A short delay is better than an error and a retry.
@@ -266,6 +263,9 @@ class ProxyApi:
             if status.applied and not node.sent_bundle:
                 await self._wait_registrations(node, versions)
             scope = node.scope
+            if scope.reads != reads:
+                # A process of another release with the same name has polled meanwhile.
+                scope = attrs.evolve(scope, reads=reads)
             published = await self._latest(scope, versions)
             # The proxy may have registered again meanwhile, or its next process may have begun to poll.
             while scope != node.scope and (scope.reads, scope.packs) == (node.scope.reads, node.scope.packs):
@@ -283,15 +283,15 @@ class ProxyApi:
             raise
         if node.key not in self._waiting:
             self._nodes.expect_poll(node)
-        node.sent_bundle = self._bundle_version(node.scope.reads)
-        headers = (*self._poll_headers(node, published.version), *self.broadcasts.take(node.key))
+        node.sent_bundle = self._bundle_version()
+        headers = (*self._poll_headers(published.version), *self.broadcasts.take(node.key))
         if published.version in versions:
             return Response(304, headers=headers)
         return self._config_response(request, scope, published, versions, headers)
 
     def _poll_time(self, node: Node, headers: Headers) -> float:
         # Roots and bans may have changed between two polls, or while no control plane ran.
-        has_old_bundle = (node.sent_bundle or node.trusts) not in ("", self._bundle_version(node.scope.reads))
+        has_old_bundle = (node.sent_bundle or node.trusts) not in ("", self._bundle_version())
         if self._draining or has_old_bundle or self.broadcasts.pending(node.key):
             return 0.0
         return min(preferred_wait(headers), self._limits.max_wait)
@@ -328,13 +328,6 @@ class ProxyApi:
             return Response(200, body, (LINES_CONTENT_TYPE, *headers))
         return Response(200, body + packs, (BYTES_CONTENT_TYPE, (ON_DEMAND_HEADER, str(len(packs)).encode()), *headers))
 
-    async def part(self, request: Request) -> Response:
-        """``GET /v1/parts/{digest}``."""
-        node = self.node_of(request)
-        digest = request.path.rpartition("/")[2]
-        part = _require_part(digest, self._publisher.part(node.scope, digest))
-        return Response(200, part, (JSON, (b"etag", f'"{digest}"'.encode()), NO_STORE))
-
     async def parts(self, request: Request) -> Response:
         """``POST /v1/parts``: several parts, each on its own line, in the order of the request."""
         node = self.node_of(request)
@@ -350,15 +343,8 @@ class ProxyApi:
         packs = [_require_part(digest, self._publisher.pack(node.scope, digest)) for digest in digests]
         return Response(200, join_packs(packs), (BYTES_CONTENT_TYPE, NO_STORE))
 
-    async def secret(self, request: Request) -> Response:
-        """``GET /v1/secrets/{name}``: only a secret that the proxy's configuration names."""
-        name = unquote(request.path.removeprefix("/v1/secrets/"))
-        if self._check_secrets is not None:
-            await self._check_secrets(self.node_of(request).scope, (name,))
-        return uncached_response(self._written_secret(self.node_of(request), name))
-
     async def secrets(self, request: Request) -> Response:
-        """``POST /v1/secrets``: the first of several such secrets that fit into a response, each on its own line."""
+        """``POST /v1/secrets``: the first of the wanted secrets that fit into a response, each on its own line."""
         node = self.node_of(request)
         names = read(SecretsRequest, request.body).names
         if self._check_secrets is not None:
@@ -391,12 +377,12 @@ class ProxyApi:
                 retry_after=SECONDS,
             )
         reads, packs = node.scope.reads, node.scope.packs
-        bundle, interruptions = self._bundle_version(reads), self._interruptions
+        bundle, interruptions = self._bundle_version(), self._interruptions
 
         def scope_of() -> ProxyAttributes | None:
             if self._draining or self._interruptions != interruptions:
                 return None
-            if self._bundle_version(reads) != bundle or self.broadcasts.pending(node.key):
+            if self._bundle_version() != bundle or self.broadcasts.pending(node.key):
                 return None
             present = self._nodes.get(node.key)
             # During a hot restart of a proxy two processes poll. The old process must not get the configuration of the
@@ -510,7 +496,7 @@ def _require_published(published: PublishedConfig | None) -> PublishedConfig:
 
 
 def _not_compiled(error: ConfigError) -> Refusal:
-    message = f"the configuration for this proxy cannot be compiled: {error}"
+    message = f"there is no configuration for this proxy: {error}"
     return Refusal(503, "no_configuration", message, retry_after=5 * SECONDS)
 
 

@@ -39,7 +39,7 @@ def matches_node(pattern: str, node: str) -> bool:
 def _workload_entry(named: NamedResource[WorkloadIdentity], trust_domain: str) -> Entry | None:
     """Return None for invalid resources.
 
-    A source may have kept one from an older release, and this function would otherwise use it.
+    A source may have saved one before its validation became stricter, and this function would otherwise use it.
     """
     identity = named.resource
     selectors = _selectors(identity.selectors)

@@ -46,9 +46,9 @@ from meshd.protocol.messages.node import (
     WorkloadRequest,
     WorkloadRequests,
 )
-from meshd.protocol.messages.proxy import BUNDLE_HEADER, FORMAT_HEADER, NodeStatus, read, write
+from meshd.protocol.messages.proxy import BUNDLE_HEADER, NodeStatus, format_of, read, write
 from meshd.protocol.messages.reports import PROBLEMS_HEADER, ProblemReport
-from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.formats import FIRST_FORMAT, unsupported_release
 from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
@@ -56,9 +56,6 @@ log = logging.getLogger(__name__)
 
 SAVE_INTERVAL = 5 * SECONDS
 MAX_FILE_SIZE = 16 * 1024 * 1024
-MIN_FAILOVER_STAY = 570 * SECONDS
-MAX_FAILOVER_STAY = 630 * SECONDS
-"""An agent of an older release returns to its first control plane after ten minutes, and does not tell the other one."""
 
 Identities = tuple[NamedResource[WorkloadIdentity], ...]
 
@@ -96,16 +93,9 @@ class KnownNodeAgent:
     address: str
     known: frozenset[str]
     """The versions of the entries that it has."""
-    since: float = 0.0
-    """When its requests began, after the last pause."""
-    polls_all: bool = True
-    """Whether its release polls all control planes."""
     problems: ProblemReport = ProblemReport()
-
-    @property
-    def has_moved(self) -> bool:
-        """Whether the end of its requests means that it uses another control plane."""
-        return not self.polls_all and MIN_FAILOVER_STAY <= self.at - self.since <= MAX_FAILOVER_STAY
+    release_problem: str = ""
+    """Why it gets no entries; "" if its release is supported."""
 
 
 @attrs.frozen
@@ -205,11 +195,7 @@ class NodeAgentApi:
 
     def _prune(self) -> None:
         now = self._wall_clock()
-        self._agents = {
-            node: agent
-            for node, agent in self._agents.items()
-            if agent.certificate_expiry > now and (not agent.has_moved or self._is_connected(node))
-        }
+        self._agents = {node: agent for node, agent in self._agents.items() if agent.certificate_expiry > now}
 
     def problems(self) -> list[tuple[str, ProblemReport]]:
         """Return the connected agents with the problems of their processes."""
@@ -223,8 +209,8 @@ class NodeAgentApi:
         encoded = self._current(node)
         published = encoded.version if encoded is not None else ""
         applied = published if published in agent.known else next(iter(agent.known), "")
-        banned = self._ban_reason(node)
-        current = published and applied == published and not banned
+        reason = self._ban_reason(node) or agent.release_problem
+        current = published and applied == published and not reason
         return NodeStatus(
             name=node,
             namespace="",
@@ -235,7 +221,7 @@ class NodeAgentApi:
             status="SYNCED" if current else "STALE" if applied else "NEVER",
             applied=applied,
             published=published,
-            reason=banned,
+            reason=reason,
             last_seen=self._wall_clock() if node in self._waiting else agent.at,
             certificate_expiry=agent.certificate_expiry,
             healthy=True,
@@ -259,28 +245,35 @@ class NodeAgentApi:
         node = self.machine_of(request)
         versions = known_versions(request.headers)
         caller, now = request.caller, self._wall_clock()
-        since = self._agents[node].since if self._is_connected(node) else now
         problems = read_problems(request.headers, PROBLEMS_HEADER)
-        polls_all = request.headers.get(FORMAT_HEADER) is not None
+        release_problem = unsupported_release("the node agent") if format_of(request.headers) < FIRST_FORMAT else ""
         self._agents[node] = KnownNodeAgent(
-            now, caller.certificate_expiry, caller.peer.host, versions, since, polls_all, problems
+            now, caller.certificate_expiry, caller.peer.host, versions, problems, release_problem
         )
         encoded = self._current(node)
         # The roots may have changed since the last response.
-        bundle = (request.headers.get(BUNDLE_HEADER) or self._bundle_version.encode()).decode("latin-1")
-        if encoded is None:
+        bundle = (request.headers.get(BUNDLE_HEADER) or self._authority.bundle_version.encode()).decode("latin-1")
+        if release_problem:
+            encoded = None
+        elif encoded is None:
             # The control plane has just started. A short delay is better than an error and a retry.
             encoded = await self._wait_change(node, frozenset(), bundle, START_WAIT)
         elif encoded.version in versions and (wait := preferred_wait(request.headers)):
             encoded = await self._wait_change(node, versions, bundle, min(wait, MAX_WAIT))
         if encoded is not None:
             version = encoded.version
-        elif versions and bundle != self._bundle_version and self._authority.may_send_bundle():
+        elif versions and bundle != self._authority.bundle_version and self._authority.may_send_bundle():
             # A ban must not wait for the store, and agents fetch the bundle only after a successful poll.
             version = min(versions)
+        elif release_problem:
+            raise Refusal(503, "no_configuration", release_problem, retry_after=5 * SECONDS)
         else:
             raise Refusal(503, "not_ready", "the control plane has not read its store yet", retry_after=SECONDS)
-        headers = ((b"etag", f'"{version}"'.encode()), (BUNDLE_HEADER, self._bundle_version.encode()), NO_STORE)
+        headers = (
+            (b"etag", f'"{version}"'.encode()),
+            (BUNDLE_HEADER, self._authority.bundle_version.encode()),
+            NO_STORE,
+        )
         if encoded is None or version in versions:
             return Response(304, headers=headers)
         return Response(200, encoded.body, (JSON, *headers))
@@ -326,10 +319,6 @@ class NodeAgentApi:
         )
         return uncached_response(write(token))
 
-    @property
-    def _bundle_version(self) -> str:
-        return self._authority.version_for(FORMAT)
-
     async def _wait_change(
         self, node: str, versions: frozenset[str], bundle: str, wait: float
     ) -> EncodedWorkloadEntries | None:
@@ -341,7 +330,7 @@ class NodeAgentApi:
         try:
             with trio.move_on_after(wait):
                 while (encoded := self._current(node)) is None or (
-                    encoded.version in versions and self._bundle_version == bundle
+                    encoded.version in versions and self._authority.bundle_version == bundle
                 ):
                     if self._draining:
                         break

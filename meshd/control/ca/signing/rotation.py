@@ -468,8 +468,8 @@ class RootRotation:
         return self._authority.source.kind == self._steps.own_ca.kind
 
     def _without_root(self, nodes: Iterable[Node]) -> ProxiesWithoutRoot:
-        version_for = self._authority.version_for
-        return ProxiesWithoutRoot.of(node.key.name for node in nodes if node.trusts != version_for(node.scope.reads))
+        version = self._authority.bundle_version
+        return ProxiesWithoutRoot.of(node.key.name for node in nodes if node.trusts != version)
 
     def _report(self, missing: ProxiesWithoutRoot) -> Report:
         authority = self._authority

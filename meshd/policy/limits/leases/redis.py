@@ -130,7 +130,7 @@ local old_lease, old_usage, counted, last = state_of(holder)
 if sequence < last then
   -- A later report has overtaken this one.
   sequence, used, holds, wanted, needed = last, counted, old_lease, 0, 0
-elseif not counted or (sequence > 0 and last <= since) then
+elseif not counted or last <= since then
   counted = confirmed
 end
 local fresh = math.max(0, used - counted)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 
-import attrs
 import pytest
 
 from meshd.protocol.messages.docker import service_address
@@ -28,20 +27,19 @@ def authentication(**rule):
 
 
 @pytest.mark.parametrize(
-    ("url", "reads", "in_mesh"),
+    ("url", "in_mesh"),
     [
-        ("http://login.default/", 8, True),
-        ("http://own.test/", 8, True),
-        ("http://other.test/", 8, False),
-        ("http://nas.lan/", 8, False),
-        ("http://nas.lan.svc/", 8, True),
-        ("https://login:80/", 8, False),
-        ("http://login:81/", 8, False),
-        ("http://login/", 7, False),
+        ("http://login.default/", True),
+        ("http://own.test/", True),
+        ("http://other.test/", False),
+        ("http://nas.lan/", False),
+        ("http://nas.lan.svc/", True),
+        ("https://login:80/", False),
+        ("http://login:81/", False),
     ],
 )
-def test_which_urls_name_a_service(url, reads, in_mesh):
-    snapshot = compiled(SERVICES + authentication(issuer="a", jwksUri=url), attrs.evolve(SIDECAR, reads=reads))
+def test_which_urls_name_a_service(url, in_mesh):
+    snapshot = compiled(SERVICES + authentication(issuer="a", jwksUri=url), SIDECAR)
     assert ("keys_cluster='outbound|" in repr(snapshot.listeners)) == in_mesh
 
 

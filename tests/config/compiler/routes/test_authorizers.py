@@ -7,10 +7,6 @@ import pytest
 from meshd.config.model.gateway_api.backends import Grants
 from meshd.config.model.gateway_api.status.evaluation import References
 from meshd.config.model.mesh import Mesh
-from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES, Fault, FaultAbort, FilterSpec
-from meshd.protocol.snapshot.formats import FIRST_FORMAT
-from meshd.protocol.snapshot.matches import Percent
 from meshd.protocol.snapshot.route import DirectResponse
 from tests.support.builders import gateway_api
 from tests.support.builders.compiled import GATEWAY, compiled
@@ -99,12 +95,3 @@ def test_the_filter_of_a_backend_closes_its_requests():
     assert (action.status, "ExternalAuth of a backendRef" in action.reason) == (500, True)
     shared = only_route(http_route(rule(to=f"{checked}, {{name: pay, port: 80}}"))).action
     assert [name for name, _ in shared.missing] == [shared.clusters[0].cluster]
-
-
-@pytest.mark.parametrize("reader", range(FIRST_FORMAT, 7))
-def test_an_older_proxy_refuses_the_requests(reader):
-    [spec] = only_route(http_route(rule(check("name: pay, port: 80")))).filters
-    codecs = Codecs(reader, features=SNAPSHOT_FEATURES)
-    codec = codecs.of(FilterSpec)
-    assert codec.read(codec.write(spec), "") == Fault(abort=FaultAbort(Percent(1_000_000), http_status=500))
-    assert codecs.take_omitted() == ("the filter ExternalAuth (its routes respond with 500)",)

@@ -56,7 +56,6 @@ def versions_of(snapshot, name):
 BACKEND = "{service: {name: shop, port: {number: 80}}}"
 ROUTES = {
     "default": ((), SIDECAR),
-    "older proxy": ((), attrs.evolve(SIDECAR, reads=1)),
     "Envoy": ((), attrs.evolve(SIDECAR, envoy=True)),
     "VirtualService": ((virtual_service("  - route: [{destination: {host: shop}}]", "shop"),), SIDECAR),
     "Gateway": ((http_gateway("web"), route_to("shop", "shop.example.com", "shop", gateway="web")), GATEWAY),
@@ -111,7 +110,7 @@ WITH_BOTH = resource(
 )
 
 
-@pytest.mark.parametrize("scope", [SIDECAR, attrs.evolve(SIDECAR, envoy=True), attrs.evolve(SIDECAR, reads=9)])
+@pytest.mark.parametrize("scope", [SIDECAR, attrs.evolve(SIDECAR, envoy=True)])
 def test_a_subset_with_both_versions_is_split_and_keeps_its_settings(scope):
     route = virtual_service("  - route: [{destination: {host: shop, subset: all}}]", "shop")
     route += "\n---\n"

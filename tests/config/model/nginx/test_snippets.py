@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -11,10 +10,7 @@ import pytest
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.nginx.snippets import Level, read_snippet
 from meshd.config.model.nginx.support import UNKNOWN
-from meshd.errors import ConfigError, MeshdError
-from meshd.protocol.snapshot.codec import Codecs
-from meshd.protocol.snapshot.filters import SNAPSHOT_FEATURES
-from meshd.protocol.snapshot.formats import FEATURES
+from meshd.errors import MeshdError
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.testing import respond
 from tests.support.builders.compiled import GATEWAY, compiled
@@ -141,7 +137,7 @@ def test_an_inner_location_is_omitted_only_if_its_loss_is_accepted(block: str, c
     document["metadata"]["annotations"]["meshd.dev/accept-unenforced"] = "true"
     found = locations(f"\n---\n{json.dumps(document)}")[0]
     assert len(found.inner) == count
-    assert [branch.superseded for branch in found.script] == [True]
+    assert found.script == ()
 
 
 @pytest.mark.parametrize(("protocol", "expected"), [("GRPC", (3600, 90, "grpc")), ("HTTP", (60, 60, "proxy"))])
@@ -154,24 +150,6 @@ def test_grpc_directives_apply_to_grpc_backends(protocol: str, expected) -> None
     }
     found = locations(ingress(annotations))[0]
     assert (found.read_timeout, found.send_timeout, *(value for _, value in found.added_headers)) == expected
-
-
-@pytest.mark.parametrize(
-    ("snippet", "path", "expected"),
-    [
-        ("rewrite a b; error_page 404 /a; location /b { auth_jwt on; }", "/a", False),
-        ("", "/(?!a)", True),
-        ("rewrite (?!a) b;", "/a", True),
-        ("set $a $msec;", "/a", True),
-    ],
-)
-def test_only_new_syntax_needs_a_new_proxy(snippet: str, path: str, expected) -> None:
-    found = locations(
-        ingress({"use-regex": "true", "configuration-snippet": snippet}), ingress({}, f"~{path}", name="b")
-    )
-    with pytest.raises(ConfigError, match="look-ahead") if expected else nullcontext():
-        for each in found:
-            Codecs(5, features=(*FEATURES, *SNAPSHOT_FEATURES)).of(NginxLocation).write(each)
 
 
 LAST_FILTER = """

@@ -15,7 +15,8 @@ from meshd.net.clients.redis import RedisClient
 from meshd.net.clients.resp import RedisReply
 from meshd.policy.limits.leases.ledger import LeaseStoreError
 from meshd.policy.limits.leases.redis import RedisLeaseStore
-from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
+from meshd.protocol.snapshot.limits import Allowance, Lease
+from tests.support.builders.leases import lease_report
 from tests.support.servers.redis import RealRedis, needs_redis, redis_client
 
 pytestmark = [needs_redis, pytest.mark.slow]
@@ -31,7 +32,7 @@ class RedisLeases:
     pool: RedisLeaseStore
 
     async def request_leases(self, allowance: Allowance, holder: str, **fields: int) -> Lease:
-        (lease,) = await self.pool.request_leases(allowance, [LeaseReport("key", holder, **fields)])
+        (lease,) = await self.pool.request_leases(allowance, [lease_report("key", holder, **fields)])
         return lease
 
     async def redis_says(self, *command: str | int) -> RedisReply:
@@ -113,7 +114,7 @@ async def test_a_period_ends_for_all_at_once(store: RedisLeases, nursery: trio.N
     """By the clock of Redis: another proxy's is wrong."""
     ahead = RedisLeaseStore(store.client, nursery.start_soon, lambda: time.time() + 40 * 86400)
     assert (await store.request_leases(BUDGET, "a", wanted=10, needed=10)).left == 90
-    (lease,) = await ahead.request_leases(BUDGET, [LeaseReport("key", "b")])
+    (lease,) = await ahead.request_leases(BUDGET, [lease_report("key", "b")])
     assert lease.left == 90
     account = (await store.redis_says("KEYS", "meshd:share:{Quota*}"))[0].decode()  # type: ignore[index, union-attr]
     await store.redis_says("HINCRBY", account, "begun", -40 * 86400)

@@ -1,4 +1,4 @@
-"""The listeners of services for a snapshot before format 8, which a proxy may have saved before its upgrade. Pure.
+"""Migrates a saved snapshot of a format before 8, which has no listeners of services. Pure.
 
 Such a snapshot has the rules of only one service at each address and port. The others get their connections directly.
 """
@@ -18,14 +18,14 @@ from meshd.protocol.snapshot.root import Snapshot
 
 
 def with_service_listeners(snapshot: Snapshot) -> Snapshot:
-    """A snapshot of any format with the listeners of its services. For packs, see ``Catalog.service_listener``."""
+    """A saved snapshot of any format with the listeners of its services. ``OnDemandStore.load`` unpacks old packs."""
     listeners = snapshot.listeners
     if snapshot.on_demand or any(each.service for each in listeners) or all(each.bound for each in listeners):
         return snapshot
-    return attrs.evolve(snapshot, listeners=(*listeners, *service_listeners(snapshot)))
+    return attrs.evolve(snapshot, listeners=(*listeners, *_service_listeners(snapshot)))
 
 
-def service_listeners(snapshot: Snapshot) -> Iterator[Listener]:
+def _service_listeners(snapshot: Snapshot) -> Iterator[Listener]:
     """One listener for each port of each service."""
     captured = [each for each in snapshot.listeners if not each.bound]
     tcp = _chains_by_cluster(chain for each in captured for chain in each.every_chain)
