@@ -24,6 +24,7 @@ from meshd.app.demo.service import demo_client
 from meshd.app.launcher.children import Children
 from meshd.app.launcher.session import Report
 from meshd.app.process.runtime import ProcessDependencies, expected_error
+from meshd.durations import describe_duration
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Network
 from meshd.net.address import Address
@@ -417,8 +418,8 @@ class Tour:
         started = trio.current_time()
         elapsed = max(0.0, await self._wait_stable(is_expected, "the change") - started)
         if elapsed > EXPECTED_APPLY_TIME:
-            return f"{elapsed:.1f} s (an idle machine needs less than {EXPECTED_APPLY_TIME:.0f} s)"
-        return f"{elapsed * 1000:.0f} ms"
+            return f"{describe_duration(elapsed)} (an idle machine needs less than {EXPECTED_APPLY_TIME:.0f} s)"
+        return describe_duration(elapsed)
 
     async def _kill(self, name: str) -> int:
         """Kill a process, and wait for its successor. Returns the old process ID."""

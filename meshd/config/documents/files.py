@@ -10,6 +10,7 @@ import stat
 from pathlib import Path
 
 from meshd.config.yaml.parser import DEFAULT_LIMITS
+from meshd.text import to_utf8
 
 YAML_SUFFIXES = (".yaml", ".yml")
 SUFFIXES = (*YAML_SUFFIXES, ".json")
@@ -36,7 +37,6 @@ _DOCUMENTATION_SUFFIXES = (".md", ".markdown", ".rst", ".adoc")
 _FIRST_LINE = re.compile(rb"^[ \t]*+(?!#|---|%|\{\{|\{%)(\S.*)", re.MULTILINE)
 _MAPPING_START = re.compile(rb"""[\[{]|(?:- +)?["']?[a-z][A-Za-z]*["']? *:(?:\s|$)""")
 _RESOURCE_FIELDS = (re.compile(rb"""\bapiVersion["']? *:"""), re.compile(rb"""\bkind["']? *:"""))
-_BYTE_ORDER_MARKS = b"\xef\xbb\xbf\xff\xfe"
 
 
 def has_suffix(path: Path | str, suffixes: tuple[str, ...] = SUFFIXES) -> bool:
@@ -68,7 +68,7 @@ def _looks_like_resources(file: Path) -> bool:
         # Since Python 3.14, ``is_file`` hides all errors.
         if not stat.S_ISREG(file.stat().st_mode):
             return False
-        start = peek(file).lstrip(_BYTE_ORDER_MARKS)
+        start = peek(file)
     except FileNotFoundError:
         return False
     except OSError:
@@ -78,9 +78,9 @@ def _looks_like_resources(file: Path) -> bool:
 
 
 def peek(file: Path) -> bytes:
-    """The beginning of a file, without the zeros of UTF-16."""
+    """The beginning of a file, as UTF-8."""
     with file.open("rb") as stream:
-        return stream.read(PEEK_SIZE).replace(b"\0", b"")
+        return to_utf8(stream.read(PEEK_SIZE))
 
 
 def begins_with_an_object(path: Path | str) -> bool:

@@ -9,7 +9,7 @@ Releases know different features (``protocol/snapshot/formats.py``). A writer us
 leaves out what this process does not know. Names of optional parts end with ``?``: a reader that does not know such a
 part ignores it and can report its name. An unknown name without this mark is an error.
 
-This module exists because a general converter would cost a sidecar 6 MB and 60 ms: more than a tenth of its budget.
+``docs/develop/dependencies.md`` compares this module with a general converter.
 """
 
 from __future__ import annotations

@@ -17,6 +17,7 @@ from typing import Final
 import attrs
 
 from meshd.errors import DeadlineExceeded, NoResponseError, ResponseFlag, UpstreamError
+from meshd.net.backoff import Backoff
 from meshd.net.http.headers import ResponseHead, read_grpc_status
 from meshd.protocol.snapshot.route import RESET_CONDITIONS, RetryPolicy
 from meshd.proxy.http.execution import UNREACHABLE_STATUS
@@ -156,7 +157,7 @@ class RetryPlan:
             retry: The number of the retry, beginning with 1.
             uniform: A random number in [0, 1).
         """
-        bound = min(self.policy.base_interval * 2.0 ** min(retry - 1, 30), self.policy.max_interval)
+        bound = Backoff(self.policy.base_interval, self.policy.max_interval).bound(retry)
         return max(self.policy.min_interval, uniform * bound)
 
 

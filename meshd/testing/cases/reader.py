@@ -40,6 +40,7 @@ from meshd.testing.cases.schema import (
 from meshd.testing.client import PROTOCOLS, Call
 from meshd.testing.config import yaml_files
 from meshd.testing.responses import Text
+from meshd.text import to_utf8
 
 ENVELOPE_FIELDS: Final = frozenset({"apiVersion", "kind", "metadata"})
 VERDICTS: Final = tuple(each.value for each in Verdict)
@@ -108,8 +109,8 @@ def read_suites(paths: Iterable[Path]) -> ReadResult:
 
 
 def _mentions_kind(source: bytes) -> bool:
-    """Whether a part that the parser cannot read may be a test. The zeros are those of UTF-16."""
-    return KIND.encode() in source.replace(b"\0", b"")
+    """Whether a part that the parser cannot read may be a test."""
+    return KIND.encode() in to_utf8(source)
 
 
 def _syntax_findings(problems: Iterable[SyntaxProblem], file: Path) -> Iterator[Finding]:

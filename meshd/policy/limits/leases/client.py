@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 import trio
 
 from meshd.errors import MeshdError
+from meshd.net.backoff import Backoff
 from meshd.policy.context import FilterContext
 from meshd.policy.limits.leases.ledger import CHECK_INTERVAL, HeldLease, HeldLeases, LeaseStore, NoLeaseStore
 from meshd.policy.limits.metrics import eviction_counter
@@ -37,8 +38,7 @@ LAST_REPORT_TIMEOUT: Final = 0.5 * SECONDS
 """The timeout for each of the last reports when a proxy stops. A failed one is repeated once."""
 STOP_TIMEOUT: Final = 10 * SECONDS
 """The time for all of them. A control plane takes about 1,500 keys a second from one proxy."""
-MIN_RETRY_DELAY: Final = 0.5 * SECONDS
-MAX_RETRY_DELAY: Final = 5 * SECONDS
+RETRY_BACKOFF: Final = Backoff(first=0.5 * SECONDS, maximum=5 * SECONDS)
 """The maximum pause after failed requests. It doubles with each failure up to this value."""
 
 StartInBackground = Callable[[Callable[[], Awaitable[None]]], None]
@@ -131,11 +131,11 @@ class LeaseClient:
             await responded.wait()
 
     async def _run(self, scope: trio.CancelScope) -> None:
-        pause = 0.0
+        failures = 0
         try:
             with scope:
                 while not self.shares.is_reported:
-                    pause = await self._report_once(pause)
+                    failures = await self._report_once(failures)
         finally:
             with trio.move_on_after(STOP_TIMEOUT, shield=True):
                 await self._return_leases()
@@ -150,20 +150,19 @@ class LeaseClient:
             if not await report() and not await report():
                 return
 
-    async def _report_once(self, pause: float) -> float:
-        """Send one request, or wait for something to report. Return the pause after a failure."""
+    async def _report_once(self, failures: int) -> int:
+        """Send one request, or wait for something to report. Return the number of failures in a row."""
         self._wakeup = trio.Event()
         due = self.shares.due(trio.current_time())
         if not due:
             with trio.move_on_at(max(trio.current_time() + CHECK_INTERVAL, self.shares.next_due)):
                 await self._wakeup.wait()
-            return pause
+            return failures
         if await self._request_leases(due):
             await trio.sleep(REQUEST_INTERVAL)
-            return 0.0
-        pause = min(max(MIN_RETRY_DELAY, 2 * pause), MAX_RETRY_DELAY)
-        await trio.sleep(pause)
-        return pause
+            return 0
+        await trio.sleep(RETRY_BACKOFF.bound(failures + 1))
+        return failures + 1
 
     async def _request_leases(self, due: list[HeldLease], within: float = RESPONSE_TIMEOUT) -> bool:
         shares, now = self.shares, trio.current_time()

@@ -16,8 +16,8 @@ from meshd.net.http.headers import RequestHead
 from meshd.policy.limits.leases import ledger
 from meshd.policy.limits.leases.client import (
     MAX_LEASE_WAIT,
-    MAX_RETRY_DELAY,
     RESPONSE_TIMEOUT,
+    RETRY_BACKOFF,
     LeaseClient,
     SharedCounter,
     wait_for_leases,
@@ -212,7 +212,7 @@ async def test_without_the_pool_each_goes_on_with_its_share_and_comes_back(
     assert max(proxy.slowest for proxy in proxies) <= MAX_LEASE_WAIT + 0.01
     assert caplog.text.count("cannot synchronize a shared limit") == 4
     setattr(pool, how, False)
-    await run_load(proxies, loads, RESPONSE_TIMEOUT + MAX_RETRY_DELAY + 3)
+    await run_load(proxies, loads, RESPONSE_TIMEOUT + RETRY_BACKOFF.maximum + 3)
     assert not any(proxy.lease_client.is_unavailable() for proxy in proxies)
     began = trio.current_time()
     await run_load(proxies, loads, 5)
