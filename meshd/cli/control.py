@@ -399,8 +399,10 @@ class MeshFlags(NamedTuple):
             "control planes. --state is then only a copy.",
         ),
     ] = None
-    # It has no effect. The chart of 0.8.0 sets it, also with a newer image.
-    state_volume: Annotated[str, typer.Option("--state-volume", metavar="NAME", hidden=True)] = ""
+    state_volume: Annotated[
+        str,
+        typer.Option("--state-volume", metavar="NAME", hidden=True, help="Ignored. The chart of 0.8.0 sets it."),
+    ] = ""
     abandon_root: Annotated[
         str,
         typer.Option(
