@@ -25,8 +25,9 @@ from meshd.app.control.replication import open_shared_state
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.control import discovery
 from meshd.control.audit import unexpired_lines
-from meshd.control.ca.authority import SIGNING_ROOT
+from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
+from meshd.control.quotas.counters import QUOTAS_FILE
 from meshd.control.replicas import sync
 from meshd.control.replicas.changes import ChangeLog
 from meshd.control.replicas.checkpoint import Checkpoint
@@ -40,6 +41,8 @@ from meshd.errors import ConfigError, MeshdError
 IN_USE: Final = "a control plane uses this directory: stop it first"
 RECORD_PREFIXES: Final = ("log/", "used/", "checkpoint/")
 """The keys of a shared state beside its files."""
+APPENDED_FILES: Final = (AUDIT_LOG, QUOTAS_FILE)
+"""All other files are replaced atomically."""
 
 
 class StateContent(NamedTuple):
@@ -61,11 +64,12 @@ def _find_problem(directory: Path) -> str:
 def _read_state(directory: Path) -> Files:
     left_out = names_with(InBackup.LEFT_OUT)
     contents = read_directory(directory, lambda path: path.parent != directory or path.name not in left_out)
-    # A process may be in the middle of the last line.
-    return {
-        name: data[: data.rfind(b"\n") + 1] if name.endswith((".log", ".jsonl")) else data
-        for name, data in contents.items()
-    }
+    return {name: _complete_lines(data) if name in APPENDED_FILES else data for name, data in contents.items()}
+
+
+def _complete_lines(data: bytes) -> bytes:
+    """A process may be in the middle of the last line."""
+    return data[: data.rfind(b"\n") + 1]
 
 
 def _write_state(directory: Path, state: Files) -> None:

@@ -491,6 +491,12 @@ def test_an_unreadable_file_of_the_state_prevents_a_backup(tmp_path):
         backup_of(install(tmp_path, "own", {f"var/control/bans/{'a' * 32}.json": b"{"}))
 
 
+def test_the_last_recorded_call_needs_no_line_break(tmp_path):
+    files = {"var/control/calls.jsonl": b"{}\n{}", "var/control/quotas.jsonl": b"{}\n{"}
+    state = backup_of(install(tmp_path, "own", files)).state
+    assert (state["calls.jsonl"], state["quotas.jsonl"]) == (b"{}\n{}", b"{}\n")
+
+
 def test_which_files_must_not_change_during_a_backup():
     names = ["signing-root.pem", "ca/key.pem", "in-use/a", "audit.log"]
     assert list(filter(_is_compared, names)) == names[:2]
