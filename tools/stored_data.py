@@ -60,6 +60,14 @@ APPLICATIONS = (
 BINDS = {"db-a": 5432, "db-b": 5432, "web-a": 8080, "web-b": 8080}
 """The services for which the caller has a local port. Each shares its port number with another one."""
 
+CLUSTER_OBJECT = {
+    "apiVersion": "networking.istio.io/v1",
+    "kind": "DestinationRule",
+    "metadata": {"name": "reviews", "namespace": "default"},
+    "spec": {"host": "reviews", "subsets": [{"name": "n", "labels": {"beta": "Y", "build": "1e3", "mode": "0o17"}}]},
+}
+"""Its texts need quotes for kubectl and meshd, but not for PyYAML."""
+
 FIRST_FORMAT_WITH = {
     "operators": 2,
     "silent proxies": 2,
@@ -97,13 +105,15 @@ class CommandFailed(Exception):
     """A command has ended with an error."""
 
 
-def serve(stack: ExitStack, body: bytes, context: ssl.SSLContext | None = None) -> int:
-    """Start a server that responds to each request with ``body``, and return its port."""
+def serve(stack: ExitStack, pages: dict[str, bytes], context: ssl.SSLContext | None = None) -> int:
+    """Start a server with a body for each path, and return its port."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self.rfile.read(int(self.headers.get("content-length", 0)))
-            self.send_response(200)
+            path = self.path.partition("?")[0]
+            body = pages.get(path, b"")
+            self.send_response(200 if path in pages else 404)
             self.send_header("content-type", "text/plain")
             self.send_header("content-length", str(len(body)))
             self.end_headers()
@@ -145,6 +155,22 @@ def spiffe_bundle(ca: trustme.CA) -> bytes:
     return json.dumps(
         {"keys": [{"use": "x509-svid", "kty": "EC", "crv": "P-256", "x": x, "y": y, "x5c": chain}]}
     ).encode()
+
+
+def cluster_pages() -> dict[str, bytes]:
+    """The responses of a Kubernetes API server that has only ``CLUSTER_OBJECT``."""
+    version = {"groupVersion": "networking.istio.io/v1", "version": "v1"}
+    resource = {"name": "destinationrules", "kind": "DestinationRule", "namespaced": True, "verbs": ["list", "watch"]}
+    empty = {"metadata": {"resourceVersion": "1"}, "items": []}
+    pages = {
+        "/apis": {"groups": [{"name": "networking.istio.io", "versions": [version], "preferredVersion": version}]},
+        "/apis/networking.istio.io/v1": {"resources": [resource]},
+        "/apis/networking.istio.io/v1/destinationrules": empty | {"items": [CLUSTER_OBJECT]},
+        "/api/v1": {"resources": []},
+        "/api/v1/configmaps": empty,
+        "/api/v1/namespaces": empty,
+    }
+    return {path: json.dumps(page).encode() for path, page in pages.items()}
 
 
 @attrs.define
@@ -250,16 +276,18 @@ class Recording:
         self.record_control_plane()
         self.stop_and_save()
         self.facts |= {"format": self.format, "time": time.time()}
+        if self.has("backup"):
+            self.back_up()
         if self.has("packs"):
             self.record_large_mesh()
         self.facts["ports"] = self.ports
 
     def start_servers(self) -> None:
-        """Start the applications, and the bundle endpoint of another trust domain."""
+        """Start the applications, the bundle endpoint of another trust domain, and a cluster's API server."""
         stack = self.programs.stack
         for name in APPLICATIONS:
             # A gateway does not compress short bodies.
-            self.ports[name] = serve(stack, name.encode().ljust(2000))
+            self.ports[name] = serve(stack, dict.fromkeys(("/", "/secret"), name.encode().ljust(2000)))
             self.variables[name.replace("-", "_")] = self.ports[name]
         self.facts["applications"] = APPLICATIONS
         web_ca, partner_ca = trustme.CA(), trustme.CA()
@@ -268,7 +296,8 @@ class Recording:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         certificate.configure_cert(context)
         self.variables |= {
-            "bundle_endpoint": serve(stack, spiffe_bundle(partner_ca), context),
+            "bundle_endpoint": serve(stack, {"/": spiffe_bundle(partner_ca)}, context),
+            "api_server": serve(stack, cluster_pages(), context),
             "certificate": b64encode(certificate.cert_chain_pems[0].bytes()).decode(),
             "key": b64encode(certificate.private_key_pem.bytes()).decode(),
             "ingress_nginx": "ingressNginx: {}" if self.has("ingress") else "",
@@ -440,11 +469,17 @@ class Recording:
 
     def stop_and_save(self) -> None:
         """The control plane ends first, so that its state and all snapshots still have the running proxies."""
-        if self.has("backup"):
-            self.programs.run(f"backup {self.output}/backup.tar.gz --state control")
         self.programs.stop("control")
         self.programs.stop(*self.programs.processes)
         self.save("control", "store", "ratings", "reviews", "gateway")
+
+    def back_up(self) -> None:
+        """Create one backup with the store's files, and one with the objects of a cluster."""
+        self.programs.run(f"backup {self.output}/backup.tar.gz --state control")
+        self.write_configuration("kubeconfig", ".")
+        cluster = f"kubernetes://{self.programs.directory}/kubeconfig.yaml"
+        self.programs.run(f"backup {self.output}/cluster-backup.tar.gz --state control --store {cluster}")
+        self.facts["cluster_object"] = CLUSTER_OBJECT
 
     def record_large_mesh(self) -> None:
         """Save a sidecar that has enough services to get them in packs."""
@@ -453,7 +488,7 @@ class Recording:
         self.start_sidecar("large", self.bind_flags())
         self.facts["large_calls"] = self.call_services("large")
         # The sidecar writes its files in the background.
-        until(lambda: list(self.programs.directory.glob("large/**/manifest.json")), "the saved snapshot")
+        until(lambda: "packs" in (self.programs.directory / "large/manifest.json").read_text(), "the saved packs")
         self.programs.stop("control")
         self.programs.stop("large")
         self.save("large")
@@ -504,6 +539,9 @@ def main() -> None:
     facts = {"commit": arguments.commit, **recording.facts}
     (output / "facts.json").write_text(json.dumps(facts, indent=1))
     target = ARCHIVES / f"{number}.tar.xz"
+    if target.exists():
+        # A release can have the format of the one before it.
+        target = ARCHIVES / f"{number}-{arguments.commit}.tar.xz"
     target.write_bytes(pack(output))
     shutil.rmtree(directory)
     print(f"wrote {target}")

@@ -1,7 +1,7 @@
-"""Reads YAML 1.1, for two formats that must stay compatible with it. Pure. All other input is for ``parser.py``.
+"""Reads YAML 1.1, for two uses. Pure. All other input is for ``parser.py``.
 
-Kubernetes backups up to meshd 0.5 have no quotes around texts such as ``Y`` and ``1e3``. The attribute files of
-``meshd eval`` may contain timestamps and bytes.
+``app/control/backup/archive.py`` migrates the data in Kubernetes backups up to meshd 0.5, which have no quotes around
+texts such as ``Y`` and ``1e3``. The attribute files of ``meshd eval`` may contain timestamps and bytes.
 """
 
 from __future__ import annotations

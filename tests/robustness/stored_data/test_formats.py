@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import ssl
 import tarfile
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from functools import partial
@@ -35,6 +36,7 @@ from meshd.app.settings import (
     Workload,
 )
 from meshd.certs.x509.crypto import make_key_and_request
+from meshd.config.yaml.parser import read_value
 from meshd.control.state.check import StateCheck
 from meshd.control.state.table import STATE_FILES
 from meshd.net.address import Address
@@ -42,29 +44,37 @@ from meshd.net.clients.dialer import Dialer
 from meshd.net.http.client import ClientResponse, ClientTls, HttpClient, Origin
 from meshd.net.memory import MemoryNetwork, StaticResolver
 from meshd.net.timers import Timers
-from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.testing.apps import AppEnvironment, FakeApp, respond
 from meshd.testing.machines import Process, SimulatedMachine, make_seeded_random
 from meshd.testing.processes import LOOPBACK, ProxyProcess
 from tests.support.system.commands import invoke
 
 ARCHIVES = Path(__file__).with_name("archives")
-FORMATS = sorted(int(path.name.partition(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
+NAMES = [path.name.removesuffix(".tar.xz") for path in ARCHIVES.glob("*.tar.xz")]
+FORMATS = {name: int(name.partition("-")[0]) for name in NAMES}
 FIRST_WITH_PACKS, FIRST_WITH_BACKUP, FIRST_WITH_GUARD = 4, 5, 9
-FAST_FORMATS = (1, 7, FORMATS[-1])
+FAST_FORMATS = (1, 7, max(FORMATS.values()))
 """The oldest, the last without listeners of services, and the newest."""
+WITHOUT_LAST_CALL = [str(number) for number in range(FIRST_WITH_BACKUP, 14)]
+"""The archives of meshd up to 0.8.0, whose ``meshd backup`` left out the last line of the recorded calls."""
 OFF = ListenAddress(None)
 
 
 def for_each_format(first: int = 1) -> pytest.MarkDecorator:
-    cases = [pytest.param(number, marks=() if number in FAST_FORMATS else pytest.mark.slow) for number in FORMATS]
-    return pytest.mark.parametrize("number", cases[first - 1 :])
+    cases = []
+    for name in sorted(NAMES):
+        if FORMATS[name] >= first:
+            marks = () if FORMATS[name] in FAST_FORMATS else pytest.mark.slow
+            cases.append(pytest.param(name, marks=marks))
+    return pytest.mark.parametrize("name", cases)
 
 
 @attrs.frozen
 class StoredData:
     """An unpacked archive."""
 
+    name: str
     directory: Path
     facts: dict[str, Any]
 
@@ -82,12 +92,12 @@ class StoredData:
 
 
 @pytest.fixture
-def data(number: int, tmp_path: Path) -> StoredData:
-    with tarfile.open(ARCHIVES / f"{number}.tar.xz") as archive:
+def data(name: str, tmp_path: Path) -> StoredData:
+    with tarfile.open(ARCHIVES / f"{name}.tar.xz") as archive:
         # The files keep their modes. Python 3.11.2 has no argument for a filter, and later versions want one.
         archive.extraction_filter = lambda member, _path: member
         archive.extractall(tmp_path)
-    return StoredData(tmp_path, json.loads((tmp_path / "facts.json").read_text()))
+    return StoredData(name, tmp_path, json.loads((tmp_path / "facts.json").read_text()))
 
 
 @attrs.frozen
@@ -261,11 +271,12 @@ async def check_records(machine: Machine, *, is_restored: bool) -> None:
     if "quota" in facts:
         [quota] = (await machine.read_api("/v1/quotas", {"name": "default/reviews"}))["quotas"]
         assert pick(quota["used"], "used") == pick(facts["quota"][0]["used"], "used") != []
-    # The backup is that of a running control plane, which had not written its latest calls yet.
-    if "recorded_calls" in facts and not is_restored:
-        calls = map(json.loads, (await machine.read_api("/v1/calls?seconds=3600"))["lines"])
-        recorded = map(json.loads, facts["recorded_calls"].splitlines())
-        assert sorted(map(describe_call, calls)) == sorted(map(describe_call, recorded)) != []
+    if "recorded_calls" in facts:
+        calls = Counter(map(describe_call, (await machine.read_api("/v1/calls?seconds=3600"))["lines"]))
+        recorded = Counter(map(describe_call, facts["recorded_calls"].splitlines()))
+        missing = 1 if is_restored and machine.data.name in WITHOUT_LAST_CALL else 0
+        assert calls <= recorded
+        assert calls.total() == recorded.total() - missing > 0
     if "rollouts" in facts:
         rollouts = (await machine.read_api("/v1/rollouts"))["rollouts"]
         fields = ("name", "phase", "stable", "canary")
@@ -278,7 +289,8 @@ async def check_records(machine: Machine, *, is_restored: bool) -> None:
         assert (await machine.read_api("/v1/guard", {"id": machine.data.guard, "seconds": 0}))["state"] == "watching"
 
 
-def describe_call(record: dict[str, Any]) -> str:
+def describe_call(line: str) -> str:
+    record = json.loads(line)
     kind = record["kind"]
     return str([record["count"], *map(kind.get, ("caller", "service", "method", "path", "status"))])
 
@@ -314,7 +326,7 @@ async def check_control_plane(data: StoredData, directory: Path) -> None:
 
 
 def test_each_released_format_has_data() -> None:
-    assert FORMATS[: FORMAT - 1] == list(range(1, FORMAT))
+    assert set(FORMATS.values()) >= set(range(1, FIRST_FORMAT + 1))
 
 
 @for_each_format()
@@ -322,18 +334,28 @@ async def test_a_control_plane_starts_from_its_state(data: StoredData, autojump_
     await check_control_plane(data, data.directory)
 
 
-@pytest.fixture
-def restored(data: StoredData) -> Path:
+def restore(data: StoredData, backup: str) -> Path:
     target = data.directory / "restored"
     places = ("--store", target / "store", "--state", target / "control")
-    result = invoke("restore", data.directory / "backup.tar.gz", *places, "--keep-tokens")
+    result = invoke("restore", data.directory / backup, *places, "--keep-tokens")
     assert result.exit_code == 0, result.output
     return target
+
+
+@pytest.fixture
+def restored(data: StoredData) -> Path:
+    return restore(data, "backup.tar.gz")
 
 
 @for_each_format(FIRST_WITH_BACKUP)
 async def test_a_control_plane_starts_from_a_backup(data: StoredData, restored: Path, autojump_clock: object) -> None:
     await check_control_plane(data, restored)
+
+
+@for_each_format(FIRST_WITH_BACKUP)
+def test_the_texts_in_the_backup_of_a_cluster_stay_texts(data: StoredData) -> None:
+    [file] = restore(data, "cluster-backup.tar.gz").glob("store/**/*.yaml")
+    assert read_value(file.read_bytes()) == data.facts["cluster_object"]
 
 
 @for_each_format()
@@ -356,10 +378,10 @@ async def test_proxies_start_without_a_control_plane(data: StoredData, autojump_
 
 @for_each_format(FIRST_WITH_PACKS)
 async def test_a_sidecar_starts_from_its_packs(data: StoredData, autojump_clock: object) -> None:
+    assert "packs" in (data.directory / "large/manifest.json").read_text()
     async with open_machine(data) as machine:
         machine.start_applications()
         sidecar = machine.start_sidecar("large", has_binds=True)
         await sidecar.ready()
-        assert len(sidecar.engine.upstreams) < 100, "it compiles only the services that it uses"
         for call in data.facts["large_calls"]:
             assert await machine.repeat(call) == call

@@ -23,8 +23,11 @@ from typing import Final, cast
 import attrs
 
 from meshd.app.control.backup.location import Location, SavedLocation
+from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.certs.x509.ca_keys import load_key
 from meshd.certs.x509.crypto import load_certificates, spki
+from meshd.config.yaml.legacy import read_yaml_1_1
+from meshd.config.yaml.writer import to_yaml
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.signing.roots import root_id
 from meshd.errors import ConfigError, IdentityError
@@ -37,6 +40,7 @@ MANIFEST: Final = "backup.json"
 MAX_BACKUP_SIZE: Final = 1024 * MIB
 """The size of all files before compression. They are in memory together."""
 PARTS: Final = ("state", "store", "settings")
+YAML_1_1_RELEASES: Final = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 Files = Mapping[str, bytes]
 """Contents by relative path."""
@@ -70,7 +74,7 @@ class Backup:
 
 @attrs.frozen
 class _Manifest:
-    """No field has a default, because the codec leaves out defaults, and earlier releases need every field."""
+    """No field has a default, because the codec leaves out defaults, and 0.8.0 needs every field."""
 
     format: int
     time: float
@@ -106,7 +110,16 @@ def unpack(data: bytes) -> Backup:
     contents = _read_members(data)
     if MANIFEST not in contents:
         raise ConfigError("this archive was not created by `meshd backup`: if you made it with tar, unpack it with tar")
-    return _parse(_read_manifest(contents.pop(MANIFEST)), contents)
+    return _migrate_yaml(_parse(_read_manifest(contents.pop(MANIFEST)), contents))
+
+
+def _migrate_yaml(backup: Backup) -> Backup:
+    """Migration of data: meshd up to 0.5 wrote the objects of a cluster without quotes around ``Y`` or ``1e3``."""
+    is_of_cluster = backup.location is not None and is_kubernetes(backup.location.store)
+    if not is_of_cluster or not backup.release.startswith(YAML_1_1_RELEASES):
+        return backup
+    store = {name: to_yaml(read_yaml_1_1(text, name), ordered=True).encode() for name, text in backup.store.items()}
+    return attrs.evolve(backup, store=store)
 
 
 def _read_manifest(data: bytes) -> _Manifest:

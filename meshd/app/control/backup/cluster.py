@@ -14,7 +14,7 @@ from meshd.app.control.backup.archive import Files
 from meshd.app.control.backup.directory import read_stable
 from meshd.app.control.backup.undo import UndoLog
 from meshd.config.yaml.document import Key
-from meshd.config.yaml.legacy import read_yaml_1_1
+from meshd.config.yaml.parser import read_value
 from meshd.config.yaml.writer import to_yaml
 from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer, fetch_optional, list_objects
 from meshd.control.sources.kubernetes.conversion import is_of_mesh, text_of, user_written_content
@@ -28,6 +28,7 @@ from meshd.control.sources.kubernetes.kinds import (
 from meshd.control.sources.kubernetes.source import discover_resources
 from meshd.control.store.kubernetes.writer import ObjectClient
 from meshd.control.store.plan import digest_of, place_of
+from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
 from meshd.units import SECONDS
 
@@ -57,6 +58,13 @@ def _key_of(resource: Resource, value: Mapping[str, Any]) -> Key:
 
 def _file_of(resource: Resource, value: Mapping[str, Any]) -> tuple[str, bytes]:
     return place_of(_key_of(resource, value)), to_yaml(user_written_content(value), ordered=True).encode()
+
+
+def _read_object(name: str, text: bytes) -> Any:
+    try:
+        return read_value(text)
+    except ConfigError as error:
+        raise ConfigError(str(error), origin=name) from error
 
 
 def _is_namespace(name: str) -> bool:
@@ -112,12 +120,12 @@ class ClusterConfiguration:
     def select(self, wanted: Files, present: Files) -> dict[str, bytes | None]:
         """The changes after which the store has all wanted files."""
         changed = {name: text for name, text in wanted.items() if present.get(name) != text}
-        namespaces = {read_yaml_1_1(text, name)["metadata"].get("namespace") for name, text in changed.items()}
+        namespaces = {_read_object(name, text)["metadata"].get("namespace") for name, text in changed.items()}
         return {
             name: text
             for name, text in changed.items()
             if not _is_namespace(name)
-            or (name not in present and read_yaml_1_1(text, name)["metadata"]["name"] in namespaces)
+            or (name not in present and _read_object(name, text)["metadata"]["name"] in namespaces)
         }
 
     async def check_writable(self, changes: Mapping[str, bytes | None]) -> list[str]:
@@ -178,7 +186,7 @@ def _family_of(value: Mapping[str, Any]) -> Family:
 
 def _objects(changes: Mapping[str, bytes | None]) -> Iterable[tuple[str, Any]]:
     """Namespaces come first, and then the policies, so that no route is open without them."""
-    objects = [(name, read_yaml_1_1(text, name)) for name, text in changes.items() if text is not None]
+    objects = [(name, _read_object(name, text)) for name, text in changes.items() if text is not None]
     return sorted(objects, key=lambda each: (not _is_namespace(each[0]), not _is_policy(each[1])))
 
 
