@@ -38,7 +38,7 @@ MAX_DESCRIPTOR_SIZE = 512 * 1024
 class LocalDescriptor:
     """The information that a control plane gives to its user's other processes.
 
-    Do not add a field: the first release accepts exactly these.
+    Do not add a field: the commands and proxies of 0.8.0 accept exactly these.
     """
 
     url: str

@@ -153,7 +153,8 @@ class FederatedDomains:
         )
         path = self._path(url).with_suffix(".pem")
         try:
-            # Releases up to 0.2.0 did not store the first roots. Another control plane may have stored the new ones.
+            # Another control plane may have stored the new first roots.
+            # Migration of data: a state of meshd up to 0.2.0 has no such file, so its bundle stays and the file is added.
             before = self._first_roots[url] if url in self._first_roots else files.read(path)
             self._first_roots[url] = given.encode()
             if given and before is not None and any(root.encode() not in before for root in split_pem(given)):

@@ -141,12 +141,10 @@ class TokenStore:
             hash_secret(secret),
             machine=machine,
         )
-        # An older control plane rejects a token with an unknown member.
-        record = attrs.asdict(token, filter=lambda field, value: bool(value) or field.name != "machine")
         try:
             if prune:
                 self.prune()
-            files.create(self._record_path(identifier), json.dumps(record).encode())
+            files.create(self._record_path(identifier), json.dumps(attrs.asdict(token)).encode())
         except OSError as error:
             raise ConfigError(f"the token cannot be stored: {error.strerror}", origin=str(self._directory)) from error
         return token, f"meshd1.{identifier}.{secret}"

@@ -30,7 +30,7 @@ MAX_SILENT_PROXIES = 1000
 """Beyond this number the proxy that has been silent for the longest time is removed."""
 MAX_FILE_SIZE = 64 * MIB
 NO_WORKLOAD = GraphNode("", "", "", "")
-"""For silent proxies in the file of an older release."""
+"""Migration of data: the entries in a file of format 2 have no workload."""
 
 
 @attrs.frozen

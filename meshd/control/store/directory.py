@@ -57,7 +57,10 @@ class Move:
     before: str
     """The digest of the previous content."""
     saved: str = ""
-    """The hidden name of the previous file or link; "" if there is none, and in journals of older releases."""
+    """The hidden name of the previous file or link; "" if there is none.
+
+    Migration of data: the journals of meshd up to 0.2.0 lack this field and the following ones.
+    """
     after: str = ""
     """The digest of the new content."""
     is_given_up: bool = False

@@ -155,6 +155,21 @@ async def test_only_a_new_first_root_replaces_the_downloaded_ones(autojump_clock
         assert federation.roots == {"other.example": trusted.pem}
 
 
+async def test_a_bundle_that_was_saved_without_its_first_roots_stays(autojump_clock, make, tmp_path):
+    """meshd up to 0.2.0 did not save them."""
+    federation = make(other_example="spiffe://other.example/bundles")
+    federation.publisher.answer = write_bundle([SECOND.pem], 1)
+    federation.domains.adopt((PUBLISHED, GIVEN))
+    await trio.sleep(1)
+    [first_roots] = tmp_path.glob("domains/*.pem")
+    first_roots.unlink()
+
+    restarted = make(other_example="spiffe://other.example/bundles")
+    restarted.domains.adopt((PUBLISHED, GIVEN))
+    assert restarted.roots == {"other.example": SECOND.pem}
+    assert first_roots.read_text() == FIRST.pem
+
+
 async def test_a_hung_endpoint_does_not_delay_the_next_fetch_of_another(autojump_clock, make):
     federation = make()
 
