@@ -15,7 +15,7 @@ from meshd.app.proxy.data_plane import LocalDataPlane
 from meshd.app.proxy.reports import recorded_requests
 from meshd.control.api.operator.recorder import MAX_OPEN_WATCHES, SEARCH_TIMEOUT, WATCH_TIMEOUT
 from meshd.control.api.operator.roles import Role
-from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, TAP_SUPPORT_HEADER
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE
 from meshd.protocol.messages.recorder import MAX_RECALL_RECORDS
 from meshd.protocol.snapshot.route import DirectResponse
 from meshd.telemetry.recorder.json import entries
@@ -185,12 +185,12 @@ async def test_several_watch_at_once_and_no_more_than_that(control: RunningContr
 async def test_a_proxy_of_an_older_release_is_not_waited_for_and_a_silent_one_not_long(control: RunningControl) -> None:
     client = Client(control, identity_of(control))
     await client.ask("PUT", "/v1/registration", REGISTRATION, meshd_node="old")
-    await client.ask("GET", "/v1/config", meshd_node="old")
+    await client.ask("GET", "/v1/config", meshd_node="old", meshd_format="12")
     began = trio.current_time()
     answer = (await ask_for_latest(control)).json
     assert (answer["asked"], answer["silent"], answer["older"]) == (0, 0, 1)
     assert trio.current_time() == began
-    await client.ask("GET", "/v1/config", meshd_node="old", **{TAP_SUPPORT_HEADER.decode(): "requests"})
+    await client.ask("GET", "/v1/config", meshd_node="old")
     answer = (await ask_for_latest(control)).json
     assert (answer["asked"], answer["silent"], answer["older"]) == (1, 1, 0)
     assert trio.current_time() - began == pytest.approx(WATCH_TIMEOUT, abs=0.1)

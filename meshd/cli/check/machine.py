@@ -11,7 +11,6 @@ import attrs
 from meshd.certs.renewal import Freshness
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.parser import certificates_of
-from meshd.cli.clients.releases import TOO_OLD, UPGRADE_HINT
 from meshd.control.ca.signing.expiry import expired_line
 from meshd.control.health.configuration import check_findings
 from meshd.control.health.lines import Predicate, first_details, predicate, report
@@ -36,6 +35,7 @@ from meshd.protocol.messages.health import (
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.problems import ApplicationFault, known_kind
 from meshd.protocol.messages.proxy import START_PERIOD, CertificateStatus
+from meshd.protocol.snapshot.formats import TOO_OLD, UPGRADE_HINT
 from meshd.text import format_count
 
 CLOCK_TOLERANCE: Final = 60.0

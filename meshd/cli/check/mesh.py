@@ -40,7 +40,7 @@ from meshd.cli.clients.control import (
     query_control_plane,
     resolve_control_plane,
 )
-from meshd.cli.clients.releases import UPGRADE_HINT, ReleaseTooOldError
+from meshd.cli.clients.releases import ReleaseTooOldError
 from meshd.cli.clock import wall_clock
 from meshd.control.api.served_certs import merge_statuses
 from meshd.control.ca.signing.expiry import expired_line
@@ -63,6 +63,7 @@ from meshd.protocol.messages.health import (
     Line,
 )
 from meshd.protocol.messages.proxy import NodesResponse
+from meshd.protocol.snapshot.formats import UPGRADE_HINT
 
 T = TypeVar("T")
 

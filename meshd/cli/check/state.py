@@ -40,7 +40,7 @@ from meshd.cli.clients.proxy import (
     find_proxies,
     unready_reason,
 )
-from meshd.cli.clients.releases import ReleaseTooOldError, is_control_plane_too_old, is_too_old
+from meshd.cli.clients.releases import ReleaseTooOldError, is_control_plane_too_old
 from meshd.cli.clients.runner import map_concurrently
 from meshd.control.health.requests import RECENT_PERIOD, SAMPLE_SIZE
 from meshd.errors import StartError, link_fault_of
@@ -48,6 +48,7 @@ from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError, Trust
 from meshd.protocol.messages.health import HealthResponse
 from meshd.protocol.messages.proxy import CONTROL_PATH, NODE_HEADER
+from meshd.protocol.snapshot.formats import is_too_old
 from meshd.text import json_object
 
 LIMITS: Final = Limits(connect=4.0, answer=8.0, total=8.0, tries=1)

@@ -23,7 +23,7 @@ from meshd.app.hot_restart.takeover import read_greeting
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.cli.clients.control import needs_sudo
-from meshd.cli.clients.releases import ReleaseTooOldError, fetch_proxy_release, is_too_old
+from meshd.cli.clients.releases import ReleaseTooOldError, fetch_proxy_release
 from meshd.cli.clients.runner import map_concurrently
 from meshd.config.model.hosts import matches_workload_name, select_proxies
 from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
@@ -32,6 +32,7 @@ from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.net.handover import Channel
 from meshd.protocol.messages.problems import ApplicationFault, application_fault
+from meshd.protocol.snapshot.formats import is_too_old
 from meshd.text import json_object
 
 LIMITS = Limits(answer=5.0, total=5.0, tries=1, body=64 * 1024 * 1024)

@@ -6,7 +6,6 @@ Everything here is a gate for 0.8.0, the oldest supported release.
 from __future__ import annotations
 
 import functools
-import re
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -16,28 +15,20 @@ from meshd.cli.clients.runner import open_client, run_async
 from meshd.errors import UNREACHABLE, StartError
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Service, ServiceError
+from meshd.protocol.snapshot.formats import TOO_OLD, UPGRADE_HINT
 from meshd.text import json_object
 
-OLDEST_RELEASE: Final = (0, 8, 0)
-TOO_OLD: Final = f"older than meshd {'.'.join(map(str, OLDEST_RELEASE))}"
-UPGRADE_HINT: Final = "upgrade it to 0.8.0 first, or stop it and start this release"
 API_PROBE: Final = "notifications/test"
 CONSOLE_PROBE: Final = "console/sites.js"
 """A control plane of 0.8.0 does not tell its release, but was the first with these paths. A GET of them has no effect."""
 
 
 class ReleaseTooOldError(StartError):
-    """A process is older than ``OLDEST_RELEASE``. ``problem``: the message without ``UPGRADE_HINT``."""
+    """A process is older than ``FIRST_RELEASE``. ``problem``: the message without ``UPGRADE_HINT``."""
 
     def __init__(self, name: str) -> None:
         self.problem = f"{name} is {TOO_OLD}, and this command does not support it"
         super().__init__(f"{self.problem}: {UPGRADE_HINT}", exit_code=UNREACHABLE)
-
-
-def is_too_old(release: str) -> bool:
-    """Whether a version such as ``0.7.0`` is before the oldest supported one. An unknown version is not."""
-    numbers = re.match(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})", release)
-    return numbers is not None and tuple(map(int, numbers.groups())) < OLDEST_RELEASE
 
 
 def is_unknown_path(error: ServiceError) -> bool:

@@ -24,7 +24,6 @@ from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import Deviation, Node
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.store.apply import ConfigurationChanger
@@ -187,7 +186,3 @@ class ApiContext:
     notifications: Notifications = attrs.field(factory=Notifications)
     peers: Peers = attrs.field(factory=Peers)
     """The other control planes."""
-
-    def deviation(self, node: Node) -> Deviation:
-        """Return how the configuration of a proxy differs from the published one."""
-        return self.publisher.deviation(node.scope)

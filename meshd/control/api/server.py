@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 import math
-import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache, partial
@@ -77,7 +76,7 @@ from meshd.protocol.messages.proxy import (
     read,
     write,
 )
-from meshd.protocol.snapshot.formats import FIRST_RELEASE, unsupported_release
+from meshd.protocol.snapshot.formats import is_too_old, unsupported_release
 
 if TYPE_CHECKING:
     from meshd.control.api.operator.whole_mesh import WholeMesh
@@ -90,8 +89,6 @@ FULL_DISK_RETRY = 10.0
 REGISTRATION_COST = 0.1
 """The part of a request that a first registration counts as. All proxies of an identity register at once at a new
 control plane."""
-_MESHD_CLIENT = re.compile(rb"meshd/(\d{1,6})\.(\d{1,6})\.")
-_FIRST_RELEASE = tuple(map(int, FIRST_RELEASE.split(".")[:2]))
 
 POLL_PATHS = frozenset({"/v1/config", "/v1/node/entries"})
 RESOURCE_PATHS = frozenset({"/v1/apply", "/v1/delete", "/v1/traffic", EXCHANGE_PATH})
@@ -337,8 +334,8 @@ class ControlApi:
 
 def _check_release(stream: ServerStream) -> None:
     """Raise Refusal for a command or a control plane that could misread the response. Other clients name no release."""
-    client = _MESHD_CLIENT.match(stream.request.headers.get(b"user-agent") or b"")
-    if client is not None and (int(client[1]), int(client[2])) < _FIRST_RELEASE:
+    program, _, release = _decode_header(stream.request.headers.get(b"user-agent")).partition("/")
+    if program == "meshd" and is_too_old(release):
         raise Refusal(400, "unsupported_release", unsupported_release("this client"))
 
 

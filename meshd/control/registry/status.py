@@ -96,8 +96,6 @@ class Node:
     """The version of the trust bundle in the response to its last poll."""
     trusts: str = ""
     """The version of the trust bundle that it uses, "" if unknown."""
-    supports_tap: bool = False
-    """Whether its release supports queries for its last requests (``protocol/messages/recorder.py``)."""
     via: str = ""
     """The control plane's address as seen by another machine; "" for a proxy on this machine."""
     ejections: Ejections = NO_EJECTIONS

@@ -79,7 +79,7 @@ class Dialer:
             except (IdentityError, ProtocolError, TlsAlert) as error:
                 refusal = error
             except ConnectionLost as error:
-                failure = NotConnected(f"{address}: {error}")
+                failure = NotConnected(f"{address}: {error}").with_tls_fault(error.tls_fault)
             except trio.Cancelled:
                 # The deadline of the caller may end first. Its next attempt must not begin with the same address.
                 self.resolver.report_failure(host, literal)

@@ -106,8 +106,6 @@ class EngineReport:
     errors: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
     """Containers that are not in the mesh, and problems of the whole engine."""
     warnings: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
-    limits: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
-    """Further warnings, which only the agents of earlier releases send."""
     containers: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_CONTAINERS))
     """The names of the containers that should have a proxy now, if ``is_complete``."""
     is_complete: bool = False

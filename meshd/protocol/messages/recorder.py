@@ -231,7 +231,7 @@ class TapResponse:
     """The response to the operator.
 
     ``queried``: the number of proxies that were asked. ``silent``: those without a response in time. ``older``: those
-    that do not support the search. ``more``: whether there are older requests that match.
+    that the control plane refuses because of their release. ``more``: whether there are older requests that match.
     """
 
     proxies: tuple[ProxyTapResult, ...]

@@ -27,12 +27,11 @@ own field or class.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 import attrs
-
-from meshd import __version__
 
 FIRST_RELEASE: Final = "0.8.0"
 """The first release whose programs work with this one."""
@@ -40,6 +39,9 @@ FIRST_FORMAT: Final = 13
 """The format of ``FIRST_RELEASE``."""
 FORMAT: Final = 13
 """The format that this release reads. The first addition in a release increases it."""
+
+TOO_OLD: Final = f"older than meshd {FIRST_RELEASE}"
+UPGRADE_HINT: Final = f"upgrade it to {FIRST_RELEASE} or later"
 
 
 @attrs.frozen(init=False)
@@ -63,9 +65,14 @@ def features_by_part(features: Iterable[Feature]) -> Mapping[str, Feature]:
     return {part: feature for feature in features for part in feature.covers}
 
 
+def is_too_old(release: str) -> bool:
+    """Whether a version such as ``0.7.0`` is before ``FIRST_RELEASE``. An unknown version is not."""
+    numbers = re.match(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})", release)
+    if numbers is None:
+        return False
+    return tuple(map(int, numbers.groups())) < tuple(map(int, FIRST_RELEASE.split(".")))
+
+
 def unsupported_release(program: str) -> str:
     """The message about a program before ``FIRST_RELEASE``. ``program``: its name, such as "the proxy"."""
-    return (
-        f"{program} is older than meshd {FIRST_RELEASE}, and does not work with meshd {__version__}:"
-        f" upgrade it to {__version__}"
-    )
+    return f"{program} is {TOO_OLD}, and is no longer supported: {UPGRADE_HINT}"

@@ -12,17 +12,11 @@ from meshd.app.process.runtime import open_dependencies
 from meshd.cli.check.mesh import check_mesh
 from meshd.cli.clients.control import query_control_plane, resolve_control_plane
 from meshd.cli.clients.proxy import AdminEndpoint, client_of
-from meshd.cli.clients.releases import (
-    API_PROBE,
-    CONSOLE_PROBE,
-    UPGRADE_HINT,
-    ReleaseTooOldError,
-    is_too_old,
-    require_supported_control_plane,
-)
+from meshd.cli.clients.releases import API_PROBE, CONSOLE_PROBE, ReleaseTooOldError, require_supported_control_plane
 from meshd.control.api.operator.console import static_response
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.proxy import NodesResponse
+from meshd.protocol.snapshot.formats import UPGRADE_HINT, is_too_old
 from tests.support.fakes.console import Console
 from tests.support.system.programs import finished, running_control
 
@@ -45,7 +39,7 @@ def test_the_oldest_release(release: str, expected: bool) -> None:
 
 def test_an_old_control_plane_is_refused_although_it_answers_the_request(console: Console) -> None:
     console.answers |= {f"/{CONSOLE_PROBE}": UNKNOWN_PATH, "/debug/nodes": (200, b'{"nodes": []}')}
-    with pytest.raises(ReleaseTooOldError, match=r"older than meshd 0\.8\.0.*upgrade it to 0\.8\.0 first") as raised:
+    with pytest.raises(ReleaseTooOldError, match=r"older than meshd 0\.8\.0.*upgrade it to 0\.8\.0 or later") as raised:
         query_control_plane(resolve_control_plane(console.url, fallback_hint=""), NodesResponse, "nodes")
     assert raised.value.exit_code == 69
     (line,) = check_mesh(console.url, 0.0)

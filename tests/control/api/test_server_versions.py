@@ -10,7 +10,6 @@ import pytest
 import trio
 import trio.testing
 
-from meshd import __version__
 from meshd.control.ca.bans import IDENTITY, Ban
 from meshd.protocol.snapshot.decoder import decode
 from meshd.protocol.snapshot.formats import FIRST_FORMAT, FORMAT, Feature
@@ -153,7 +152,7 @@ async def test_a_proxy_of_a_later_format_gets_everything(control: RunningControl
     assert {cluster.subset for cluster in (await configured(proxy, answer, "reviews-1")).clusters} == {"v1"}
 
 
-TOO_OLD = f"is older than meshd 0.8.0, and does not work with meshd {__version__}: upgrade it"
+TOO_OLD = "is older than meshd 0.8.0, and is no longer supported: upgrade it to 0.8.0 or later"
 
 
 @pytest.mark.parametrize("content", [str(FIRST_FORMAT - 1), "1", "99999999999999999999", "x", "-1", ""])

@@ -246,7 +246,7 @@ class OperatorApiHandlers:
 
     def _lagging_nodes(self) -> Iterator[LaggingNode]:
         for node in self._context.nodes:
-            deviation = self._context.deviation(node)
+            deviation = self._context.publisher.deviation(node.scope)
             if deviation.left_out or deviation.held_back:
                 yield LaggingNode(*node.row_key, deviation.left_out, deviation.held_back)
 

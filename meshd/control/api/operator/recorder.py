@@ -39,6 +39,7 @@ from meshd.protocol.messages.recorder import (
     TapResponse,
     TapResult,
 )
+from meshd.protocol.snapshot.formats import FIRST_FORMAT
 from meshd.units import SECONDS
 
 SEARCH_TIMEOUT = 3 * SECONDS
@@ -203,8 +204,7 @@ class RecordedRequestWatch:
             )
         nodes = self._select(message.proxies)
         self._audit(operator.name, message)
-        # Before its first poll it is unknown whether a proxy supports this, so include it.
-        waiting = {node.key for node in nodes if node.supports_tap or node.status is None}
+        waiting = {node.key for node in nodes if node.scope.reads >= FIRST_FORMAT}
         queried, watch, started = len(waiting), _Watch(message.limit), trio.current_time()
 
         def header(number: int) -> Header:

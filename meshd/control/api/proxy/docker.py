@@ -169,5 +169,5 @@ class DockerApi:
             )
             yield from check_containers(node, each.statuses)
             # Each warning has its own solution, so none is left out. The size of a report is limited.
-            if warnings := (*each.warnings, *each.limits):
-                yield Line(PROXIES, WARNING, f"Docker on {node}: the capture has limits", warnings)
+            if each.warnings:
+                yield Line(PROXIES, WARNING, f"Docker on {node}: the capture has limits", each.warnings)

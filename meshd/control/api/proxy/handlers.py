@@ -40,7 +40,6 @@ from meshd.protocol.messages.proxy import (
     MAX_SECRET_BATCH_SIZE,
     METRICS_HEADER,
     STATUS_HEADER,
-    TAP_SUPPORT_HEADER,
     PartsRequest,
     PollStatus,
     Registration,
@@ -232,7 +231,6 @@ class ProxyApi:
         status = _read_poll_status(request.headers)
         self._nodes.report(node, status, format_of(request.headers))
         self._store_reports(node, request.headers)
-        node.supports_tap = request.headers.get(TAP_SUPPORT_HEADER) is not None
         node.trusts = (request.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
         versions = known_versions(request.headers)
         try:

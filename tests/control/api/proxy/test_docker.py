@@ -120,12 +120,12 @@ async def test_only_an_allowed_machine_claims_a_host_and_an_uncertain_report_kee
 
 
 async def test_check_shows_a_report_while_it_is_recent(control, autojump_clock):
-    report = {"captured": 2, "errors": ["store-db-1: it has no network"], "limits": ["after a reboot"], "new": 1}
+    report = {"captured": 2, "errors": ["store-db-1: it has no network"], "new": 1}
     report["warnings"] = [f"web-{number}: add a label" for number in range(9)]
     await client(control, "meshd/node/docker-1").ask("PUT", "/v1/node/containers", report)
     assert [(line.state, line.details) for line in control.docker.check()] == [
         ("error", ("store-db-1: it has no network",)),
-        ("warning", (*report["warnings"], "after a reboot")),
+        ("warning", tuple(report["warnings"])),
     ]
     await trio.sleep(REPORT_TTL)
     assert not list(control.docker.check())
