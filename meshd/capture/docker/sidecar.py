@@ -100,7 +100,6 @@ class CapturedContainer:
     _status: CaptureStatus = attrs.field(factory=CaptureStatus, init=False)
     _status_version: object = attrs.field(default=None, init=False)
     _installed: trio.Event = attrs.field(factory=trio.Event, init=False)
-    """Whether its sidecar is too old to use the address of a caller."""
     _replacement_deadline: float = attrs.field(default=-math.inf, init=False)
     _stop_deadline: float = attrs.field(default=-math.inf, init=False)
     _is_new: bool = attrs.field(default=True, init=False)

@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import ssl
 
+import attrs
 import pytest
 
+from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.gateway_api.annotations import CREDENTIAL
+from meshd.config.model.mesh import Mesh
 from meshd.net.tls.connection import wrap_client
 from meshd.policy.nginx.client import MAX_ADDRESSES
+from meshd.protocol.snapshot.filters import BodyLimit, Compression, ResponseCompression
+from meshd.protocol.snapshot.nginx import Branch, Statement
+from tests.support.builders.documents import documents
 from tests.support.builders.pki import make_ca
 from tests.support.builders.resources import authorization_policy
 from tests.support.builders.tls import FakeSecret
 from tests.support.fakes.backends import answer
 from tests.support.fakes.connections import receive_until_closed
 from tests.support.mesh.nginx import SETTING, config_map, ingress, secret
-from tests.support.mesh.proxies import CLIENT, GATEWAY, start_proxy
+from tests.support.mesh.proxies import CLIENT, GATEWAY, SERVICES, start_proxy
 
 LOGIN = {"auth-url": "http://login.default.svc/"}
 
@@ -237,3 +243,27 @@ async def test_a_location_refuses_a_client_behind_too_many_of_its_proxies(nurser
     proxy = await start_proxy(nursery, SETTING + location("real_ip_header x-forwarded-for;", **server), GATEWAY)
     assert await proxy.status() == 200
     assert await proxy.status("/", {"x-forwarded-for": "192.0.2.66" + f",{CLIENT}" * MAX_ADDRESSES}) == 403
+
+
+async def test_the_copies_in_a_snapshot_of_format_13_do_not_run(nursery, autojump_clock) -> None:
+    def with_copies(route):
+        denial = Branch((Statement("return", "403"),), superseded=True)
+        locations = (attrs.evolve(each, script=(denial,)) for each in route.filters)
+        limit = BodyLimit("Ingress default/a", 1, superseded=True)
+        compression = ResponseCompression("Ingress default/a", Compression(min_length=1), superseded=True)
+        return attrs.evolve(route, filters=(limit, *locations, compression))
+
+    snapshot = compile_snapshot(Mesh.of((*SERVICES, *documents(SETTING + ingress()))), GATEWAY)
+    tables = []
+    for table in snapshot.route_tables:
+        hosts = (attrs.evolve(host, routes=tuple(map(with_copies, host.routes))) for host in table.virtual_hosts)
+        tables.append(attrs.evolve(table, virtual_hosts=tuple(hosts)))
+    proxy = await start_proxy(nursery, "", GATEWAY)
+    proxy.running.apply(attrs.evolve(snapshot, route_tables=tuple(tables)))
+    proxy.app.default = answer(200, b"a" * 300, [(b"content-type", b"text/css")])
+    connection = await proxy.running.network.network.machine(CLIENT).connect(proxy.address(80))
+    head = b"POST / HTTP/1.1\r\nHost: a.test\r\nAccept-Encoding: gzip\r\nContent-Length: 4\r\nConnection: close"
+    await connection.send(head + b"\r\n\r\nbody")
+    response = await receive_until_closed(connection, 5)
+    assert response.startswith(b"HTTP/1.1 200 ")
+    assert response.endswith(b"a" * 300)
