@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -93,6 +93,7 @@ class ConfigPoller:
         keystore: Keystore | None,
         bundle_version: Callable[[], str],
         report_headers: Callable[[], ReportHeaders],
+        check_release: Callable[[Channel], Awaitable[None]],
     ) -> None:
         """Create a poller without a configuration.
 
@@ -103,6 +104,7 @@ class ConfigPoller:
             keystore: Stores the applied configuration, if there is one.
             bundle_version: Returns the version of the trusted roots.
             report_headers: Returns the reports for a poll.
+            check_release: Raises ``ConfigError`` if the control plane of a channel has an unsupported release.
         """
         self._limits = control.config.limits
         self._holder = control.holder
@@ -112,6 +114,7 @@ class ConfigPoller:
         self._keystore = keystore
         self._bundle_version = bundle_version
         self._report_headers = report_headers
+        self._check_release = check_release
         self.applied = ""
         self.confirmed = ""
         """The version that the control plane counts as applied: the last one that had no ``unconfirmed_reason``."""
@@ -215,6 +218,9 @@ class ConfigPoller:
         request = self._poll_request(versions, waits=waits)
         is_loading = self.confirmed != self.applied
         reply = await channel.request(request)
+        if reply.status == 200 and FORMAT_HEADER not in reply.headers:
+            # Gate for format 13: a control plane of 0.8.0 does not name its format here, and neither does an older one.
+            await self._check_release(channel)
         self._origin.take_stamp(reply.headers)
         self.announced_bundle = (reply.headers.get(BUNDLE_HEADER) or b"").decode("ascii", "replace")
         try:

@@ -71,8 +71,6 @@ class ProxyRegistrar:
         self.failing_since: float | None = None
         """trio's clock: when the first of the failed registrations began. None: the last one has worked."""
         self.registered = False
-        self.release_problem = ""
-        """Why the proxy must take no configuration from this control plane; "" if it may."""
         self._refused_reason = ""
         self._renew_now = trio.Event()
         self._renewed_early = False
@@ -147,16 +145,13 @@ class ProxyRegistrar:
             self.registered = before
             if isinstance(error, ControlError) and error.code == "bad_request":
                 # The proxy has checked its registration by the rules of its own release.
-                self.release_problem = (
+                raise ConfigError(
                     f"the control plane at {self._address} cannot read this proxy's registration ({error}):"
                     " upgrade the control plane to the release of this proxy"
-                )
-                raise ConfigError(self.release_problem) from error
+                ) from error
             raise
         if format_of(reply.headers) < FIRST_FORMAT:
-            self.release_problem = unsupported_release(f"the control plane at {self._address}")
-            raise ConfigError(self.release_problem)
-        self.release_problem = ""
+            raise ConfigError(unsupported_release(f"the control plane at {self._address}"))
         self._call_reports.read_response(reply.headers)
         self._accepted.set()
         result = read(RegistrationReply, reply.body, lenient=True)

@@ -105,6 +105,7 @@ class Agent:
             keystore=self._keystore,
             bundle_version=lambda: self._enrolment.bundle_version,
             report_headers=self._report_headers,
+            check_release=self._check_release,
         )
         self.call_reports = CallReportSender(deps.rng, callbacks.calls, self._save_compared_names)
         self._registration = config.registration
@@ -474,10 +475,6 @@ class Agent:
                 await trio.sleep(limits.news_interval)
 
     async def _poll_once(self, channel: Channel, *, waits: bool) -> PollResult:
-        address = self._failover.current
-        if problem := self._registrars[address].release_problem:
-            self._failover.leave(address)
-            raise ConfigError(problem)
         if self._poller.confirmed != self._poller.applied and not self._poller.pending_change():
             self._report_version()
         try:
@@ -532,6 +529,15 @@ class Agent:
             return False
         self._contact.worked("registration")
         return True
+
+    async def _check_release(self, channel: Channel) -> None:
+        """Register again, because that response names the format. Leave a control plane that is too old."""
+        address = self._failover.current
+        try:
+            await self._registrars[address].register(channel)
+        except ConfigError:
+            self._failover.leave(address)
+            raise
 
     async def _answer_queries(self, channel: Channel, result: PollResult, fetch_page: FetchPage | None) -> None:
         # This is rarely necessary.

@@ -28,7 +28,7 @@ REMOVED_NAMES: Final = {
     **{
         f"MESHD_{command}_FILENAME": "file"
         for command in (
-            *("APPLY", "DELETE", "DIFF", "ANALYZE", "TEST", "DESCRIBE", "CONVERT"),
+            *("APPLY", "DELETE", "DIFF", "ANALYZE", "TEST", "DESCRIBE", "CONVERT", "INJECT"),
             *("PROPOSE_POLICIES", "PROPOSE_SIDECARS", "PROPOSE_TIMEOUTS", "PROPOSE_OUTLIER_DETECTION"),
         )
     },

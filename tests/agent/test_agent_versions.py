@@ -96,14 +96,16 @@ ACCEPTED = b'{"ttl":30,"spiffe_id":"spiffe://cluster.local/ns/default/sa/reviews
     ],
     ids=["no format", "old format", "unknown field"],
 )
-async def test_a_control_plane_of_an_unsupported_release_changes_no_configuration(control, sidecar, response, problem):
-    control.interfere = at_path("/v1/registration", response)
-    # The waiting poll ends first. In a real mesh, the change of the control plane ends it.
-    await trio.sleep(45)
-    control.publish(reviews=snapshot("two"))
-    await trio.sleep(10)
-    assert (sidecar.agent.status.ready, mark_of(sidecar.applied[-1])) == (True, "one")
-    assert problem in sidecar.agent.status.problem
+async def test_a_control_plane_of_an_unsupported_release_changes_no_configuration(
+    control, sidecar, monkeypatch, response, problem
+):
+    with monkeypatch.context() as old_release:
+        old_release.setattr("meshd.control.api.proxy.handlers.FORMAT_HEADER", b"other")
+        control.interfere = at_path("/v1/registration", response)
+        control.publish(reviews=snapshot("two"))
+        await trio.sleep(12)
+        assert (sidecar.agent.status.ready, mark_of(sidecar.applied[-1])) == (True, "one")
+        assert problem in sidecar.agent.status.problem
     control.interfere = None
     await trio.sleep(15)
     assert (mark_of(sidecar.applied[-1]), sidecar.agent.status.problem) == ("two", "")

@@ -194,15 +194,19 @@ def _download_problem(row: Row) -> str:
 
 
 def _refusal_reason(row: Row) -> str:
-    if problem := _download_problem(row):
-        return problem
+    """Why a proxy will not get or apply its configuration without help; "" if it will."""
+    if problem := row["held_back"] or _download_problem(row):
+        return str(problem)
+    if row["kind"] == "agent" and row["reason"]:
+        # A node agent has a reason only if the control plane refuses it.
+        return str(row["reason"])
     if row["status"] == "NEVER":
         return row["reason"] or "it has not applied any configuration yet"
     return row["reason"] or "it reported no reason" if row["status"] == "REFUSED" else ""
 
 
 def _outdated_version(row: Row) -> str:
-    is_outdated = row["status"] == "STALE" and row["published"] and not _download_problem(row)
+    is_outdated = row["status"] == "STALE" and row["published"] and not _refusal_reason(row)
     return f"runs {row['version']}, not {row['published']}" if is_outdated else ""
 
 
@@ -254,7 +258,7 @@ _PROXY_CHECKS: Final = (
         WARNING,
     ),
     _ProxyCheck(
-        lambda row: str(row["held_back"] or ", ".join(row["left_out"])),
+        lambda row: ", ".join(row["left_out"]),
         None,
         predicate("is", "on an old release that does not support the whole configuration"),
         "upgrade meshd there",

@@ -56,8 +56,8 @@ NODE_HEADER = b"meshd-node"
 """The name of the node, on every request of an agent. It distinguishes the proxies of one identity and is unique among
 them."""
 FORMAT_HEADER = b"meshd-format"
-"""The format that the sender reads (``protocol/snapshot/formats.py``), on every poll and every response to a
-registration."""
+"""The format that the sender reads (``protocol/snapshot/formats.py``), on every poll, and on every response to
+a poll or a registration."""
 BUNDLE_HEADER = b"meshd-bundle"
 """On every response to a poll: the version of the trust bundle. If the agent has another version, it must fetch the new
 one. On every poll: the version that the agent has. So the control plane uses a new root certificate only when all

@@ -4,8 +4,8 @@ An operator asks the control plane. It forwards the search to each proxy in the 
 proxy posts its records. Headers of requests never leave the proxy.
 
 Operators have two kinds of searches. A ``RecallRequest`` searches for one request. A ``TapRequest`` selects requests
-by filters, and is repeated while the operator watches. The proxies apply the filters. The control plane waits only
-for the proxies that announce support for a ``TapRequest``.
+by filters, and is repeated while the operator watches. The proxies apply the filters. The control plane does not
+wait for the proxies that it refuses because of their release.
 """
 
 from __future__ import annotations

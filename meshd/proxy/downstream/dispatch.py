@@ -556,7 +556,7 @@ async def _handshake(
 async def _accept_reusable(
     context: DownstreamContext, accepted: NewConnection, tls: DownstreamTls, sniffed: SniffResult
 ) -> Connection:
-    """A handshake that selects the newest protocol for reuse. Returns the first stream."""
+    """A handshake that selects the protocol for reuse. Returns the first stream."""
     selecting = attrs.evolve(tls, alpn=(REUSE_ALPN,))
     secured = await context.deps.tls.accept(accepted.connection, selecting, sniffed.server_name)
     accepted.session = ReuseSession(secured, sniffed, tls)

@@ -66,6 +66,8 @@ KEY = ("db.one.80", "shop", "web")
         ({"healthy": False}, {"unhealthy": (UnhealthyNode(*KEY, "refused"),)}, "1 of 2 proxies has an unhealthy service", ERROR, "refused"),
         ({"certificate_expiry": NOW - 1}, {}, "1 of 2 proxies has an expired mesh certificate", ERROR, "at 2027-01-15T07:59:59Z"),
         ({}, {"behind": (LaggingNode(*KEY, ("quotas",)),)}, "1 of 2 proxies is on an old release that does not support the whole configuration", WARNING, "quotas"),
+        ({"status": "STALE", "published": ""}, {"behind": (LaggingNode(*KEY, held_back="too old"),)}, "1 of 2 proxies could not apply its configuration", ERROR, "too old"),
+        ({"kind": "agent", "status": "STALE", "reason": "too old"}, {}, "1 of 2 proxies could not apply its configuration", ERROR, "too old"),
     ],
 )  # fmt: skip
 def test_what_is_wrong_with_a_proxy(

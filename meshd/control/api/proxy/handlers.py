@@ -247,6 +247,7 @@ class ProxyApi:
     def _poll_headers(self, version: str) -> tuple[Header, ...]:
         return (
             (b"etag", f'"{version}"'.encode()),
+            (FORMAT_HEADER, str(FORMAT).encode()),
             (BUNDLE_HEADER, self._bundle_version().encode()),
             (GENERATION_HEADER, f"{self._epoch}.{self._publisher.generation}".encode()),
             NO_STORE,
