@@ -114,17 +114,9 @@ async def test_much_is_told_in_several_messages(control: RunningControl, launch:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("older", [True, False])
-async def test_nothing_is_lost_while_nobody_takes_it(control: RunningControl, launch: Launch, older: bool) -> None:
-    """A control plane of an older release is not asked at all."""
-
+async def test_nothing_is_lost_while_nobody_takes_it(control: RunningControl, launch: Launch) -> None:
     async def interfere(stream: ServerStream) -> bool:
-        path = stream.request.path
-        if path == b"/v1/registration" and older:
-            body = b'{"spiffe_id":"spiffe://cluster.local/ns/default/sa/reviews","ttl":30}'
-            await stream.respond(ResponseHead(200, Headers(), length=len(body)), body, end=True)
-            return True
-        if path != b"/v1/signals":
+        if stream.request.path != b"/v1/signals":
             return False
         stream.close_after()
         await stream.respond(ResponseHead(503, Headers(), length=0), b"", end=True)
@@ -135,8 +127,8 @@ async def test_nothing_is_lost_while_nobody_takes_it(control: RunningControl, la
     sidecar = await start(control, launch, proxy)
     await trio.sleep(60)
     assert len(proxy.new) == 1
-    assert len(reports(control)) == (0 if older else pytest.approx(13, abs=3))
-    assert older or sidecar.agent.status.ready
+    assert len(reports(control)) == pytest.approx(13, abs=3)
+    assert sidecar.agent.status.ready
     control.interfere = None
     await trio.sleep(20)
     assert not proxy.new

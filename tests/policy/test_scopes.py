@@ -28,7 +28,7 @@ from tests.support.mesh.proxies import CLIENT, UNDECLARED, start_proxy
 
 
 def selectors(field, value):
-    """The decision of a proxy, and that of Envoy or an older proxy."""
+    """The decision of a proxy, and that of Envoy."""
     match = path_match(value, lax=field == "paths") if "paths" in field else string_match(value, ignore_case=True)
     rule = AuthorizationRule(operations=(Operation(**{field: (match,)}),))
     rules = compile_scope(rule, "", 0), compile_rule(with_all_spellings(rule), "", 0, http=True, denies=True)

@@ -59,12 +59,13 @@ async def test_the_file_is_written_anew_when_most_of_it_is_old(
     path = tmp_path / "quotas.jsonl"
     quotas = SharedQuotas(path, clock)
     nursery.start_soon(quotas.run)
+    names = ("alice", "bob", "carol", "dave", "eve")
     for used in range(1, 200):
-        quotas.lend(PLANS, [lease_report(name, "a", used=used) for name in ("alice", "bob", "carol", "dave", "eve")])
+        quotas.lend(PLANS, [lease_report(name, "a", used=used, sequence=used) for name in names])
         await trio.sleep(0.21)
         assert path.stat().st_size < 5000
     await trio.sleep(1)
-    assert SharedQuotas(path, clock).used(PLANS) == dict.fromkeys(("alice", "bob", "carol", "dave", "eve"), 199)
+    assert SharedQuotas(path, clock).used(PLANS) == dict.fromkeys(names, 199)
 
 
 async def test_a_full_disk_is_tried_again(

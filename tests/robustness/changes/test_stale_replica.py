@@ -10,26 +10,18 @@ import attrs
 import pytest
 import trio
 
-from meshd.agent.client import ControlPlaneFailover
-from meshd.agent.origin import DataOrigin
 from meshd.control.ca.bans import IDENTITY, Ban
 from meshd.internals.scheduler import seeded_scheduler
 from tests.robustness.changes.mesh import ObservedMesh, holds_within, write_etcd
 from tests.robustness.changes.runner import DirectoryRun, EtcdRun
 
-RELEASES = ["present", pytest.param("older", marks=pytest.mark.slow)]
-
 
 @pytest.fixture
 def start(tmp_path, monkeypatch):
     @asynccontextmanager
-    async def open_run(release="present", make_run=EtcdRun):
+    async def open_run(make_run=EtcdRun):
         """The first proxy uses the control plane a, and the second b."""
         monkeypatch.setattr(os, "fsync", lambda _descriptor: None)
-        if release == "older":
-            monkeypatch.setattr("meshd.agent.poller.FORMAT", 9)
-            monkeypatch.setattr(DataOrigin, "headers", lambda _: ())
-            monkeypatch.setattr(ControlPlaneFailover, "note_response", lambda *_: None)
         with seeded_scheduler(1):
             async with trio.open_nursery() as nursery:
                 run = make_run(ObservedMesh(nursery, tmp_path), Random(1), monkeypatch)
@@ -56,9 +48,8 @@ async def check_registrations_arrive(mesh):
     assert await holds_within(10, lambda: mesh.snapshots["web-1"] != before), "\n".join(mesh.events)
 
 
-@pytest.mark.parametrize("release", RELEASES)
-async def test_proxies_leave_a_replica_without_etcd_and_take_nothing_from_it(autojump_clock, start, release):
-    async with start(release) as (run, mesh):
+async def test_proxies_leave_a_replica_without_etcd_and_take_nothing_from_it(autojump_clock, start):
+    async with start() as (run, mesh):
         first, second = mesh.controls
         run.etcd.cut = {"b"}
         await change_everything(run)
@@ -74,9 +65,8 @@ async def test_proxies_leave_a_replica_without_etcd_and_take_nothing_from_it(aut
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
-async def test_a_replica_that_has_not_noticed_its_failure_sends_nothing_older(autojump_clock, start, release):
-    async with start(release) as (run, mesh):
+async def test_a_replica_that_has_not_noticed_its_failure_sends_nothing_older(autojump_clock, start):
+    async with start() as (run, mesh):
         run.etcd.cut = {"b"}
         await change_everything(run)
         await trio.sleep(2.5)
@@ -87,9 +77,8 @@ async def test_a_replica_that_has_not_noticed_its_failure_sends_nothing_older(au
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
-async def test_registrations_arrive_after_a_failover_without_etcd(autojump_clock, start, release):
-    async with start(release) as (run, mesh):
+async def test_registrations_arrive_after_a_failover_without_etcd(autojump_clock, start):
+    async with start() as (run, mesh):
         await trio.sleep(8)
         run.etcd.cut = {"a", "b"}
         await trio.sleep(20)
