@@ -10,6 +10,7 @@ import pytest
 
 from meshd.testing import Mesh
 from tests.support.builders.resources import resource, virtual_service
+from tests.support.disturbances.plan import LastPart
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +39,9 @@ async def test_a_workload_that_fails_is_left_alone_and_taken_back(mesh: Mesh) ->
     assert len(await ask()) == 3
 
 
-async def test_the_control_plane_knows_who_is_left_alone_by_whom(mesh: Mesh) -> None:
+async def test_the_control_plane_knows_who_is_left_alone_by_whom(mesh: Mesh, last_part: LastPart) -> None:
+    # The failing endpoint is back in the end, so the result of a request depends on the balancer.
+    last_part.repeats_requests = False
     reviews = mesh.service("reviews", versions={"v1": 503, "v2": 200, "v3": 200})
     mesh.service("productpage")
     mesh.service("curious")
