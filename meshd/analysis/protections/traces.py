@@ -172,7 +172,11 @@ def _meet_conditions(exchange: Exchange, match: RouteMatch) -> None:
         exchange.request.method = method.encode()
     for header in match.headers:
         for value in () if header.invert else match_examples(header.match, "x")[:1]:
-            exchange.request.headers.set(header.name.encode(), value.encode())
+            if header.name == ":method":
+                exchange.request.method = value.encode()
+            # The sample already has its host, path and scheme.
+            elif not header.name.startswith(":"):
+                exchange.request.headers.set(header.name.encode(), value.encode())
 
 
 @attrs.frozen(eq=False)

@@ -138,3 +138,11 @@ def test_rewrite_target_of_ingress_nginx(kind, place, paths, missing):
     messages = [each.message for each in analyze(documents(text)) if each.code in ("MD0215", "MD0216")]
     expected = [("Ingress default/second", missing)] if missing else []
     assert [(each.partition(" rewrites")[0], each.split()[-1]) for each in messages] == expected
+
+
+@pytest.mark.parametrize("condition", ["':method': {exact: POST}", "':authority': {exact: a.test}"])
+def test_a_rewrite_with_a_condition_on_a_pseudo_header_is_found(condition):
+    rule = f"match: [{{uri: {{prefix: /v1/}}, headers: {{{condition}}}}}], rewrite: {{uri: /}}"
+    protection = policy("Password", "gateway", USERS, to("paths: [/admin]"))
+    text = SERVICES + routes() + policy("HeaderPolicy", "web", f"rules: [{{{rule}}}]") + protection
+    assert any("also protect /v1/admin" in finding.message for finding in analyze(documents(text)))
