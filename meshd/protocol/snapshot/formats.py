@@ -37,7 +37,7 @@ FIRST_RELEASE: Final = "0.8.0"
 """The first release whose programs work with this one."""
 FIRST_FORMAT: Final = 13
 """The format of ``FIRST_RELEASE``."""
-FORMAT: Final = 13
+FORMAT: Final = 14
 """The format that this release reads. The first addition in a release increases it."""
 
 TOO_OLD: Final = f"older than meshd {FIRST_RELEASE}"
