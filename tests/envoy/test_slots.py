@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 
@@ -75,6 +76,35 @@ def test_no_order_mixes_two_configurations(seeds):
                 assert seen is None or seen in configurations, seed
                 outcomes.add(seen is None)
     assert outcomes == {False, True}
+
+
+def subsets(items):
+    return [subset for size in range(len(items) + 1) for subset in itertools.combinations(items, size)]
+
+
+def try_all_orders(envoy, placement, history, changes):
+    """Change each subset of the parts, let Envoy load each subset of the resources, and continue from there."""
+    serial, parts = len(history), history[-1]
+    for changed in subsets(range(len(parts)))[1:]:
+        new_parts = tuple(serial if index in changed else part for index, part in enumerate(parts))
+        new_placement = place(chain(*new_parts), placement, envoy.acknowledged, serial)
+        shown = envoy.shown | {TABLE: new_placement.table, **new_placement.filters}
+        for loaded in subsets([key for key, resource in shown.items() if resource != envoy.loaded[key]]):
+            after = Envoy()
+            after.shown = shown
+            after.loaded = envoy.loaded | {key: shown[key] for key in loaded}
+            after.in_transit = {key: resource for key, resource in shown.items() if resource != after.loaded[key]}
+            assert after.request() in (None, *history, new_parts), (*history, new_parts)
+            if changes > 1:
+                try_all_orders(after, new_placement, (*history, new_parts), changes - 1)
+
+
+@pytest.mark.parametrize(("groups", "changes"), [(1, 3), (2, 2), pytest.param(1, 4, marks=pytest.mark.slow)])
+def test_no_change_relies_on_a_resource_that_envoy_has_not_acknowledged(groups, changes):
+    envoy, parts = Envoy(), (0,) * (1 + groups)
+    placement = place(chain(*parts), None, envoy.acknowledged, 0)
+    envoy.load_all(placement)
+    try_all_orders(envoy, placement, (parts,), changes)
 
 
 def changed_resources(*changes):

@@ -1,6 +1,9 @@
 """The default resources are strict, cause no finding, and yield to those of the user."""
 
+import re
+
 import attrs
+import pytest
 
 from meshd.app.up.resources import default_resources
 from meshd.config.compiler.view import targets_of
@@ -58,3 +61,27 @@ def test_a_sidecar_serves_only_its_own_service_although_all_have_the_same_port()
     scope = ProxyAttributes(namespace="default", labels=REGISTERED[0].labels, address="127.0.0.1", app_ports=(80,))
     targets = targets_of(Mesh.of(merged().documents), scope)
     assert [target.service.host for target in targets] == ["web.default.svc.cluster.local"]
+
+
+@pytest.mark.parametrize(
+    ("host", "service"),
+    [
+        ("web.localhost", "web"),
+        ("WEB.localhost:15080", "web"),
+        ("localhost:15080", "web"),
+        ("127.0.0.1:15080", "web"),
+        ("api.localhost:15080", "api"),
+        # A web page can make these names resolve to this machine (DNS rebinding).
+        ("web.localhost.example.com", None),
+        ("localhost.example.com:15080", None),
+        ("127.0.0.1.example.com", None),
+        ("web-localhost", None),
+        ("127a0b0c1", None),
+        ("myweb.localhost", None),
+        ("example.com", None),
+    ],
+)
+def test_the_gateway_serves_only_the_names_of_the_services(host, service):
+    routes = [each.resource.http[0] for each in merged().documents if each.kind == "VirtualService"]
+    matching = [rule for rule in routes if re.fullmatch(rule.match[0].authority.regex, host)]
+    assert [rule.route[0].destination.host for rule in matching] == ([service] if service else [])

@@ -8,8 +8,12 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from meshd.certs.local.authority import LocalAuthority
+from meshd.certs.x509.ca_keys import load_key
+from meshd.certs.x509.crypto import load_certificates
 from meshd.errors import IdentityError
 from meshd.units import DAYS
 from tests.support.builders import pki
@@ -47,6 +51,35 @@ def test_its_key_cannot_impersonate_other_servers(host: str, tmp_path: Path) -> 
     forged = thief.issue(dns=[host]) if host[-1].isalpha() else thief.issue(ips=[host])
     with pytest.raises(ssl.SSLCertVerificationError, match="subtree violation"):
         handshake(authority.root_pem, forged.chain_pem, forged.key_pem, host, tmp_path)
+
+
+def test_its_key_cannot_create_another_ca(tmp_path: Path) -> None:
+    authority = LocalAuthority.create(time.time())
+    thief = pki.TestCa(authority.root, authority.key, root_pem=authority.root_pem)
+    forged = thief.intermediate().issue(dns=["shop.test"])
+    with pytest.raises(ssl.SSLCertVerificationError, match="path length constraint exceeded"):
+        handshake(authority.root_pem, forged.chain_pem, forged.key_pem, "shop.test", tmp_path)
+
+
+def test_the_key_of_a_site_can_sign_nothing(tmp_path: Path) -> None:
+    now = time.time()
+    authority = LocalAuthority.create(now)
+    site = authority.issue("shop.test", now - DAYS, now + DAYS)
+    (certificate,) = load_certificates(site.chain_pem)
+    thief = pki.TestCa(certificate, load_key(site.key_pem), site.chain_pem, authority.root_pem)
+    forged = thief.issue(dns=["bank.test"])
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(authority.root_pem, forged.chain_pem, forged.key_pem, "bank.test", tmp_path)
+    assert not certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
+    assert not certificate.extensions.get_extension_for_class(x509.KeyUsage).value.key_cert_sign
+
+
+def test_root_and_sites_are_only_for_servers() -> None:
+    authority = LocalAuthority.create(time.time())
+    (site,) = load_certificates(authority.issue("shop.test", 0, DAYS).chain_pem)
+    for certificate in (authority.root, site):
+        purposes = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+        assert list(purposes) == [ExtendedKeyUsageOID.SERVER_AUTH]
 
 
 def test_the_key_must_belong_to_the_root() -> None:
