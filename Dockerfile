@@ -10,7 +10,7 @@ RUN python3 -m venv /venv \
 
 FROM scratch
 COPY --from=build /image /
-ENV PATH=/opt/meshd/bin:/usr/sbin:/usr/bin XDG_STATE_HOME=/var/lib
+ENV PATH=/opt/meshd/bin:/usr/sbin:/usr/bin XDG_STATE_HOME=/var/lib MESHD_CONTAINER=true
 USER 65532:65532
 VOLUME /var/lib/meshd
 HEALTHCHECK --interval=10s --timeout=3s --start-period=20s CMD ["python3", "/opt/meshd/ready.py"]

@@ -22,6 +22,8 @@ Envoy's default of 100 rejects many useful expressions.
 SUPERVISOR_TIMEOUT: Final = 10
 """Seconds for the supervisor to answer a ping. Then the requests that wait for its decision get 503."""
 OWNER_ONLY: Final = 0o600
+_FORWARDED_MARK: Final = {"level": 0, "name": 24, "int_value": 1, "state": "STATE_PREBIND"}
+"""``IP_BIND_ADDRESS_NO_PORT``, which ``mark_forwarded`` in ``net/linux.py`` sets in meshd's own proxy."""
 _RUNTIME: Final = {
     "re2.max_program_size.error_level": MAX_REGEX_SIZE,
     **RUNTIME_FLAGS,
@@ -34,7 +36,15 @@ _RUNTIME: Final = {
 }
 
 
-def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits, buckets: Sequence[Json] = ()) -> Json:
+def bootstrap(
+    node: str,
+    peer: Peer,
+    sockets: EnvoySockets,
+    limits: EnvoyLimits,
+    buckets: Sequence[Json] = (),
+    *,
+    marks_sockets: bool = False,
+) -> Json:
     """The file with which an Envoy starts.
 
     Args:
@@ -43,6 +53,7 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
         sockets: The addresses of Envoy and of its configuration.
         limits: The limits of the process.
         buckets: The buckets of histograms (``stats.buckets``).
+        marks_sockets: Whether Envoy's clients must not count as its user at admin ports (``net/access.py``).
     """
     result: Json = {
         "node": {
@@ -76,6 +87,8 @@ def bootstrap(node: str, peer: Peer, sockets: EnvoySockets, limits: EnvoyLimits,
             "histogram_bucket_settings": [*buckets],
         },
     }
+    if marks_sockets:
+        result["cluster_manager"] = {"upstream_bind_config": {"socket_options": [_FORWARDED_MARK]}}
     if limits.connections or limits.memory:
         result["overload_manager"] = _overload_manager(limits)
     return result

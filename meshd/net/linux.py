@@ -153,6 +153,14 @@ SOCKET = struct.Struct("!B3xH2x16s48x")
 """``struct inet_diag_msg``. Only its family, port and address are needed."""
 _INODE: Final = struct.Struct("=68xI")
 """The last member of the same structure."""
+_OWNER: Final = struct.Struct("=xB62xII")
+"""Its state, user and inode."""
+_SOCKET_OPTIONS: Final = 22
+"""The attribute ``INET_DIAG_SOCKOPT``."""
+_NO_PORT_BIT: Final = 1 if sys.byteorder == "little" else 0x80
+"""``bind_address_no_port``, in the second byte of ``struct inet_diag_sockopt``."""
+BIND_ADDRESS_NO_PORT: Final = 24
+"""``IP_BIND_ADDRESS_NO_PORT`` (linux/in.h)."""
 ATTRIBUTE = struct.Struct("=HH")
 _ALL_FAMILIES: Final = 18
 _REQUEST: Final = struct.Struct("=4xH46xI4x")
@@ -239,6 +247,31 @@ def awaits_accept(client: Address, server: Address) -> bool:
     message = describe_socket(server, client)
     # A socket gets its inode when the server accepts it.
     return len(message) >= _INODE.size and message[1] == _ESTABLISHED and _INODE.unpack_from(message)[0] == 0
+
+
+def mark_forwarded(sock: socket.socket) -> None:
+    """Show ``find_owner`` that a socket carries the data of others.
+
+    The mark is an option that needs no privileges and changes no packet, and that the kernel reports since Linux 5.10.
+    """
+    if IS_LINUX:
+        with suppress(OSError):
+            sock.setsockopt(_SOL_IP, BIND_ADDRESS_NO_PORT, 1)
+
+
+def find_owner(client: Address, server: Address) -> int | None:
+    """The user who has connected to a server of this machine; None if it is unknown, or a proxy has connected for others."""
+    message = describe_socket(client, server)
+    if len(message) < _OWNER.size:
+        return None
+    state, user, inode = _OWNER.unpack_from(message)
+    # Without such a connection, the kernel describes a listener at the client's port, even for a remote client.
+    # A socket that its process has closed has no inode, and may seem to belong to root.
+    if 1 << state == LISTENING or not inode:
+        return None
+    options = netlink_attributes(message[SOCKET.size :]).get(_SOCKET_OPTIONS, bytes(2))
+    is_forwarded = options[1] & _NO_PORT_BIT
+    return None if is_forwarded else int(user)
 
 
 def list_listeners() -> dict[int, Address]:
@@ -366,6 +399,29 @@ def own_addresses() -> tuple[str, ...]:
                 answer = fcntl.ioctl(sock, _SIOCGIFADDR, struct.pack("256s", name.encode()[:15]))
                 addresses.append(socket.inet_ntoa(answer[20:24]))
     return tuple(address for address in addresses if not is_loopback(address))
+
+
+_NETLINK_ROUTE: Final = 0
+_GET_ADDRESSES: Final = 22
+"""``RTM_GETADDR`` (``man 7 rtnetlink``)."""
+_INTERFACE_ADDRESS: Final = struct.Struct("=BB6x")
+"""The family and the prefix length in ``struct ifaddrmsg``."""
+_IFA_ADDRESS: Final = 1
+
+
+def attached_networks() -> list[str]:
+    """The address of each interface with its prefix length, such as ``172.17.0.2/16``; [] if they are unknown."""
+    networks: list[str] = []
+    if sys.platform == "linux":
+        with suppress(OSError), socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_ROUTE) as kernel:
+            request = _INTERFACE_ADDRESS.pack(socket.AF_UNSPEC, 0)
+            kernel.send(NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), _GET_ADDRESSES, DUMP, 1, 0) + request)
+            for message in _receive_messages(kernel):
+                family, prefix_length = _INTERFACE_ADDRESS.unpack_from(message)
+                address = netlink_attributes(message[_INTERFACE_ADDRESS.size :]).get(_IFA_ADDRESS)
+                if address and family in (socket.AF_INET, socket.AF_INET6):
+                    networks.append(f"{socket.inet_ntop(family, address)}/{prefix_length}")
+    return networks
 
 
 _SHARED_FILE_SYSTEMS: Final = (

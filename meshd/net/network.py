@@ -35,7 +35,7 @@ from meshd.net.arrivals import Arrivals
 from meshd.net.backlog import has_handshakes, refuse_new_clients
 from meshd.net.handover import BoundSocket, TransferableResources
 from meshd.net.keepalive import TCP_KEEPIDLE
-from meshd.net.linux import IS_LINUX
+from meshd.net.linux import BIND_ADDRESS_NO_PORT, IS_LINUX, mark_forwarded
 from meshd.net.owners import process_problems
 from meshd.net.poller import Poller, make_poller
 from meshd.net.queued import read_client
@@ -346,8 +346,6 @@ def _bind(
     return sock
 
 
-_BIND_ADDRESS_NO_PORT = 24
-"""``IP_BIND_ADDRESS_NO_PORT`` (linux/in.h)."""
 _FREEBIND = 15
 """``IP_FREEBIND`` (linux/in.h)."""
 _KEEPALIVE_OPTIONS = ((TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 10), (socket.TCP_KEEPCNT, 3))
@@ -368,10 +366,14 @@ class SocketNetwork:
     Args:
         poller: Its ``run`` must be running in a nursery that lasts longer than all connections.
         resources: Contains sockets from another process, and registers listening ones.
+        forwards: Whether it connects for others, who must not get the rights of this user (``net/access.py``).
     """
 
-    def __init__(self, poller: Poller, resources: TransferableResources | None = None) -> None:
+    def __init__(
+        self, poller: Poller, resources: TransferableResources | None = None, *, forwards: bool = False
+    ) -> None:
         self._poller = poller
+        self._forwards = forwards
         self._resources = resources if resources is not None else TransferableResources()
 
     async def connect(self, address: Address, *, source: str = "") -> SocketConnection:
@@ -392,6 +394,8 @@ class SocketNetwork:
         try:
             sock.settimeout(0)
             set_socket_options(sock)
+            if self._forwards:
+                mark_forwarded(sock)
             if source:
                 _bind_source(sock, source)
             try:
@@ -484,12 +488,14 @@ class SocketNetwork:
 
 
 @asynccontextmanager
-async def open_socket_network(resources: TransferableResources | None = None) -> AsyncIterator[SocketNetwork]:
-    """A network whose poller runs as long as the block."""
+async def open_socket_network(
+    resources: TransferableResources | None = None, *, forwards: bool = False
+) -> AsyncIterator[SocketNetwork]:
+    """A network whose poller runs as long as the block. Parameters as for ``SocketNetwork``."""
     poller = make_poller()
     async with trio.open_nursery() as nursery:
         await nursery.start(poller.run)
-        yield SocketNetwork(poller, resources)
+        yield SocketNetwork(poller, resources, forwards=forwards)
         nursery.cancel_scope.cancel()
 
 
@@ -541,7 +547,7 @@ def _bind_source(sock: socket.socket, source: str) -> None:
     """
     if IS_LINUX:
         with contextlib.suppress(OSError):  # Linux before 4.2
-            sock.setsockopt(socket.IPPROTO_IP, _BIND_ADDRESS_NO_PORT, 1)
+            sock.setsockopt(socket.IPPROTO_IP, BIND_ADDRESS_NO_PORT, 1)
     if isinstance(source, ForeignSource):
         encoded = source.encoded()
         if ":" in source:

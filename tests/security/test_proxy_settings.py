@@ -32,7 +32,7 @@ from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import CLIENT_CERT_DETAILS
 from meshd.protocol.messages.scraping import scraping_settings
-from meshd.proxy.admin.server import METRICS_PATHS, Action, Page, health_server
+from meshd.proxy.admin.server import METRICS_PATHS, Action, Audience, Page, health_server
 from tests.support.builders.documents import documents
 from tests.support.builders.pki import REVIEWS
 from tests.support.builders.resources import app_policy, document, mesh_config
@@ -168,7 +168,7 @@ def test_secure_ports_are_announced_and_not_captured():
 async def test_only_localhost_reads_restricted_metrics(nursery, host, status):
     machine, address = MemoryNetwork().machine(host), Address(host, 15021)
     server = health_server(str, Timers(), more=dict.fromkeys(METRICS_PATHS, Action(lambda _query: Page())))
-    server.restrict_metrics()
+    server.audience = Audience(localhost_only=True)
     await nursery.start(server.serve, machine.listen(address))
     client = FakeClient(machine, nursery)
     for path, expected in {**dict.fromkeys(METRICS_PATHS, status), "/healthz/ready": 200}.items():

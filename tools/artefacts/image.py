@@ -209,7 +209,7 @@ def configuration(release: Release, digests: list[str]) -> dict[str, Any]:
         "created": datetime.fromtimestamp(release.time, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
         "config": {
             "User": f"{USER}:{USER}",
-            "Env": [f"PATH=/{PROGRAM}/bin:/usr/sbin:/usr/bin", "XDG_STATE_HOME=/var/lib"],
+            "Env": [f"PATH=/{PROGRAM}/bin:/usr/sbin:/usr/bin", "XDG_STATE_HOME=/var/lib", "MESHD_CONTAINER=true"],
             "Entrypoint": ["meshd"],
             "Cmd": ["--help"],
             "WorkingDir": "/",

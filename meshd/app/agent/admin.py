@@ -9,16 +9,27 @@ import attrs
 from meshd.agent.node import NodeAgent
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.workload_api.server import WorkloadApiServer
+from meshd.net.access import PortAccess
 from meshd.net.timers import Timers
-from meshd.proxy.admin.server import STATS, Action, AllowedHosts, Page, PageServer, json_page, metrics_page, ready_page
+from meshd.proxy.admin.server import (
+    STATS,
+    Action,
+    AllowedHosts,
+    Audience,
+    Page,
+    PageServer,
+    json_page,
+    metrics_page,
+    ready_page,
+)
 from meshd.telemetry.metrics.process import count_bugs
 from meshd.telemetry.metrics.prometheus import Registry
 
 
-def admin_server(agent: NodeAgent, server: WorkloadApiServer, timers: Timers) -> PageServer:
+def admin_server(agent: NodeAgent, server: WorkloadApiServer, timers: Timers, access: PortAccess) -> PageServer:
     """The server. It also responds at the machine's own addresses, because probes of a container use them."""
     registry = _metrics_registry(agent, server)
-    return PageServer(
+    pages = PageServer(
         {
             "/ready": Action(lambda _query: ready_page(agent.waiting_for())),
             "/entries": Action(lambda _query: _entries_page(agent)),
@@ -27,6 +38,8 @@ def admin_server(agent: NodeAgent, server: WorkloadApiServer, timers: Timers) ->
         timers,
         names=AllowedHosts(addresses=True),
     )
+    pages.audience = Audience(access)
+    return pages
 
 
 def _entries_page(agent: NodeAgent) -> Page:

@@ -71,7 +71,7 @@ class AgentProgram:
                 if (admin := listen(deps, settings.admin, "admin")) is not None:
                     from meshd.app.agent.admin import admin_server
 
-                    nursery.start_soon(admin_server(agent, server, deps.timers).serve, admin)
+                    nursery.start_soon(admin_server(agent, server, deps.timers, deps.port_access).serve, admin)
                 nursery.start_soon(run_job, _report_ready, agent, path, deps)
         finally:
             path.unlink(missing_ok=True)

@@ -314,9 +314,9 @@ class ControlPlane:
         yield partial(self._api_listener.serve, listeners.api)
         yield partial(serve_owner, deps, components.api.handle, components.state)
         if listeners.console is not None:
-            yield partial(
-                ApiListener(self._create_console().handle, deps.timers, limits=limits).serve, listeners.console
-            )
+            console = self._create_console()
+            server = ApiListener(console.handle, deps.timers, limits=limits, for_connection=console.handler_for)
+            yield partial(server.serve, listeners.console)
         if listeners.webhooks is not None:
             yield partial(self._serve_webhooks, listeners.webhooks)
         if is_kubernetes(settings.store):
@@ -340,6 +340,7 @@ class ControlPlane:
             authority=lambda: components.rotation.report,
             others=console_handlers(components.api_context, components.api, self._get_explainer),
             private=self.settings.private_console,
+            access=self._deps.port_access,
         )
 
     async def _serve_webhooks(self, listener: Listener) -> None:
@@ -361,7 +362,8 @@ class ControlPlane:
         components, context, pipeline = self.components, self.components.api_context, self.pipeline
         # No other machine can reach the network of a mesh inside a test.
         reachable = console.address if console is not None and isinstance(self._deps.network, SocketNetwork) else None
-        warnings = tuple(check_console(reachable, private=self.settings.private_console))
+        is_private = self.settings.private_console or self._deps.port_access.users is not None
+        warnings = tuple(check_console(reachable, private=is_private))
         for line in warnings:
             logger.warning("%s; %s", line.text, line.hint)
         return Health(

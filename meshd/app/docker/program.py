@@ -305,7 +305,7 @@ def _sidecar(plan: ProxyPlan, state: ContainerState) -> tuple[ProxySettings, Cre
         inbound=fixed("", messages.INBOUND_PORT),
         outbound=fixed("127.0.0.1", messages.OUTBOUND_PORT),
         dns=fixed("127.0.0.1", messages.DNS_PORT),
-        stats=fixed("", messages.STATS_PORT),
+        stats=ListenAddress(Address("", messages.STATS_PORT), fixed=True),
         health=ListenAddress.default("127.0.0.1", 15021),
     )
     return settings, partial(SidecarRole, settings, follows_interception=False)

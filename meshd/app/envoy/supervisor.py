@@ -457,7 +457,10 @@ class EnvoyDataPlane:
         assert self._snapshot is not None
         node = self._snapshot.telemetry.node
         file = Path(self._sockets.folder) / "bootstrap.json"
-        bootstrap_config = bootstrap(self._deps.hostname, node, self._sockets, self._limits, stats.buckets(BOUNDS))
+        checks_users = self._deps.port_access.users is not None
+        bootstrap_config = bootstrap(
+            self._deps.hostname, node, self._sockets, self._limits, stats.buckets(BOUNDS), marks_sockets=checks_users
+        )
         # A restart must not need the disk.
         if files.read(file) != (data := json.dumps(bootstrap_config).encode()):
             files.write(file, data, flush=False)

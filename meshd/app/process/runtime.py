@@ -40,10 +40,12 @@ from meshd.internals.bytecode import BYTECODE
 from meshd.internals.clock import make_clock
 from meshd.net import clock_jumps, linux, open_files
 from meshd.net.abc import Listener, Network, Resolver, Work
+from meshd.net.access import PortAccess
 from meshd.net.address import Address, is_loopback, is_wildcard_host
 from meshd.net.dns.resolver import SystemResolver
 from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.handover import TransferableResources
+from meshd.net.log_limit import LogLimit
 from meshd.net.network import open_socket_network
 from meshd.net.owners import Contained, Owner, run_job
 from meshd.net.timers import Timers
@@ -106,6 +108,7 @@ class ProcessDependencies:
     """The program adds the functions that find the result of a reload."""
     max_open_files: int = open_files.UNLIMITED
     forward_proxy: ForwardProxy = ForwardProxy()
+    port_access: PortAccess = PortAccess()
 
 
 class Program(Protocol):
@@ -191,7 +194,7 @@ def expected_error(group: BaseExceptionGroup[BaseException]) -> MeshdError | Non
 
 async def _main(program: Program) -> None:
     stop, streams = trio.Event(), RedirectedStreams.of_process()
-    async with open_dependencies() as deps, trio.open_nursery() as process_nursery:
+    async with open_dependencies(forwards=True) as deps, trio.open_nursery() as process_nursery:
 
         async def run() -> None:
             # A program may also end by itself (`/quitquitquit`).
@@ -214,11 +217,14 @@ async def _main(program: Program) -> None:
 
 
 @asynccontextmanager
-async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
-    """The real environment: the kernel's sockets, trio's clock, the system's random numbers."""
+async def open_dependencies(*, forwards: bool = False) -> AsyncIterator[ProcessDependencies]:
+    """The real environment: the kernel's sockets, trio's clock, the system's random numbers.
+
+    ``forwards``: the process is a server that connects for its clients, and not a command of its user.
+    """
     timers = Timers()
     resources = TransferableResources()
-    async with open_socket_network(resources=resources) as network, trio.open_nursery() as timers_nursery:
+    async with open_socket_network(resources, forwards=forwards) as network, trio.open_nursery() as timers_nursery:
         # All other parts need the timers, so their crash ends the process.
         timers_nursery.start_soon(timers.run)
         # This is the only place that reads the system time. All other parts get it as an argument.
@@ -239,6 +245,7 @@ async def open_dependencies() -> AsyncIterator[ProcessDependencies]:
                 may_bind=linux.may_bind,
                 max_open_files=open_files.current_limit(),
                 forward_proxy=ForwardProxy.read(os.environ, lambda address: _is_own_listener(resources, address)),
+                port_access=PortAccess.of_process(os.environ, LogLimit(timers)),
             )
         finally:
             resources.close()

@@ -18,7 +18,7 @@ from meshd.net.log_limit import ProblemLog
 from meshd.net.writes import STATE_WRITES
 from meshd.protocol.messages.scraping import OUTPUT_CERTS, SECURE_MERGED_PORT, SECURE_PORT, ScrapingSettings
 from meshd.protocol.snapshot.listener import DownstreamTls
-from meshd.proxy.admin.server import STATS, Action, PageServer
+from meshd.proxy.admin.server import STATS, Action, Audience, PageServer
 from meshd.proxy.engine import Engine
 
 logger = logging.getLogger(__name__)
@@ -44,10 +44,14 @@ def secure_servers(engine: Engine, identities: IdentitySource, own: Action, merg
             return await deps.tls.accept(connection, tls, "")
         raise IdentityError("the TLS handshake did not finish in time")
 
-    return {
+    servers = {
         SECURE_PORT: PageServer({STATS: own}, deps.timers, handshake=handshake),
         SECURE_MERGED_PORT: PageServer({STATS: merged, "/metrics": merged}, deps.timers, handshake=handshake),
     }
+    for server in servers.values():
+        # A client has shown its certificate, so its address does not matter.
+        server.audience = Audience(open_host="")
+    return servers
 
 
 async def output_certificates(settings: ScrapingSettings, identities: IdentitySource) -> None:

@@ -24,6 +24,7 @@ from meshd.proxy.admin.server import (
     STATS,
     Action,
     Admin,
+    Audience,
     Page,
     PageServer,
     Query,
@@ -68,6 +69,16 @@ def bind_admin_ports(settings: ProxySettings, deps: ProcessDependencies, role: R
 
 def _on_all_interfaces(port: int) -> ListenAddress:
     return ListenAddress(Address("", port), explicit=True) if port else ListenAddress(None)
+
+
+def _find_open_host(stats: ListenAddress, flag: str) -> str | None:
+    """``Audience.open_host`` for the server of a flag.
+
+    The health port has the metrics too, and ``--stats`` with a private address must not open it at a public one.
+    """
+    if not stats.explicit or stats.address is None:
+        return None
+    return "" if flag == "stats" else stats.address.host
 
 
 def find_metrics_address(settings: ProxySettings, ports: AdminPorts, role: Role) -> str:
@@ -148,7 +159,7 @@ class AdminServers:
         admin_pages = {**traffic_pages, **role_pages.admin, **self._source.pages(), "/status": Action(self._status)}
         with_application = Action(lambda _query: ready_page(unready_reason() or role.application_unready_reason()))
         health_pages = {**role_pages.health, "/healthz/application": with_application}
-        admin_names = allowed_hosts(settings.admin.address, deps.hostname)
+        admin_names = allowed_hosts(settings.admin.address, deps.hostname, deps.port_access)
         servers = {
             "admin": admin.server(deps.timers, names=admin_names, overrides=admin_pages),
             "health": health_server(
@@ -157,9 +168,9 @@ class AdminServers:
             "stats": metrics_server(engine.deps.registry, deps.timers, overrides=traffic_pages),
             **self._create_agent_servers(role, admin, all_metrics),
         }
-        if settings.scraping.localhost_only:
-            for server in servers.values():
-                server.restrict_metrics()
+        for flag, server in servers.items():
+            open_host = _find_open_host(settings.stats, flag)
+            server.audience = Audience(deps.port_access, open_host, settings.scraping.localhost_only)
         if settings.scraping.secure_port or settings.scraping.secure_merged_port:
             from meshd.app.proxy.scraping import secure_servers
 
@@ -171,7 +182,7 @@ class AdminServers:
         deps = self._parts.deps
         pages = {} if self._settings.stats.address is None else {STATS: metrics, "/metrics": metrics}
         local_pages = {**pages, "/quitquitquit": Action(admin.quitquitquit, changes=True)}
-        local_names = allowed_hosts(role.istio_agent_addresses.local.address, deps.hostname)
+        local_names = allowed_hosts(role.istio_agent_addresses.local.address, deps.hostname, deps.port_access)
         return {
             "istio-agent": health_server(admin.ready, deps.timers, more=local_pages, names=local_names),
             "istio-metrics": health_server(admin.ready, deps.timers, more=pages),

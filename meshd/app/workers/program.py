@@ -427,7 +427,7 @@ async def _main(sock: socket.socket) -> None:
     os.close(first.descriptors[0])
     trio.lowlevel.add_instrument(counts)
     limit_writes()
-    async with open_dependencies() as deps:
+    async with open_dependencies(forwards=True) as deps:
         await Worker(channel, deps, counts, start).run()
 
 

@@ -1,7 +1,7 @@
 """Requests of one-shot commands to a control plane: how they find it, which credential they use, and how they report errors.
 
-The API is for operators and for this user, whose credential is on this machine. The console is for all clients that
-can connect, by default only on loopback. Both have the same request names.
+The API is for operators and for this user, whose credential is on this machine. The console is for the
+trusted users of its machine (``net/access.py``). Both have the same request names.
 """
 
 from __future__ import annotations
@@ -286,6 +286,8 @@ def request_error(
             missing = f"the option {field[1]}" if field else "the request"
             text = f"{service.name} is older than this command and does not support {missing}: update it"
             text = f"{text}, or {fallback_hint}" if fallback_hint else text
+        elif error.status == 401 and service.url.endswith("/debug/"):
+            text = f"{text}; commands send no credential to a console, so use `meshd login`, and omit --control"
         elif error.status == 404:
             text = f"{service.name} is not a control plane: another server responds there"
     return StartError(text, exit_code=UNREACHABLE)

@@ -184,7 +184,9 @@ async def client_of(
     Raises:
         ReleaseTooOldError: the proxy is too old, and ``any_release`` is False.
     """
-    service = Service(str(proxy), f"http://{proxy.admin}/", limits=LIMITS)
+    credential = deps.port_access.admin_credential
+    headers = (("authorization", f"Bearer {credential}"),) if credential else ()
+    service = Service(str(proxy), f"http://{proxy.admin}/", headers=headers, limits=LIMITS)
     with closing(ServiceClient(service, client_context(deps))) as client:
         if not any_release and is_too_old(proxy.release or await fetch_proxy_release(client)):
             raise ReleaseTooOldError(str(proxy))

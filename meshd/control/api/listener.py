@@ -90,6 +90,8 @@ class ApiListener:
     _limits: ServingLimits = attrs.field(factory=ServingLimits)
     _on_handshake_error: Callable[[str, MeshdError, float], None] = lambda _host, _error, _now: None
     """Called with the client's host, the error and trio's time."""
+    _for_connection: Callable[[Connection], Handler] | None = attrs.field(default=None, kw_only=True)
+    """Returns another handler, if it needs to remember something about each connection."""
     _log_limit: LogLimit = attrs.field(init=False)
     _drain: Drain = attrs.field(factory=Drain, init=False)
     _all_closed: trio.lowlevel.ParkingLot = attrs.field(factory=trio.lowlevel.ParkingLot, init=False)
@@ -156,7 +158,7 @@ class ApiListener:
                 slots, user = self._authenticated, secured.tls.peer_uri
             await serve_connection(
                 secured,
-                self._handler,
+                self._for_connection(secured) if self._for_connection else self._handler,
                 timers=self._timers,
                 limits=self._limits.http,
                 protocol="http/1.1" if self._secure else "auto",

@@ -103,8 +103,8 @@ function later() {
 function showError(error) {
   if (!error) return renew(banner);
   const wants = error instanceof ApiError && error.wantsCredential;
-  // The control plane explains problems with a credential.
-  const asks = wants && !credential.get();
+  // The control plane explains problems with a credential or a user.
+  const asks = wants && !credential.get() && error.code !== "untrusted_user";
   const who = ["localhost", "127.0.0.1", "[::1]"].includes(location.hostname) ? "This console" : `At ${location.host}, this console`;
   renew(
     banner,
@@ -121,7 +121,7 @@ function credentialForm() {
     h("label", { for: "secret" }, "Operator credential"),
     h("input", { id: "secret", name: "secret", type: "password", autocomplete: "off", required: true, placeholder: "meshdop1.…" }),
     h("button.first", {}, "Log in"),
-    h("p.hint", {}, withCode("Create a credential with `meshd operator add NAME --role viewer`. The browser stores it until you close this tab.")),
+    h("p.hint", {}, withCode("Create a credential with `meshd operator add NAME --role viewer` on the control plane's host, with `sudo` if systemd runs it. The browser stores it until you close this tab.")),
     open && h("p.hint.warning", {}, "This connection is not encrypted, so others on the network can read the credential. Use an SSH tunnel or a TLS proxy."),
   );
 }

@@ -2,6 +2,8 @@
 
 With ``names``, a server accepts only requests for these host names, and no requests from pages of other sites. This
 protects against DNS rebinding, where a browser uses another name. Only POST requests can change anything.
+Such a server also checks the client's user, except for readiness and metrics. All servers keep metrics from clients with
+public addresses (``net/access.py``).
 
 No page shows a secret: the snapshot contains only names of secrets, and ``/certs`` shows what any TLS client can see.
 """
@@ -12,6 +14,7 @@ import json
 import logging
 import zlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any
 from urllib.parse import parse_qs
 
@@ -21,7 +24,8 @@ import trio
 from meshd.certs.spiffe.svid import IdentitySource, utc_text
 from meshd.errors import ConfigError, ConnectionLost, MeshdError
 from meshd.net import abc as net
-from meshd.net.address import Address, is_ip_literal, is_loopback
+from meshd.net.access import CREDENTIAL_VARIABLE, Client, PortAccess
+from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.handler import Drain
 from meshd.net.http.headers import Headers, RequestHead, ResponseHead
@@ -102,6 +106,24 @@ class AllowedHosts:
         return host in self.hosts or (self.addresses and is_ip_literal(host))
 
 
+@attrs.frozen
+class Audience:
+    """Who may read the pages of a server."""
+
+    access: PortAccess = PortAccess()
+    open_host: str | None = None
+    """All clients that call this host get metrics; "" stands for all hosts."""
+    localhost_only: bool = False
+    """Only clients on loopback get metrics."""
+
+    def includes(self, client: Client) -> bool:
+        """Whether a client may learn more than that the process is ready."""
+        host = self.open_host
+        if host is not None and (is_wildcard_host(host) or host == client.connection.local.host):
+            return True
+        return client.is_private
+
+
 class PageServer:
     """Serves a fixed table of paths. ``serve`` belongs in the nursery of the process."""
 
@@ -113,19 +135,13 @@ class PageServer:
         names: AllowedHosts | None = None,
         handshake: Callable[[net.Connection], Awaitable[net.Connection]] | None = None,
     ) -> None:
-        """``names``: the accepted host names; None: all. ``handshake``: starts TLS on each connection."""
+        """``names``: the accepted host names of an admin interface. ``handshake``: starts TLS on each connection."""
+        self.audience = Audience()
         self._handshake = handshake
-        self._remote_handler = self.handle
         self._routes = routes
         self._timers = timers
         self._names = names
         self._connections: list[net.Connection] = []
-
-    def restrict_metrics(self) -> None:
-        """Refuse the pages with metrics to clients on other hosts."""
-        refusal = Action(lambda _query: Page(b"only requests from localhost are allowed\n", 403))
-        routes = {path: refusal if path in METRICS_PATHS else each for path, each in self._routes.items()}
-        self._remote_handler = PageServer(routes, self._timers, names=self._names).handle
 
     async def serve(
         self,
@@ -162,7 +178,7 @@ class PageServer:
     async def _serve_connection(self, accepted: net.Connection, drain: Drain) -> None:
         connection = accepted
         try:
-            handler = self.handle if is_loopback(connection.peer.host) else self._remote_handler
+            handler = partial(self._handle, Client(self.audience.access, connection))
             if self._handshake is not None:
                 connection = await self._handshake(connection)
             await serve_connection(
@@ -174,9 +190,9 @@ class PageServer:
             connection.close()
             self._connections = [each for each in self._connections if each is not accepted]
 
-    async def handle(self, stream: ServerStream) -> None:
+    async def _handle(self, client: Client, stream: ServerStream) -> None:
         """Respond to one request."""
-        page = await self._page(stream.request)
+        page = await self._page(client, stream.request)
         if stream.request.method == b"HEAD":
             page = attrs.evolve(page, body=b"")
         headers = Headers.of(
@@ -208,18 +224,39 @@ class PageServer:
             return
         await stream.send(b"", end=True)
 
-    async def _page(self, head: RequestHead) -> Page:
-        refusal = self._refusal(head)
-        if refusal:
-            return Page(refusal.encode() + b"\n", 403)
+    async def _page(self, client: Client, head: RequestHead) -> Page:
         path = head.path.decode("ascii", "replace")
+        if refusal := self._refusal(head) or await self._client_refusal(client, path, head.headers):
+            client.log_refusal(refusal)
+            return Page(refusal.encode() + b"\n", 403)
         action = self._routes.get(path)
         if action is None:
             return Page(self._help(), 200 if path in ("/", "/help") else 404)
         allowed = ("POST",) if action.changes else ("GET", "HEAD")
         if head.method.decode("ascii", "replace") not in allowed:
             return Page(f"{path} needs the method {allowed[0]}\n".encode(), 405, allow=", ".join(allowed))
-        return await self.page(path, head.query.decode("ascii", "replace"), head.headers)
+        page = await self.page(path, head.query.decode("ascii", "replace"), head.headers)
+        if page.status == 503 and path in READY_PATHS and not self.audience.includes(client):
+            # The reason may name addresses and files.
+            return Page(b"not ready\n", 503)
+        return page
+
+    async def _client_refusal(self, client: Client, path: str, headers: Headers) -> str:
+        audience = self.audience
+        is_admin = self._names is not None
+        if path in METRICS_PATHS and audience.localhost_only and not is_loopback(client.connection.peer.host):
+            return "only requests from localhost are allowed"
+        if path in READY_PATHS or (is_admin and audience.access.is_admin_credential(headers.get(b"authorization"))):
+            return ""
+        if path in METRICS_PATHS:
+            if audience.includes(client):
+                return ""
+            return (
+                "only clients with private addresses get metrics: for all clients, start the proxy with --stats :PORT"
+            )
+        if is_admin and (distrust := await client.check_user()):
+            return f"{distrust.reason}: {distrust.hint}, or set {CREDENTIAL_VARIABLE} for meshd and its client"
+        return ""
 
     async def page(self, path: str, query: str, headers: Headers | None = None) -> Page:
         """The page at a known path, for a client that is allowed to use it."""
@@ -264,16 +301,20 @@ def _host_of(authority: bytes) -> str:
 
 STATS = "/stats/prometheus"
 METRICS_PATHS = (STATS, "/stats", "/metrics")
+READY_PATHS = ("/ready", "/healthz/ready", "/healthz/application")
 READY_TIMEOUT = 2 * SECONDS
 """Shorter than the time limit of the startup probe that injection adds."""
 _JSON = "application/json"
 
 
-def allowed_hosts(address: Address | None, hostname: str) -> AllowedHosts:
+def allowed_hosts(address: Address | None, hostname: str, access: PortAccess) -> AllowedHosts:
     """The host names under which clients may call the admin interface. On loopback only, these are the loopback names."""
     if address is None or is_loopback(address.host):
         return AllowedHosts()
-    _log.warning("--admin %s is reachable from other hosts: anyone who can connect to it can stop this proxy", address)
+    if access.users is None:
+        _log.warning(
+            "--admin %s is reachable from other hosts: anyone who can connect to it can stop this proxy", address
+        )
     return AllowedHosts(LOOPBACK_NAMES | {hostname.lower(), address.host.lower()}, addresses=True)
 
 

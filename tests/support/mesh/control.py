@@ -48,6 +48,7 @@ from meshd.control.registry.proxies import NodeFile, NodeLimits, Nodes
 from meshd.control.registry.status import deviation_findings
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.abc import Connection, Network
+from meshd.net.access import PortAccess
 from meshd.net.address import Address
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers, ResponseHead
@@ -201,8 +202,9 @@ class RunningControl:
             metrics=lambda: iter([b"meshd_up 1\n"]),
             others=self.options.get("others") or {},
             private=bool(self.options.get("private_console")),
+            access=self.options.get("port_access") or PortAccess(),
         )
-        plain = ApiListener(operators.handle, timers)
+        plain = ApiListener(operators.handle, timers, for_connection=operators.handler_for)
         with trio.CancelScope() as self.scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(timers.run)

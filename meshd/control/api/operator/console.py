@@ -42,6 +42,8 @@ from meshd.control.api.server import (
 from meshd.control.ca.signing.rotation import Report
 from meshd.control.registry.targets import Relay, control_targets, encode_targets, proxy_targets
 from meshd.control.sources.supervisor import SourceStatus
+from meshd.net.abc import Connection
+from meshd.net.access import Client, PortAccess
 from meshd.net.address import is_ip_literal
 from meshd.net.http.abc import ServerStream
 from meshd.net.http.headers import Headers
@@ -73,6 +75,7 @@ SECURITY_HEADERS = (
 
 PUBLIC_PATHS = frozenset({"/ready", "/metrics"})
 """Paths for probes and Prometheus, which send no credential."""
+DISCOVERY_PATH = "/debug/prometheus"
 ONLY_GET = Refusal(405, "method_not_allowed", "only GET")
 READ_METHODS = frozenset({b"GET", b"HEAD"})
 MAX_QUERY_FIELDS = 20
@@ -117,9 +120,9 @@ class OperatorApi:
 
     It is meant for loopback.
 
-    Every client has the rights of a viewer, unless the port is ``private``. The Host header must be one of the
-    configured names, or the request must have an operator's credential. This protects against web pages that reach
-    the port through their own DNS name (DNS rebinding), because they have no credential.
+    Trusted users (``net/access.py``) have the rights of a viewer, unless the port is ``private``. The Host header must
+    be one of the configured names, or the request must have an operator's credential. This protects against web
+    pages that reach the port through their own DNS name (DNS rebinding), because they have no credential.
     """
 
     _context: ApiContext
@@ -138,6 +141,7 @@ class OperatorApi:
     """The accepted names in the Host header."""
     _private: bool = False
     """Whether only operators can use the port."""
+    _access: PortAccess = PortAccess()
     _relay: MetricsRelay = attrs.field(init=False)
 
     @_relay.default
@@ -146,9 +150,13 @@ class OperatorApi:
 
     async def handle(self, stream: ServerStream) -> None:
         """Respond to one request on port 15014."""
-        await serve_request(stream, self._answer)
+        await self.handler_for(stream.connection)(stream)
 
-    async def _answer(self, stream: ServerStream) -> Response:
+    def handler_for(self, connection: Connection) -> Callable[[ServerStream], Awaitable[None]]:
+        """Return ``handle`` for all requests of a connection. It checks the client only once."""
+        return partial(serve_request, answer=partial(self._answer, Client(self._access, connection)))
+
+    async def _answer(self, client: Client, stream: ServerStream) -> Response:
         method, path, query = stream.request.method, path_of(stream), stream.request.query.decode("ascii", "replace")
         # The files of the console contain no data of the mesh. The console needs a right for every request that
         # it sends.
@@ -157,7 +165,7 @@ class OperatorApi:
         if method in READ_METHODS and path.startswith(RELAY_PREFIX):
             # The path contains its own credential.
             return await self._relay.scrape(stream)
-        self._admit(stream)
+        await self._admit(client, stream)
         if method == b"POST":
             return await self._handle_post(stream, path.removeprefix("/debug/"))
         if method not in READ_METHODS:
@@ -174,7 +182,7 @@ class OperatorApi:
             return uncached_response(await other(_parse_query(query)))
         return await self._handle_get(stream)
 
-    def _admit(self, stream: ServerStream) -> None:
+    async def _admit(self, client: Client, stream: ServerStream) -> None:
         operator = self._operator_of(stream) is not ANONYMOUS
         if not operator and not self._has_allowed_host(stream):
             raise Refusal(
@@ -186,9 +194,26 @@ class OperatorApi:
             )
         if not self._has_allowed_origin(stream, operator=operator):
             raise Refusal(403, "from_a_page", "web pages of other origins cannot use the control plane")
-        if not operator and path_of(stream) not in PUBLIC_PATHS and self._private:
-            hint = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
+        if not operator:
+            await self._admit_anonymous(client, path_of(stream))
+
+    async def _admit_anonymous(self, client: Client, path: str) -> None:
+        hint = "send the credential from `meshd operator add` in the header authorization: Bearer ..."
+        if path == "/metrics" and not client.is_private:
+            reason = "clients with public addresses need a credential for metrics"
+            client.log_refusal(reason)
+            raise Refusal(401, "no_credential", reason, hint=hint)
+        if path in PUBLIC_PATHS:
+            return
+        if self._private:
             raise Refusal(401, "no_credential", "only operators can use the console", hint=hint)
+        if path == DISCOVERY_PATH and client.is_local:
+            # Prometheus has its own user, and the list shows no more than the metrics do.
+            return
+        if distrust := await client.check_user():
+            client.log_refusal(distrust.reason)
+            hint = f"{distrust.hint}, or log in with a credential from `meshd operator add`"
+            raise Refusal(401, "untrusted_user", distrust.reason, hint=hint)
 
     def _has_allowed_host(self, stream: ServerStream) -> bool:
         """Whether the Host header is allowed.

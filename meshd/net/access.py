@@ -1,0 +1,192 @@
+"""Decides who may use meshd's own ports: the admin interface, the console, and the pages with metrics.
+
+Users: every user of a machine can connect to a loopback port, but Linux reports who owns the client's socket. meshd
+trusts its own user, the members of its group, and root. The processes of a pod or container belong together, whatever
+their users are, so nothing is checked there.
+
+A proxy forwards requests of all local users, from sockets of its own user. So it marks these sockets
+(``linux.mark_forwarded``), and a marked socket has no owner.
+
+Networks: metrics name the services of a mesh and their addresses, so clients with public addresses get none.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+import os
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+
+import attrs
+import trio
+
+from meshd.net import linux
+from meshd.net.abc import Connection
+from meshd.net.address import Address, is_loopback
+from meshd.net.log_limit import LogLimit
+
+log = logging.getLogger(__name__)
+
+CONTAINER_VARIABLE: Final = "MESHD_CONTAINER"
+"""meshd's image sets it to ``true``."""
+CREDENTIAL_VARIABLE: Final = "MESHD_ADMIN_CREDENTIAL"
+"""A secret with which any client can use the admin interface. Commands send it."""
+PRIVATE_NETWORKS: Final = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
+"""RFC 1918, 6598 and 4193."""
+ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
+ROOT: Final = 0
+OVERFLOW_USER: Final = 65534
+"""In a user namespace, all users outside of it have this ID (``man 7 user_namespaces``)."""
+ALL_USER_IDS: Final = 2**32 - 1
+
+
+def find_groups(user: int) -> list[int]:
+    """The groups of a user in the system's database. This may block, for example with LDAP."""
+    import pwd
+
+    try:
+        entry = pwd.getpwuid(user)
+        return os.getgrouplist(entry.pw_name, entry.pw_gid)
+    except (KeyError, OSError):
+        return []
+
+
+@attrs.frozen
+class TrustedUsers:
+    """meshd's user, the members of its group, and root."""
+
+    user: int
+    group: int
+    find_owner: Callable[[Address, Address], int | None] = linux.find_owner
+    """Gets the addresses of a client and its server."""
+    find_groups: Callable[[int], Iterable[int]] = find_groups
+    sees_all_users: bool = True
+    """False in a user namespace, as with systemd's ``PrivateUsers=``."""
+    _lookups: trio.CapacityLimiter = attrs.field(factory=lambda: trio.CapacityLimiter(1), init=False)
+    """Other users must not be able to occupy the threads that resolve names."""
+
+    async def check(self, connection: Connection) -> Distrust | None:
+        """Why the client is not trusted; None if it is."""
+        owner = self.find_owner(connection.peer, connection.local)
+        if owner is None:
+            return Distrust("this connection comes from another machine, through a proxy, or from an unknown user")
+        if owner == OVERFLOW_USER and not self.sees_all_users:
+            return Distrust("meshd's user namespace (PrivateUsers= in systemd) hides the user of this connection")
+        if owner in (ROOT, self.user):
+            return None
+        return await trio.to_thread.run_sync(self._check_member, owner, limiter=self._lookups, abandon_on_cancel=True)
+
+    def _check_member(self, owner: int) -> Distrust | None:
+        if self.group in self.find_groups(owner):
+            return None
+        import grp
+        import pwd
+
+        name, group = str(owner), str(self.group)
+        with suppress(KeyError):
+            name = pwd.getpwuid(owner).pw_name
+        with suppress(KeyError):
+            group = grp.getgrgid(self.group).gr_name
+        reason = f"the user {name} is not in meshd's group {group}"
+        if self.group == ROOT:
+            # That group gives many other rights.
+            return Distrust(reason)
+        return Distrust(reason, f"run `sudo usermod -aG {group} {name}`")
+
+
+@attrs.frozen
+class Distrust:
+    """Why a client needs a credential, and how it could do without one."""
+
+    reason: str
+    hint: str = "connect as root or as meshd's user"
+
+
+@attrs.frozen
+class PortAccess:
+    """The rules of one process."""
+
+    users: TrustedUsers | None = None
+    """None: users are not checked."""
+    own_networks: Callable[[], Iterable[str]] = tuple
+    """Returns the networks of the pod or container. They count as private."""
+    admin_credential: str = attrs.field(default="", repr=False)
+    log_limit: LogLimit | None = None
+
+    @classmethod
+    def of_process(cls, environ: Mapping[str, str], log_limit: LogLimit) -> PortAccess:
+        """The rules for the place where this process runs.
+
+        Only meshd's image, chart or injection can say that this is a container or a pod. Other containers may have
+        several users, as a machine has.
+        """
+        access = cls(admin_credential=environ.get(CREDENTIAL_VARIABLE, ""), log_limit=log_limit)
+        is_container = environ.get(CONTAINER_VARIABLE) == "true"
+        # The chart and injection set POD_IP, also for other images.
+        if environ.get("KUBERNETES_SERVICE_HOST") and (is_container or environ.get("POD_IP")):
+            # A cluster may give its pods any addresses, and a pod cannot find out which.
+            return attrs.evolve(access, own_networks=lambda: ALL_NETWORKS)
+        if is_container:
+            return attrs.evolve(access, own_networks=linux.attached_networks)
+        if not linux.IS_LINUX:
+            return access
+        return attrs.evolve(access, users=TrustedUsers(os.geteuid(), os.getegid(), sees_all_users=_sees_all_users()))
+
+    def is_admin_credential(self, authorization: bytes | None) -> bool:
+        """Whether the value of an Authorization header has the credential of the admin interface."""
+        if not (authorization and self.admin_credential):
+            return False
+        import hmac
+
+        scheme, _, credential = authorization.partition(b" ")
+        return scheme.lower() == b"bearer" and hmac.compare_digest(credential, os.fsencode(self.admin_credential))
+
+
+def _sees_all_users() -> bool:
+    try:
+        return str(ALL_USER_IDS) in Path("/proc/self/uid_map").read_text().split()
+    except OSError:
+        return False
+
+
+class Client:
+    """The client of one connection. Each question about it is decided once, when a request first needs it."""
+
+    def __init__(self, access: PortAccess, connection: Connection) -> None:
+        self.connection = connection
+        self._access = access
+        self._is_checked = False
+        self._distrust: Distrust | None = None
+
+    @property
+    def is_local(self) -> bool:
+        """Whether it runs on this machine. Such a client connects from the address that it calls."""
+        host = self.connection.peer.host
+        return is_loopback(host) or host == self.connection.local.host
+
+    @cached_property
+    def is_private(self) -> bool:
+        """Whether it runs on this machine, or in a private network."""
+        if self.is_local:
+            return True
+        address = ipaddress.ip_address(self.connection.peer.host)
+        networks = (*PRIVATE_NETWORKS, *self._access.own_networks())
+        return any(address in ipaddress.ip_network(network, strict=False) for network in networks)
+
+    async def check_user(self) -> Distrust | None:
+        """Why it needs a credential; None if its user is trusted."""
+        if self._access.users is not None and not self._is_checked:
+            self._distrust = await self._access.users.check(self.connection)
+            self._is_checked = True
+        return self._distrust
+
+    def log_refusal(self, reason: str) -> None:
+        """Tell the operator, who may not see the response."""
+        if self._access.log_limit is not None:
+            port, peer = self.connection.local.port, self.connection.peer.host
+            extra = {"peer": peer, "reason": reason}
+            self._access.log_limit.log(log, logging.INFO, "a request was refused", kind={"port": port}, extra=extra)
