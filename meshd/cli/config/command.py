@@ -469,6 +469,6 @@ def wait(
 ) -> None:
     """Wait until all connected proxies run a version of the configuration, or a later one.
 
-    Exit code 1: some proxies do not run it in time, or reject it or a resource that it changes. The output has their names and the reason.
+    Exit code 1: some proxies do not run it in time, or reject it or a resource that it changes, or a new route is held back. The output has their names and the reason.
     """
     wait_for_proxies(control, version, timeout)

@@ -55,6 +55,7 @@ TimeoutOption = Annotated[
 def finish_change(response: ChangeResponse, control: str, *, dry_run: bool, wait: bool, timeout: float) -> None:
     """Print the changes, or the changes that would happen. Wait for the proxies if the caller asks for it."""
     from meshd.cli.config.client import findings_of
+    from meshd.config.model.findings import HELD_BACK
 
     findings = findings_of(response.findings)
     if dry_run:
@@ -69,6 +70,9 @@ def finish_change(response: ChangeResponse, control: str, *, dry_run: bool, wait
         if problems or any(finding.level == "Error" for finding in findings):
             print_message("the control plane would reject it")
             raise typer.Exit(NOT_DONE)
+    elif any(finding.code == HELD_BACK for finding in findings):
+        print_message("the change is stored, but a part of it is held back")
+        raise typer.Exit(NOT_DONE)
     elif wait:
         wait_for_proxies(control, response.version, timeout, response.changes)
     elif any(change.action != "unchanged" for change in response.changes) and not confirmation_warnings(response):
@@ -129,6 +133,11 @@ def wait_for_proxies(control: str, version: str, timeout: float, changes: Sequen
     response = wait_for_version(control, version, timeout)
     for error in response.errors:
         print_message(f"warning: this part of the store is not applied: {printable(error)}")
+    for error in response.held:
+        print_message(f"{'warning: ' if changes else ''}{printable(error)}")
+    if response.held and not changes:
+        print_message("a part of the store is held back, so the proxies do not run all of it")
+        raise typer.Exit(NOT_DONE)
     if response.done:
         _check_filters_replaced(changes, response)
         _check_parts_accepted(changes, response)

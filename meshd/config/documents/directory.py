@@ -48,7 +48,7 @@ from meshd.config.documents.source import (
 )
 from meshd.config.kinds.problems import NO_OBJECT, SYNTAX_ERROR, Level
 from meshd.config.model.findings import CANNOT_BE_READ, FILE_SKIPPED, Finding
-from meshd.config.yaml.document import Origin
+from meshd.config.yaml.document import Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import too_large_error
 from meshd.grouping import grouped
@@ -256,6 +256,10 @@ class LastGoodStore(Protocol):
             texts: For every file that was read: its digest and its text.
             loader: Converts texts to documents.
         """
+        ...
+
+    def recall_entries(self, wanted: Callable[[Key], bool], loader: Loader) -> Sequence[Entry]:
+        """The wanted resources that were in force before the restart. Call it before ``keep``."""
         ...
 
     def save(self) -> bool:

@@ -29,6 +29,7 @@ from meshd.config.kinds.mesh.installation import INSTALLATION
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import (
     DEFINED_TWICE,
+    HELD_BACK,
     KEPT_WITHOUT_FILE,
     LAST_GOOD_IN_FORCE,
     SUBSTITUTE_IN_FORCE,
@@ -93,7 +94,8 @@ def apply_source_set(
                 # The current error may differ from the previous one.
                 continue
             valid[slot] = last
-            findings.append(_last_good_finding(invalid[slot], last))
+            if not any(finding.code == HELD_BACK for finding in invalid[slot].findings):
+                findings.append(_last_good_finding(invalid[slot], last))
         elif incoming.kept is None and incoming.keeps(slot):
             valid[slot] = last
             if slot[1] in read_files:
@@ -268,7 +270,7 @@ def _vanished_finding(last: Document, invalid_file: str) -> Finding:
     )
 
 
-class _Source:
+class SourceEntries:
     """The entries of one source by object."""
 
     def __init__(self, settled: EffectiveSourceSet) -> None:
@@ -341,7 +343,7 @@ class IncrementalMerge:
     """The state of a merge. ``settled``: the entries in force before the first set of a source, by its name."""
 
     def __init__(self, settled: Mapping[str, EffectiveSourceSet] = MappingProxyType({})) -> None:
-        self._sources = {name: _Source(each) for name, each in settled.items()}
+        self._sources = {name: SourceEntries(each) for name, each in settled.items()}
         self._changed = {key for each in self._sources.values() for key in each.good}
         self._irregular = {SETTINGS_KEY}
         """The objects that each merge includes, because it may report findings about them."""
@@ -352,7 +354,7 @@ class IncrementalMerge:
     def accept(self, incoming: SourceSet) -> None:
         """Take the new set of a source."""
         if incoming.name not in self._sources:
-            self._sources[incoming.name] = _Source(EffectiveSourceSet())
+            self._sources[incoming.name] = SourceEntries(EffectiveSourceSet())
         self._changed |= self._sources[incoming.name].accept(incoming)
 
     def leave(self, name: str) -> None:

@@ -178,7 +178,7 @@ def _is_edit(path: str, before: Tree, after: Tree) -> bool:
 
 def _time_of_rest(wait: Wait, change: Change) -> float:
     """Rule 1: a scan that begins at this time or later may be published."""
-    if not all(_is_instance(key) for key, _ in change.missing):
+    if not all(_is_instance(key) for key, _ in change.missing) or _loses_unreadable_protection(change):
         return wait.changed_at + REMOVAL_REST
     if change.missing and not change.new_entries:
         return max(wait.edited_at, min(wait.missing_since.values())) + REMOVAL_REST
@@ -187,6 +187,12 @@ def _time_of_rest(wait: Wait, change: Change) -> float:
     if any(entry.document for entry in change.new_entries):
         return wait.edited_at + REST
     return wait.changed_at + REST
+
+
+def _loses_unreadable_protection(change: Change) -> bool:
+    """Its removal releases new routes, and an editor may only have emptied its file for a moment."""
+    files = {entry.file for entry in change.old_entries if entry.may_protect and entry.key is None}
+    return any(not change.reading.tree.entries_of(file) for file in files)
 
 
 def _pending(wait: Wait, scan: Scan, rested_at: float, places: Iterable[Place], *, is_first: bool) -> Pending:

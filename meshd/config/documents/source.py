@@ -13,13 +13,18 @@ from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar, runtime_ch
 import attrs
 
 from meshd.config.documents.substitute import reduced_resource, restrictive_policy
+from meshd.config.kinds.fields import TRUE
 from meshd.config.kinds.problems import NO_OBJECT, Level, limit_problems
+from meshd.config.kinds.registry import CORE, GATEWAY_API, NETWORKING
+from meshd.config.kinds.security import DRY_RUN
 from meshd.config.model.findings import CANNOT_BE_READ, Finding, load_findings, problem_finding
 from meshd.config.validation.registry import validate_written
 from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader, LoadResult
+from meshd.config.yaml.protections import PROTECTION_KINDS
 from meshd.errors import MeshdError
 from meshd.incremental.persistent import ChunkCache, SortedMap, changed_keys
+from meshd.text import look_up_json
 
 T = TypeVar("T")
 
@@ -63,6 +68,8 @@ class Entry:
     """The substitute for an invalid object without a valid version (``substitute.py``)."""
     creates: Key | None = None
     """The Secret that another program creates for the object."""
+    may_protect: bool = False
+    """Whether it cannot be used, and may be meant to decide about access (``hold.py``)."""
 
 
 @attrs.frozen
@@ -108,6 +115,8 @@ class SourceSet:
     stale: str = ""
     """Why the set may be older than the source; "" if it is not."""
     pending: Pending | None = attrs.field(default=None, eq=False)
+    as_written: Sequence[Entry] | None = attrs.field(default=None, eq=False)
+    """The entries of the store, if some of them are held back (``hold.py``)."""
 
     def keeps(self, place: Place) -> bool:
         """Whether an object that is missing in the set stays in force."""
@@ -229,9 +238,21 @@ def entry_of(loader: Loader, loaded: LoadResult, rank: float = OPERATOR_RANK) ->
         if any(finding.level is Level.ERROR for finding in findings):
             document, invalid = None, document
     substitute = None if document else restrictive_policy(loader, loaded) or reduced_resource(loader, loaded)
-    return Entry(
-        loaded.key, document, findings, rank, loaded.origin.file, invalid, loaded.readable, substitute, loaded.creates
-    )
+    may_protect = document is None and _may_protect(loaded, substitute)
+    file, readable = loaded.origin.file, loaded.readable
+    return Entry(loaded.key, document, findings, rank, file, invalid, readable, substitute, loaded.creates, may_protect)
+
+
+def _may_protect(loaded: LoadResult, substitute: Document | None) -> bool:
+    """Whether an invalid object could deny a caller."""
+    if loaded.key is None:
+        return loaded.may_protect
+    if loaded.key.kind not in PROTECTION_KINDS:
+        # Only those of these objects that could refuse a request have a substitute.
+        return substitute is not None and loaded.key.group not in (CORE, NETWORKING, GATEWAY_API)
+    is_dry_run = look_up_json(loaded.value, "metadata", "annotations", DRY_RUN) in (True, *TRUE)
+    is_audit = look_up_json(loaded.value, "spec", "action") == "AUDIT"
+    return substitute is not None or not (is_dry_run or is_audit)
 
 
 def downgrade_foreign_file_findings(entry: Entry) -> Entry:

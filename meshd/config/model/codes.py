@@ -168,6 +168,14 @@ CONFIG_CODES: Final = (
         "Repair the file or directory that the message names, or remove the resource with `meshd delete`.",
     ),
     Code(
+        "MD0320",
+        "HeldBack",
+        Level.ERROR,
+        "A new route, or a change that serves more requests, is not in effect, because a protection that may belong "
+        "to it is unreadable. Routes that already run continue.",
+        "Correct or remove the file or resource that the message names. The route then takes effect.",
+    ),
+    Code(
         "MD0067",
         "NoObject",
         Level.ERROR,

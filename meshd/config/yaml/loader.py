@@ -61,6 +61,7 @@ from meshd.config.yaml import hints
 from meshd.config.yaml.document import Document, Key, Origin, Path
 from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Tree, parse
 from meshd.config.yaml.positions import Node, Positions, pack_mark
+from meshd.config.yaml.protections import PROTECTION_KINDS, may_be_protection
 from meshd.errors import BUG
 from meshd.text import printable, read_text, similar_names
 
@@ -183,6 +184,8 @@ class LoadResult:
     value: Mapping[str, Any] | None = attrs.field(default=None, repr=False, eq=False)
     creates: Key | None = None
     """The Secret that another program creates for the object."""
+    may_protect: bool = False
+    """For an error without a ``key``: whether the words of its document may be those of a protection."""
 
     def origin_of(self, problem: Problem) -> Origin:
         """The position of a problem."""
@@ -255,7 +258,9 @@ class Loader:
         results = [self._object(*each, text) for each in objects_of(parsed.trees, file)]
         for syntax_problem in parsed.problems:
             problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(syntax_problem))
-            results.append(LoadResult(Origin(file, syntax_problem.line, syntax_problem.column), problems=(problem,)))
+            origin = Origin(file, syntax_problem.line, syntax_problem.column)
+            may_protect = syntax_problem.document is None or may_be_protection(syntax_problem.document)
+            results.append(LoadResult(origin, problems=(problem,), may_protect=may_protect))
         return tuple(sorted(results, key=lambda loaded: (loaded.origin.line, loaded.origin.column)))
 
     def in_namespace(self, namespace: str) -> Loader:
@@ -288,14 +293,17 @@ class Loader:
 
     def _object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
         try:
-            return self._load_object(value, marks, origin, text)
+            loaded = self._load_object(value, marks, origin, text)
         except Exception as bug:  # noqa: BLE001
             fields = value if isinstance(value, dict) else {}
             kind = self._kinds.get((str(fields.get("apiVersion")).rpartition("/")[0], str(fields.get("kind"))))
             key = None if kind is None else key_of(kind, fields, self.namespace)
             if key is None:
-                return LoadResult(origin, problems=(self.report_bug(bug, origin.file),), marks=marks)
+                return LoadResult(origin, problems=(self.report_bug(bug, origin.file),), marks=marks, may_protect=True)
             return LoadResult(origin, None, key, str(key), (self.report_bug(bug, key),), marks, value=fields)
+        if loaded.key is None and any_error(loaded.problems):
+            return attrs.evolve(loaded, may_protect=may_be_protection(repr(value)))
+        return loaded
 
     def _load_object(self, value: Any, marks: Positions, origin: Origin, text: _Text) -> LoadResult:
         def rejected(*problems: Problem, named: str = "") -> LoadResult:
@@ -453,17 +461,22 @@ class Loader:
         known_kinds = self._kinds_in(group)
         if group in (GATEWAY_API, INGRESS, DISCOVERY) and _is_misspelt_kind(name, known_kinds):
             return error(("kind",), f"unknown kind {name} in {group}{suggestion(name, known_kinds)}")
-        if group in UNSUPPORTED_GROUPS:
+        # A protection that was copied from another resource must not count as the kind of another tool.
+        has_copied_group = name in PROTECTION_KINDS and any(group == owner for owner, _ in self._kinds)
+        if group in UNSUPPORTED_GROUPS and not has_copied_group:
             return _no_effect(name)
         groups = _api_versions_of(name)
-        if groups and _is_misspelt(group, version, groups):
+        if groups and (has_copied_group or _is_misspelt(group, version, groups)):
             return error(("apiVersion",), f"{name} does not belong to {group or version}; write {' or '.join(groups)}")
         is_known_group = (
             group == MESHD or group.endswith("istio.io") or (group == CORE and closest_name(name, known_kinds))
         )
         if is_known_group and known_kinds and name not in known_kinds:
             return error(("kind",), f"unknown kind {name} in {group or 'v1'}{suggestion(name, known_kinds)}")
-        if group not in _MESH_GROUPS and (meant := similar_names(group or version, _MESH_GROUPS, cutoff=0.9)):
+        meant = similar_names(group or version, _MESH_GROUPS, cutoff=0.9)
+        if similar_names(name, [kind for _, kind in ACCESS_KINDS], cutoff=0.85):
+            meant += similar_names(group or version, [MESHD])
+        if group not in _MESH_GROUPS and meant:
             return error(("apiVersion",), f"unknown apiVersion; write {meant[0]}/VERSION, and check the kind")
         return _skipped_kind_problem(group, name)
 

@@ -237,6 +237,8 @@ class SyntaxProblem:
     hint: str = ""
     first_line: int = 0
     """If a key is there twice, the line of the first one."""
+    document: str | None = attrs.field(default=None, repr=False, eq=False)
+    """The text that has the problem; None if it was not read."""
 
     def __str__(self) -> str:
         return printable(f"{self.message}; {self.hint}" if self.hint else self.message)
@@ -301,7 +303,9 @@ def parse(
     try:
         text = read_text(source)
     except NotText as error:
-        return ParseResult(problems=(SyntaxProblem(*error.position, error.message, error.hint),))
+        return ParseResult(
+            problems=(SyntaxProblem(*error.position, error.message, error.hint, document=_lossy_text(source)),)
+        )
     trees: list[Tree] = []
     problems: list[SyntaxProblem] = []
     has_template = False
@@ -311,21 +315,25 @@ def parse(
         try:
             trees.extend(_read_part(part, first_line, limits, scalars, may_have_tags))
         except _InvalidDocument as invalid:
-            problem = invalid.problem
+            problem = attrs.evolve(invalid.problem, document=part)
             if is_template(part, problem.line - first_line):
                 # All documents of a template fail for the same reason, so it is reported once.
                 if has_template:
                     continue
                 has_template = True
-                problem = SyntaxProblem(
-                    problem.line, problem.column, _TEMPLATE_MESSAGE, "render it first, for example with `helm template`"
-                )
+                hint = "render it first, for example with `helm template`"
+                problem = SyntaxProblem(problem.line, problem.column, _TEMPLATE_MESSAGE, hint, document=text)
             problems.append(problem)
         except Exception as bug:
             if on_bug is None or isinstance(bug, MemoryError):
                 raise
-            problems.append(SyntaxProblem(first_line + 1, 1, on_bug(bug)))
+            problems.append(SyntaxProblem(first_line + 1, 1, on_bug(bug), document=part))
     return ParseResult(tuple(trees), tuple(problems))
+
+
+def _lossy_text(source: bytes | str) -> str:
+    """The text of a file with an unknown encoding. UTF-16 has zeros between the letters."""
+    return source if isinstance(source, str) else source.replace(b"\0", b"").decode(errors="replace")
 
 
 def read_values(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> list[Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from meshd.config.model.findings import KEPT_WITHOUT_FILE
+from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE
 from meshd.control.health.lines import first_details
 from meshd.protocol.messages.health import (
     CONTROL,
@@ -17,6 +17,8 @@ from meshd.protocol.messages.health import (
 from meshd.protocol.messages.operator import FindingRow
 from meshd.text import format_count
 
+_CONSEQUENCES = (HELD_BACK, KEPT_WITHOUT_FILE)
+
 
 def finding_key(finding: FindingRow) -> FindingKey:
     """Return what identifies a finding without its message."""
@@ -28,12 +30,13 @@ def check_findings(findings: Sequence[FindingRow], part: str = CONTROL) -> Line:
     for level, state in (("Error", ERROR), ("Warning", WARNING)):
         rows = [row for row in findings if row.level == level]
         if rows:
-            causes = (row for row in rows if row.code != KEPT_WITHOUT_FILE)
+            causes = (row for row in rows if row.code not in _CONSEQUENCES)
             details = first_details(
                 [": ".join(filter(None, (row.origin or row.reference, row.message))) for row in causes]
             )
-            # Neither the kept resources nor the errors that keep them may hide the others.
-            details += first_details([f"{row.origin}: {row.message}" for row in rows if row.code == KEPT_WITHOUT_FILE])
+            # Neither the kept and held resources nor the errors that cause this may hide the others.
+            for code in _CONSEQUENCES:
+                details += first_details([f"{row.origin}: {row.message}" for row in rows if row.code == code])
             text = f"the configuration has {format_count(len(rows), level.lower())}"
             # Without a path, the command analyzes the configuration of a control plane.
             command = "meshd analyze" if part == CONTROL else "meshd analyze PATH"

@@ -16,7 +16,7 @@ import hashlib
 import json
 import logging
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -140,6 +140,11 @@ class LastValidResourceStore:
         if self._saved is None or self._problem:
             self._saved = self._read()
         return self._saved, self._saved_record
+
+    def recall_entries(self, wanted: Callable[[Key], bool], loader: Loader) -> tuple[Entry, ...]:
+        """See ``LastGoodStore``."""
+        versions, _ = self.recall()
+        return self._restore({place: digest for place, digest in versions.items() if wanted(place[0])}, loader)
 
     def texts_of(self, places: Iterable[Place], loader: Loader) -> dict[str, bytes]:
         """The readable copies of the files of some recalled resources."""

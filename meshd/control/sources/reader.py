@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +24,7 @@ from meshd.config.documents.directory import (
     prefix_of,
     unreadable_finding,
 )
+from meshd.config.documents.hold import RouteHold
 from meshd.config.documents.readings import MAX_WAIT, REMOVAL_REST, REST, Scan, State, decide, start
 from meshd.config.documents.removals import MOUNT_DELETED, Reading, is_policy, places_of
 from meshd.config.documents.source import Place, SourceLost, SourceSet, loss_finding
@@ -71,6 +73,7 @@ class FileReader:
         self._roots = tuple(str(Path(path).absolute()) for path in store.paths)
         self._state = start(Tree(), (), {}, Tree())
         self._result = SourceSet(self.name)
+        self._hold = RouteHold()
         self._written: dict[str, str] = {}
         self._dropped: deque[Collection[Place]] = deque()
         """The event loop appends to it while a thread reads."""
@@ -168,8 +171,10 @@ class FileReader:
             volumes = tuple((path, Volume(identity)) for path, identity in sorted(reading.identities.items()))
             self._memory.record = ReaderRecord(self._roots, volumes)
         if self._last_good is None:
-            return result
-        return self._last_good.keep(result, reading.tree.texts, self._store.loader)
+            return self._hold.apply(result)
+        loader = self._store.loader
+        result = self._hold.apply(result, partial(self._last_good.recall_entries, loader=loader))
+        return self._last_good.keep(result, reading.tree.texts, loader)
 
     def _wait_findings(self) -> list[Finding]:
         """Report a wait that is longer than usual, and the resources that it keeps."""

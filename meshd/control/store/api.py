@@ -12,7 +12,7 @@ import trio
 
 from meshd.config.documents.version import VERSION_LENGTH
 from meshd.config.kinds.aliases import kinds_named
-from meshd.config.model.findings import KEPT_WITHOUT_FILE
+from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Key
@@ -336,13 +336,16 @@ class ChangeApi:
             response = attrs.evolve(response, done=False)
         errors = self.changer.deps.errors()
         # Neither the kept resources nor the errors that keep them may hide the others.
-        causes = [str(error) for error in errors if error.code != KEPT_WITHOUT_FILE]
+        causes = [str(error) for error in errors if error.code not in (KEPT_WITHOUT_FILE, HELD_BACK)]
+        held = [str(error) for error in errors if error.code == HELD_BACK]
         kept = [str(error) for error in errors if error.code == KEPT_WITHOUT_FILE]
         filters = self.rollout.failed_filters()
         listed = (*causes[:MAX_LISTED_ERRORS], *kept[:MAX_LISTED_ERRORS], *(failure.text for failure in filters))
         outdated = tuple(failure.resource for failure in filters if failure.is_outdated)
         rejected = self.rollout.rejected_parts(request.version)
-        return attrs.evolve(response, errors=listed, outdated=outdated, rejected=rejected)
+        return attrs.evolve(
+            response, errors=listed, outdated=outdated, rejected=rejected, held=tuple(held[:MAX_LISTED_ERRORS])
+        )
 
     async def _change_response(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:
         """Return the result of a change.

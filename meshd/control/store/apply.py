@@ -14,7 +14,7 @@ from meshd.config.documents.source import Pending, Place, downgrade_foreign_file
 from meshd.config.documents.text import WrittenResource, read_written, stamp_of
 from meshd.config.documents.version import pause_after_move
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import DEFINED_TWICE, NOT_CONFIRMED, Finding
+from meshd.config.model.findings import DEFINED_TWICE, HELD_BACK, NOT_CONFIRMED, Finding
 from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.loader import Loader
 from meshd.control.api.operator.roles import Operator, Role
@@ -494,10 +494,17 @@ class ConfigurationChanger:
                     "refused", "nothing was changed, because the change would cause these errors", reported
                 )
             if not plan.texts and not plan.dropped:
-                return ChangeResult(plan, reported)
+                return ChangeResult(plan, (*reported, *self._held_back(plan)))
             previous = self.history.version
             reported += await self._write(result, options)
+            reported += self._held_back(plan)
             return ChangeResult(plan, await self._with_warnings(before, after, reported), previous)
+
+    def _held_back(self, plan: Plan) -> tuple[Finding, ...]:
+        """Return the errors about the resources of a plan that are stored, but not in force."""
+        held = [error for error in self.deps.errors() if error.code == HELD_BACK]
+        names = {str(step.key) for step in plan.steps} if held else ()
+        return tuple(error for error in held if error.resource in names)
 
     async def _with_warnings(
         self, before: _Documents, after: _Documents, findings: tuple[Finding, ...]

@@ -19,10 +19,11 @@ import attrs
 import trio
 
 from meshd import __version__
+from meshd.config.documents.hold import RouteHold
 from meshd.config.documents.source import Entry, SourceLost, SourceSet, read_entries, uncertain_files
 from meshd.config.documents.version import object_digests, object_id
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import CANNOT_BE_READ, Finding
+from meshd.config.model.findings import CANNOT_BE_READ, HELD_BACK, Finding
 from meshd.config.yaml.document import Document, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import FileSource, ManualWatcher, Store, inline, wait_until
@@ -146,6 +147,21 @@ class EtcdStore:
         stale = "the content of some files is missing in etcd" if missing else ""
         return SourceSet(self.name, self.content.entries, missing, self._uncertain, stale=stale)
 
+    def _check_routes(self, texts: Mapping[str, bytes | None]) -> None:
+        """Refuse a route that would be held back: no record tells a starting control plane which routes have run."""
+        present = self.read()
+        if not present.findings and not any(entry.may_protect for entry in present.entries):
+            return
+        entries = [entry for entry in present.entries if entry.file not in texts]
+        for name, text in texts.items():
+            entries += read_entries(self._loader, text or b"", name)
+        missing = tuple(finding for finding in present.findings if finding.origin.file not in texts)
+        running = [entry for entry in present.entries if entry.document is not None]
+        planned = RouteHold().apply(SourceSet(self.name, entries, missing), lambda _wanted: running)
+        for finding in (finding for entry in planned.entries for finding in entry.findings):
+            if finding.code == HELD_BACK:
+                raise NotWritable(f"nothing was changed: {finding.resource}: {finding.message}")
+
     async def _follow(self, client: EtcdClient, revision: int) -> None:
         while True:
             await client.wait_change(self._head_key, revision)
@@ -242,6 +258,7 @@ class EtcdStore:
             )
         if any(self.shared.digests.get(name, "") != digest for name, digest in expected.items()):
             raise ConcurrentChange(CONFLICT_MESSAGE)
+        self._check_routes(texts)
         history = self._head_after(texts)
         while len(head := pack_head(history)) > MAX_VALUE_SIZE and len(history.changes) > 1:
             history = attrs.evolve(history, changes=history.changes[: len(history.changes) // 2])

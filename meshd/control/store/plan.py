@@ -85,8 +85,11 @@ class RecordingMemory:
         )
         self.keep_texts(digests, dict(filter(None, changed.values())))
         missing = (file for file in sources.uncertain if file not in texts and not os.path.exists(file))  # noqa: PTH110
-        self.content = StoreContent(sources.entries, digests, tuple(map(self.name_of, missing)))
+        self.content = StoreContent(sources.as_written or sources.entries, digests, tuple(map(self.name_of, missing)))
         return self.memory.keep(sources, texts, loader)
+
+    def recall_entries(self, wanted: Callable[[Key], bool], loader: Loader) -> Sequence[Entry]:
+        return self.memory.recall_entries(wanted, loader)
 
     def save(self) -> bool:
         return self.memory.save()

@@ -390,6 +390,8 @@ class WaitResponse:
     outdated: tuple[str, ...] = ()
     """The Adapters whose previous code still runs at a proxy."""
     rejected: tuple[RejectedPart, ...] = ()
+    held: tuple[str, ...] = ()
+    """The first errors about routes that are held back, because a protection is unreadable."""
 
     @property
     def is_final(self) -> bool:

@@ -65,6 +65,9 @@ class Forgetful:
     def keep(self, found: SourceSet, _texts: object, _loader: object) -> SourceSet:
         return found
 
+    def recall_entries(self, *_: object, **_names: object) -> tuple[()]:
+        return ()
+
     def save(self) -> bool:
         return True
 

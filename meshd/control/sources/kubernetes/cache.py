@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any, Final
 
 import attrs
 
 from meshd.config.documents.directory import LastGoodStore
+from meshd.config.documents.hold import RouteHold
 from meshd.config.documents.source import OPERATOR_RANK, Entry, SourceSet, read_entries
 from meshd.config.documents.text import LAST_APPLIED
 from meshd.config.kinds.kubernetes import EndpointSlice
@@ -152,6 +154,7 @@ class Objects:
     _changed: set[tuple[Family, str]] = attrs.field(factory=set, init=False)
     _published: SortedMap[tuple[Family, str], ObjectVersion] = attrs.field(factory=SortedMap, init=False)
     _texts: SortedMap[str, tuple[str, bytes]] = attrs.field(factory=SortedMap, init=False)
+    _hold: RouteHold = attrs.field(factory=RouteHold, init=False)
     _are_kept: bool = attrs.field(default=False, init=False)
     _entries: ChunkCache[ObjectVersion, Entry] = attrs.field(
         factory=lambda: ChunkCache[ObjectVersion, Entry](lambda some: [one for each in some for one in each.entries]),
@@ -184,6 +187,7 @@ class Objects:
         changed: Mapping[tuple[Family, str], ObjectVersion | None],
     ) -> SourceSet:
         """Store the user-written content if it has changed. Most changes affect only endpoints."""
+        source_set = self._hold.apply(source_set, partial(last_good.recall_entries, loader=self._loader))
         texts = {
             location: (each.digest, each.written) if each and each.digest else None
             for (_, location), each in changed.items()
@@ -192,7 +196,11 @@ class Objects:
         if self._are_kept and not texts:
             return source_set
         self._texts, self._are_kept = self._texts.updated(texts), True
-        kept = last_good.keep(SourceSet(self.name, self._written(self._published.values())), self._texts, self._loader)
+        written = SourceSet(self.name, self._written(self._published.values()))
+        if source_set.as_written is not None:
+            entries = [each for each in source_set.entries if each.key is not None and is_of_mesh(each.key.group)]
+            written = SourceSet(self.name, entries, as_written=written.entries)
+        kept = last_good.keep(written, self._texts, self._loader)
         return attrs.evolve(source_set, remembered=kept.remembered)
 
     def make(self, resource: Resource, value: dict[str, Any]) -> tuple[str, ObjectVersion]:

@@ -1,0 +1,341 @@
+"""Holds back new routes while a protection that may belong to them is unreadable. Pure.
+
+``RouteHold`` changes the set of a store: a held resource becomes an invalid one. So its running version stays in
+force and survives a restart, and all commands that report errors report it.
+
+1. A protection is unreadable if it has an error that no substitute covers, or if its file cannot be opened.
+2. Meanwhile, a route is held back if it is new, or if it may serve a request that its running version does not.
+3. A removed route stays if a held one has one of its hosts, because it may only have been renamed.
+4. While a route runs that the store no longer has in this form, the running protections stay as they are.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from http import HTTPStatus
+from pathlib import PurePath
+from typing import Any, Final
+
+import attrs
+
+from meshd.config.documents.installation import SETTINGS_KEY
+from meshd.config.documents.merge import EffectiveSourceSet, SourceEntries, entry_precedence
+from meshd.config.documents.source import Entry, Place, SourceSet
+from meshd.config.documents.text import as_object
+from meshd.config.kinds.problems import Level
+from meshd.config.kinds.registry import CORE, GATEWAY_API, INGRESS, NETWORKING
+from meshd.config.model.discovery.kubernetes import may_be_gateway_pod
+from meshd.config.model.findings import HELD_BACK, Finding
+from meshd.config.yaml.document import Document, Key, Origin
+from meshd.config.yaml.protections import PROTECTION_KINDS
+from meshd.grouping import grouped
+from meshd.incremental.persistent import ChunkCache
+from meshd.text import look_up_json
+
+ROUTE_KINDS: Final = frozenset(
+    {
+        (NETWORKING, "VirtualService"),
+        (NETWORKING, "Gateway"),
+        (INGRESS, "Ingress"),
+        (INGRESS, "IngressClass"),
+        *((GATEWAY_API, name) for name in ("GatewayClass", "Gateway", "ListenerSet", "ReferenceGrant")),
+        *((GATEWAY_API, name) for name in ("HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute")),
+    }
+)
+"""The kinds that can open a way to a service."""
+
+_RULE_LISTS: Final = frozenset({"http", "tcp", "tls", "rules", "paths"})
+_DESTINATION_LISTS: Final = frozenset({"route", "backendRefs"})
+_HOST_FIELDS: Final = frozenset({"host", "hosts", "hostname", "hostnames"})
+_ALTERNATIVES: Final = frozenset(
+    {"hosts", "hostnames", "gateways", "parentRefs", "servers", "listeners", "match", "matches", *_DESTINATION_LISTS}
+)
+"""The lists that serve less with fewer items, unless they are empty."""
+_SETTINGS: Final = frozenset(
+    {"timeout", "timeouts", "retries", "retry", "weight", "subset"}
+    | {"credentialName", "certificateRefs", "serverCertificate", "privateKey", "secretName"}
+)
+"""The fields that do not decide which requests reach which service."""
+_NESTED: Final = frozenset({"spec", "destination", *_RULE_LISTS, *_ALTERNATIVES})
+"""The fields that may have such lists and settings. In others, these names belong to headers or labels."""
+
+Recall = Callable[[Callable[[Key], bool]], Sequence[Entry]]
+"""Returns the entries that were in force before the process started, for the keys that the argument accepts."""
+
+
+@attrs.frozen
+class _Unreadable:
+    """A protection that is unreadable, or a file that may have one."""
+
+    origin: Origin
+    namespace: str = ""
+    """Only in a cluster. In a file, the namespace may be the mistake."""
+    since: str = "~"
+    """The creation time of an object that was never valid; otherwise a text that sorts after all times."""
+
+
+class RouteHold:
+    """Follows the sets of one store."""
+
+    def __init__(self) -> None:
+        self._relevant = ChunkCache[Entry, Entry](lambda some: filter(_is_relevant, some))
+        self._invalid = ChunkCache[Entry, Entry](lambda some: [each for each in some if each.document is None])
+        self._running: SourceEntries | None = None
+        self._held: dict[Place, Entry] = {}
+
+    def apply(self, sources: SourceSet, recall: Recall = lambda _wanted: ()) -> SourceSet:
+        """The set that may be published; ``sources`` itself if nothing is held back. Only the first call recalls."""
+        entries = self._relevant(sources.entries)
+        invalid = self._invalid(entries)
+        if self._running is None:
+            self._running = _running_at_start(sources, entries, invalid, recall)
+        running = self._running.good
+        unreadable = sorted(_find_unreadable(sources, invalid, running), key=lambda each: str(each.origin))
+        reasons = _find_held(sources, entries, running, unreadable) if unreadable else {}
+        if reasons:
+            sources = self._without(sources, running, reasons)
+            entries = self._relevant(sources.entries)
+        self._running.accept(attrs.evolve(sources, entries=entries, findings=()))
+        return sources
+
+    def _without(
+        self, sources: SourceSet, running: Mapping[Key, Sequence[Entry]], reasons: Mapping[Key, str]
+    ) -> SourceSet:
+        """Replace the held entries with invalid ones, also in the files that no longer have them."""
+        originals = {
+            (key, entry.file): attrs.evolve(entry, findings=()) for key in reasons for entry in running.get(key, ())
+        }
+        others = []
+        for entry in sources.entries:
+            if entry.key is not None and entry.key in reasons:
+                originals[entry.key, entry.file] = entry
+            else:
+                others.append(entry)
+        before, self._held = self._held, {}
+        for (key, file), entry in originals.items():
+            document = entry.document or entry.stand_in
+            origin = Origin(file) if document is None else document.origin
+            finding = Finding(HELD_BACK, Level.ERROR, reasons[key], str(key), origin)
+            held = Entry(key, None, (finding, *entry.findings), entry.rank, file)
+            # Later steps recognize an unchanged entry by its identity.
+            self._held[key, file] = before[key, file] if before.get((key, file)) == held else held
+        return attrs.evolve(sources, entries=(*others, *self._held.values()), as_written=sources.entries)
+
+
+def _is_tracked(key: Key) -> bool:
+    return (key.group, key.kind) in ROUTE_KINDS or key.kind in PROTECTION_KINDS or _is_config_map(key)
+
+
+def _is_config_map(key: Key) -> bool:
+    return (key.group, key.kind) == (CORE, "ConfigMap")
+
+
+def _is_route(document: Document) -> bool:
+    if _is_config_map(document.key):
+        # The keys of ingress-nginx's ``tcp-services`` are ports.
+        ports = getattr(document.resource, "data", ())
+        return bool(ports) and all(map(str.isdigit, ports))
+    return (document.key.group, document.kind) in ROUTE_KINDS
+
+
+def _is_relevant(entry: Entry) -> bool:
+    return entry.may_protect or (entry.key is not None and _is_tracked(entry.key))
+
+
+def _running_at_start(
+    sources: SourceSet, entries: Sequence[Entry], invalid: Sequence[Entry], recall: Recall
+) -> SourceEntries:
+    """What the last process ran. Without errors, the present entries replace it at once."""
+    has_errors = invalid or sources.kept or any(finding.level is Level.ERROR for finding in sources.findings)
+    recalled = recall(_is_tracked) if has_errors else ()
+    good = {(entry.key, entry.file): entry for entry in recalled if entry.key is not None}
+    if sources.cluster is not None and has_errors:
+        # A new pod has no record, and no record has the kinds of Kubernetes. It must not take running sites down.
+        unreadable = _find_unreadable(sources, invalid, grouped((key, entry) for (key, _), entry in good.items()))
+        since = min((each.since for each in unreadable), default="~")
+        for entry in entries:
+            document = entry.document
+            if document is None or not _is_route(document) or document.creation_timestamp >= since:
+                continue
+            if not recalled or document.key.group in (CORE, INGRESS):
+                good[document.key, entry.file] = entry
+    return SourceEntries(EffectiveSourceSet(good))
+
+
+def _winner(entries: Iterable[Entry]) -> Document | None:
+    """The document in force among the definitions of one resource."""
+    winner = max((entry for entry in entries if entry.document is not None), key=entry_precedence, default=None)
+    return None if winner is None else winner.document
+
+
+def _find_unreadable(
+    sources: SourceSet, invalid: Iterable[Entry], running: Mapping[Key, Sequence[Entry]]
+) -> Iterator[_Unreadable]:
+    """Rule 1."""
+    for entry in invalid:
+        errors = [finding for finding in entry.findings if finding.level is Level.ERROR]
+        if not (entry.may_protect and errors):
+            continue
+        last = None if entry.key is None else _winner(running.get(entry.key, ()))
+        has_valid_version = last is not None and not last.stands_in
+        # A mistake in the metadata can move the substitute to another namespace.
+        is_misplaced = any(error.path.startswith(("metadata", "namespace")) for error in errors)
+        if entry.stand_in is not None and not has_valid_version and not is_misplaced:
+            continue
+        unreadable = _Unreadable(attrs.evolve(errors[0].origin, column=0))
+        if sources.cluster is not None and entry.key is not None:
+            unreadable = attrs.evolve(unreadable, namespace=entry.key.namespace)
+            if entry.invalid is not None and not has_valid_version:
+                unreadable = attrs.evolve(unreadable, since=entry.invalid.creation_timestamp or "~")
+        yield unreadable
+    if sources.cluster is None:
+        paths = {finding.origin.file for finding in sources.findings if finding.level is Level.ERROR}
+        paths.update(path for (key, _), path in (sources.kept or {}).items() if path and key.kind in PROTECTION_KINDS)
+        yield from (_Unreadable(Origin(path or sources.name)) for path in paths if PurePath(path).name != "lost+found")
+
+
+def _find_held(
+    sources: SourceSet,
+    entries: Iterable[Entry],
+    running: Mapping[Key, Sequence[Entry]],
+    unreadable: Sequence[_Unreadable],
+) -> dict[Key, str]:
+    """Rules 2 to 4: the message for each resource that must stay as it is."""
+    stored = grouped((entry.key, entry) for entry in entries if entry.key is not None)
+    removed = {
+        key: document
+        for key in running.keys() - stored.keys()
+        if (document := _winner(running[key])) and not any(sources.keeps((key, each.file)) for each in running[key])
+    }
+    shared = _shared_namespaces(sources.entries) if sources.cluster is not None else ()
+    reasons: dict[Key, str] = {}
+    causes_by_host: dict[str, str] = {}
+    outdated = ""
+    for key, definitions in stored.items():
+        old = _winner(running.get(key, ()))
+        new = _winner(definitions)
+        if new is None and (old is None or old.stands_in):
+            new = definitions[0].stand_in
+        if new is None or not _is_route(new) or (old is not None and _serves_no_more(new, old)):
+            continue
+        origin = next((each.origin for each in unreadable if _may_belong(each, new, shared)), None)
+        if origin is None:
+            continue
+        cause = f"{origin} is unreadable and may be a protection: correct or remove it"
+        subject = "this new route" if old is None else "this change of a running route"
+        reasons[key] = f"{subject} is held back, because {cause}"
+        causes_by_host.update(dict.fromkeys(_hosts_of(new), cause))
+        if old is not None and not _serves_no_more(old, new):
+            outdated = f"{key} still runs in its previous version. {cause}"
+    for key, old in removed.items():
+        if _is_route(old) and (hosts := _hosts_of(old) & causes_by_host.keys()):
+            cause = causes_by_host[min(hosts)]
+            reasons[key] = f"its removal is held back together with a new route for {min(hosts)}, because {cause}"
+            outdated = f"{key} still runs. {cause}"
+    if outdated:
+        for key in _changed_protections(stored, removed, running):
+            reasons[key] = f"this change of a protection is held back, because {outdated}"
+    return reasons
+
+
+def _changed_protections(
+    stored: Mapping[Key, Sequence[Entry]], removed: Container[Key], running: Mapping[Key, Sequence[Entry]]
+) -> Iterator[Key]:
+    for key, entries in running.items():
+        if key.kind not in PROTECTION_KINDS:
+            continue
+        old, new = _winner(entries), _winner(stored.get(key, ()))
+        if old is not None and not old.stands_in and (key in removed or (new and new.resource != old.resource)):
+            yield key
+
+
+def _shared_namespaces(entries: Iterable[Entry]) -> set[str]:
+    """The namespaces of a cluster whose policies can apply to the routes of all others."""
+    namespaces = {SETTINGS_KEY.namespace}
+    for document in (entry.document for entry in entries if entry.document is not None):
+        if may_be_gateway_pod(document):
+            namespaces.add(document.namespace)
+        elif document.key == SETTINGS_KEY and (settings := getattr(document.resource, "mesh", None)):
+            namespaces.add(settings.rootNamespace)
+    return namespaces
+
+
+def _may_belong(unreadable: _Unreadable, route: Document, shared_namespaces: Container[str]) -> bool:
+    """In a cluster, the mistake of one team must not stop the others."""
+    namespace = unreadable.namespace
+    if not namespace or namespace == route.namespace or namespace in shared_namespaces:
+        return True
+    return namespace in re.findall(r"[\w-]+", str(as_object(route).get("spec")))
+
+
+def _hosts_of(route: Document) -> set[str]:
+    """The hosts that a route serves; ``*`` if it names none."""
+    spec = as_object(route).get("spec")
+    if not isinstance(spec, dict):
+        return set()
+    parts = [spec]
+    for name in ("servers", "listeners", "rules"):
+        if isinstance(items := spec.get(name), list):
+            parts += (item for item in items if isinstance(item, dict))
+    hosts: set[str] = set()
+    for part in parts:
+        for name in _HOST_FIELDS & part.keys():
+            hosts.update(map(str, part[name] if isinstance(part[name], list) else [part[name]]))
+    return hosts or {"*"}
+
+
+def _serves_no_more(new: Document, old: Document) -> bool:
+    """Whether each request that one version of a route passes to a service already reaches it with the other."""
+    if new is old:
+        return True
+    if new.key.group == INGRESS and new.annotations != old.annotations:
+        return False
+    if new.resource == old.resource:
+        return True
+    if _is_config_map(new.key):
+        return bool(new.resource.data.items() <= getattr(old.resource, "data", {}).items())
+    return _is_narrower("spec", as_object(new).get("spec"), as_object(old).get("spec"))
+
+
+def _is_narrower(field: str, new: Any, old: Any) -> bool:
+    if new == old or field not in _NESTED:
+        return bool(new == old)
+    if isinstance(new, dict) and isinstance(old, dict):
+        return all(_is_narrower(name, new.get(name), old.get(name)) for name in {*new, *old} - _SETTINGS)
+    if not (new and isinstance(new, list) and isinstance(old, list)):
+        return False
+    if field in _RULE_LISTS:
+        return _has_fewer_rules(field, new, old)
+    if field in _DESTINATION_LISTS:
+        new, old = _with_traffic(new), _with_traffic(old)
+    return all(item in old or any(_is_narrower(field, item, each) for each in old) for item in new)
+
+
+def _has_fewer_rules(field: str, new: list[Any], old: list[Any]) -> bool:
+    """The order counts. A rule that refuses requests may be added, but later rules would serve those of a removed one."""
+    if any(_is_refusal(rule) and rule not in new for rule in old):
+        return False
+    earlier = iter(old)
+    for rule in new:
+        if _is_refusal(rule) and rule not in old:
+            continue
+        if not any(_is_narrower(field, rule, before) for before in earlier):
+            return False
+    return True
+
+
+def _is_refusal(rule: Any) -> bool:
+    if not isinstance(rule, dict):
+        return False
+    if isinstance(status := look_up_json(rule, "directResponse", "status"), int):
+        return status >= HTTPStatus.BAD_REQUEST
+    # A rule of the Gateway API without backends responds with an error.
+    return rule.keys() <= {"name", "matches"}
+
+
+def _with_traffic(destinations: list[Any]) -> list[Any]:
+    """A missing weight is 0 in Istio's kinds, unless all are missing. The Gateway API's default is 1."""
+    if any(look_up_json(each, "destination") for each in destinations):
+        return [each for each in destinations if look_up_json(each, "weight")] or destinations
+    return [each for each in destinations if look_up_json(each, "weight") != 0]
