@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import subprocess
+
 import pytest
 
 from tests.support.builders import resources
+from tests.support.builders.denials import BY_PATH
 from tests.support.builders.scopes import USERS, resource, to
 from tests.support.builders.tokens import basic
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import Handler, ThreadedServer, fetch
+from tests.support.system.pages import needs_curl
 from tests.support.system.programs import answering, running_gateway
 
 pytestmark = pytest.mark.slow
@@ -43,6 +47,40 @@ def test_scopes(tmp_path, envoy):
         assert [status(each) for each in ("/in", "//IN/", "/")] == [200, 429, 200]
         assert status("/password", **basic("ann:secret")) == 200
         assert 429 in [status("/password", **basic(f"ann:{each}")) for each in range(18)]
+
+
+@needs_curl
+@pytest.mark.parametrize("envoy", [False, True])
+def test_the_spellings_of_paths_and_methods(tmp_path, envoy):
+    """Each case has its own host."""
+    cases = {name.replace(" ", "-"): case for name, case in BY_PATH.items()}
+    rules = {"DENY": [{"methods": ["PUT"]}], "ALLOW": [{"hosts": ["methods"], "notMethods": ["PATCH"]}]}
+    for host, (action, operation, _, _) in cases.items():
+        rules[action].append({"hosts": [host], **operation})
+        if action == "DENY":
+            rules["ALLOW"].append({"hosts": [host]})
+    config = f"{answering(8080, 'hello')}\n"
+    for action, operations in rules.items():
+        spec = {"action": action, "rules": [{"to": [{"operation": operation}]} for operation in operations]}
+        config += "---\n" + resources.resource("AuthorizationPolicy", action.lower(), spec, namespace="istio-system")
+    config += resource("Password", f"{USERS}, {to('methods: [POST]')}", "a", "istio-system")
+    config += resource("AccessList", f"entries: [127.0.0.0/8], {to('methods: [DELETE]')}", "a", "istio-system")
+    flags = ("--workers", "1", *(("--envoy", envoy_path()) if envoy else ()))
+    with running_gateway(tmp_path, *flags, config=config) as (_, address, _):
+
+        def is_served(host, path, method="GET"):
+            command = ["curl", "-s", "--noproxy", "*", "--http2-prior-knowledge", "-X", method, "-H", f"host: {host}"]
+            command += ["--request-target", path, f"http://{address}"]
+            return subprocess.run(command, capture_output=True, check=False, timeout=60).stdout == b"hello"
+
+        for host, (_, _, denied, forwarded) in cases.items():
+            assert [path for path in denied.split() if is_served(host, path)] == [], host
+            assert [path for path in forwarded.split() if not is_served(host, path)] == [], host
+        for host in ("denied-paths", "exempt-paths", "excluded-paths"):
+            assert not is_served(host, b"/p/\xff/..%2f..%2fadmin/a"), host
+        assert [each for each in ("GET", "put", "patch", "post", "Delete") if is_served("methods", "/", each)] == [
+            "GET"
+        ]
 
 
 def route(prefix, rewrite):

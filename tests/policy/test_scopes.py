@@ -97,9 +97,9 @@ def test_the_expressions_select_a_path_with_a_final_space():
     )
 
 
-def test_a_long_path_is_not_decoded():
+def test_a_long_ambiguous_path_is_not_decoded():
     decide = selectors("paths", "/a")
-    assert [decide(each)[0] for each in ("/%20" * 1024, "/%20" * 1025, "/b" * 3000)] == [False, True, False]
+    assert [decide(each)[0] for each in ("/%3b" * 1024, "/%3b" * 1025, "/%20" * 3000)] == [False, True, False]
 
 
 def test_the_path_for_filters():

@@ -51,8 +51,8 @@ def header_policy(*rules):
     return ingress_policy("HeaderPolicy", "a", f"rules: [{', '.join(f'{{{each}}}' for each in rules)}]")
 
 
-def authorization(spec, spellings="true"):
-    annotations = f"{{meshd.dev/all-spellings: '{spellings}'}}"
+def authorization(spec, spellings=""):
+    annotations = f"{{meshd.dev/all-spellings: '{spellings}'}}" if spellings else "{}"
     return resource("AuthorizationPolicy", "a", f"{{{spec}}}", namespace="istio-system", annotations=annotations)
 
 
@@ -147,7 +147,12 @@ async def test_a_limit_counts_a_request_once(proxy, rewrite):
 @pytest.mark.parametrize(("action", "field"), [("DENY", "paths"), ("ALLOW", "notPaths")])
 @pytest.mark.parametrize(
     ("rewrite", "spellings", "statuses"),
-    [("policy", "false", [403, 403]), ("route", "true", [403, 403]), ("route", "false", [403, 200])],
+    [
+        ("policy", "false", [403, 403]),
+        ("route", "true", [403, 403]),
+        ("route", "", [403, 403]),
+        ("route", "false", [403, 200]),
+    ],
 )
 async def test_a_literal_policy_ignores_the_route_as_in_istio(proxy, action, field, rewrite, spellings, statuses):
     rules = [f"{{{to(f'{field}: [/v1/a, /b]')}}}", *(f"{{{to(f'paths: [/indexed-{each}]')}}}" for each in range(9))]

@@ -202,7 +202,7 @@ class Effect:
     @cached_property
     def matches_path(self) -> Test:
         """The same at any host and port."""
-        operation = Operation(paths=self.protected.paths, not_paths=self.protected.not_paths)
+        operation = attrs.evolve(self.protected, hosts=(), not_hosts=(), ports=(), not_ports=())
         return self._compile(AuthorizationRule(operations=(operation,)))
 
     def includes_callers(self, other: Effect) -> bool:

@@ -217,8 +217,8 @@ def _load_substitute(loader: Loader, loaded: LoadResult, spec: Spec) -> tuple[Do
     assert key is not None
     assert value is not None
     metadata: dict[str, Any] = {"name": key.name, "namespace": key.namespace}
-    if _annotations(value).get(ALL_SPELLINGS, "false") not in FALSE:
-        metadata["annotations"] = {ALL_SPELLINGS: "true"}
+    if (spellings := _annotations(value).get(ALL_SPELLINGS)) is not None:
+        metadata["annotations"] = {ALL_SPELLINGS: "false" if spellings in FALSE else "true"}
     reloaded = loader.load_again(
         loaded, {"apiVersion": value["apiVersion"], "kind": key.kind, "metadata": metadata, "spec": spec}
     )

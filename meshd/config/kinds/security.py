@@ -99,7 +99,8 @@ class RequestAuthentication:
 DRY_RUN = "istio.io/dry-run"
 """The annotation of an AuthorizationPolicy that is only evaluated and logged."""
 ALL_SPELLINGS = "meshd.dev/all-spellings"
-"""The annotation of an AuthorizationPolicy whose paths cannot be bypassed with another spelling."""
+"""The annotation of an AuthorizationPolicy that compares paths literally ("false"), or that also checks the spellings
+of allowed paths and of hosts ("true")."""
 WWW_AUTHENTICATE = "meshd.dev/www-authenticate"
 """The annotation of a DENY policy whose denials are 401 with this header, instead of 403."""
 

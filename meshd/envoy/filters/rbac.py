@@ -34,7 +34,7 @@ from meshd.protocol.snapshot.filters import (
     Source,
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from meshd.protocol.snapshot.spellings import has_all_spellings
+from meshd.protocol.snapshot.spellings import has_all_spellings, with_path_expressions
 
 _HEADER_KEY: Final = re.compile(r"request\.headers\[(.+)\]")
 _CEL_FILTER: Final = "envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter"
@@ -83,10 +83,7 @@ class RuleWriter:
         """
         permissions, principals = [], []
         if rule.operations:
-            write = (
-                self._operation_with_aliases if self.origin.rewrites and has_all_spellings(rule) else self._operation
-            )
-            permissions.append(PERMISSIONS.any_of([PERMISSIONS.all_of([*write(each)]) for each in rule.operations]))
+            permissions.append(PERMISSIONS.any_of([PERMISSIONS.all_of([*tests]) for tests in self._operations(rule)]))
         if rule.sources:
             principals.append(PRINCIPALS.any_of([PRINCIPALS.all_of([*self._source(each)]) for each in rule.sources]))
         for each in rule.conditions:
@@ -116,6 +113,14 @@ class RuleWriter:
             test = any_value(rbac_matchers.request_principal)
             yield from field_tests(test, source.request_principals, source.not_request_principals)
 
+    def _operations(self, rule: AuthorizationRule) -> Iterator[Iterator[Json]]:
+        """The tests of each alternative."""
+        has_expressions = has_all_spellings(rule)
+        for operation in rule.operations:
+            sees_rewrites = self.origin.rewrites and (has_expressions or operation.all_spellings)
+            write = self._operation_with_aliases if sees_rewrites else self._operation
+            yield from map(write, with_path_expressions(operation, denies=self.denies))
+
     def _operation(self, operation: Operation) -> Iterator[Json]:
         field_tests = partial(PERMISSIONS.field_tests, denies=self.denies)
         yield from field_tests(PERMISSIONS.any_value(self._port), operation.ports, operation.not_ports)
@@ -131,7 +136,10 @@ class RuleWriter:
             (rbac_matchers.paths, aliases.new_path_matches, operation.paths, operation.not_paths),
         ):
             tests = [*PERMISSIONS.field_tests(test, values, not_values, denies=self.denies)]
-            if not self.denies:
+            if operation.all_spellings and test is rbac_matchers.hosts:
+                # The flag concerns only paths.
+                yield from tests
+            elif not self.denies:
                 yield from tests
                 if not_values:
                     yield PERMISSIONS.negate(test_alias(not_values, ()))

@@ -17,7 +17,7 @@ import attrs
 
 from meshd.envoy.values import Json, regex_matcher, string_match_regex, string_matcher
 from meshd.errors import ConfigError
-from meshd.policy.authz.rules import OVERRIDES, equivalent_names
+from meshd.policy.authz.rules import OVERRIDES, equivalent_names, upper_case
 from meshd.policy.metadata import TOKENS_NAME
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
@@ -180,12 +180,14 @@ def _ignore_case_matcher(match: StringMatch) -> Json:
 
 def methods(values: Values, denies: bool) -> Json:  # noqa: FBT001
     """Compares the method, and the method from a header that the application may use instead."""
-    direct = [_header(":method", string_matcher(each)) for each in values]
     if denies:
-        matching = [each for each in METHODS if _matches(values, each)]
+        # In HTTP/2, Envoy accepts "post", and some servers read it as POST.
+        denied = [*map(upper_case, values)]
+        direct = [_header(":method", _ignore_case_matcher(each)) for each in denied]
+        matching = [each for each in METHODS if _matches(denied, each)]
         return PERMISSIONS.any_of(direct + _override_matchers(matching))
     others = [each for each in METHODS if not _matches(values, each)]
-    any_direct = PERMISSIONS.any_of(direct)
+    any_direct = PERMISSIONS.any_of([_header(":method", string_matcher(each)) for each in values])
     return (
         PERMISSIONS.all_of([any_direct, PERMISSIONS.negate(PERMISSIONS.any_of(_override_matchers(others)))])
         if others

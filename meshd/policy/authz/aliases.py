@@ -90,6 +90,18 @@ def all_aliases(subject: Subject) -> Sequence[Subject]:
     return known.aliases
 
 
+def path_aliases(subject: Subject) -> Sequence[Subject]:
+    """The same, but with only the hosts of ``header_policy_aliases``."""
+    if not isinstance(subject, Exchange):
+        return ()
+    route = current_route(subject) if subject.reroute else subject.route
+    changes_path = route is not None and isinstance(route.action, Forward) and route.action.rewrite.changes_path
+    if not changes_path and not subject.earlier_urls and subject.get_state(_UrlBeforeFilters) is None:
+        return ()
+    hosts = {subject.request.authority, *(authority for authority, _ in subject.earlier_urls)}
+    return [alias for alias in all_aliases(subject) if alias.request.authority in hosts]
+
+
 def _forwarded_urls(route: Route | None, head: RequestHead) -> list[tuple[bytes, bytes]]:
     if route is None or not isinstance(route.action, Forward):
         return []

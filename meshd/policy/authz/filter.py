@@ -52,6 +52,7 @@ class _Rules:
         "_has_allow_policies",
         "_invalid",
         "_reasons",
+        "_spelled_allow",
         "_unmatchable",
         "dry_run",
     )
@@ -63,6 +64,7 @@ class _Rules:
         self._find_deny = find_first([rule.entry for rule in self._deny]) if self._deny else None
         self._find_allow = find_first([rule.entry for rule in self._allow])
         self._has_allow_policies = specification.allow is not None
+        self._spelled_allow = tuple(rule for rule in self._allow if rule.literal is not None)
         usable = {rule.policy for rule in self._allow}
         self._unmatchable = tuple(policy.name for policy in allow if policy.name not in usable)
         self._invalid = tuple(policy.name for policy in (*specification.deny, *allow) if policy.stands_in)
@@ -113,7 +115,8 @@ class _Rules:
         """One sentence with the policy, the rule and the field."""
         if rule is not None and rule.policy in self._reasons:
             return self._reasons[rule.policy]
-        reason = self._describe(rule, subject)
+        notes = (each.spelling_note(subject) for each in (self._spelled_allow if rule is None else (rule,)))
+        reason = self._describe(rule, subject) + next(filter(None, notes), "")
         invalid = [name for name in self._invalid[:_MAX_POLICIES_SHOWN] if name in reason]
         return (
             f"{reason}; because of errors in {' and '.join(invalid)}, more requests are denied than configured"

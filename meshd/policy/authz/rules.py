@@ -7,6 +7,7 @@ A missing identity, host or header never matches a positive field, and always ma
 
 Clients can write a host, a method or a header in several ways. Fields that deny (``values`` of DENY, ``not_values``
 of ALLOW) recognize all of them. Fields that allow recognize only the form that Envoy recognizes.
+For paths, this needs ``Operation.all_spellings``.
 
 The same holds for rewrites: a rule that denies also matches the aliases of a request (``aliases.py``), and a rule that
 allows must exclude none of them.
@@ -17,7 +18,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from functools import cache
+from functools import cache, partial
 from typing import Final, TypeVar
 
 import attrs
@@ -25,7 +26,7 @@ import attrs
 from meshd.errors import ConfigError
 from meshd.net.http.headers import UNDERSCORED, NameGroups, RequestHead
 from meshd.policy.authz import attributes
-from meshd.policy.authz.aliases import all_aliases, header_policy_aliases
+from meshd.policy.authz.aliases import all_aliases, header_policy_aliases, path_aliases
 from meshd.policy.authz.attributes import Subject, accounts_of, compile_accounts
 from meshd.policy.authz.index import MAX_LINEAR_SCAN, NO_KEYS, Entry, Key, Keys, common_required_values, find_first
 from meshd.policy.cidr import compile_blocks
@@ -46,6 +47,8 @@ from meshd.protocol.snapshot.spellings import (
     has_all_spellings,
     host_pattern,
     names_port,
+    names_spelling,
+    page_names,
     path_pattern,
     path_readings,
 )
@@ -117,7 +120,33 @@ def operation_fields(operation: Operation, *, http: bool, denies: bool) -> Itera
     if http:
         yield from _hosts(operation.hosts, operation.not_hosts, denies=denies)
         yield from _methods(operation.methods, operation.not_methods, denies=denies)
-        yield from _strings("path", attributes.path, operation.paths, operation.not_paths)
+        yield from _paths(operation, denies=denies)
+
+
+def _paths(operation: Operation, *, denies: bool) -> Iterable[Field]:
+    paths, not_paths = operation.paths, operation.not_paths
+    if not operation.all_spellings:
+        yield from _strings("path", attributes.path, paths, not_paths)
+    elif denies:
+        if paths:
+            yield _denied_paths(paths)
+        if not_paths:
+            yield _not_all_readings(not_paths)
+    else:
+        yield from _strings("path", attributes.path, paths, ())
+        if not_paths:
+            denied = _denied_paths(not_paths)
+            yield Field("path", f"not {denied.expected}", _negate(denied.test), attributes.path)
+
+
+def _denied_paths(values: tuple[StringMatch, ...]) -> Field:
+    literal = tuple([each for each in values if names_spelling(each)])
+    if not literal:
+        return _any_reading(values)
+    tests = [_text_test(attributes.path, compile_any(literal))]
+    if pages := tuple([each for each in values if each not in literal]):
+        tests.append(_any_reading(pages).test)
+    return Field("path", _format_values(values, describe), _any(tests), attributes.path)
 
 
 def _scope_fields(operation: Operation) -> Iterable[Field]:
@@ -139,7 +168,7 @@ def _scope_fields(operation: Operation) -> Iterable[Field]:
 
 
 def _literal_aliases(subject: Subject) -> Sequence[Subject]:
-    """A policy without ``all-spellings`` ignores the rewrites that Istio also has, so that it decides as there."""
+    """A literal policy ignores the rewrites that Istio also has, so that it decides as there."""
     if isinstance(subject, Exchange) and subject.earlier_urls:
         return header_policy_aliases(subject)
     return ()
@@ -155,7 +184,7 @@ def _widened(field: Field, matches_url: Test, aliases: Aliases) -> Field:
     matches = field.test
 
     def test(subject: Subject) -> object:
-        return matches(subject) or any(matches_url(alias) for alias in aliases(subject))
+        return matches(subject) or ((others := aliases(subject)) and any(map(matches_url, others)))
 
     keys = {_key_without_aliases(key, aliases): values for key, values in field.keys.items()}
     return Field(field.name, field.expected, test, field.read, keys)
@@ -171,7 +200,7 @@ def _for_each_alias(field: Field, aliases: Aliases) -> Field:
     matches = field.test
 
     def test(subject: Subject) -> object:
-        return matches(subject) and all(matches(alias) for alias in aliases(subject))
+        return matches(subject) and all(map(matches, aliases(subject)))
 
     def read(subject: Subject) -> bytes:
         excluded = [field.read(each) for each in (subject, *aliases(subject)) if not matches(each)]
@@ -181,10 +210,14 @@ def _for_each_alias(field: Field, aliases: Aliases) -> Field:
 
 
 def _request_fields(operation: Operation, aliases: Aliases, *, denies: bool) -> tuple[Field, ...]:
+    if operation.all_spellings:
+        aliases = path_aliases
     if denies:
         return _or_any_alias(list(operation_fields(operation, http=True, denies=True)), aliases)
     fields = list(operation_fields(attrs.evolve(operation, not_hosts=(), not_paths=()), http=True, denies=False))
-    exclusions = Operation(not_hosts=operation.not_hosts, not_paths=operation.not_paths)
+    exclusions = Operation(
+        not_hosts=operation.not_hosts, not_paths=operation.not_paths, all_spellings=operation.all_spellings
+    )
     fields += [_for_each_alias(field, aliases) for field in operation_fields(exclusions, http=True, denies=False)]
     return tuple(fields)
 
@@ -194,27 +227,29 @@ def _canonical_host(subject: Subject) -> bytes:
 
 
 def _path_key(subject: Subject) -> bytes | None:
-    readings = path_readings(attributes.path(subject))
-    return readings[0].lower().removesuffix(b"/") if readings is not None and len(readings) == 1 else None
+    pages = page_names(subject.request.target)
+    return pages[0] if pages is not None and len(pages) == 1 else None
 
 
 def _any_reading(values: tuple[StringMatch, ...]) -> Field:
     patterns = [path_pattern(each, lower=True) for each in values]
-    holds = compile_any(patterns)
+    exact = frozenset(
+        [each.value.encode().removesuffix(b"/") + b"/" for each in patterns if each.kind is MatchKind.EXACT]
+    )
+    prefixes = tuple([each.value.encode() for each in patterns if each.kind is MatchKind.PREFIX])
+    others = [each for each in patterns if each.kind not in (MatchKind.EXACT, MatchKind.PREFIX)]
+    holds = compile_any(others) if others else None
 
     def test(subject: Subject) -> object:
-        readings = path_readings(attributes.path(subject))
-        if readings is None:
+        pages = page_names(subject.request.target)
+        if pages is None:
             return True
-        for reading in readings:
-            lowered = reading.lower().removesuffix(b"/")
-            if holds(lowered) or holds(lowered + b"/"):
+        for page in pages:
+            if page in exact or page.startswith(prefixes) or (holds is not None and (holds(page[:-1]) or holds(page))):
                 return True
         return False
 
-    keys: Keys = NO_KEYS
-    if all(each.kind is MatchKind.EXACT for each in patterns):
-        keys = {_path_key: frozenset([each.value.encode().removesuffix(b"/") for each in patterns])}
+    keys: Keys = NO_KEYS if prefixes or others else {_path_key: exact}
     return Field("path", _format_values(values, describe), test, attributes.path, keys)
 
 
@@ -344,11 +379,12 @@ def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...
     """Compares the method, and the method in headers that override it."""
 
     def compile_test(matches: tuple[StringMatch, ...], *, all_forms: bool) -> Test:
-        holds = compile_any(matches)
+        holds = compile_any(map(upper_case, matches) if all_forms else matches)
 
         def any_matches(subject: Subject) -> object:
             request = subject.request
-            return holds(request.method) or (
+            # Envoy accepts "post", and some servers read it as POST.
+            return holds(request.method.upper()) or (
                 request.headers.has_any(_OVERRIDE_NAMES) and any(map(holds, method_override_values(request)))
             )
 
@@ -367,6 +403,11 @@ def _methods(values: tuple[StringMatch, ...], not_values: tuple[StringMatch, ...
     if not_values:
         test = _negate(compile_test(not_values, all_forms=not denies))
         yield Field("method", f"not {_format_values(not_values, describe)}", test, _all_methods)
+
+
+def upper_case(match: StringMatch) -> StringMatch:
+    """A denied method as it is compared."""
+    return StringMatch(match.kind, match.value.upper())
 
 
 def equivalent_names(name: str) -> tuple[str, ...]:
@@ -549,6 +590,17 @@ class Rule:
     """For each part its alternatives; each alternative is a list of fields that must all match."""
     is_impossible: bool = False
     """The compiler has found that no request can match."""
+    literal: Callable[[], Rule] | None = None
+    """Returns the same rule without ``Operation.all_spellings``, if it has this flag."""
+
+    def spelling_note(self, subject: Subject) -> str:
+        """The end of a denial's reason, if a literal comparison of the path would have had another result."""
+        if self.literal is None or bool(self.literal().test(subject)) == bool(self.test(subject)):
+            return ""
+        return (
+            f"; {self.policy} also applies to other spellings and rewrites of a path:"
+            ' to compare paths literally, give it the annotation meshd.dev/all-spellings: "false"'
+        )
 
     @property
     def entry(self) -> Entry[Rule]:
@@ -608,7 +660,15 @@ def compile_rule(rule: AuthorizationRule, policy: str, index: int, *, http: bool
         parts += [(tuple(pseudo_header_fields(condition, denies=denies)),) for condition in rule.pseudo_headers]
     tests = [_any_of(part) for part in parts]
     is_impossible = rule.operations == _IMPOSSIBLE
-    return Rule(f"{policy}-rule[{index}]", policy, index, _all(tests), tuple(parts), is_impossible)
+    literal = None
+    if http and any(each.all_spellings for each in rule.operations):
+        literal = cache(partial(_compile_literal_rule, rule, denies=denies))
+    return Rule(f"{policy}-rule[{index}]", policy, index, _all(tests), tuple(parts), is_impossible, literal)
+
+
+def _compile_literal_rule(rule: AuthorizationRule, *, denies: bool) -> Rule:
+    operations = tuple([attrs.evolve(each, all_spellings=False) for each in rule.operations])
+    return compile_rule(attrs.evolve(rule, operations=operations), "", 0, http=True, denies=denies)
 
 
 def compile_scope(rule: AuthorizationRule, policy: str, index: int) -> Rule:

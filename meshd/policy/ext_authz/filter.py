@@ -133,6 +133,7 @@ class ExternalAuthorizer:
             )
         outcome = self._apply(exchange, result, self._rules.reason_prefix(rule))
         if isinstance(outcome, Reply):
+            outcome.reason += "" if rule is None else rule.spelling_note(exchange)
             return outcome
         response = await next(exchange)
         edit_headers(response.head.headers, outcome.response)

@@ -20,7 +20,10 @@ def covers_route_rewrites(specification: FilterSpec) -> bool:
     """Whether a filter also tests the host or path that the route forwards."""
     if any(rule.reads_url for rule in _scopes(specification)):
         return True
-    return any(map(has_all_spellings, _policy_rules(specification)))
+    return any(
+        has_all_spellings(rule) or any(operation.all_spellings for operation in rule.operations)
+        for rule in _policy_rules(specification)
+    )
 
 
 def _scopes(specification: FilterSpec) -> Iterator[AuthorizationRule]:

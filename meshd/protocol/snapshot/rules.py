@@ -47,6 +47,10 @@ class Operation:
     not_methods: tuple[StringMatch, ...] = ()
     paths: tuple[StringMatch, ...] = ()
     not_paths: tuple[StringMatch, ...] = ()
+    all_spellings: bool = False
+    """For policies: a denied path includes its other spellings (``spellings.py``) and the rewrites of routes.
+
+    Scopes always cover them, and do not set this."""
 
 
 @attrs.frozen

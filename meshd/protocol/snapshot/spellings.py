@@ -1,4 +1,4 @@
-r"""The spellings of a host or path that a scope (``from``, ``to`` and ``when`` of a protection) covers. Pure.
+r"""The spellings of a host or path that a policy or the scope of a protection covers. Pure.
 
 A proxy forwards ``//a``, ``/%2Fa``, ``/a;x``, ``/A`` and ``/a/`` unchanged, and some server reads each as ``/a``. So a
 path is in ``paths`` if any reading matches, and in ``notPaths`` only if all do. Servers resolve ``..`` in too many ways,
@@ -10,6 +10,7 @@ Envoy gets regular expressions that select at least the same requests.
 from __future__ import annotations
 
 import re
+from binascii import a2b_qp
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Final
@@ -20,9 +21,10 @@ from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.rules import AuthorizationRule, Operation
 
 MAX_DECODED_PATH_SIZE: Final = 4096
-"""The readings of such a path can take 5 ms. gunicorn accepts no longer request line."""
+"""The readings of an ambiguous path of this size can take 5 ms. gunicorn accepts no longer request line."""
 
 _UNUSUAL: Final = re.compile(rb"[%;\\]|/[/.]")
+_AMBIGUOUS: Final = re.compile(rb"(?i)[;\\]|%(?:2e|2f|3b|5c|(?![0-9a-f]{2}))|//|/\.\.?(?:/|\Z)")
 _ESCAPES: Final = re.compile(rb"(?:%[0-9a-fA-F]{2})+")
 _ENCODED_SLASH: Final = re.compile(rb"(?i)%2f|%5c")
 _PARAMETERS: Final = re.compile(rb";[^/]*")
@@ -54,6 +56,9 @@ def path_readings(path: bytes) -> tuple[bytes, ...] | None:
     """The decoded paths that common servers make of this one. None if it can be any path."""
     if _UNUSUAL.search(path) is None:
         return (path,)
+    if _AMBIGUOUS.search(path) is None:
+        # Quoted-printable has the same escapes with "=", and its decoder is fast enough for any size.
+        return (a2b_qp(path.replace(b"=", b"=3D").replace(b"%", b"=")),)
     if len(path) > MAX_DECODED_PATH_SIZE:
         return None
     readings: set[bytes] = set()
@@ -67,6 +72,26 @@ def path_readings(path: bytes) -> tuple[bytes, ...] | None:
     if any(b"/../" in each + b"/" for each in readings):
         return None
     return tuple({_EMPTY_SEGMENTS.sub(b"/", each) for each in readings})
+
+
+@lru_cache(maxsize=1)
+def page_names(target: bytes) -> tuple[bytes, ...] | None:
+    """The ``path_readings`` of a request target in lower case, each with one final slash."""
+    path = target.partition(b"?")[0]
+    if _UNUSUAL.search(path) is None:
+        return (path.lower().removesuffix(b"/") + b"/",)
+    readings = path_readings(path)
+    return readings and tuple([reading.lower().removesuffix(b"/") + b"/" for reading in readings])
+
+
+def names_spelling(match: StringMatch) -> bool:
+    """Whether a value of a policy is about slashes, as ``//*`` and ``*/`` are. Its other spellings would be any page."""
+    value = _decode(match.value.encode())
+    if match.kind is MatchKind.PREFIX:
+        return value.endswith((b"//", b"/./"))
+    if match.kind is MatchKind.SUFFIX:
+        return not value.strip(b"/")
+    return len(value) > 1 and not value.strip(b"/")
 
 
 def _decode(path: bytes) -> bytes:
@@ -149,6 +174,19 @@ def has_all_spellings(rule: AuthorizationRule) -> bool:
     return False
 
 
+def with_path_expressions(operation: Operation, *, denies: bool) -> list[Operation]:
+    """The alternatives that replace an operation with ``all_spellings`` for a proxy that compares paths literally."""
+    if not operation.all_spellings:
+        return [operation]
+    denied = operation.paths if denies else operation.not_paths
+    expressions = tuple(match if names_spelling(match) else _path_expression(match) for match in denied)
+    if not all(map(names_spelling, denied)):
+        expressions += (_ANY_PATH,)
+    if denies:
+        return [*_with_ambiguous_paths(attrs.evolve(operation, paths=expressions))]
+    return [attrs.evolve(operation, not_paths=expressions)]
+
+
 def _allowed_operation(operation: Operation) -> Operation:
     (denied,) = _operations(
         [attrs.evolve(operation, hosts=operation.not_hosts, paths=operation.not_paths, not_paths=())]
@@ -167,9 +205,23 @@ def _operations(operations: Iterable[Operation]) -> Iterator[Operation]:
             ),
             paths=(*map(_path_expression, each.paths), _ANY_PATH) if each.paths else (),
         )
-        yield operation
-        if each.not_paths:
-            yield attrs.evolve(operation, not_paths=(_ONE_READING,))
+        yield from _with_ambiguous_paths(operation)
+
+
+def _with_ambiguous_paths(operation: Operation) -> Iterator[Operation]:
+    """An operation, and others for the paths that a server can read as one outside of its ``not_paths``."""
+    yield operation
+    if not operation.not_paths:
+        return
+    # Only ".." leads out of an unambiguous prefix.
+    prefixes = [
+        match
+        for match in operation.not_paths
+        if match.kind is MatchKind.PREFIX and _AMBIGUOUS.search(match.value.encode()) is None
+    ]
+    yield attrs.evolve(operation, not_paths=(_ONE_READING, *prefixes))
+    if prefixes:
+        yield attrs.evolve(operation, paths=(_ANY_PATH,), not_paths=())
 
 
 def _host_expression(match: StringMatch, ending: str) -> StringMatch:

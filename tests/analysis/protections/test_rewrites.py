@@ -90,8 +90,9 @@ def test_findings(place, scope, rewrite, ending):
 @pytest.mark.parametrize(
     ("kind", "spec", "code"),
     [
-        ("AuthorizationPolicy", f"action: DENY, rules: [{{{to('paths: [/admin]')}}}]", "MD0215"),
-        ("AuthorizationPolicy", f"rules: [{{{to('notPaths: [/admin]')}}}]", "MD0215"),
+        ("AuthorizationPolicy", f"action: DENY, rules: [{{{to('paths: [/v1/admin]')}}}]", "MD0215"),
+        ("AuthorizationPolicy", f"rules: [{{{to('notPaths: [/v1/admin]')}}}]", "MD0215"),
+        ("AuthorizationPolicy", f"action: DENY, rules: [{{{to('notPaths: [/v1/*]')}}}]", "MD0216"),
         ("RateLimit", f"limits: [{{requests: 1, per: hour, {to('notPaths: [/v1/*]')}}}]", "MD0216"),
     ],
 )

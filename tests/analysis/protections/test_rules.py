@@ -72,7 +72,7 @@ CASES = {
     "stray dash before a port": (allow(CALLER, to("ports: ['8080']")), "MD0263"),
     "public path": (allow(CALLER, to("paths: [/health]")), ""),
     "public reading": (allow(CALLER, to("methods: [GET]")), ""),
-    "all but one path": (allow(CALLER, to("notPaths: [/admin/*]")), "MD0055"),
+    "all but one path": (allow(CALLER, to("notPaths: [/admin/*]")), ""),
     "public path includes it": (allow(f"{CALLER}, " + to("paths: [/api/a/*]"), to("paths: [/api/*]")), "MD0263"),
     "allow all": (allow(CALLER) + allow("", name="b"), "MD0263"),
     "allow all addresses": (allow(CALLER) + allow(blocks("0.0.0.0/0"), name="b"), "MD0263"),

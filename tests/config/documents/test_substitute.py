@@ -377,4 +377,4 @@ def test_a_substitute_covers_the_same_spellings(value):
         f", annotations: {{meshd.dev/all-spellings: '{value}'}}",
     )
     (substitute,) = merged(text).documents
-    assert dict(substitute.annotations).get("meshd.dev/all-spellings", "false") == value
+    assert dict(substitute.annotations).get("meshd.dev/all-spellings") == value

@@ -23,6 +23,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.snapshot.filters import AccessList, AccessLists, AuthorizationRule, Condition, Operation, Source
 from meshd.protocol.snapshot.spellings import with_all_spellings, without_other_spellings
 from tests.support.builders.ambient import source, to
+from tests.support.builders.denials import BY_PATH
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import resource
 from tests.support.builders.snapshots import exact
@@ -243,3 +244,36 @@ def test_the_path_that_a_route_forwards(action):
     assert is_allowed(filters, rewritten)
     for change in ({":path": "/b"}, {"new_path": "/B/"}, {"new_path": None}):
         assert not is_allowed(filters, rewritten | change), change
+
+
+@pytest.mark.parametrize(("action", "operation", "denied", "forwarded"), BY_PATH.values(), ids=BY_PATH)
+def test_the_spellings_of_a_path(action, operation, denied, forwarded):
+    filters = translate(action, to(**operation))
+    assert [path for path in denied.split() if is_allowed(filters, {":path": path})] == []
+    assert [path for path in forwarded.split() if not is_allowed(filters, {":path": path})] == []
+
+
+@pytest.mark.parametrize(("action", "field"), [("DENY", "paths"), ("ALLOW", "notPaths")])
+def test_a_policy_sees_the_new_path_of_a_route(action, field):
+    filters = translate(action, to(**{field: ["/b"]}), rewrites=True)
+    assert [is_allowed(filters, {"changes_path": True, "new_path": path}) for path in ("/B/", "/c")] == [False, True]
+
+
+def test_a_policy_ignores_the_new_host_of_a_route():
+    assert is_allowed(translate("DENY", to(notHosts=["a.test"], paths=["/a"]), rewrites=True), {"new_host": "b.test"})
+
+
+@pytest.mark.parametrize(
+    ("action", "rule"),
+    [
+        ("DENY", to(methods=["POST"])),
+        ("DENY", to(methods=["po*"])),
+        ("DENY", to(notMethods=["GET"])),
+        ("DENY", rule_with("request.headers[:method]", "POST")),
+        ("ALLOW", to(notMethods=["POST"])),
+        ("ALLOW", to(methods=["GET"])),
+    ],
+)
+def test_the_spellings_of_a_method(action, rule):
+    filters = translate(action, rule)
+    assert [method for method in ("GET", "POST", "post", "Post") if is_allowed(filters, {":method": method})] == ["GET"]

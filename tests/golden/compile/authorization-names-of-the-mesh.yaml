@@ -89,7 +89,8 @@ listeners:
             - name: ns[default]-policy[ask]
               rules:
               - operations:
-                - paths:
+                - all_spellings: true
+                  paths:
                   - {kind: exact, value: /asked}
             provider: somebody
             trouble: MeshConfig has no extensionProvider 'somebody'; it has no authorizer

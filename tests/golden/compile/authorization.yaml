@@ -58,7 +58,8 @@ listeners:
             - name: ns[istio-system]-policy[deny-admin]
               rules:
               - operations:
-                - paths:
+                - all_spellings: true
+                  paths:
                   - {kind: prefix, value: /admin}
                   ports: [9090]
             type: Authorization

@@ -78,7 +78,8 @@ listeners:
             - name: ns[default]-policy[ask]
               rules:
               - operations:
-                - paths:
+                - all_spellings: true
+                  paths:
                   - {kind: exact, value: /asked}
             provider: sample
             request_headers:

@@ -17,7 +17,7 @@ HEAD: Final = """
 ---
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
-metadata: {name: NAME, namespace: default}
+metadata: {name: NAME, namespace: default, annotations: {meshd.dev/all-spellings: 'false'}}
 spec:
 """
 
@@ -37,7 +37,7 @@ ENVOY_MODES: dict[str, dict[str, object]] = {
 
 
 def authorization(*specs: str) -> Authorization:
-    """What a workload enforces of these policies, each the ``spec`` of one."""
+    """What a workload enforces of these policies, each the ``spec`` of one. They compare paths as Istio does."""
     text = "".join(HEAD.replace("NAME", f"p{number}") + spec for number, spec in enumerate(specs))
     chosen = policies_for(Mesh.of(documents(text)).authorization_policies, "default", (), "istio-system")
     found = compile_authorization(chosen, ("cluster.local",), tcp=False)

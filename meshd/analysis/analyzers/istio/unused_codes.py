@@ -55,4 +55,12 @@ UNUSED_CODES: Final = (
         "The value of a setting differs from an earlier release.",
         unused_reason=_RELEASES_REASON,
     ),
+    # It stays known, because --suppress refuses an unknown code.
+    Code(
+        "MD0055",
+        "PathSlipsThrough",
+        Level.WARNING,
+        "Requests can reach a denied path by writing it differently.",
+        unused_reason="A denied path includes its other spellings.",
+    ),
 )

@@ -1,26 +1,20 @@
-"""Values in AuthorizationPolicies that match no request, or that a request can avoid with another spelling of its path or host. Pure.
+"""Values in AuthorizationPolicies that match no request, or that Istio's proxies let a request avoid. Pure.
 
-``VARIANTS`` lists the different spellings of a path that each mode of normalization does not remove. A test checks
-that the proxies do the same. Source: Istio's pages on security best practices and on path normalization; Envoy's
-``path_utility.cc``.
+Source: Istio's pages on security best practices and on path normalization; Envoy's ``path_utility.cc``.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
-
-import attrs
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, for_each
 from meshd.analysis.analyzers.fields import field_values, policy_operations, policy_sources
 from meshd.analysis.analyzers.typos import Names
 from meshd.config.kinds.fields import TRUE
 from meshd.config.kinds.mesh.config import NormalizationType
-from meshd.config.kinds.mesh.reader import NAME as MESH_CONFIG
-from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem, with_paths
-from meshd.config.kinds.registry import CORE
+from meshd.config.kinds.problems import Level, Problem, with_paths
 from meshd.config.kinds.security import ALL_SPELLINGS, Action, AuthorizationPolicy, Operation, Rule, Source
 from meshd.config.model.codes import Code
 from meshd.config.model.hosts import DOMAIN
@@ -34,14 +28,6 @@ NEVER_MATCHES: Final = Code(
     "A value of an AuthorizationPolicy matches no request, so its rule has no effect.",
     "Write the value as it appears in requests: methods in uppercase, and normalized paths with a leading slash "
     "and no query string. A path is no regular expression.",
-)
-PATH_BYPASSED: Final = Code(
-    "MD0055",
-    "PathSlipsThrough",
-    Level.WARNING,
-    "Requests can reach a denied path by writing it differently.",
-    f'Add the annotation {ALL_SPELLINGS}: "true". With Istio, set a stronger pathNormalization in MeshConfig, and add '
-    "the path with a trailing slash.",
 )
 HOST_WITHOUT_PORT: Final = Code(
     "MD0056",
@@ -63,43 +49,6 @@ def normalization_of(context: AnalyzerContext) -> NormalizationType:
     mode = context.mesh.config.pathNormalization.normalization
     return BASE if mode is NormalizationType.DEFAULT else mode
 
-
-@attrs.frozen
-class PathVariant:
-    """Another spelling of a path that many servers treat as the same path.
-
-    ``write`` returns "" if it cannot change the path. ``undone_by`` is the weakest mode that removes the difference
-    before policies are checked.
-    """
-
-    write: Callable[[str], str]
-    undone_by: NormalizationType
-
-
-def _add_dot_segment(path: str) -> str:
-    return f"/.{path}"
-
-
-def _encode_letter(path: str) -> str:
-    match = re.search(r"[A-Za-z0-9]", path)
-    return f"{path[: match.start()]}%{ord(match[0]):02x}{path[match.end() :]}" if match else ""
-
-
-def _double_slash(path: str) -> str:
-    return f"/{path}"
-
-
-def _encode_slash(path: str) -> str:
-    head, slash, tail = path[1:].partition("/")
-    return f"/{head}%2f{tail}" if slash and tail else ""
-
-
-VARIANTS: Final = (
-    PathVariant(_add_dot_segment, BASE),
-    PathVariant(_encode_letter, BASE),
-    PathVariant(_double_slash, MERGE),
-    PathVariant(_encode_slash, DECODE),
-)
 
 UNNORMALIZED_PATTERNS: Final = (
     (
@@ -136,7 +85,6 @@ def looks_like_pattern(value: str) -> bool:
     "meshd.PolicyValues",
     "values in policies match requests, and requests cannot bypass them",
     NEVER_MATCHES,
-    PATH_BYPASSED,
     HOST_WITHOUT_PORT,
 )
 @for_each(AuthorizationPolicy)
@@ -147,10 +95,11 @@ def check_policy_values(context: AnalyzerContext, document: Document) -> Iterato
     for path, source in policy_sources(policy):
         yield from _check_source(source, path)
     for path, operation in policy_operations(policy):
-        yield from _check_operation(operation, mode, path)
+        yield from _check_operation(operation, policy.action, mode, path)
         yield from _check_patterns(operation, policy, path)
-        if document.annotations.get(ALL_SPELLINGS) not in TRUE:
-            yield from _check_bypasses(context, operation, policy.action, path)
+        if document.annotations.get(ALL_SPELLINGS) not in TRUE and policy.action in {Action.ALLOW, Action.DENY}:
+            hosts = "hosts" if policy.action is Action.DENY else "notHosts"
+            yield from _bypassed_hosts(getattr(operation, hosts), (*path, hosts))
     for path, rule in with_paths(policy.rules, "spec", "rules"):
         yield from _check_conditions(rule, path)
 
@@ -180,9 +129,11 @@ def _check_exclusions(value: Source | Operation, names: Iterable[str], path: Pat
             )
 
 
-def _check_operation(operation: Operation, mode: NormalizationType, path: Path) -> Iterator[Problem]:
+def _check_operation(operation: Operation, action: Action, mode: NormalizationType, path: Path) -> Iterator[Problem]:
     yield from _check_exclusions(operation, ("hosts", "ports", "methods", "paths"), path)
-    for value_path, value in field_values(operation, path, "methods", "notMethods"):
+    # A denied method is compared in any case.
+    allowed_methods = "methods" if action is Action.ALLOW else "notMethods"
+    for value_path, value in field_values(operation, path, allowed_methods):
         if value != value.upper():
             message = f'"{value}" matches no request: methods are case-sensitive; write "{value.upper()}"'
             yield NEVER_MATCHES.problem(value_path, message, at_value=True)
@@ -210,14 +161,6 @@ def _check_patterns(operation: Operation, policy: AuthorizationPolicy, path: Pat
             yield NEVER_MATCHES.problem(value_path, message, at_value=True)
 
 
-def _check_bypasses(context: AnalyzerContext, operation: Operation, action: Action, path: Path) -> Iterator[Problem]:
-    denied = "paths" if action is Action.DENY else "notPaths"
-    if action in {Action.ALLOW, Action.DENY}:
-        yield from _bypassed_paths(context, getattr(operation, denied), (*path, denied))
-        hosts = "hosts" if action is Action.DENY else "notHosts"
-        yield from _bypassed_hosts(getattr(operation, hosts), (*path, hosts))
-
-
 def _check_path(value: str, mode: NormalizationType, path: Path) -> Iterator[Problem]:
     if looks_like_pattern(value):
         return
@@ -235,64 +178,6 @@ def _check_path(value: str, mode: NormalizationType, path: Path) -> Iterator[Pro
                 break
     if detail:
         yield NEVER_MATCHES.problem(path, f'"{value}" matches no request: {detail}', at_value=True)
-
-
-def _bypassed_paths(context: AnalyzerContext, values: tuple[str, ...], path: Path) -> Iterator[Problem]:
-    """Finds denied paths that requests can reach with another spelling."""
-    listed, mode = set(values), normalization_of(context)
-    has_settings = context.has("ConfigMap", CORE, context.mesh.root_namespace, MESH_CONFIG)
-    for index, value in enumerate(values):
-        if not _names_pages(value):
-            continue
-        prefix = value.removesuffix("*")
-        samples = [
-            written
-            for variant in VARIANTS
-            if NORMALIZATION_ORDER.index(mode) < NORMALIZATION_ORDER.index(variant.undone_by)
-            and (written := variant.write(prefix))
-            if not any(_path_matches(each, written) for each in listed)
-        ]
-        exact = [] if value.endswith(("*", "/")) else [f"{value}/"]
-        samples += [each for each in exact if not any(_path_matches(other, each) for other in listed)]
-        if samples:
-            has_slash = bool(exact) and samples[-1] == exact[0]
-            yield PATH_BYPASSED.problem(
-                (*path, index),
-                f"{_quoted_list(samples)} {'bypasses' if len(samples) == 1 else 'bypass'} this rule and reach{'es' if len(samples) == 1 else ''} a server that may treat {'it' if len(samples) == 1 else 'them'} as "
-                f'"{value}": {_hint(value, mode, exact=has_slash)}',
-                at_value=True,
-                # No mode removes a final slash. For the other spellings, the mode may be in the values of a chart.
-                missing=None if has_slash or has_settings else ANY_RESOURCE,
-            )
-
-
-def _names_pages(value: str) -> bool:
-    """Whether a path names some pages of a server, but not all."""
-    is_pattern = looks_like_pattern(value) and value != DOT_FILES
-    return value.startswith("/") and "{" not in value and value not in {"/", "/*"} and not is_pattern
-
-
-def _quoted_list(samples: list[str]) -> str:
-    quoted = [f'"{each}"' for each in samples]
-    return quoted[0] if len(quoted) == 1 else f"{', '.join(quoted[:-1])} and {quoted[-1]}"
-
-
-def _hint(value: str, mode: NormalizationType, *, exact: bool) -> str:
-    parts = [] if not exact else [f'add "{value}/*" (and "{value}/")']
-    if mode is not DECODE:
-        parts.append("set pathNormalization DECODE_AND_MERGE_SLASHES in MeshConfig")
-    parts.append(f"or preferably add the annotation {ALL_SPELLINGS}")
-    return ", ".join(parts)
-
-
-def _path_matches(pattern: str, path: str) -> bool:
-    if pattern == "*":
-        return True
-    if pattern.endswith("*"):
-        return path.startswith(pattern[:-1])
-    if pattern.startswith("*"):
-        return path.endswith(pattern[1:])
-    return path == pattern
 
 
 def _bypassed_hosts(values: tuple[str, ...], path: Path) -> Iterator[Problem]:

@@ -21,7 +21,7 @@ import attrs
 
 from meshd.config.compiler.policies.selection import applies_to
 from meshd.config.kinds import security as api
-from meshd.config.kinds.fields import TRUE
+from meshd.config.kinds.fields import FALSE, TRUE
 from meshd.config.model.replacement import (
     REPLACED_ACCOUNTS,
 )
@@ -287,9 +287,18 @@ class _RuleCompiler:
 
     def rules(self, policy: NamedResource[api.AuthorizationPolicy]) -> tuple[AuthorizationRule, ...]:
         rules = tuple(map(self.rule, policy.resource.rules))
-        if policy.annotations.get(api.ALL_SPELLINGS) not in TRUE:
+        annotation = policy.annotations.get(api.ALL_SPELLINGS)
+        if annotation in FALSE:
             return rules
-        return tuple(map(without_other_spellings if self.allow else with_all_spellings, rules))
+        if annotation in TRUE:
+            return tuple(map(without_other_spellings if self.allow else with_all_spellings, rules))
+        return tuple(
+            attrs.evolve(rule, operations=tuple(map(self._cover_spellings, rule.operations))) for rule in rules
+        )
+
+    def _cover_spellings(self, operation: Operation) -> Operation:
+        denies_paths = operation.not_paths or (operation.paths and not self.allow)
+        return attrs.evolve(operation, all_spellings=True) if denies_paths else operation
 
     def rule(self, rule: api.Rule) -> AuthorizationRule:
         try:

@@ -15,8 +15,9 @@ from meshd.config.compiler.routes.matches import route_match
 from meshd.config.compiler.view import ProxyView
 from meshd.config.extensions.abc import CompiledFilters, ServiceCluster
 from meshd.config.extensions.registry import POLICY_KINDS
+from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.virtual_service import Headers, HTTPMatchRequest, HTTPRedirect
-from meshd.config.kinds.security import Action, AuthorizationPolicy, Rule
+from meshd.config.kinds.security import ALL_SPELLINGS, Action, AuthorizationPolicy, Rule
 from meshd.config.model.providers import find_service
 from meshd.config.model.resource import NamedResource
 from meshd.config.model.secrets import policy_secret
@@ -94,9 +95,10 @@ class _Compiler:
         return policy_secret(policy)
 
     def _denial(self, policy: NamedResource[Any], rule: Rule, *, tcp: bool) -> AuthorizationRule:
-        # As for a DENY rule: a different spelling of the same request must not bypass the policy.
+        # As for a DENY rule. Proxies add the other spellings of a scope themselves.
+        literal = Map({ALL_SPELLINGS: "false"})
         denial = AuthorizationPolicy(rules=(rule,), action=Action.DENY)
-        named = NamedResource("AuthorizationPolicy", policy.namespace, policy.name, denial)
+        named = NamedResource("AuthorizationPolicy", policy.namespace, policy.name, denial, annotations=literal)
         compiled = compile_authorization((named,), self.trust_domains, tcp=tcp, tokens=self.tokens)
         assert compiled is not None
         return compiled.deny[0].rules[0]

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 
 from meshd.analysis.analyzers.meshd.authz_values import (
     NORMALIZATION_ORDER,
     UNNORMALIZED_PATTERNS,
-    VARIANTS,
     check_policy_values,
 )
 from meshd.config.kinds.mesh.config import NormalizationType
@@ -82,40 +79,15 @@ def test_principals_that_match() -> None:
 
 
 @pytest.mark.parametrize(
-    ("mode", "path", "slipping"),
-    [
-        ("NONE", "/admin*", ["/./admin", "/%61dmin", "//admin"]),
-        ("BASE", "/admin*", ["//admin"]),
-        ("BASE", "/a/b*", ["//a/b", "/a%2fb"]),
-        ("MERGE_SLASHES", "/a/b*", ["/a%2fb"]),
-        ("MERGE_SLASHES", "/admin*", []),
-        ("DECODE_AND_MERGE_SLASHES", "/a/b*", []),
-        ("DECODE_AND_MERGE_SLASHES", "/a/b", ["/a/b/"]),
-    ],
-)
-def test_paths_that_slip_through(mode: str, path: str, slipping: list[str]) -> None:
-    found = lines(check_policy_values, operation(f"paths: ['{path}']", "DENY"), mesh(mode))
-    samples = re.findall(r'"([^"]+)"', found[0].partition(" this rule")[0]) if found else []
-    assert samples == slipping
-    assert all(line.startswith("MD0055 4:") for line in found)
-
-
-def test_paths_that_must_not_be_asked_for() -> None:
-    assert codes(check_policy_values, operation("notPaths: [/admin*]")) == ["MD0055"]
-
-
-@pytest.mark.parametrize(
     ("fields", "action"),
     [
-        ("paths: [/admin]", "ALLOW"),
-        ("notPaths: [/admin]", "DENY"),
-        ("paths: ['*']", "DENY"),
-        ("paths: ['/*']", "DENY"),
-        ("paths: ['/admin/{**}']", "DENY"),
-        ("paths: ['/admin*', '//*']", "DENY"),
+        ("paths: [/admin]", "DENY"),
+        ("notPaths: [/admin*]", "ALLOW"),
+        ("methods: [post]", "DENY"),
+        ("notMethods: [post]", "ALLOW"),
     ],
 )
-def test_paths_that_do_not(fields: str, action: str) -> None:
+def test_a_denied_value_needs_no_other_spellings(fields: str, action: str) -> None:
     assert codes(check_policy_values, operation(fields, action)) == []
 
 
@@ -142,13 +114,9 @@ def test_hosts_with_their_ports(fields: str, action: str) -> None:
 
 
 @pytest.mark.parametrize("mode", NORMALIZATION_ORDER)
-def test_variants_are_what_the_proxies_leave_apart(mode: NormalizationType) -> None:
+def test_the_patterns_are_what_the_proxies_normalize(mode: NormalizationType) -> None:
     """The table says the same as the code that normalises."""
     normalize = normalizer(mode.value)
-    for variant in VARIANTS:
-        written = variant.write("/ab/cd").encode()
-        same = NORMALIZATION_ORDER.index(mode) >= NORMALIZATION_ORDER.index(variant.undone_by)
-        assert (normalize(written) == normalize(b"/ab/cd")) is same
     for text in (
         "/a/../b",
         "/a/./b",

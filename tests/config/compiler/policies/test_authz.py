@@ -209,6 +209,7 @@ def test_everything_else() -> None:
             not_methods=(exact("PUT"),),
             paths=(exact("/a"),),
             not_paths=(exact("/b"),),
+            all_spellings=True,
         ),
     )
     assert found.conditions == (
