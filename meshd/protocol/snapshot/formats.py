@@ -14,6 +14,7 @@ line in ``FEATURES``, such as::
 * ``protects`` is True if more requests would pass without the feature, or if a request would be treated differently
   than configured: authorization, mutual TLS, limits, and every condition of a match. A proxy that does not know such
   a feature keeps its configuration, and the reason is shown. All other features are left out for such a proxy.
+  So is a stricter default, which would otherwise stop all changes during an upgrade.
 * A new class of a union that protects may have the property ``substitute``: a released value that refuses the requests.
   Proxies of the last release get this value, and so they still accept changes.
 
@@ -57,7 +58,9 @@ class Feature:
         self.__attrs_init__(name, since, covers, protects)
 
 
-FEATURES: Final[tuple[Feature, ...]] = ()
+FEATURES: Final[tuple[Feature, ...]] = (
+    Feature("other spellings of denied paths", 14, "Operation.all_spellings", protects=False),
+)
 
 
 def features_by_part(features: Iterable[Feature]) -> Mapping[str, Feature]:

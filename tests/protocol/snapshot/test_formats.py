@@ -26,8 +26,8 @@ GUARDS = {
 }
 """Whatever these gain decides who gets through, or which rule counts."""
 
-NOT_STRICTER = set()
-"""Whoever does not know these lets in no more than others."""
+STRICTER_DEFAULTS = {"Operation.all_spellings"}
+"""A proxy of the last release gets these without a setting, so it goes on with its own default and takes changes."""
 
 
 def released() -> dict[str, str]:
@@ -68,7 +68,7 @@ def test_what_decides_who_gets_through_protects() -> None:
         for part, feature in features_by_part(FEATURES).items()
         if part.partition(".")[0] in GUARDS and not feature.protects
     ]
-    assert set(lax) == NOT_STRICTER
+    assert set(lax) == STRICTER_DEFAULTS
 
 
 def test_only_a_registration_is_written_for_its_reader() -> None:
