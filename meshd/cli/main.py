@@ -202,5 +202,8 @@ def discard_output() -> None:
 
 def fail(error: MeshdError) -> NoReturn:
     """Print one line that says what is wrong, and exit."""
-    journal.report(f"meshd: {error}", journal.ERROR)
+    # Only a command that fails needs this module.
+    from meshd.masking import mask_url
+
+    journal.report(f"meshd: {mask_url(str(error))}", journal.ERROR)
     sys.exit(error.exit_code if isinstance(error, (StartError, ConfigError)) else 1)

@@ -24,6 +24,7 @@ from meshd.control.state.files import UnreadableState, list_state
 from meshd.disk.deadlines import DISKS
 from meshd.disk.files import ensure_directory
 from meshd.errors import ConfigError, MeshdError
+from meshd.masking import mask_url
 
 MAX_FIELD_LENGTH = 512
 """Characters of one value. The limit prevents a peer from filling the disk with long values."""
@@ -92,7 +93,7 @@ class AuditLog:
         now = datetime.datetime.fromtimestamp(self._wall_clock(), tz=datetime.UTC)
         record: dict[str, str | float] = {"time": now.isoformat(timespec="milliseconds"), "event": event}
         for name, value in fields.items():
-            record[name] = value[:MAX_FIELD_LENGTH] if isinstance(value, str) else value
+            record[name] = mask_url(value)[:MAX_FIELD_LENGTH] if isinstance(value, str) else value
         line = json.dumps(record, separators=(",", ":")).encode("ascii") + b"\n"
         if self.share is None or self._held is not None or event not in SHARED_EVENTS:
             self.append(line)

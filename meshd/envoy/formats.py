@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from meshd.envoy.cel import STRING_FUNCTIONS, missing_attribute
+from meshd.envoy.masks import masked_expression
 from meshd.envoy.values import METADATA_NAMESPACE, REPLY_NAMESPACE, Json, extension, header_option, non_empty
 from meshd.errors import ConfigError
 from meshd.policy.headers.edits import underscored_pattern
@@ -64,7 +65,7 @@ def escape_format(text: str) -> str:
 
 
 def value_format(text: str) -> str:
-    """The format of a header's value or of a trace tag: there, Envoy supports no extensions.
+    """The format of a header's value: there, Envoy supports no extensions.
 
     Raises:
         ConfigError: The text has an operator that Envoy does not support.
@@ -88,9 +89,23 @@ def log_format(text: str, report: ReportDifference) -> str:
             return "-"
         if key := _REPLY_KEYS.get(match[1] or ""):
             return reply_operator(key, similar or match[1])
-        return _rename_operator(match)
+        return _masked_operator(match) or _rename_operator(match)
 
     return OPERATOR.sub(translate, text)
+
+
+def tag_format(text: str) -> str:
+    """The same as ``value_format``, without secrets.
+
+    Raises:
+        ConfigError: The text has an operator that Envoy does not support.
+    """
+    return OPERATOR.sub(lambda match: _masked_operator(match) or _without_extension(match), text)
+
+
+def _masked_operator(match: re.Match[str]) -> str:
+    expression = masked_expression(match[1] or "", match[2] or "")
+    return _operator(f"CEL({expression})", match[3]) if expression else ""
 
 
 def formatters(*texts: str) -> list[Json]:

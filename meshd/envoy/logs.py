@@ -16,6 +16,7 @@ from meshd.envoy.formats import formatters, log_format
 from meshd.envoy.grpc import grpc_service
 from meshd.envoy.unsupported import check_log
 from meshd.envoy.values import Json, extension, non_empty
+from meshd.masking import is_secret_name
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, ReportDifference
 from meshd.protocol.snapshot.matches import Direction
@@ -106,6 +107,10 @@ def _json_format(shape: Any, report: ReportDifference) -> Any:
     return log_format(shape, report) if isinstance(shape, str) else shape
 
 
+def _public(headers: Iterable[str]) -> list[str]:
+    return [name for name in headers if not is_secret_name(name)]
+
+
 def _key_values(pairs: Iterable[tuple[str, str]]) -> Json:
     return {"values": [{"key": name, "value": {"string_value": value}} for name, value in pairs]}
 
@@ -134,11 +139,13 @@ def _collector_logger(collector: LogCollector, layout: str, node: Peer, report: 
     if collector.form is LogForm.ENVOY_TCP:
         kind = f"{KINDS}.grpc.v3.TcpGrpcAccessLogConfig"
         return extension("envoy.access_loggers.tcp_grpc", kind, common_config=common)
+    problem = f"Envoy cannot mask secrets in the paths and referers that it sends to the provider {collector.provider}"
+    report(Difference(problem, f"use envoyOtelAls, or {WITHOUT_ENVOY}"))
     return extension(
         "envoy.access_loggers.http_grpc",
         f"{KINDS}.grpc.v3.HttpGrpcAccessLogConfig",
         common_config=common,
-        additional_request_headers_to_log=list(collector.request_headers),
-        additional_response_headers_to_log=list(collector.response_headers),
-        additional_response_trailers_to_log=list(collector.response_trailers),
+        additional_request_headers_to_log=_public(collector.request_headers),
+        additional_response_headers_to_log=_public(collector.response_headers),
+        additional_response_trailers_to_log=_public(collector.response_trailers),
     )

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from meshd.envoy.formats import escape_format, value_format
+from meshd.envoy.formats import escape_format, tag_format
 from meshd.envoy.grpc import grpc_service
+from meshd.envoy.masks import masked_expression
 from meshd.envoy.values import Json, duration, extension, header_option, non_empty
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.cluster import Peer
@@ -99,6 +101,10 @@ def _tags(spec: Tracing, report: ReportDifference, node: Peer, node_id: str) -> 
     if node_id and all(each.name != "node_id" for each in spec.tags):
         # Envoy's own ID is set at its start, when the address and the tracing settings may still change.
         yield {"tag": "node_id", "literal": {"value": node_id}}
+    if all(each.name != "http.url" for each in spec.tags):
+        # Envoy's own tag has the whole query.
+        url = f"%REQ(:scheme)%://%REQ(:authority)%%REQ(x-envoy-original-path?:path):{spec.longest_path}%"
+        yield {"tag": "http.url", "value": tag_format(url)}
     if spec.istio_tags:
         yield from ({"tag": name, "literal": {"value": value}} for name, value in proxy_span_tags(spec, node).items())
         for name, key in DRY_RUN.items():
@@ -120,6 +126,13 @@ def _tag(tag: Tag) -> Json:
             return {"tag": tag.name, "literal": {"value": tag.value}}
         case TagKind.ENVIRONMENT:
             return {"tag": tag.name, "environment": {"name": tag.value, **default}}
+        case TagKind.HEADER if masked := masked_expression("REQ", tag.value):
+            # A percent sign would end the operator.
+            otherwise = json.dumps(tag.default, ensure_ascii=False).replace("%", r"\x25")
+            return {
+                "tag": tag.name,
+                "value": f"%CEL('{tag.value.lower()}' in request.headers ? ({masked}) : {otherwise})%",
+            }
         case TagKind.HEADER:
             return {"tag": tag.name, "request_header": {"name": tag.value, **default}}
-    return {"tag": tag.name, "value": value_format(tag.value)}
+    return {"tag": tag.name, "value": tag_format(tag.value)}

@@ -56,10 +56,15 @@ def test_how_many_are_told() -> None:
 def test_tags() -> None:
     own = (Tag("a", TagKind.HEADER, "x-a", "none"), Tag("z", TagKind.FORMAT, "%PROTOCOL%"))
     found = {each["tag"]: each for each in made(Form.OTLP_HTTP, tags=own)["custom_tags"]}
-    assert found["a"]["request_header"] == {"name": "x-a", "default_value": "none"}
+    assert found["a"]["value"].startswith("%CEL('x-a' in request.headers ? ")
+    assert found["a"]["value"].endswith(' : "none")%')
     assert found["istio.canonical_service"]["literal"] == {"value": "web"}
     assert "istio.authorization.dry_run.deny_policy.result" in found
-    assert [each["tag"] for each in made(Form.OTLP_HTTP, tags=own, istio_tags=False)["custom_tags"]] == ["a", "z"]
+    assert [each["tag"] for each in made(Form.OTLP_HTTP, tags=own, istio_tags=False)["custom_tags"]] == [
+        "a",
+        "http.url",
+        "z",
+    ]
 
 
 def test_zipkin_goes_by_what_the_proxy_is_called() -> None:

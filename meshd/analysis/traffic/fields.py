@@ -14,10 +14,11 @@ import attrs
 
 from meshd.analysis.traffic.examples import ANY_TEXT, example_of_match, example_of_pattern
 from meshd.config.kinds.fields import StringMatch
-from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest
+from meshd.config.kinds.networking.virtual_service import HTTPMatchRequest, VirtualService
 from meshd.config.kinds.security import AuthorizationPolicy, Condition, JWTRule, Operation, Source
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
+from meshd.masking import is_secret_name, secret_names_in
 
 Examples = Mapping[str, tuple[str, ...]]
 """Examples by the name of the part."""
@@ -50,11 +51,14 @@ class ComparedParts:
     claims: Examples = attrs.field(factory=dict)
     queries: Examples = attrs.field(factory=dict)
     paths: tuple[str, ...] = ()
+    secrets: frozenset[str] = frozenset()
+    """See ``secret_names_of``."""
 
     @classmethod
     def of(cls, *meshes: Mesh) -> ComparedParts:
         """The parts that the rules of at least one mesh compare."""
-        return cls.of_rules(*(rule for mesh in meshes for rule in comparing_rules(mesh)))
+        rules = [rule for mesh in meshes for rule in comparing_rules(mesh)]
+        return attrs.evolve(cls.of_rules(*rules), secrets=secret_names_of(*rules))
 
     @classmethod
     def of_rules(cls, *rules: NamedResource[Any]) -> ComparedParts:
@@ -70,6 +74,17 @@ def comparing_rules(mesh: Mesh) -> tuple[NamedResource[Any], ...]:
     """The rules that may compare parts of requests."""
     policies = (each for kind in _POLICY_KINDS for each in mesh.extensions if each.kind == kind)
     return (*mesh.virtual_services, *mesh.authorization_policies, *mesh.request_authentications, *policies)
+
+
+def secret_names_of(*rules: NamedResource[Any]) -> frozenset[str]:
+    """The headers and parameters that are secret only because these rules compare them, or use them for tokens."""
+    # Most routes set no header, and a large mesh has thousands of them.
+    resources = [rule.resource for rule in rules if rule.kind != "VirtualService" or _sets_headers(rule.resource)]
+    return frozenset(name for name in secret_names_in(resources) if not is_secret_name(name))
+
+
+def _sets_headers(service: VirtualService) -> bool:
+    return any(rule.headers or any(each.headers for each in rule.route) for rule in service.http)
 
 
 def unrecorded_inputs(kind: str, resource: object) -> Iterator[str]:

@@ -14,6 +14,7 @@ import attrs
 
 from meshd.analysis.traffic.examples import ANY_TEXT
 from meshd.analysis.traffic.fields import ISSUER, SUBJECT, ComparedParts
+from meshd.masking import MASK, mask_header, mask_url
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, Pairs
 from meshd.telemetry.calls.paths import PLACEHOLDER, fold_value
 
@@ -35,6 +36,8 @@ class PossibleRequest:
 
 def possible_requests(kind: CallKind, parts: ComparedParts) -> tuple[PossibleRequest, ...]:
     """The requests of a kind. The first one has nothing that is not in the record."""
+    # A masked value of an exported record says as little as a header that was not recorded.
+    kind = attrs.evolve(kind, headers=tuple(pair for pair in kind.headers if pair[1] != MASK))
     headers = tuple((name, value.replace(PLACEHOLDER, EXAMPLE_VALUE)) for name, value in kind.headers if value)
     claims = tuple((name, value.replace(PLACEHOLDER, EXAMPLE_VALUE)) for name, value in kind.claims if value)
     first = PossibleRequest(_example_path(kind.path), headers, claims)
@@ -59,10 +62,11 @@ def _single_part_variants(kind: CallKind, parts: ComparedParts, first: PossibleR
         if path != first.path:
             yield attrs.evolve(first, path=path, assumed=f"path {path}")
     for name, value in _unrecorded_examples(kind.headers, parts.headers.items()):
-        yield attrs.evolve(first, headers=(*first.headers, (name, value)), assumed=f"header {name}: {value}")
+        yield attrs.evolve(first, headers=(*first.headers, (name, value)), assumed=_header_text(name, value, parts))
     for name, values in parts.queries.items():
         for value in values:
-            yield attrs.evolve(first, path=f"{first.path}?{name}={value}", assumed=f"query parameter {name}={value}")
+            assumed = f"query parameter {name}={mask_header(name, value)}"
+            yield attrs.evolve(first, path=f"{first.path}?{name}={value}", assumed=assumed)
     issuer = next(iter(parts.claims.get(ISSUER, ())), ANY_TEXT)
     for name, value in _unrecorded_examples(kind.claims, parts.claims.items()):
         claims = {ISSUER: issuer, SUBJECT: ANY_TEXT, **dict(first.claims), name: value}
@@ -74,9 +78,9 @@ def _combined_variants(kind: CallKind, parts: ComparedParts, first: PossibleRequ
     headers = dict(reversed(list(_unrecorded_examples(kind.headers, parts.headers.items()))))
     claims = dict(reversed(list(_unrecorded_examples(kind.claims, parts.claims.items()))))
     query = "&".join(f"{name}={values[0]}" for name, values in parts.queries.items() if values)
-    assumptions = [f"header {name}: {value}" for name, value in reversed(headers.items())]
+    assumptions = [_header_text(name, value, parts) for name, value in reversed(headers.items())]
     assumptions += [f"claim {name}: {value}" for name, value in reversed(claims.items())]
-    assumptions += [f"query {query}"] if query else []
+    assumptions += [f"query {mask_url(f'?{query}')[1:]}"] if query else []
     all_claims = {ISSUER: ANY_TEXT, SUBJECT: ANY_TEXT, **dict(first.claims), **claims} if claims else dict(first.claims)
     for path in dict.fromkeys((first.path, *_matching_paths(kind.path, parts.paths))):
         assumed = assumptions if path == first.path else [f"path {path}", *assumptions]
@@ -84,6 +88,10 @@ def _combined_variants(kind: CallKind, parts: ComparedParts, first: PossibleRequ
             target = f"{path}?{query}" if query else path
             all_headers = tuple({**dict(first.headers), **headers}.items())
             yield PossibleRequest(target, all_headers, tuple(all_claims.items()), " and ".join(assumed))
+
+
+def _header_text(name: str, value: str, parts: ComparedParts) -> str:
+    return f"header {name}: {mask_header(name, value, parts.secrets)}"
 
 
 def _unrecorded_examples(recorded: Pairs, compared: Iterable[tuple[str, tuple[str, ...]]]) -> Iterator[tuple[str, str]]:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from meshd.analysis.traffic.fields import ComparedParts, comparing_rules
+from meshd.analysis.traffic.fields import ComparedParts, comparing_rules, secret_names_of
 from meshd.app.control.ca import open_signing_authority, register_ca_metrics, rotation_steps
 from meshd.app.control.compiler import ContainedCompiler
 from meshd.app.control.guards import with_guards
@@ -80,13 +80,13 @@ from meshd.control.store.apply import ConfigurationChanger
 from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from meshd.incremental.lists import ListMapper
+from meshd.masking import is_secret_name
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, Trust
-from meshd.protocol.messages.calls import MAX_VALUES, ComparedNames, RecordedCalls
+from meshd.protocol.messages.calls import MAX_SECRET_NAMES, MAX_VALUES, ComparedNames, RecordedCalls
 from meshd.protocol.messages.proxy import CONTROL_PATH, SecretResponse
 from meshd.protocol.snapshot.filters import Quota
 from meshd.telemetry.metrics.prometheus import Registry
-from meshd.telemetry.recorder.json import is_secret
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.evaluation import TrafficRequest
@@ -504,7 +504,7 @@ class ComparedNameSearch:
     _lists: ListMapper = attrs.field(factory=ListMapper, init=False)
 
     def __call__(self) -> ComparedNames:
-        """The names, at most ``NAME_SEARCH_INTERVAL`` old. Values of secret headers are never recorded."""
+        """The names, at most ``NAME_SEARCH_INTERVAL`` old. Headers with secret names are never recorded."""
         mesh, now = self.mesh(), self.clock()
         if (
             mesh is not None
@@ -513,15 +513,18 @@ class ComparedNameSearch:
         ):
             self._mesh, self._searched_at = mesh, now
             names = set(self._lists.map("names", _compared_names, comparing_rules(mesh)))
-            headers = sorted({name for each, _ in names for name in each if not is_secret(name)})
-            claims = sorted({name for _, each in names for name in each})
-            self._found = ComparedNames(tuple(headers[:MAX_VALUES]), tuple(claims[:MAX_VALUES]))
+            headers = sorted({name for each, _, _ in names for name in each if not is_secret_name(name)})
+            claims = sorted({name for _, each, _ in names for name in each})
+            secrets = sorted({name for _, _, each in names for name in each})
+            self._found = ComparedNames(
+                tuple(headers[:MAX_VALUES]), tuple(claims[:MAX_VALUES]), tuple(secrets[:MAX_SECRET_NAMES])
+            )
         return self._found
 
 
-def _compared_names(rule: NamedResource[Any]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def _compared_names(rule: NamedResource[Any]) -> tuple[tuple[str, ...], tuple[str, ...], frozenset[str]]:
     parts = ComparedParts.of_rules(rule)
-    return tuple(parts.headers), tuple(parts.claims)
+    return tuple(parts.headers), tuple(parts.claims), secret_names_of(rule)
 
 
 def _open_node_agents(

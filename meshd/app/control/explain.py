@@ -21,6 +21,7 @@ from meshd.analysis.describe.service import service_view
 from meshd.analysis.describe.subject import describe
 from meshd.analysis.explain.config import MeshConfiguration, RunningProxy
 from meshd.analysis.explain.hops import explain
+from meshd.analysis.explain.masks import masked_explanation
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_rows, explanation_text
 from meshd.app.control.components import Components
@@ -232,7 +233,7 @@ def _envoy_findings(clock: Callable[[], float], config: MeshConfiguration) -> by
 
 
 def _explain_call(config: MeshConfiguration, explain_request: ExplainRequest, request: ExplainApiRequest) -> bytes:
-    explanation = explain(config, explain_request)
+    explanation = masked_explanation(explain(config, explain_request), config.mesh)
     answer = {
         "served": explanation.served,
         "explanation": explanation.to_json(),

@@ -22,13 +22,14 @@ from meshd.envoy.resources import EndpointIdentity
 from meshd.envoy.routes.tunnels import OWN_PORT_PREFIX
 from meshd.envoy.runtime.admin import EnvoyAdmin
 from meshd.errors import MeshdError, ResponseFlag
+from meshd.masking import mask_data
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.graph import DURATION_BUCKETS
-from meshd.protocol.snapshot.codec import cached_codec
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import HTTP1_SUFFIX
 from meshd.protocol.snapshot.root import BothMeasures, Snapshot
+from meshd.proxy.admin.dump import dump_snapshot
 from meshd.proxy.admin.server import STATS, Action, Page, Query, json_page, metrics_page
 from meshd.proxy.engine import Engine
 from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
@@ -268,13 +269,17 @@ class EnvoyAdminPages:
 
     async def config_dump(self, query: Query) -> Page:
         """Envoy's configuration, with the snapshot that it was translated from."""
+        if "mask" in query:
+            # Some values are known to be secret only by the fields next to them.
+            return Page(b"?mask= is not supported: filter the page with jq\n", 400)
         page = await self._page("/config_dump", query)
         live = self._engine.config
-        if page.status != 200 or live is None:
+        if page.status != 200:
             return page
         assert isinstance(page.body, bytes)
-        plain = cached_codec(Snapshot).write(live.snapshot)
-        dump = {"version": live.snapshot.version, "snapshot": plain, **json.loads(page.body)}
+        dump = mask_data(json.loads(page.body))
+        if live is not None:
+            dump = {"version": live.snapshot.version, "snapshot": dump_snapshot(live.snapshot), **dump}
         return json_page(dump)
 
     async def _drain_listeners(self, query: Query) -> Page:

@@ -24,7 +24,17 @@ _CONFIGURATION: dict[str, object] = {}
 
 def extra_fields(record: logging.LogRecord) -> dict[str, object]:
     """The fields from ``extra``."""
-    return {key: value for key, value in vars(record).items() if key not in _STANDARD}
+    fields = {key: value for key, value in vars(record).items() if key not in _STANDARD}
+    return {key: _mask_urls(value) if isinstance(value, str) else value for key, value in fields.items()}
+
+
+def _mask_urls(text: str) -> str:
+    if not ("?" in text or ("@" in text and "//" in text)):
+        return text
+    # Most sidecars never log such a text.
+    from meshd.masking import mask_url
+
+    return mask_url(text)
 
 
 def format_timestamp(record: logging.LogRecord) -> str:
@@ -37,7 +47,7 @@ class TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         pairs = "".join(f" {key}={self._value(value)}" for key, value in extra_fields(record).items())
-        line = f"{format_timestamp(record)} {record.levelname} {printable(record.getMessage())}{pairs}"
+        line = f"{format_timestamp(record)} {record.levelname} {printable(_mask_urls(record.getMessage()))}{pairs}"
         # Only a bug of meshd is logged with a traceback.
         return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
 
@@ -55,7 +65,7 @@ class JsonFormatter(logging.Formatter):
             "time": format_timestamp(record),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": record.getMessage(),
+            "message": _mask_urls(record.getMessage()),
         }
         entry |= {key: value for key, value in extra_fields(record).items() if key not in entry}
         if record.exc_info:

@@ -191,6 +191,8 @@ class LocalDataPlane:
 
     def count_calls(self, names: ComparedNames | None) -> None:
         self._call_counter.want(names)
+        if names is not None:
+            self._engine.deps.recorder.secret_names |= frozenset(names.secrets)
 
     async def kinds_of_calls(self) -> Sequence[RecordedCalls]:
         await trio.lowlevel.checkpoint()
@@ -204,9 +206,10 @@ class LocalDataPlane:
         # Few proxies are ever asked.
         from meshd.telemetry.recorder.json import RecordFilter, render_records
 
-        deps = self._engine.deps
-        wall = deps.wall_clock()
-        return Page(render_records(deps.recorder, RecordFilter.read(query, wall), now=trio.current_time(), wall=wall))
+        deps, config = self._engine.deps, self._engine.config
+        wall, snapshot = deps.wall_clock(), None if config is None else config.snapshot
+        selection = RecordFilter.read(query, wall)
+        return Page(render_records(deps.recorder, selection, now=trio.current_time(), wall=wall, snapshot=snapshot))
 
 
 def recording_problem_of(engine: Engine) -> str:

@@ -27,10 +27,10 @@ from meshd.app.process.resources import processors
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.process.versions import library_versions
 from meshd.certs.tls.clients import client_context
-from meshd.cli.bug_report.scrub import scrub, scrub_document, scrub_json
 from meshd.cli.clients.control import find_local_control_plane, hot_restart_directory, resolve_control_plane
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, find_proxies
 from meshd.errors import MeshdError, StartError
+from meshd.masking import mask_data, mask_file, mask_text
 from meshd.net.address import Address
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Limits, Service, ServiceError
@@ -157,7 +157,7 @@ async def _fetch_pages(report: BugReport, client: ServiceClient, pages: dict[str
             report.missing[name] = str(error)
             continue
         # A large response takes some time. Other proxies are asked in the meantime.
-        report.add(name, await trio.to_thread.run_sync(scrub_document, body.decode("utf-8", "backslashreplace")))
+        report.add(name, await trio.to_thread.run_sync(mask_file, body.decode("utf-8", "backslashreplace")))
 
 
 async def _collect_log(report: BugReport, name: str, pid: int) -> None:
@@ -168,7 +168,7 @@ async def _collect_log(report: BugReport, name: str, pid: int) -> None:
         report.missing[name] = str(error)
         return
     if text:
-        report.add(name, scrub(text))
+        report.add(name, mask_file(text))
     else:
         report.missing[name] = "it is written neither to a file nor to the journal"
 
@@ -193,7 +193,7 @@ def read_log(pid: int) -> str:
 
 
 def _last_lines(log: bytes) -> str:
-    """Only whole lines are returned, because ``scrub`` finds a secret by the name before it."""
+    """Only whole lines are returned, because ``mask_file`` finds a secret by the name before it."""
     if len(log) > MAX_LOG_SIZE:
         log = log[-MAX_LOG_SIZE:].partition(b"\n")[2]
     return log.decode("utf-8", "backslashreplace")
@@ -214,7 +214,7 @@ def _platform_info() -> dict[str, Any]:
         "openssl": ssl.OPENSSL_VERSION,
         "packages": versions,
         "processors": processors(),
-        "environment": scrub_json(environment),
+        "environment": mask_data({"environment": environment})["environment"],
     }
 
 
@@ -223,7 +223,7 @@ def listing(report: BugReport) -> Iterator[dict[str, Any]]:
     for name, data in sorted(report.files.items()):
         yield {"file": name, "bytes": len(data), "missing": ""}
     for name, reason in sorted(report.missing.items()):
-        yield {"file": name, "bytes": 0, "missing": scrub(reason)}
+        yield {"file": name, "bytes": 0, "missing": mask_text(reason)}
 
 
 def write_archive(report: BugReport, path: Path, now: float) -> None:

@@ -11,9 +11,10 @@ import json
 import re
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from enum import Enum
 from functools import cache, cached_property
+from itertools import chain, repeat
 from typing import Any, Final, cast
 
 import attrs
@@ -27,6 +28,7 @@ from meshd.config.yaml.loader import Loader, LoadResult
 from meshd.config.yaml.parser import parse, split_documents
 from meshd.config.yaml.writer import to_yaml
 from meshd.durations import format_duration
+from meshd.masking import CHANGED, HIDDEN, HIDDEN_DATA, Hide, has_hidden_secrets, mask_data, mask_text
 from meshd.text import NotText, read_text
 
 STAMP: Final = "resourceVersion"
@@ -257,52 +259,68 @@ def _fields(kind: Any) -> tuple[tuple[str, str, Any, bool], ...]:
     )
 
 
-# Removal of secret values from objects that operators see.
+# Resources without their secrets.
 
-HIDDEN: Final = "(hidden)"
-CHANGED: Final = "(hidden, changed)"
-SECRET_FIELDS: Final = ("data", "stringData")
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 """The annotation in which kubectl stores the whole object."""
 
 
 def without_secrets(value: Mapping[str, Any], before: Mapping[str, Any] | None = None) -> Mapping[str, Any]:
-    """The object without its secret values.
+    """The object without its secret values; the same object if it has none.
 
     Args:
         value: Its plain data.
         before: Its previous data, to show whether a secret value changed.
     """
-    if value.get("kind") != "Secret":
+    found: list[str] = []
+    mask = HIDDEN_DATA if value.get("kind") == "Secret" else HIDDEN
+
+    def hide(secret: str) -> str:
+        found.append(secret)
+        return mask
+
+    masked = _mask_resource(value, hide)
+    if not found:
         return value
-    redacted = dict(value)
-    for name in SECRET_FIELDS:
-        data = value.get(name)
-        if isinstance(data, dict):
-            previous = (before or {}).get(name)
-            old = previous if isinstance(previous, dict) else data
-            redacted[name] = {key: HIDDEN if old.get(key, each) == each else CHANGED for key, each in data.items()}
-        elif data is not None:
-            redacted[name] = HIDDEN
-    metadata = _metadata_of(value)
-    annotations = metadata.get("annotations")
-    if isinstance(annotations, dict) and LAST_APPLIED in annotations:
-        others = {key: each for key, each in annotations.items() if key != LAST_APPLIED}
-        redacted["metadata"] = {**metadata, "annotations": others}
-    return redacted
+    if before is not None:
+        masked = _mark_changes(masked, value, before)
+    annotations = _metadata_of(masked).get("annotations")
+    if isinstance(annotations, dict):
+        annotations.pop(LAST_APPLIED, None)
+    return masked
+
+
+def _mask_resource(value: Mapping[str, Any], hide: Hide) -> dict[str, Any]:
+    masked: dict[str, Any] = mask_data(value, hide=hide)
+    data = value.get("data")
+    if value.get("kind") == "ConfigMap" and isinstance(data, dict):
+        # MeshConfig is YAML inside of a text.
+        for name, text in data.items():
+            settings = _value_of(text) if isinstance(text, str) and ":" in text else None
+            if isinstance(settings, dict) and (shown := mask_data(settings, hide=hide)) != settings:
+                masked["data"][name] = mask_text(to_yaml(shown), hide=hide)
+    return masked
+
+
+def _mark_changes(masked: Any, value: Any, before: Any) -> Any:
+    """Say where a hidden value is not the previous one. Otherwise, a diff would show nothing."""
+    if value in (masked, before):
+        return masked
+    if isinstance(masked, dict):
+        old = before if isinstance(before, dict) else {}
+        return {name: _mark_changes(each, value[name], old.get(name)) for name, each in masked.items()}
+    if isinstance(masked, list):
+        items = before if isinstance(before, list) else []
+        pairs = zip(masked, value, chain(items, repeat(None)), strict=False)
+        return [shown if item in items else _mark_changes(shown, item, old) for shown, item, old in pairs]
+    return masked if before is None else masked.replace(HIDDEN, CHANGED).replace(HIDDEN_DATA, CHANGED)
 
 
 def is_hidden(value: Mapping[str, Any]) -> bool:
-    """Whether this is the output of ``without_secrets``, and not a real Secret."""
-    return value.get("kind") == "Secret" and any(each in (HIDDEN, CHANGED) for each in _values(value))
+    """Whether this is the output of ``without_secrets``, and not a real object."""
+    return has_hidden_secrets(value)
 
 
 def is_same_secret(redacted: WrittenResource, real: WrittenResource) -> bool:
-    """Whether the output of ``meshd get`` for a Secret is unchanged, so that applying it has no effect."""
+    """Whether an object with hidden values is unchanged output of ``meshd get``, so that applying it has no effect."""
     return is_hidden(redacted.value) and without_secrets(real.content) == redacted.content
-
-
-def _values(value: Mapping[str, Any]) -> Iterator[object]:
-    for name in SECRET_FIELDS:
-        data = value.get(name)
-        yield from data.values() if isinstance(data, dict) else (data,)

@@ -25,6 +25,7 @@ from meshd.control.registry.status import Node
 from meshd.control.state.files import UnreadableState, read_state, set_aside
 from meshd.disk import files
 from meshd.errors import ConfigError
+from meshd.masking import mask_header
 from meshd.net.writes import run_write
 from meshd.protocol.messages.calls import CallKind, CallReport, ComparedNames, RecordedCalls, RecordedCallsResponse
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
@@ -120,7 +121,8 @@ class RecordedCallsApi:
         if parameters or not (seconds.isascii() and (seconds.isdigit() or not seconds)) or len(seconds) > 9:
             raise ConfigError("invalid query: expected only seconds, as in ?seconds=3600")
         found = self.record.since(self._wall_clock() - int(seconds) if seconds else 0.0)
-        lines = await _collect_in_slices(json.dumps(write(calls).decode()).encode() for calls in found)
+        secrets = self._names().secrets
+        lines = await _collect_in_slices(json.dumps(write(_masked(each, secrets)).decode()).encode() for each in found)
         body = write(RecordedCallsResponse(left_out=self.record.left_out))[:-1]
         separator = b"," if len(body) > 1 else b""
         body += separator + b'"lines":[%b]}' % b",".join(lines)
@@ -192,6 +194,14 @@ class RecordedCallsApi:
             )
             return False
         return True
+
+
+def _masked(calls: RecordedCalls, secrets: Sequence[str]) -> RecordedCalls:
+    """The record keeps the true values, because `meshd diff --traffic` evaluates policies with them."""
+    if not calls.kind.headers:
+        return calls
+    headers = tuple((name, mask_header(name, value, secrets)) for name, value in calls.kind.headers)
+    return attrs.evolve(calls, kind=attrs.evolve(calls.kind, headers=headers))
 
 
 async def _collect_in_slices(items: Iterator[T]) -> list[T]:

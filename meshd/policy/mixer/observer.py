@@ -18,6 +18,7 @@ from typing import Any, Final
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.masking import mask_data
 from meshd.policy.mixer.attributes import FinishedRequestAttributes
 from meshd.policy.mixer.language.compiler import compile_expression
 from meshd.policy.mixer.language.values import EvaluationError, as_json, as_number, as_text
@@ -173,7 +174,7 @@ def _line(line: MixerLine, context: ObserverContext) -> Report:
             return
         moment = timestamp.evaluate(attributes)
         fields = {name: as_json(each.type, each.evaluate(attributes)) for name, each in variables}
-        writer.append_later(write_line, line, level, moment, fields)
+        writer.append_later(write_line, line, level, moment, mask_data(fields))
 
     return report
 

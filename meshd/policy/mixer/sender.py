@@ -17,6 +17,7 @@ from typing import Any, Final
 import attrs
 import trio
 
+from meshd.masking import mask_data
 from meshd.net.grpc.wire import CallFailed
 from meshd.net.http.headers import RequestHead
 from meshd.net.protobuf import field
@@ -192,7 +193,7 @@ def make_records(
     def report(attributes: FinishedRequestAttributes) -> None:
         if is_report(attributes):
             return
-        fields = {name: _field_value(each, attributes, record) for name, each in variables}
+        fields = mask_data({name: _field_value(each, attributes, record) for name, each in variables})
         fields["severity"] = severity.evaluate(attributes)
         tag = fields.pop("tag", None)
         if tag is not None:

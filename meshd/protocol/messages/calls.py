@@ -18,6 +18,8 @@ MAX_TEXT_LENGTH: Final = 512
 """The maximum number of characters in a text."""
 MAX_VALUES: Final = 32
 """The maximum number of headers, and of claims, in a kind."""
+MAX_SECRET_NAMES: Final = 64
+"""The names share a header of each response to a poll."""
 ANY_PATH: Final = "*"
 """The path of calls whose paths are not recorded separately, because there are too many."""
 
@@ -94,10 +96,12 @@ MAX_REPORTED_KINDS: Final = 256
 
 @attrs.frozen
 class ComparedNames:
-    """The headers and claims that the rules of the mesh compare, without secrets. The value of ``CALLS_HEADER``."""
+    """The headers and claims that the rules of the mesh compare. The value of ``CALLS_HEADER``."""
 
     headers: tuple[str, ...] = ()
     claims: tuple[str, ...] = ()
+    secrets: tuple[str, ...] = ()
+    """Headers and parameters that are secret only because of a policy. It may be the policy of another proxy."""
 
 
 @attrs.frozen

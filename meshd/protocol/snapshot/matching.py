@@ -23,7 +23,7 @@ from typing import Final, Protocol
 import attrs
 
 from meshd.protocol.snapshot.listener import HttpManager
-from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, Recorder, Step, StringMatch
+from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, QueryMatch, Recorder, Step, StringMatch
 from meshd.protocol.snapshot.regex import MatchLimitError, full_match
 from meshd.protocol.snapshot.route import Route, RouteMatch, RouteTable, VirtualHost
 
@@ -258,9 +258,9 @@ def mismatch_reason(match: RouteMatch, request: Request) -> str:
     for parameter in match.query:
         actual = query_value(query, parameter.name.encode())
         if actual is None:
-            return f"query parameter {parameter.name}: {describe(parameter.match)}, but it is absent"
+            return f"query parameter {parameter.name}: {_describe_named(parameter)}, but it is absent"
         if not compile_string(parameter.match)(actual):
-            return f"query parameter {parameter.name}: {describe(parameter.match)} != {text(actual)!r}"
+            return f"query parameter {parameter.name}: {_describe_named(parameter)} != {_quote(parameter.name, actual)}"
     return next(filter(None, (_claim_failure(claim, request) for claim in match.claims)), "")
 
 
@@ -280,20 +280,35 @@ def describe_route_match(match: RouteMatch) -> str:
     """The conditions of a route that matched."""
     named = [("uri", match.path), ("method", match.method), ("authority", match.authority), ("scheme", match.scheme)]
     parts = [f"{name} {describe(expected)}" for name, expected in named if expected is not None]
-    parts += [f"header {each.name} {'not ' if each.invert else ''}{describe(each.match)}" for each in match.headers]
-    parts += [f"query parameter {each.name} {describe(each.match)}" for each in match.query]
+    parts += [f"header {each.name} {'not ' if each.invert else ''}{_describe_named(each)}" for each in match.headers]
+    parts += [f"query parameter {each.name} {_describe_named(each)}" for each in match.query]
     parts += [f"claim {each.name} {'not ' if each.invert else ''}{describe(each.match)}" for each in match.claims]
     return ", ".join(parts) or "matches every request"
 
 
 def _header_failure(header: HeaderMatch, headers: HeaderList) -> str:
     values = headers.get_all(header.name.encode())
-    actual = repr(text(b",".join(values))) if values else "absent"
+    actual = _quote(header.name, b",".join(values)) if values else "absent"
     if header.invert:
-        return f"header {header.name}: not {describe(header.match)}, but it is {actual}"
+        return f"header {header.name}: not {_describe_named(header)}, but it is {actual}"
     if not values:
-        return f"header {header.name}: {describe(header.match)}, but it is absent"
-    return f"header {header.name}: {describe(header.match)} != {actual}"
+        return f"header {header.name}: {_describe_named(header)}, but it is absent"
+    return f"header {header.name}: {_describe_named(header)} != {actual}"
+
+
+def _describe_named(condition: HeaderMatch | QueryMatch) -> str:
+    return describe(attrs.evolve(condition.match, value=_mask(condition.name, condition.match.value)))
+
+
+def _quote(name: str, value: bytes) -> str:
+    return repr(_mask(name, text(value)))
+
+
+def _mask(name: str, value: str) -> str:
+    # Only explanations need this module.
+    from meshd.masking import mask_header
+
+    return mask_header(name, value)
 
 
 def describe(match: StringMatch) -> str:

@@ -1,4 +1,4 @@
-"""The JSON of admin pages that show all services in packs. Pure.
+"""The JSON of admin pages that show the configuration, also with all services in packs. Pure.
 
 The text is created in pieces while it is sent. So a sidecar needs little memory for it, and continues to serve requests.
 """
@@ -12,8 +12,10 @@ from typing import Any
 
 import attrs
 
+from meshd.masking import mask_data
 from meshd.protocol.snapshot import packs
 from meshd.protocol.snapshot.catalog import Catalog, catalog_of
+from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.root import Snapshot
 
 Pieces = Iterable[bytes]
@@ -23,6 +25,11 @@ def dump_rows(name: str, rows: Iterable[object]) -> Iterator[bytes]:
     """An object with one list."""
     yield from _dump_object({}, {name: ((json.dumps(row).encode(),) for row in rows)})
     yield b"\n"
+
+
+def dump_snapshot(snapshot: Snapshot) -> Any:
+    """A snapshot as plain data, without secrets."""
+    return mask_data(Codecs().of(Snapshot).write(snapshot))
 
 
 def dump_with_services(snapshot: Snapshot) -> Iterator[bytes]:
@@ -40,7 +47,7 @@ def dump_with_services(snapshot: Snapshot) -> Iterator[bytes]:
         "endpoints": written(chain(snapshot.endpoints, catalog.every(packs.ENDPOINTS))),
     }
     yield b'{"version": %b, "snapshot": ' % json.dumps(snapshot.version).encode()
-    yield from _dump_object(catalog.codecs.of(Snapshot).write(rest), lists)
+    yield from _dump_object(mask_data(catalog.codecs.of(Snapshot).write(rest)), lists)
     yield b"}\n"
 
 
@@ -53,7 +60,7 @@ def _dump_tables(catalog: Catalog) -> Iterator[Pieces]:
 
 
 def _dump_value(catalog: Catalog, value: object) -> Pieces:
-    return (json.dumps(catalog.codecs.of(type(value)).write(value)).encode(),)
+    return (json.dumps(mask_data(catalog.codecs.of(type(value)).write(value))).encode(),)
 
 
 def _dump_object(members: Any, lists: dict[str, Iterator[Pieces]]) -> Iterator[bytes]:

@@ -25,7 +25,7 @@ from meshd.telemetry.attributes import node_metadata, peer_state
 from meshd.telemetry.collectors.otlp import attribute, encode_batch, encode_resource, export_request
 from meshd.telemetry.collectors.sender import LOGS, Encode, MakeRequest, Sender
 from meshd.telemetry.logs.formatter import Renderer, compile_format
-from meshd.telemetry.logs.operators import LOG_OPERATORS, compile_format_parts, parse_format
+from meshd.telemetry.logs.operators import LOG_OPERATORS, compile_format_parts, mask_value, parse_format
 from meshd.telemetry.observers import ObserverContext
 from meshd.telemetry.tracing.headers import B3_NAMES, read_b3, read_w3c
 
@@ -137,17 +137,17 @@ def _request(exchange: Exchange, names: Iterable[str]) -> bytes:
     request, headers = exchange.request, exchange.request.headers
     if not request.method:
         return integer_field(12, exchange.bytes_received)
-    size = len(headers.render())
+    size, referer = len(headers.render()), headers.get(b"referer")
     parts = [
         integer_field(1, _METHODS.get(request.method, 0)),
         _bytes(2, request.scheme),
         _bytes(3, request.authority),
-        _bytes(5, request.target),
+        _bytes(5, mask_value(":path", request.target)),
         _bytes(6, headers.get(b"user-agent")),
-        _bytes(7, headers.get(b"referer")),
+        _bytes(7, mask_value("referer", referer) if referer else None),
         _bytes(8, headers.get(b"x-forwarded-for")),
         _bytes(9, exchange.request_id),
-        _bytes(10, exchange.original_path),
+        _bytes(10, mask_value(":path", exchange.original_path)),
         integer_field(11, size),
         integer_field(12, exchange.bytes_received),
         _headers(13, headers, names),
@@ -174,7 +174,7 @@ def _headers(number: int, headers: Headers | None, names: Iterable[str]) -> byte
     if headers is None:
         return b""
     pairs = ((name.lower(), headers.get(name.lower().encode())) for name in names)
-    return _map(number, ((name, _valid_utf8(value)) for name, value in pairs if value is not None))
+    return _map(number, ((name, _valid_utf8(mask_value(name, value))) for name, value in pairs if value is not None))
 
 
 def _map(number: int, pairs: Iterable[tuple[str, bytes]]) -> bytes:

@@ -16,6 +16,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from meshd.errors import ConfigError, ResponseFlag
+from meshd.masking import mask_header
 from meshd.net.abc import TlsInfo
 from meshd.protocol.snapshot.matching import query_value
 from meshd.request.exchange import Exchange, header_size, request_head_size, split_address
@@ -116,7 +117,9 @@ def _query_parameter(name: str) -> Value:
 
     def value(exchange: Exchange, _now: float, _wall: float) -> Scalar:
         found = query_value(exchange.request.query, name.encode())
-        return None if found is None else unquote(found.decode("utf-8", "surrogateescape"), errors="surrogateescape")
+        if found is None:
+            return None
+        return mask_header(name, unquote(found.decode("utf-8", "surrogateescape"), errors="surrogateescape"))
 
     return value
 

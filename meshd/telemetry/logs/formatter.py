@@ -22,16 +22,27 @@ from typing import TYPE_CHECKING, Final
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.root import AccessLog
 from meshd.request.exchange import Exchange
-from meshd.telemetry.logs.operators import LOG_OPERATORS, Attribute, Scalar, Value, compile_format_parts, parse_format
+from meshd.telemetry.logs.operators import (
+    LOG_OPERATORS,
+    Attribute,
+    Scalar,
+    Value,
+    compile_format_parts,
+    mask_value,
+    parse_format,
+)
 from meshd.text import parse_json
 
 if TYPE_CHECKING:
     from meshd.telemetry.logs.writer import LogWriter
 
 
-_SAFE_CHARACTERS: Final = bytes(character for character in range(0x20, 0x7F) if character not in b'"\\')
+_SAFE_CHARACTERS: Final = bytes(character for character in range(0x20, 0x7F) if character not in b'"\\?')
+_QUESTION_MARK: Final = ord("?")
 _LINE_DELIMITERS: Final = b'"' * 14 + b"\n"
-"""The remaining characters of a line without unusual values, after the usual characters are removed."""
+"""The remaining characters of a line without unusual values, after the usual characters are removed.
+
+A question mark counts as unusual, so the same search finds the lines with a query, which may have a secret."""
 
 
 Renderer = Callable[[Exchange, float, float], bytes]
@@ -72,8 +83,14 @@ class IstioLine:
                 unchecked.append(self._render_fast(exchange, epoch))
                 rendered.append(exchange)
         finally:
-            if b"".join(unchecked).translate(None, _SAFE_CHARACTERS) == _LINE_DELIMITERS * len(unchecked):
+            unusual, expected = b"".join(unchecked).translate(None, _SAFE_CHARACTERS), _LINE_DELIMITERS * len(unchecked)
+            if unusual == expected:
                 lines += unchecked
+            elif unusual.replace(b"?", b"") == expected:
+                lines += [
+                    _mask_query(exchange, line) if _QUESTION_MARK in line else line
+                    for exchange, line in zip(rendered, unchecked, strict=True)
+                ]
             else:
                 self._add_checked(rendered, unchecked, epoch, lines)
 
@@ -108,6 +125,12 @@ class IstioLine:
                 _addresses(exchange), b"-" if route is None else _encode_field(route.name),
             )
         )  # fmt: skip
+
+
+def _mask_query(exchange: Exchange, line: bytes) -> bytes:
+    target = exchange.original_path or exchange.request.target
+    masked = mask_value(":path", target)
+    return line if masked == target else line.replace(b" %b " % target, b" %b " % masked, 1)
 
 
 def _addresses(exchange: Exchange) -> bytes:

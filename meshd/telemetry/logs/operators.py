@@ -13,8 +13,9 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from functools import partial
+from functools import cache, partial
 from operator import attrgetter
+from types import ModuleType
 from typing import Any, NamedTuple
 
 import attrs
@@ -223,7 +224,57 @@ def _service_time(exchange: Exchange) -> bytes | None:
     return b"%d" % time if time >= 0 else None
 
 
-def _header(read: Callable[[str], Bytes]) -> Factory:
+@cache
+def load_masking() -> ModuleType:
+    """The module ``masking``. A sidecar needs it only for a query, or for a format with further headers."""
+    from meshd import masking
+
+    return masking
+
+
+_QUESTION_MARK = ord("?")
+PATH_HEADERS = frozenset({":path", "x-envoy-original-path"})
+PUBLIC_HEADERS = frozenset(
+    {":method", ":authority", ":scheme", "host", "user-agent", "x-forwarded-for", "x-request-id"}
+    | {"x-envoy-upstream-service-time"}
+)
+"""The other headers of the default formats."""
+
+
+def mask_value(name: str, value: bytes) -> bytes:
+    """The value of a header, or a path, for a log or a trace. ``name`` is in lower case."""
+    if name in PATH_HEADERS:
+        if b"?" not in value:
+            return value
+        masked: str = load_masking().mask_url(value.decode("latin-1"))
+    elif name in PUBLIC_HEADERS:
+        return value
+    else:
+        masked = load_masking().mask_header(name, value.decode("latin-1"))
+    return masked.encode("latin-1")
+
+
+def _masked(read: Callable[[str], Bytes], name: str) -> Bytes:
+    plain = read(name)
+    if name in PUBLIC_HEADERS:
+        return plain
+    return lambda exchange: mask_value(name, found) if (found := plain(exchange)) else found
+
+
+def _logged_header(read: Callable[[str], Bytes]) -> Factory:
+    """The same as ``_header``, without secrets."""
+    masked = _header(partial(_masked, read))
+
+    def factory(argument: str) -> Value:
+        if not PATH_HEADERS.issuperset(argument.lower().split("?")):
+            return masked(argument)
+        # Every default format has the path, so one without a query must need no further call.
+        return _header(read, masks_query=True)(argument)
+
+    return factory
+
+
+def _header(read: Callable[[str], Bytes], *, masks_query: bool = False) -> Factory:
     """``REQ(NAME)`` or ``REQ(NAME?OTHER)``."""
 
     def factory(argument: str) -> Value:
@@ -235,6 +286,8 @@ def _header(read: Callable[[str], Bytes]) -> Factory:
 
         def value(exchange: Exchange, _now: float, _wall: float) -> Scalar:
             found = main(exchange) or other(exchange)
+            if masks_query and found and _QUESTION_MARK in found:
+                found = mask_value(":path", found)
             return found.decode("utf-8", "surrogateescape") if found else None
 
         return value
@@ -242,9 +295,9 @@ def _header(read: Callable[[str], Bytes]) -> Factory:
     return factory
 
 
-def _without_query(argument: str) -> Value:
+def _without_query(header: Callable[[Callable[[str], Bytes]], Factory], argument: str) -> Value:
     """``REQ_WITHOUT_QUERY(NAME?OTHER)``: a path without its query, which may contain private data."""
-    whole = _header(_request_header)(argument)
+    whole = header(_request_header)(argument)
 
     def value(exchange: Exchange, now: float, wall: float) -> Scalar:
         found = whole(exchange, now, wall)
@@ -274,6 +327,16 @@ def _detail(exchange: Exchange, _now: float, _wall: float) -> str | None:
     if exchange.detail:
         return exchange.detail.replace(" ", "_")
     return "via_upstream" if exchange.upstream_host and exchange.status else None
+
+
+def _reason(exchange: Exchange, _now: float, _wall: float) -> str:
+    """A reason may quote a header, for example the consumer of a quota."""
+    if not exchange.reason:
+        return ""
+    masking = load_masking()
+    headers = ((name.decode("latin-1"), value.decode("latin-1")) for name, value in exchange.request.headers.items())
+    secrets = [value for name, value in headers if masking.is_secret_name(name)]
+    return str(masking.mask_url(masking.mask_quotes(exchange.reason, secrets)))
 
 
 def _grpc_status(argument: str) -> Value:
@@ -359,7 +422,9 @@ def _path(argument: str) -> Value:
     headers = {"ORIG": "x-envoy-original-path", "PATH": ":path", "ORIG_OR_PATH": "x-envoy-original-path?:path"}
     if query not in ("", "WQ", "NQ") or (source and source not in headers):
         raise ConfigError(f"%PATH({argument})% is not supported: expected WQ or NQ, then one of {', '.join(headers)}")
-    return (_without_query if query == "NQ" else _header(_request_header))(headers[source or "ORIG_OR_PATH"])
+    return (partial(_without_query, _header) if query == "NQ" else _logged_header(_request_header))(
+        headers[source or "ORIG_OR_PATH"]
+    )
 
 
 class Operator(NamedTuple):
@@ -408,33 +473,33 @@ OPERATORS: Mapping[str, Operator] = {
     "GRPC_STATUS_NUMBER": Operator(_plain_operator(_grpc_status("NUMBER"))),
     "HOSTNAME": Operator(),
     "MESHD_FILTER": Operator(_attribute("answered_by")),
-    "MESHD_REASON": Operator(_attribute("reason")),
+    "MESHD_REASON": Operator(_plain_operator(_reason)),
     "PATH": Operator(_path),
     "PROTOCOL": Operator(_plain_operator(_protocol), in_headers=True),
     "QUERY_PARAM": Operator(),
-    "REQ": Operator(_header(_request_header), in_headers=True),
+    "REQ": Operator(_logged_header(_request_header), in_headers=True),
     "REQUESTED_SERVER_NAME": Operator(_attribute("connection.server_name"), in_headers=True),
     "REQUEST_DURATION": Operator(),
-    "REQUEST_HEADER": Operator(_header(_request_header)),
+    "REQUEST_HEADER": Operator(_logged_header(_request_header)),
     "REQUEST_HEADERS_BYTES": Operator(),
     "REQUEST_TX_DURATION": Operator(),
-    "REQ_WITHOUT_QUERY": Operator(_without_query, in_headers=True),
-    "RESP": Operator(_header(_response_header), in_headers=True),
+    "REQ_WITHOUT_QUERY": Operator(partial(_without_query, _logged_header), in_headers=True),
+    "RESP": Operator(_logged_header(_response_header), in_headers=True),
     "RESPONSE_CODE": Operator(_attribute("status"), in_headers=True),
     "RESPONSE_CODE_DETAILS": Operator(_plain_operator(_detail), in_headers=True),
     "RESPONSE_DURATION": Operator(),
     "RESPONSE_FLAGS": Operator(_plain_operator(_flags), in_headers=True),
     "RESPONSE_FLAGS_LONG": Operator(),
-    "RESPONSE_HEADER": Operator(_header(_response_header)),
+    "RESPONSE_HEADER": Operator(_logged_header(_response_header)),
     "RESPONSE_HEADERS_BYTES": Operator(),
-    "RESPONSE_TRAILER": Operator(_header(_response_trailer)),
+    "RESPONSE_TRAILER": Operator(_logged_header(_response_trailer)),
     "RESPONSE_TRAILERS_BYTES": Operator(),
     "RESPONSE_TX_DURATION": Operator(),
     "ROUTE_NAME": Operator(_plain_operator(_route_name), in_headers=True),
     "START_TIME": Operator(start_time),
     "STREAM_ID": Operator(_plain_operator(_header(_request_header)("x-request-id"))),
     "TRACE_ID": Operator(_plain_operator(_trace_id), in_headers=True),
-    "TRAILER": Operator(_header(_response_trailer)),
+    "TRAILER": Operator(_logged_header(_response_trailer)),
     "UNIQUE_ID": Operator(),
     "UPSTREAM_CLUSTER": Operator(_attribute("cluster"), in_headers=True),
     "UPSTREAM_CLUSTER_RAW": Operator(_attribute("cluster"), in_headers=True),
@@ -469,4 +534,9 @@ LOG_OPERATORS: Mapping[str, Factory] = {
 }
 HEADER_OPERATORS: Mapping[str, Factory] = {
     name: LOG_OPERATORS[name] for name, each in OPERATORS.items() if each.in_headers
+} | {
+    "REQ": _header(_request_header),
+    "RESP": _header(_response_header),
+    "REQ_WITHOUT_QUERY": partial(_without_query, _header),
 }
+"""A header gets the true values, and a log gets no secrets."""

@@ -1,7 +1,6 @@
 """Converts the entries of the request recorder to plain data, masks secrets and applies filters. Pure.
 
-The data must not contain any credentials. The value of a header is hidden because of its name, or because its sender
-marked it as secret. In all other texts, everything that looks like a token or key is hidden.
+Besides the rules of ``masking.py``, a header is secret if its sender has marked it so in HTTP/2.
 """
 
 from __future__ import annotations
@@ -9,39 +8,23 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator, Mapping
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
 import attrs
 
 from meshd.errors import ConfigError
+from meshd.masking import mask_header, mask_quotes, mask_text, mask_url, secret_names_in
 from meshd.net.http.headers import WEBSOCKET
 from meshd.net.http.validation import may_upgrade
-from meshd.protocol.messages.quota import CREDENTIALS
+from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import Origin
 from meshd.telemetry.logs.operators import clock
 from meshd.telemetry.recorder.entry import Entry, decode_text
 from meshd.telemetry.recorder.hints import application_reason, is_application_error, is_unanswered, unanswered_reason
 from meshd.telemetry.recorder.observer import Recorder
 
-MASK: Final = "***"
-_SENSITIVE: Final = r"auth|cookie|token|secret|passw|pwd|api-?_?key|access-?_?key|credential|session|signature|jwt|csrf"
-_SECRET_HEADER: Final = re.compile(rf"{_SENSITIVE}|[-_]key$", re.IGNORECASE)
-_NOT_SECRET: Final = frozenset({"www-authenticate", "proxy-authenticate", "sec-websocket-key"})
-"""Names that only look like those of secrets."""
-_SECRET_PARAMETER: Final = re.compile(rf"{_SENSITIVE}|code|sig|key", re.IGNORECASE)
-"""Names of secret parameters in a query or a form, where names are shorter."""
-# Clients choose these texts, so the expressions must read each character only a few times (hence ``*+``).
-_PARAMETER: Final = re.compile(r"([?&;\s])([^?&;=\s]++)=([^&;#\s\"']++)")
-_COMPARISON: Final = re.compile(r"(header )([\w-]++)(: [^;]{0,300}?!= )('(?>[^'\\]|\\.)*+'|\"(?>[^\"\\]|\\.)*+\")")
-"""Why a rule did not match (``policy/authz/rules.py``)."""
-_SECRET_PATTERNS: Final = (
-    # JSON in base64, above all tokens (RFC 7519).
-    (re.compile(r"eyJ[\w.-]{8,}+"), MASK),
-    # Credentials of RFC 9110 section 11.4.
-    (re.compile(r"\b(Basic|Bearer|Digest|Negotiate) [^\s,;\"']++", re.IGNORECASE), rf"\1 {MASK}"),
-    (re.compile(r"(//)[^/@\s]++@"), rf"\1{MASK}@"),
-)
 _HEADER_LINE: Final = re.compile(rb"([^:\r\n]++):[ \t]*+([^\r\n]*+)\r\n")
 _POLICY: Final = re.compile(r"ns\[([^\]]*)\]-policy\[([^\]]*)\](?:-rule\[| rule )([0-9]+)")
 """The name of an AuthorizationPolicy and the number of its rule in details and reasons, in Istio's format."""
@@ -104,7 +87,9 @@ def _number(query: Mapping[str, str], name: str, default: float) -> float:
     return float(text)
 
 
-def render_records(recorder: Recorder, selection: RecordFilter, *, now: float, wall: float) -> Iterator[bytes]:
+def render_records(
+    recorder: Recorder, selection: RecordFilter, *, now: float, wall: float, snapshot: Snapshot | None = None
+) -> Iterator[bytes]:
     """The matching records as JSON, newest first, one per line, in slices.
 
     Args:
@@ -112,7 +97,11 @@ def render_records(recorder: Recorder, selection: RecordFilter, *, now: float, w
         selection: The filter.
         now: The time of trio's clock.
         wall: The wall clock at the same moment.
+        snapshot: The active configuration, which makes further headers secret.
     """
+    if snapshot is not None and snapshot.version != recorder.searched_version:
+        recorder.secret_names |= secret_names_in((snapshot.listeners, snapshot.route_tables))
+        recorder.searched_version = snapshot.version
     records = _records(recorder, selection, wall - now)
     yield b'{"recorded": %d, "requests": [' % recorder.count
     between = "\n"
@@ -129,14 +118,14 @@ def _records(recorder: Recorder, selection: RecordFilter, offset: float) -> Iter
         # The records are in the order of their ends.
         if entry.ended + offset < selection.since or count >= selection.limit or size > MAX_RESPONSE_SIZE:
             return
-        if _matches(entry, selection):
-            record = _record(entry, offset, format_time(entry.started + offset))
+        if _matches(entry, selection, recorder.secret_names):
+            record = _record(entry, offset, format_time(entry.started + offset), recorder.secret_names)
             if record["id"].startswith(selection.id) or record["trace"].startswith(selection.id):
                 if selection.id and not entry.reason and is_application_error(entry):
                     # Only `meshd why` needs this search.
-                    record["reason"] = mask(application_reason(entry, entries(recorder)))
+                    record["reason"] = mask_text(application_reason(entry, entries(recorder)))
                 elif selection.id and not entry.reason and is_unanswered(entry):
-                    record["reason"] = mask(unanswered_reason(entry, entries(recorder)))
+                    record["reason"] = mask_text(unanswered_reason(entry, entries(recorder)))
                 if selection.id and entry.dropped_upgrade:
                     record["reason"] = "; ".join(filter(None, (_upgrade_reason(entry), record["reason"])))
                 count += 1
@@ -151,7 +140,7 @@ def _upgrade_reason(entry: Entry) -> str:
         hint = "no setting allows several protocols, or a tunnel for HTTP or TLS"
     elif offer.lower() != WEBSOCKET:
         hint = f"allow it with upgrade_configs of an EnvoyFilter; {hint}"
-    return f"the proxy removed the header `Upgrade: {mask(decode_text(offer))}`: {hint}"
+    return f"the proxy removed the header `Upgrade: {mask_text(decode_text(offer))}`: {hint}"
 
 
 def entries(recorder: Recorder) -> Iterator[Entry]:
@@ -159,20 +148,25 @@ def entries(recorder: Recorder) -> Iterator[Entry]:
     return (Entry(*fields) for fields in recorder.newest_first())
 
 
-def _matches(entry: Entry, selection: RecordFilter) -> bool:
+def _matches(entry: Entry, selection: RecordFilter, secret_names: frozenset[str]) -> bool:
     status = str(entry.status)
     if selection.status and status != selection.status and f"{status[0]}xx" != selection.status:
         return False
     if selection.id and (key := selection.id.encode()) not in entry.request_id and key not in entry.request_headers:
         # Most records do not match, so they need not be converted.
         return False
-    path = entry.original_path or entry.target
-    return not selection.path or (bool(entry.method) and decode_text(path).startswith(selection.path))
+    if not selection.path:
+        return True
+    # Otherwise, searches for longer and longer beginnings would reveal a masked value.
+    path = mask_url(decode_text(entry.original_path or entry.target), secret_names)
+    return bool(entry.method) and path.startswith(selection.path)
 
 
-def _record(entry: Entry, offset: float, started: str) -> dict[str, Any]:
+def _record(entry: Entry, offset: float, started: str, secret_names: frozenset[str]) -> dict[str, Any]:
     connection, route, peer = entry.connection, entry.route, entry.downstream_peer
-    request = _headers(entry.request_headers, entry.secrets)
+    names = secret_names.union(decode_text(name).lower() for name in entry.secrets)
+    request, secrets = _headers(entry.request_headers, names)
+    mask = partial(mask_text, names=names)
     origin = route.origin if route is not None else Origin()
     return {
         "number": entry.number,
@@ -199,7 +193,7 @@ def _record(entry: Entry, offset: float, started: str) -> dict[str, Any]:
         "grpc_status": entry.grpc_status,
         "flags": [str(flag.value) for flag in entry.flags],
         "detail": mask(entry.detail),
-        "reason": mask(entry.reason),
+        "reason": mask(mask_quotes(entry.reason, secrets)),
         "answered_by": entry.answered_by,
         "policies": _policies(entry),
         "allowed_by": _policy(entry.allowed_by),
@@ -222,7 +216,7 @@ def _record(entry: Entry, offset: float, started: str) -> dict[str, Any]:
         "bytes_sent": entry.bytes_sent,
         "version": entry.version,
         "request_headers": request,
-        "response_headers": _headers(entry.response_headers, ()),
+        "response_headers": _headers(entry.response_headers, names)[0],
     }
 
 
@@ -238,35 +232,16 @@ def _policy(rule: str) -> str:
     return f"AuthorizationPolicy {match[1]}/{match[2]} rule {match[3]}" if match is not None else ""
 
 
-def mask(text: str) -> str:
-    """Hide everything in a text that looks like a secret."""
-    for pattern, replacement in _SECRET_PATTERNS:
-        text = pattern.sub(replacement, text)
-    return _COMPARISON.sub(_mask_comparison, _PARAMETER.sub(_mask_parameter, text))
-
-
-def _mask_parameter(member: re.Match[str]) -> str:
-    before, name, _ = member.groups()
-    return f"{before}{name}={MASK}" if _SECRET_PARAMETER.search(name) else member[0]
-
-
-def _mask_comparison(compared: re.Match[str]) -> str:
-    before, name, between, _ = compared.groups()
-    return f"{before}{name}{between}{MASK}" if _SECRET_PARAMETER.search(name) else compared[0]
-
-
-def is_secret(name: str) -> bool:
-    """Whether the value of a header is always hidden, by its name in lower case."""
-    return name in CREDENTIALS or (name not in _NOT_SECRET and _SECRET_HEADER.search(name) is not None)
-
-
-def _headers(block: bytes, secrets: tuple[bytes, ...]) -> list[list[str]]:
-    named = {decode_text(name).lower() for name in secrets}
-    headers = ((decode_text(name).lower(), value) for name, value in _HEADER_LINE.findall(block))
-    return [
-        [name, MASK if name in named or is_secret(name) else mask(decode_text(value.rstrip(b" \t")))]
-        for name, value in headers
-    ]
+def _headers(block: bytes, names: frozenset[str]) -> tuple[list[list[str]], list[str]]:
+    """The masked headers, and the true values of those that have a secret."""
+    headers, secrets = list[list[str]](), list[str]()
+    for raw_name, raw_value in _HEADER_LINE.findall(block):
+        name, value = decode_text(raw_name).lower(), decode_text(raw_value.rstrip(b" \t"))
+        shown = mask_header(name, value, names)
+        headers.append([name, shown])
+        if shown != value:
+            secrets.append(value)
+    return headers, secrets
 
 
 def _trace(headers: list[list[str]]) -> str:

@@ -82,13 +82,27 @@ class Recorder:
         wall_clock: Seconds since the epoch.
     """
 
-    __slots__ = ("_count", "_failures", "_second", "_successes", "_wall_clock", "catch_up", "max_size")
+    __slots__ = (
+        "_count",
+        "_failures",
+        "_second",
+        "_successes",
+        "_wall_clock",
+        "catch_up",
+        "max_size",
+        "searched_version",
+        "secret_names",
+    )
 
     def __init__(self, max_size: int, wall_clock: Callable[[], float]) -> None:
         self.max_size = max_size
         self._wall_clock = wall_clock
         self.catch_up: Callable[[], None] = lambda: None
         """Called before the records are read."""
+        self.secret_names: frozenset[str] = frozenset()
+        """The headers and parameters that policies have made secret. None is removed, because old records remain."""
+        self.searched_version: str | None = None
+        """The last configuration whose names were added."""
         self._successes = _Ring(max_size, max_size * (1.0 - FAILURE_SHARE) / SUCCESS_RETENTION)
         self._failures = _Ring(max_size * FAILURE_SHARE, max_size * FAILURE_SHARE / FAILURE_RETENTION)
         self._count = 0

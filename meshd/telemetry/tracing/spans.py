@@ -22,7 +22,7 @@ from meshd.protocol.snapshot.route import Forward, operation_name
 from meshd.protocol.snapshot.tracing import Form, Naming, Tag, TagKind, Tracing
 from meshd.request.exchange import Exchange
 from meshd.telemetry.collectors.sender import SPANS, Sender
-from meshd.telemetry.logs.operators import LOG_OPERATORS, compile_format_parts, parse_format
+from meshd.telemetry.logs.operators import LOG_OPERATORS, compile_format_parts, mask_value, parse_format
 from meshd.telemetry.metrics.labels import UNKNOWN
 from meshd.telemetry.observers import ObserverContext, Reader
 from meshd.telemetry.tracing.encoding import Batches, Span
@@ -76,7 +76,7 @@ class Tags:
         """The tags for the span of the whole exchange."""
         request, connection = exchange.request, exchange.connection
         headers = request.headers
-        path = _text(exchange.original_path or request.target)[: self._specification.longest_path]
+        path = _text(mask_value(":path", exchange.original_path or request.target))[: self._specification.longest_path]
         tags = {
             "guid:x-request-id": _text(exchange.request_id),
             "http.url": f"{_text(request.scheme)}://{_text(request.authority)}{path}",
@@ -93,7 +93,7 @@ class Tags:
         if (by_client := headers.get(b"x-client-trace-id")) is not None:
             tags["guid:x-client-trace-id"] = _text(by_client)
         if exchange.grpc:
-            tags |= _grpc_tags(exchange, _text(request.target)[: self._specification.longest_path])
+            tags |= _grpc_tags(exchange, _text(mask_value(":path", request.target))[: self._specification.longest_path])
         return tags | self.of_workload(exchange, now, wall)
 
     def of_workload(self, exchange: Exchange, now: float, wall: float) -> dict[str, str]:
@@ -182,7 +182,7 @@ def _reader(tag: Tag) -> ReadTag:
 
 def _header(name: bytes, default: str, exchange: Exchange, _now: float, _wall: float) -> str:
     value = exchange.request.headers.get(name)
-    return default if value is None else _text(value)
+    return default if value is None else _text(mask_value(name.decode(), value))
 
 
 def _text(value: bytes) -> str:

@@ -199,7 +199,7 @@ def test_a_policy_sees_the_path_after_the_rewrite_of_a_gateway(path: str, failin
 def test_a_rule_that_needs_several_missing_parts() -> None:
     when = ", ".join(f'{{key: "request.headers[{name}]", values: [x]}}' for name in "ab")
     found = changed(policy(f"[{{when: [{when}]}}]", "DENY"))
-    assert effects(found) == [("would get 403", 100, "with header a: x and header b: x")]
+    assert effects(found) == [("would get 403", 100, "with header a: *** and header b: ***")]
 
 
 @pytest.mark.slow

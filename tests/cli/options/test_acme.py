@@ -9,9 +9,9 @@ import typer
 
 from meshd.app.acme_dns import read_credentials
 from meshd.certs.acme.problems import AcmeError
-from meshd.cli.bug_report.scrub import scrub_json
 from meshd.cli.options.acme import AcmeFlags
 from meshd.config.model.mesh import Mesh
+from meshd.masking import mask_data
 from meshd.net.address import Address
 
 
@@ -28,7 +28,7 @@ def test_the_providers():
     settings = dns_settings("Cloudflare", credentials="a-token\r\n", domains="Example.com., *.example.org")
     assert (settings.provider, settings.domains) == ("cloudflare", ("example.com", "example.org"))
     assert read_credentials(settings, lambda: None) == "a-token"
-    assert "a-token" not in repr(settings) + str(scrub_json({"MESHD_CONTROL_ACME_DNS_CREDENTIALS": "a-token"}))
+    assert "a-token" not in repr(settings) + str(mask_data({"MESHD_CONTROL_ACME_DNS_CREDENTIALS": "a-token"}))
 
 
 @pytest.mark.fast_sample(4)

@@ -19,6 +19,7 @@ import attrs
 from meshd.certs.acme.dns.abc import RECORD_TTL, Credentials, TxtRecord
 from meshd.certs.acme.problems import DNS_PROVIDER, MAX_DETAIL_LENGTH, PRIVATE_ZONE_HINT, AcmeError
 from meshd.errors import ConfigError
+from meshd.masking import mask_output
 from meshd.net.clients.http import ClientContext, ServiceClient
 from meshd.net.clients.json import decode_json
 from meshd.net.clients.service import Service, ServiceError
@@ -68,7 +69,7 @@ def _errors_of(error: ServiceError) -> tuple[_Error, ...]:
 def _to_acme_error(error: ServiceError, token: str) -> AcmeError:
     messages = "; ".join(f"{each.message} (code {each.code})" for each in _errors_of(error))
     detail = f"Cloudflare responded with status {error.status}: {messages}" if error.status else str(error)
-    detail = mask_unprintable(detail.replace(token, "TOKEN"), " ")[:MAX_DETAIL_LENGTH].rstrip(": ")
+    detail = mask_unprintable(mask_output(detail, {"TOKEN": token}), " ")[:MAX_DETAIL_LENGTH].rstrip(": ")
     if error.status in {401, 403}:
         detail = f"{detail}; {_PERMISSIONS}"
     delay = error.retry_after or (RATE_LIMIT_DELAY if error.status == 429 else 0.0)

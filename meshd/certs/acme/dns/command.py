@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import os
-import re
 import subprocess
-from base64 import b64encode
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote
 
 import attrs
 import trio
@@ -17,6 +13,7 @@ import trio
 from meshd.certs.acme.dns.abc import Credentials, TxtRecord
 from meshd.certs.acme.problems import DNS_PROVIDER, MAX_DETAIL_LENGTH, AcmeError
 from meshd.errors import describe_os_error
+from meshd.masking import mask_output
 from meshd.text import mask_unprintable
 from meshd.units import KIB, MINUTES, SECONDS
 
@@ -24,23 +21,11 @@ COMMAND_TIMEOUT: Final = 5 * MINUTES
 KILL_TIMEOUT: Final = 1 * SECONDS
 MAX_OUTPUT_SIZE: Final = 64 * KIB
 """Bytes at the end of the program's output that are searched for its last line."""
-MIN_SECRET_LENGTH: Final = 4
-"""Words of the credentials from this length on are hidden in the output of the program."""
-
-_SECRET_VARIABLE: Final = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL", re.IGNORECASE)
-_AUTHORIZATION: Final = re.compile(r"\b(Basic|Bearer) +[\w.~+/=-]{8,}")
 
 
 def last_line(output: str, environment: Mapping[str, str]) -> str:
     """The last line of a program's output, without any part of the secrets in its variables, also if they are encoded."""
-    values = [value for name, value in environment.items() if value and _SECRET_VARIABLE.search(name)]
-    words = [word for each in values for word in re.split(r"""[\s"':;,=]""", each) if len(word) >= MIN_SECRET_LENGTH]
-    encoded = map(os.fsencode, (*values, *words))
-    forms = (form for each in encoded for form in (quote(each, safe=""), quote(each), b64encode(each).decode()))
-    secrets = sorted({*values, *words, *forms}, key=len, reverse=True)
-    output = re.sub("|".join(map(re.escape, secrets)), "CREDENTIALS", output) if secrets else output
-    output = _AUTHORIZATION.sub(r"\1 CREDENTIALS", output)
-    return mask_unprintable(output.strip().rpartition("\n")[2], " ")[:MAX_DETAIL_LENGTH]
+    return mask_unprintable(mask_output(output, environment).strip().rpartition("\n")[2], " ")[:MAX_DETAIL_LENGTH]
 
 
 @attrs.frozen

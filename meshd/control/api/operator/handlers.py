@@ -33,6 +33,7 @@ from meshd.control.registry.status import (
 )
 from meshd.control.store.api import ChangeApi, RolloutWaiter
 from meshd.errors import ConfigError, MeshdError
+from meshd.masking import mask_data
 from meshd.protocol.messages.operator import (
     ConfigurationRequest,
     ConfigurationResponse,
@@ -88,7 +89,7 @@ async def show_configuration(context: ApiContext, request: Request) -> Response:
             400, "no_configuration", f"the control plane cannot compile the configuration for {wanted}: {error}"
         ) from error
     dump = cached_codec(Snapshot).write(snapshot if published.packed is None else published.packed.unpack(snapshot))
-    return uncached_response(write(ConfigurationResponse(json.dumps(dump))))
+    return uncached_response(write(ConfigurationResponse(json.dumps(mask_data(dump)))))
 
 
 async def list_rollouts(context: ApiContext) -> Response:

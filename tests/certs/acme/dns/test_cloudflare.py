@@ -84,7 +84,7 @@ async def test_a_change_keeps_other_values_and_may_be_repeated(api, deps):
 @pytest.mark.parametrize(
     ("token", "zone", "message"),
     [
-        ("another-token", "example.com", r"403: Invalid access token Bearer TOKEN \(code 9109\); .* DNS:Edit"),
+        ("another-token", "example.com", r"403: Invalid access token Bearer [*]{3} \(code 9109\); .* DNS:Edit"),
         ("dns_cloudflare_api_token = another-token", "example.com", "provide only the token"),
         *((each, "example.com", "provide only the token") for each in ("", "another-token\nx", "another-tokené")),
         (TOKEN, "example.org", "no active zone example.org"),

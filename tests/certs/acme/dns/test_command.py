@@ -37,9 +37,9 @@ async def test_the_arguments_pass_no_shell(tmp_path):
     [
         (
             "echo first; echo 'wrong key a-long-secret' >&2; exit 3",
-            "present exited with code 3: wrong key CREDENTIALS ",
+            "present exited with code 3: wrong key [*]{3} ",
         ),
-        ('echo "$ACME_DNS_CREDENTIALS"; exit 1', "code 1: CREDENTIALS "),
+        ('echo "$ACME_DNS_CREDENTIALS"; exit 1', "code 1: [*]{3} "),
         ("head -c 300000 /dev/zero; printf '\\nlast\\033\\377'; exit 1", "code 1: last"),
     ],
 )
@@ -52,7 +52,7 @@ async def test_an_error_has_the_last_line_without_credentials(tmp_path, script, 
 @pytest.mark.parametrize("shown", ["pw12", "a+b/c=", "a%2Bb%2Fc%3D", "YStiL2M9", "of-lego", "Basic bWU6cHcxMg=="])
 def test_no_form_of_a_secret_is_shown(shown):
     environment = {"ACME_DNS_CREDENTIALS": "me:pw12", "API_KEY": "a+b/c=", "CF_DNS_API_TOKEN": "of-lego", "A": "failed"}
-    assert command.last_line(f"failed: {shown}", environment).replace("Basic ", "") == "failed: CREDENTIALS"
+    assert command.last_line(f"failed: {shown}", environment).replace("Basic ", "") == "failed: ***"
 
 
 def test_without_credentials_nothing_is_hidden():

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from meshd.cli.bug_report.scrub import scrub, scrub_document, scrub_json
+from meshd.masking import mask_data, mask_file
 
 PEM = "-----BEGIN {0}PRIVATE KEY-----\nhush\nhush\n-----END {0}PRIVATE KEY-----"
 
@@ -35,9 +35,9 @@ PEM = "-----BEGIN {0}PRIVATE KEY-----\nhush\nhush\n-----END {0}PRIVATE KEY-----"
     ],
 )
 def test_a_text_loses_its_secrets(text: str) -> None:
-    assert "hush" not in scrub(text)
-    assert "***" in scrub(text)
-    assert "hush" not in scrub_document(json.dumps({"settings": text, "list": [text]}))
+    assert "hush" not in mask_file(text)
+    assert "***" in mask_file(text)
+    assert "hush" not in mask_file(json.dumps({"settings": text, "list": [text]}))
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_a_text_loses_its_secrets(text: str) -> None:
     ],
 )
 def test_json_loses_what_a_secret_name_has(value: object) -> None:
-    assert "hush" not in json.dumps(scrub_json(value))
+    assert "hush" not in json.dumps(mask_data(value))
 
 
 @pytest.mark.parametrize(
@@ -67,10 +67,10 @@ def test_json_loses_what_a_secret_name_has(value: object) -> None:
     ],
 )
 def test_what_is_no_secret_stays(text: str) -> None:
-    assert scrub(text) == text
+    assert mask_file(text) == text
 
 
 def test_a_configuration_stays_legible() -> None:
     listener = {"name": "0.0.0.0_80", "headers": [{"name": "end-user", "match": {"value": "jason"}}], "port": 80}
-    assert scrub_json(listener) == listener
-    assert scrub_json({"name": "x-api-key", "n": 3}) == {"name": "x-api-key", "n": 3}
+    assert mask_data(listener) == listener
+    assert mask_data({"name": "x-api-key", "n": 3}) == {"name": "x-api-key", "n": 3}

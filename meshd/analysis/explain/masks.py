@@ -1,0 +1,63 @@
+"""Explanations without secrets, for output. The next hop needs the true values, so this is the last step. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import attrs
+
+from meshd.analysis.explain.decision import Decision
+from meshd.analysis.explain.hops import Explanation, Hop
+from meshd.config.model.mesh import Mesh
+from meshd.masking import mask_header, mask_quotes, mask_set_header, mask_text, mask_url, secret_names_in
+from meshd.protocol.snapshot.matches import HeaderOperations
+
+Pairs = tuple[tuple[str, str], ...]
+
+
+def masked_explanation(explanation: Explanation, mesh: Mesh) -> Explanation:
+    """The same decisions, without the secrets of the request and of the configuration."""
+    hops = explanation.hops
+    names: Collection[str] = ()
+    if any(hop.call.headers or hop.decision.headers for hop in hops):
+        namespaces = {mesh.root_namespace, *(hop.view.scope.namespace for hop in hops)}
+        policies = (*mesh.authorization_policies, *mesh.request_authentications, *mesh.extensions)
+        names = secret_names_in([policy.resource for policy in policies if policy.namespace in namespaces])
+    secrets = {
+        value
+        for hop in hops
+        for name, value in (*hop.call.headers, *hop.decision.headers)
+        if _mask_value(name, value, names) != value
+    }
+    return attrs.evolve(explanation, hops=tuple(_masked_hop(hop, names, secrets) for hop in hops))
+
+
+def _masked_hop(hop: Hop, names: Collection[str], secrets: Collection[str]) -> Hop:
+    call = attrs.evolve(hop.call, target=mask_url(hop.call.target, names), headers=_masked(hop.call.headers, names))
+    return attrs.evolve(hop, call=call, decision=_masked_decision(hop.decision, names, secrets))
+
+
+def _masked_decision(decision: Decision, names: Collection[str], secrets: Collection[str]) -> Decision:
+    def mask(text: str) -> str:
+        return mask_url(mask_quotes(text, secrets), names)
+
+    response = decision.response_headers
+    changes = (response.set, response.add, response.set_if_present, response.add_if_absent)
+    return attrs.evolve(
+        decision,
+        reason=mask(decision.reason),
+        location=mask(decision.location),
+        body=mask_text(decision.body),
+        rewritten=attrs.evolve(decision.rewritten, path=mask(decision.rewritten.path)),
+        headers=_masked(decision.headers, names),
+        response_headers=HeaderOperations(response.remove, *(_masked(pairs, names) for pairs in changes)),
+        steps=tuple(attrs.evolve(step, because=mask(step.because)) for step in decision.steps),
+    )
+
+
+def _masked(headers: Pairs, names: Collection[str]) -> Pairs:
+    return tuple((name, _mask_value(name, value, names)) for name, value in headers)
+
+
+def _mask_value(name: str, value: str, names: Collection[str]) -> str:
+    return mask_header(name, mask_set_header(name, value), names)

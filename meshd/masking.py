@@ -1,0 +1,546 @@
+"""Decides what is secret, and masks it in everything that meshd shows, logs or exports. Pure.
+
+A value is secret for one of three reasons:
+
+- Its name: the header, parameter, cookie, variable, flag or field is named like a credential (``is_secret_name``).
+- Its form: a private key, a JWT, a password hash, or the user information of a URL (``mask_text``).
+- Its place: a policy compares a header with it, or a field exists for secrets (``mask_data``).
+
+No other module has such rules. A sidecar loads this one at the first request with a query, not at its start.
+Clients choose many of these texts, so each expression must read a character only a few times.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b64encode
+from collections.abc import Callable, Collection, Mapping
+from functools import lru_cache
+from typing import Any, Final
+from urllib.parse import quote, unquote
+
+import attrs
+
+MASK: Final = "***"
+HIDDEN: Final = "(hidden-value)"
+HIDDEN_DATA: Final = "(hidden)"
+CHANGED: Final = "(hidden, changed)"
+"""The masks in resources, where stars match everything. ``HIDDEN_DATA`` is for the whole values of a Secret.
+
+A resource with a mask is refused, so the mask for any other place must not be a phrase that a user might write."""
+Hide = Callable[[str], str]
+"""Returns the replacement for one secret."""
+
+
+def _stars(_secret: str) -> str:
+    return MASK
+
+
+# Names.
+
+NAME_PARTS: Final = (
+    "token", "secret", "passw", "passphrase", "pwd", "credential", "signature", "cookie", "session", "sessid", "jwt",
+    "csrf", "xsrf", "assertion", "samlresponse", "verifier", "hmac", "auth", "(?:api|access|private).?key",
+)  # fmt: skip
+"""A name that contains one of these is secret."""
+NAME_ENDINGS: Final = ("key", "keys", "code", "pass", "pw", "sig", "otp", "sid", "ticket")
+"""These are also parts of ordinary words, such as ``keyword`` and ``design``, so they count only at the end of a name."""
+_SECRET_NAME: Final = re.compile(rf"{'|'.join(NAME_PARTS)}|(?:{'|'.join(NAME_ENDINGS)})[0-9\]\[]*$")
+_LOOKALIKES: Final = re.compile(
+    r"""(?x) author(?!i[sz]) | authority | bypass | compass | (?:www|proxy)-authenticate | allow.?credentials
+    | (?:idempotency|websocket|public|sort|cache|topology).?key
+    | (?:zip|post|postal|country|lang|language|currency|status|error|exit|response|http|bar|uni|en|de).?code"""
+)
+_DESCRIBES_SECRET: Final = re.compile(
+    r"(?:name|names|user|email|groups|type|file|path|dir|url|uri|endpoint|redirect|header|headers|ttl|timeout|mode)$"
+)
+"""``secretName``, ``--token-file`` and ``x-auth-request-user`` have no secret as their value."""
+_WEBHOOK: Final = re.compile(r"(?:^meshd_(?:control_)?notify|^--notify$|webhook.?url$)")
+"""The whole URL of a webhook is its credential."""
+_STANDARD_HEADER: Final = re.compile(
+    r"""(?x) :.* | host | user-agent | origin | referer | accept(?:-.*)? | content-.* | x-request-id | etag | upgrade | connection | te | via
+    | sec-fetch-.* | forwarded | x-forwarded-(?:for|host|port|proto) | x-real-ip | x-envoy-.* | x-meshd-.*
+    | x-http-method(?:-override)? | x-method-override | access-control-.*"""
+)
+_HEADER_ATTRIBUTE: Final = re.compile(r"(?:[\w.]+\.)?request\.headers\[(.+)\]")
+
+
+def is_secret_name(name: str) -> bool:
+    """Whether the value of a header, query parameter, cookie, variable or flag is secret, whatever it is."""
+    return _is_secret_name(name[-100:])
+
+
+@lru_cache(maxsize=512)
+def _is_secret_name(name: str) -> bool:
+    lower = unquote(name).lower()
+    if _WEBHOOK.search(lower):
+        return True
+    return not _DESCRIBES_SECRET.search(lower) and _SECRET_NAME.search(_LOOKALIKES.sub("-", lower)) is not None
+
+
+def is_secret_if_compared(header: str) -> bool:
+    """Whether a header is secret once a policy compares it: whoever knows the value gets the access."""
+    return _STANDARD_HEADER.fullmatch(header.lower()) is None
+
+
+def compared_header(attribute: object) -> str:
+    """The name in a policy's ``request.headers[NAME]``, if the values for this attribute are secret; otherwise ""."""
+    match = _HEADER_ATTRIBUTE.fullmatch(attribute) if isinstance(attribute, str) else None
+    return match[1].lower() if match is not None and is_secret_if_compared(match[1]) else ""
+
+
+# URLs and other texts.
+
+_USERINFO: Final = re.compile(r"(?<=//)[^/?#\s\"']+(?=@)")
+_PARAMETER: Final = re.compile(r"(?<=[?&;#])([^?&;#=\s\"']++)=([^&#\s\"']++)")
+_JWT: Final = re.compile(r"eyJ[\w.-]{8,}+")
+"""JSON in base64, above all tokens (RFC 7519)."""
+_MAY_HAVE_SECRET: Final = re.compile(r"[=:@$\s{]|eyJ|meshd(?:op)?1\.|local\.")
+_FORMS: Final = (
+    re.compile(r"(?s)-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----(.*?)(?:-----END [A-Z0-9 ]*PRIVATE KEY-----|\Z)"),
+    # Join tokens, operators' credentials, and the credential of the local user.
+    re.compile(r"(?:\bmeshd(?:op)?1\.|(?<![\w.-])local\.(?=[\w-]{16}))([\w.~+/=-]{8,}+)"),
+    # Password hashes, as in an htpasswd file.
+    re.compile(r"(\$(?:2[abxy]?|apr1|[156y]|argon2\w*)\$[\w./$=,+-]{8,}+|\{S?SHA\}[\w+/=]++)"),
+    # Credentials of RFC 9110 section 11.4. These words also occur in sentences and in challenges.
+    re.compile(r"\b(?i:bearer) (?!tokens?\b|auth|\w+=\")([\w.~+/=-]++)"),
+    re.compile(r"\b(?i:basic|negotiate) (?![A-Z]?[a-z]+\b(?![+/=])|\w+=\")([\w+/=]++)"),
+    re.compile(r"(?<!header )(?i:authorization|cookie): *+([^\r\n\"'*(][^\r\n\"']*+)"),
+)
+"""The group of each is the secret."""
+_QUOTED: Final = r""""(?>[^"\\\n]|\\.)*+"|'(?>[^'\\\n]|\\.)*+'"""
+_WORD: Final = rf"""{_QUOTED}|[^\s,;&"'}}\])]++"""
+_ASSIGNMENTS: Final = (
+    # password: x, token=x, "api-key": "x", headers["x-token"] == "x". A failed match masks its values itself.
+    re.compile(
+        rf"""(?<![\w./|?&#-])(?<!header )(?<!parameter )([\w.-]++)["'\])]{{0,3}} ?(?:[=!]=|=|:(?=[\s"'])) *+(?=({_WORD}))"""
+    ),
+    # add("x-api-key", "x") in a script
+    re.compile(rf"""\(["']([\w-]++)["'], *+(?=({_QUOTED}))"""),
+    # --password x
+    re.compile(rf"""(?<![\w-])(--[\w-]++) ++(?!-)(?=({_WORD}))"""),
+    # proxy_set_header X-Api-Key x; in a snippet for nginx
+    re.compile(rf"""\b(?:\w+_header|set) ++\$?([\w-]++) ++(?=({_QUOTED}|[^\s;]++))"""),
+)
+"""The groups are a name and its value. The value is not consumed, because it may contain the next name."""
+_PLACEHOLDERS: Final = re.compile(
+    r"(?i:bearer|basic)? *(?:%[A-Z_]+(?:\([^)]*\))?%|\$[a-z_]\w*|\$\{\w+\}|\*+|\(hidden(?:-value|, changed)?\)?)?"
+)
+"""A value that only says where the secret comes from."""
+_RANDOM: Final = re.compile(
+    r"(?:\w+ )?(?=[\w+/=.~-]{20,}$)(?:.*[^A-Za-z0-9])?(?=[A-Za-z]*\d)(?=\d*[A-Za-z])[A-Za-z0-9]{12}"
+)
+_BASE64_BLOCK: Final = re.compile(r"\b[A-Za-z0-9+/]{120,}={0,2}")
+"""For example the data of a Secret. Digests are shorter."""
+MAX_TOKEN_LENGTH: Final = 4096
+MAX_URL_DEPTH: Final = 3
+"""URLs in the parameters of URLs, as in ``?next=``. A value that has more levels is masked."""
+
+
+def mask_url(text: str, names: Collection[str] = (), hide: Hide = _stars, depth: int = 0) -> str:
+    """A URL, or a text with URLs, without user information and without the values of secret parameters.
+
+    ``names`` are further secret parameters, in lower case.
+    """
+
+    def mask_parameter(match: re.Match[str]) -> str:
+        name, value = match.groups()
+        if is_secret_name(name) or name.lower() in names:
+            return f"{name}={hide(value)}"
+        if "=" in value or "%" in value:
+            inner = unquote(value)
+            is_nested = "=" in inner or "@" in inner
+            if is_nested and (depth == MAX_URL_DEPTH or mask_url(inner, names, depth=depth + 1) != inner):
+                return f"{name}={hide(value)}"
+        return match[0]
+
+    if "@" in text:
+        text = _USERINFO.sub(lambda match: hide(match[0]), text)
+    text = _PARAMETER.sub(mask_parameter, text)
+    return _JWT.sub(lambda match: hide(match[0]), text) if "eyJ" in text else text
+
+
+def mask_text(text: str, names: Collection[str] = (), hide: Hide = _stars) -> str:
+    """Any text without the parts that look like a secret, or that follow the name of one."""
+    if not _MAY_HAVE_SECRET.search(text):
+        return text
+    text = mask_url(text, names, hide)
+    spans = [match.span(1) for form in _FORMS for match in form.finditer(text)]
+    for assignment in _ASSIGNMENTS:
+        for match in assignment.finditer(text):
+            if is_secret_name(match[1]) and match[1].lower() not in _AMBIGUOUS_WORDS:
+                start, end = match.span(2)
+                spans.append((start + 1, end - 1) if text[start] in "\"'" else (start, end))
+    pieces, position = list[str](), 0
+    for start, end in sorted(spans, key=lambda span: (span[0], -span[1])):
+        if end > position and not _PLACEHOLDERS.fullmatch(text, start, end):
+            pieces += (text[position:start], hide(text[start:end]))
+            position = end
+    return "".join(pieces) + text[position:]
+
+
+_AMBIGUOUS_WORDS: Final = frozenset({"key", "keys", "code", "auth", "session", "tokens", "secrets", "signature"})
+"""In a sentence or a log line, these are seldom followed by a secret."""
+
+
+def mask_header(name: str, value: str, names: Collection[str] = ()) -> str:
+    """The value of a header of a request or response. ``names``: further secret headers and parameters."""
+    if value and (is_secret_name(name) or name.lower() in names):
+        return MASK
+    return mask_text(value, names)
+
+
+def mask_set_header(name: str, value: str, names: Collection[str] = (), hide: Hide = _stars) -> str:
+    """The value that the configuration gives to a header or variable. Under any name, a random text is a token."""
+    if _PLACEHOLDERS.fullmatch(value):
+        return value
+    if is_secret_name(name) or name.lower() in names:
+        return hide(value)
+    is_token = len(value) <= MAX_TOKEN_LENGTH and _RANDOM.match(value) and is_secret_if_compared(name)
+    return hide(value) if is_token else mask_text(value, names, hide)
+
+
+# Texts that may quote secrets whose values are known.
+
+MIN_SECRET_LENGTH: Final = 4
+"""Shorter values occur in any text by chance."""
+MIN_UNQUOTED_LENGTH: Final = 8
+"""A shorter value may be an ordinary word, so it counts only in quotes."""
+
+
+def mask_quotes(message: str, secrets: Collection[str]) -> str:
+    """A message without these secrets, also if it quotes only a part of one."""
+    if not secrets:
+        return message
+    escaped = [form for secret in secrets for form in {secret, repr(secret)[1:-1], json.dumps(secret)[1:-1]}]
+
+    def mask_quoted(match: re.Match[str]) -> str:
+        content = match[2].removesuffix("...")
+        is_long = len(content) >= MIN_UNQUOTED_LENGTH
+        if any(content == secret or (is_long and content in secret) for secret in escaped):
+            return f"{match[1]}{MASK}{match[1]}"
+        return match[0]
+
+    for secret in sorted(escaped, key=len, reverse=True):
+        if len(secret) >= MIN_UNQUOTED_LENGTH:
+            message = message.replace(secret, MASK)
+    # A message may cut off a long value together with its closing quote.
+    return re.sub(r"""(?<!\w)(["'])((?:(?!\1).){79}(?= )|(?:(?!\1).)+(?=\1))\1?""", mask_quoted, message)
+
+
+def mask_message(message: str, resource: Any) -> str:
+    """A message about a resource, without the secrets of that resource."""
+    # The search in a large resource takes longer than most checks.
+    may_quote = not {'"', "'", "@", "?"}.isdisjoint(message)
+    return mask_quotes(message, secrets_in(resource)) if may_quote else message
+
+
+def mask_output(output: str, environment: Mapping[str, str]) -> str:
+    """The output of a program without any part of the secrets in its variables, also if they are encoded."""
+    values = [value for name, value in environment.items() if value and is_secret_name(name)]
+    words = [word for value in values for word in re.split(r"""[\s"':;,=]""", value) if len(word) >= MIN_SECRET_LENGTH]
+    forms = {*values, *words}
+    for secret in (*values, *words):
+        data = secret.encode("utf-8", "surrogateescape")
+        forms |= {quote(data, safe=""), quote(data), b64encode(data).decode()}
+    for form in sorted(forms, key=len, reverse=True):
+        output = output.replace(form, MASK)
+    return mask_text(output)
+
+
+# Plain data: resources, snapshots and Envoy's configuration. They have the same few shapes.
+
+_HEADER_FIELDS: Final = frozenset(
+    {
+        "set",
+        "add",
+        "set_if_present",
+        "add_if_absent",
+        "headers",
+        "withoutHeaders",
+        "httpHeaders",
+        "queryParams",
+        "query",
+    }
+    | {"request", "response", "request_headers", "response_headers", "added_headers", "input_headers", "cors_headers"}
+    | {"refusal_headers", "unenforced_headers", "includeAdditionalHeadersInCheck", "environmentVariables", "env"}
+    | {"proxyMetadata", "environment", "context", "context_extensions", "variables", "header", "customTags"}
+)
+"""Fields in which users choose the names, and give a value to each."""
+_SETTINGS_FIELDS: Final = frozenset({"settings", "params", "pluginConfig", "configuration", "data", "filter_context"})
+"""Fields with the settings of a user's own program."""
+_REFERENCE_FIELDS: Final = frozenset(
+    {"secret", "secrets", "key", "keys", "privateKey", "private_key", "passwords", "cookie", "cookies", "fromCookies"}
+    | {"hash_key", "metadata_key", "key_hashes", "credential", "code", "inline_code", "inlineCode", "status_code"}
+    | {"sessionAffinity", "imagePullSecret", "payload_in_metadata", "from_cookies", "shadow_rules_stat_prefix"}
+)
+"""Outside of the fields above, these have the name of a Secret, a file or a cookie, or a script."""
+_NAME_FIELDS: Final = ("name", "key", "subject", "source", "header_name")
+_VALUE_FIELDS: Final = frozenset(
+    {"value", "values", "notValues", "not_values", "default", "defaultValue", "default_value", "operand", "texts"}
+    | {"patterns", "string_match", "stringMatch", "exact_match", "prefix_match", "suffix_match", "contains_match"}
+    | {
+        "safe_regex_match",
+        "value_match",
+        "exact",
+        "prefix",
+        "suffix",
+        "regex",
+        "inline_string",
+        "inlineString",
+        "inline_bytes",
+    }
+)
+"""The fields with the value that belongs to a name."""
+_STRUCTURE_FIELDS: Final = frozenset({"kind", "type", "@type", "name", "action"})
+_PRIVATE_JWK_FIELDS: Final = frozenset({"k", "d", "p", "q", "dp", "dq", "qi"})
+_POLICY_FIELDS: Final = frozenset({"permissions", "principals"})
+"""The rules of Envoy's RBAC filter."""
+_COLLECTOR_FIELDS: Final = frozenset(
+    {"collector", "extensionProviders", "initial_metadata", "collector_service", "http_service"}
+)
+"""The headers for a collector exist to log in, and each vendor has another name for them."""
+_LOGIN_FIELDS: Final = frozenset({"headers", "initialMetadata", "initial_metadata", "request_headers_to_add"})
+_SECRET_ANNOTATION: Final = re.compile(r"(?i)(?:token|password|api-?key|authorization|credentials?|/secret)$")
+
+
+@attrs.frozen
+class _Place:
+    """What the enclosing fields say about a value."""
+
+    has_headers: bool = False
+    has_settings: bool = False
+    in_policy: bool = False
+    in_collector: bool = False
+    is_login: bool = False
+
+    def enter(self, field: str) -> _Place:
+        if field not in _PLACE_FIELDS and not self.has_headers:
+            return self
+        in_collector = self.in_collector or field in _COLLECTOR_FIELDS
+        return _Place(
+            field in _HEADER_FIELDS,
+            self.has_settings or field in _SETTINGS_FIELDS,
+            self.in_policy or field in _POLICY_FIELDS,
+            in_collector,
+            self.is_login or (in_collector and field in _LOGIN_FIELDS),
+        )
+
+
+_PLACE_FIELDS: Final = _HEADER_FIELDS | _SETTINGS_FIELDS | _POLICY_FIELDS | _COLLECTOR_FIELDS | _LOGIN_FIELDS
+
+
+@attrs.define
+class _Masker:
+    hide: Hide
+    names: Collection[str] = ()
+    found_names: set[str] = attrs.field(factory=set)
+    """The headers and parameters that the data makes secret."""
+
+    def mask(self, value: Any, place: _Place = _Place()) -> Any:
+        if isinstance(value, str):
+            return self._mask_string(value, place)
+        if isinstance(value, Mapping):
+            return self._mask_object(value, place)
+        if attrs.has(type(value)):
+            fields = {name: each for name, each in attrs.asdict(value, recurse=False).items() if each}
+            return self._mask_object({"type": type(value).__name__, **fields}, place)
+        if not isinstance(value, list | tuple):
+            return value
+        masked = [self._mask_item(item, place) for item in value]
+        for index, item in enumerate(value[:-1]):
+            if isinstance(item, str) and item.startswith("--") and "=" not in item and is_secret_name(item):
+                masked[index + 1] = self._hide_all(value[index + 1])
+        return masked
+
+    def _mask_item(self, item: Any, place: _Place) -> Any:
+        match item:
+            case [str() as name, str() as value] if place.has_headers:
+                return [name, self._mask_header(name, value, place)]
+        return self.mask(item, place)
+
+    def _mask_string(self, text: str, place: _Place) -> str:
+        if text[:1] in ("{", "["):
+            try:
+                value = json.loads(text)
+                masked = self.mask(value, place)
+            except (ValueError, RecursionError):
+                pass
+            else:
+                return text if masked == value else json.dumps(masked)
+        return mask_text(text, self.names, self.hide)
+
+    def _mask_header(self, name: str, value: str, place: _Place) -> str:
+        masked = self._hide_all(value) if place.is_login else mask_set_header(name, value, self.names, self.hide)
+        if masked != value and masked != mask_url(value, hide=self.hide):
+            self.found_names.add(name.lower())
+        return str(masked)
+
+    def _mask_object(self, fields: Mapping[Any, Any], place: _Place) -> dict[Any, Any]:
+        if fields.get("type") in ("RbacRules", "ConnectionRbac"):
+            place = attrs.evolve(place, in_policy=True)
+        secret_fields = self._secret_fields(fields, place)
+        name = next((fields[each] for each in _NAME_FIELDS if isinstance(fields.get(each), str)), None)
+        masked = {}
+        for field, value in fields.items():
+            if field in secret_fields:
+                masked[field] = self._hide_all(value)
+            elif (
+                field == "value"
+                and name is not None
+                and isinstance(value, str)
+                and (place.has_headers or place.is_login)
+            ):
+                masked[field] = self._mask_header(name, value, place)
+            elif field == "users" and isinstance(value, list | tuple) and fields.keys().isdisjoint(_NOT_PASSWORD):
+                masked[field] = [self._mask_user(entry) for entry in value]
+            else:
+                masked[field] = self._mask_field(str(field), value, place)
+        return masked
+
+    def _secret_fields(self, fields: Mapping[Any, Any], place: _Place) -> Collection[str]:
+        """The fields of an object that are secret because of its other fields."""
+        if header := compared_header(fields.get("by")):
+            if "entries" in fields or "resource" in fields:
+                self.found_names.add(header)
+            return ("entries", "content")
+        if header := compared_header(fields.get("key")):
+            self.found_names.add(header)
+            return _VALUE_FIELDS
+        if fields.get("kind") == "Secret":
+            return ("data", "stringData")
+        if "kty" in fields:
+            return _PRIVATE_JWK_FIELDS
+        if "issuer" in fields or "keys" in fields or "keys_url" in fields:
+            self._note_token_places(fields)
+        if _is_mixer_list(fields):
+            return ("overrides", "entries")
+        if "operand" in fields and is_secret_name(str(fields.get("value"))):
+            return ("operand",)
+        name = next((fields[each] for each in _NAME_FIELDS if isinstance(fields.get(each), str)), "")
+        if "value_match" in fields and isinstance(source := fields.get("input"), Mapping):
+            # A predicate of Envoy's matching API.
+            name = next((str(text) for key, text in source.get("typed_config", {}).items() if key != "@type"), "")
+        is_compared = bool(name) and place.in_policy and place.has_headers and is_secret_if_compared(name)
+        if is_compared:
+            self.found_names.add(name.lower())
+        if is_compared or (name and (is_secret_name(name) or name.lower() in self.names)):
+            # A route also has a name and a match.
+            return {*_VALUE_FIELDS, "match"} if place.has_headers else _VALUE_FIELDS - {"prefix", "regex"}
+        return ()
+
+    def _note_token_places(self, rule: Mapping[Any, Any]) -> None:
+        for field in ("headers", "parameters", "fromHeaders", "fromParams"):
+            places = rule.get(field)
+            for place in places if isinstance(places, tuple) else ():
+                name = place[0] if isinstance(place, tuple) else getattr(place, "name", place)
+                self.found_names.add(str(name).lower())
+
+    def _mask_field(self, field: str, value: Any, place: _Place) -> Any:
+        if field in _STRUCTURE_FIELDS and isinstance(value, str):
+            return mask_text(value, (), self.hide)
+        is_chosen = place.has_headers or place.has_settings
+        if is_chosen and field not in _NAME_FIELDS and field not in _VALUE_FIELDS and isinstance(value, str):
+            return (
+                self._mask_header(field, value, place) if place.has_headers else self._mask_setting(field, value, place)
+            )
+        if "/" in field:
+            is_secret = _SECRET_ANNOTATION.search(field) is not None
+        elif is_chosen:
+            is_secret = (is_secret_name(field) or field.lower() in self.names) and (
+                field != "key" or place.has_settings
+            )
+        else:
+            is_secret = field not in _REFERENCE_FIELDS and is_secret_name(field) and _is_one_value(value)
+        return self._hide_all(value) if is_secret else self.mask(value, place.enter(field))
+
+    def _mask_setting(self, field: str, value: str, place: _Place) -> Any:
+        return self._hide_all(value) if is_secret_name(field) else self._mask_string(value, place)
+
+    def _mask_user(self, entry: Any) -> Any:
+        """``USER:HASH``. An invalid entry may have the password itself."""
+        user, colon, hashed = entry.partition(":") if isinstance(entry, str) else ("", "", "")
+        return f"{user}:{self.hide(hashed)}" if colon else self._hide_all(entry)
+
+    def _hide_all(self, value: Any) -> Any:
+        if attrs.has(type(value)):
+            value = attrs.asdict(value, recurse=False)
+        if isinstance(value, Mapping):
+            is_record = "value" in value or value.keys() <= _STRUCTURE_FIELDS | {"ignore_case"}
+            kept = _STRUCTURE_FIELDS if is_record else ()
+            return {field: each if field in kept else self._hide_all(each) for field, each in value.items()}
+        if isinstance(value, list | tuple):
+            return [self._hide_all(each) for each in value]
+        if not value or isinstance(value, bool) or _PLACEHOLDERS.fullmatch(str(value)):
+            return value
+        return self.hide(str(value))
+
+
+_NOT_PASSWORD: Final = ("groups", "paths", "sha256", "systemdUnits")
+
+
+def _is_mixer_list(fields: Mapping[Any, Any]) -> bool:
+    """Whether these are the settings of Mixer's ``listchecker``, with other entries than addresses."""
+    entries = fields.get("overrides") or (fields.get("entries") if "adapter" in fields else None)
+    is_list = isinstance(entries, list | tuple) and all(isinstance(entry, str) for entry in entries)
+    return is_list and fields.get("entryType", fields.get("entry_type")) != "IP_ADDRESSES"
+
+
+def _is_one_value(value: Any) -> bool:
+    """Whether a field with the name of a secret has a value, and not the settings of a feature such as sessions."""
+    if isinstance(value, Mapping):
+        return bool(value) and value.keys() <= _VALUE_FIELDS
+    return isinstance(value, str)
+
+
+def mask_data(value: Any, names: Collection[str] = (), hide: Hide = _stars) -> Any:
+    """A copy of a resource, a snapshot or other JSON without its secrets.
+
+    Args:
+        value: Plain data.
+        names: Further secret headers and parameters, in lower case.
+        hide: Returns the replacement of each secret.
+    """
+    return _Masker(hide, names).mask(value)
+
+
+def secrets_in(value: Any) -> set[str]:
+    """The secret values in plain data, or in the objects of a resource."""
+    found: set[str] = set()
+
+    def note(secret: str) -> str:
+        found.add(secret)
+        return MASK
+
+    mask_data(value, hide=note)
+    return found
+
+
+def has_hidden_secrets(value: Any) -> bool:
+    """Whether a resource has a mask. It must never be stored or applied, or the mask would become a valid key."""
+    if isinstance(value, str):
+        return HIDDEN in value or CHANGED in value
+    if isinstance(value, Mapping):
+        is_secret = value.get("kind") == "Secret"
+        for data in (value.get("data"), value.get("stringData")) if is_secret else ():
+            if HIDDEN_DATA in (data.values() if isinstance(data, Mapping) else (data,)):
+                return True
+        value = list(value.values())
+    return isinstance(value, list | tuple) and any(map(has_hidden_secrets, value))
+
+
+def secret_names_in(value: Any) -> frozenset[str]:
+    """The headers and parameters that the objects of resources or snapshots compare, or use for tokens."""
+    masker = _Masker(_stars)
+    masker.mask(value)
+    return frozenset(masker.found_names)
+
+
+def mask_file(text: str) -> str:
+    """A page or a log that leaves the machine. Long base64 is masked too, because it may be a secret."""
+    try:
+        text = json.dumps(mask_data(json.loads(text)), indent=1)
+    except (ValueError, RecursionError):
+        text = mask_text(text)
+    return text if "-----BEGIN CERTIFICATE" in text else _BASE64_BLOCK.sub(MASK, text)
