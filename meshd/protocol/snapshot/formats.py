@@ -60,6 +60,10 @@ class Feature:
 
 FEATURES: Final[tuple[Feature, ...]] = (
     Feature("other spellings of denied paths", 14, "Operation.all_spellings", protects=False),
+    Feature("passwords on other routes of a service", 14, "RoutePasswords", protects=False),
+    Feature("the removal of a password from other paths", 14, "CredentialRemoval", protects=False),
+    Feature("redirects to HTTPS before a login page", 14, "HttpsRedirect", protects=False),
+    Feature("closed sites at localhost", 14, "LocalSites", protects=False),
 )
 
 
