@@ -284,7 +284,9 @@ class Worker:
         # Only proxies with a control plane need this module.
         from meshd.protocol.messages.calls import ComparedNames
 
-        self._call_counter.want(read(ComparedNames, names.encode()))
+        compared = read(ComparedNames, names.encode())
+        self._call_counter.want(compared)
+        self._admin.engine.deps.recorder.secret_names |= frozenset(compared.secrets)
 
     def _open_spool(self, directory: str = "") -> Spool:
         if self._spool is None:

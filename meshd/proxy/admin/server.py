@@ -5,7 +5,8 @@ protects against DNS rebinding, where a browser uses another name. Only POST req
 Such a server also checks the client's user, except for readiness and metrics. All servers keep metrics from clients with
 public addresses (``net/access.py``).
 
-No page shows a secret: the snapshot contains only names of secrets, and ``/certs`` shows what any TLS client can see.
+No page shows a secret: ``masking.py`` removes them from the snapshot and the requests, and ``/certs`` shows what any
+TLS client can see.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ import logging
 import zlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any
 from urllib.parse import parse_qs
 
 import attrs
@@ -34,9 +34,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.owners import Contained, Owner, accept_next, report_bug, run_owned
 from meshd.net.timers import Timers
 from meshd.policy.compression.rules import choose_coding
-from meshd.protocol.snapshot.codec import Codecs
 from meshd.protocol.snapshot.listener import DownstreamTls
-from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.engine import Engine
 from meshd.proxy.upstream.endpoint import Host
 from meshd.telemetry.metrics.prometheus import Registry
@@ -362,13 +360,11 @@ class Admin:
         config = self.engine.config
         if config is None:
             return Page(b"no configuration yet\n", 503)
-        if config.services is not None:
-            # Only sidecars in large meshes have on-demand services.
-            from meshd.proxy.admin.dump import dump_with_services
+        from meshd.proxy.admin.dump import dump_snapshot, dump_with_services
 
+        if config.services is not None:
             return Page(dump_with_services(config.snapshot), content_type=_JSON)
-        dump: Any = Codecs().of(Snapshot).write(config.snapshot)
-        return json_page({"version": config.snapshot.version, "snapshot": dump})
+        return json_page({"version": config.snapshot.version, "snapshot": dump_snapshot(config.snapshot)})
 
     def clusters(self, query: Query) -> Page:
         """The hosts with health and load: text in Envoy's format, or JSON with ``?format=json``."""
@@ -451,7 +447,9 @@ class Admin:
             selection = RecordFilter.read(query, wall)
         except ConfigError as error:
             return Page(f"?{error}\n".encode(), 400)
-        return Page(render_records(recorder, selection, now=trio.current_time(), wall=wall), content_type=_JSON)
+        snapshot = None if self.engine.config is None else self.engine.config.snapshot
+        records = render_records(recorder, selection, now=trio.current_time(), wall=wall, snapshot=snapshot)
+        return Page(records, content_type=_JSON)
 
     async def drain(self, _query: Query) -> Page:
         """Drain the engine. The response is sent when the drain has finished."""
