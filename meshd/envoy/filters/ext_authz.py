@@ -14,26 +14,29 @@ from typing import Final
 
 import attrs
 
+from meshd.envoy.filters.aliases import new_path_filters
 from meshd.envoy.filters.predicates import COMPOSITE, WITH_MATCHER, execute_action
 from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, rbac_filter
 from meshd.envoy.filters.rbac_matchers import PERMISSIONS
-from meshd.envoy.formats import remove_underscored, request_mutations, value_format
+from meshd.envoy.formats import request_mutations, value_format
 from meshd.envoy.grpc import grpc_service
+from meshd.envoy.tls import HTTP_FILTER_STATE
 from meshd.envoy.unsupported import check_authorizer, foreign_setting_error, verifies_request_host
 from meshd.envoy.values import (
     HEADER_MUTATION,
     Json,
     duration,
     extension,
+    header_option,
     non_empty,
     request_mutation_filter,
     string_matcher,
     typed,
 )
-from meshd.policy.ext_authz.result import trusted_headers
+from meshd.policy.ext_authz.headers import checked_headers, forged_pattern
 from meshd.protocol.snapshot.cluster import Cluster
 from meshd.protocol.snapshot.filters import ExternalAuthorization, FilterSpec, RouteAuthorization
-from meshd.protocol.snapshot.matches import StringMatch
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 
 HTTP_FILTER: Final = "envoy.filters.http.ext_authz"
 NETWORK_FILTER: Final = "envoy.filters.network.ext_authz"
@@ -63,8 +66,7 @@ def route_authorizer_settings(spec: RouteAuthorization) -> Json:
     """The entries in the ``typed_per_filter_config`` of a route."""
     check = extension(HTTP_FILTER, _HTTP, transport_api_version="V3", **_request_settings(spec.authorization))
     action = execute_action("check", check)
-    forged = remove_underscored(trusted_headers(spec.authorization))
-    edits = {"request_mutations": [*request_mutations(spec.request_headers), *forged]}
+    edits = {"request_mutations": [*request_mutations(spec.request_headers), *_forged_removal(spec.authorization)]}
     return {
         ROUTE_EDITS: typed(f"{HEADER_MUTATION}PerRoute", mutations=edits),
         ROUTE_AUTHORIZER: typed(f"{WITH_MATCHER}PerRoute", xds_matcher={"on_no_match": {"action": action}}),
@@ -80,8 +82,9 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
         # The authorizer itself listens here.
         return []
     rules = _rules(spec, origin)
+    removal = _removal_filters(spec, origin)
     if spec.problem:
-        return [rbac_filter(origin, rules=rules)]
+        return [*removal, rbac_filter(origin, rules=rules)]
     selector = rbac_filter(origin, shadow_rules=rules, shadow_rules_stat_prefix=_PREFIX)
     settings: Json = {
         "failure_mode_allow": spec.fail_open,
@@ -97,9 +100,33 @@ def ext_authz_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> 
             selector,
             extension(NETWORK_FILTER, NETWORK_TYPE, stat_prefix="tcp.", **settings, **_grpc_settings(spec)),
         ]
-    forged = remove_underscored(trusted_headers(spec))
-    removal = [request_mutation_filter("meshd.forged_headers", forged)] if forged else []
-    return [*removal, selector, extension(HTTP_FILTER, _HTTP, **settings, **_request_settings(spec))]
+    check = extension(HTTP_FILTER, _HTTP, **settings, **_request_settings(spec))
+    return [*removal, selector, check, *_checked_header_filters(spec)]
+
+
+def _forged_removal(spec: ExternalAuthorization) -> list[Json]:
+    pattern = forged_pattern(spec)
+    return [{"remove_on_match": {"key_matcher": {"safe_regex": {"regex": pattern}}}}] if pattern else []
+
+
+def _removal_filters(spec: ExternalAuthorization, origin: ConnectionOrigin) -> list[Json]:
+    mutations = _forged_removal(spec)
+    if not mutations or not origin.http:
+        return []
+    filters = [request_mutation_filter("meshd.forged_headers", mutations)]
+    if spec.reroute:
+        # A forged header may have selected the route.
+        filters.append(extension("meshd.forged_headers.reroute", HTTP_FILTER_STATE, clear_route_cache=True))
+        filters += new_path_filters() if origin.rewrites else []
+    return filters
+
+
+def _checked_header_filters(spec: ExternalAuthorization) -> list[Json]:
+    """After the check, only the metadata tells the authorizer's value of a header from the client's."""
+    mutations: list[Json] = []
+    for name in checked_headers(spec):
+        mutations += [{"remove": name}, {"append": header_option(name, f"%DYNAMIC_METADATA({HTTP_FILTER}:{name})%")}]
+    return [request_mutation_filter("meshd.checked_headers", mutations)] if mutations else []
 
 
 def authorizer_clusters(filters: Iterable[FilterSpec], clusters: Mapping[str, Cluster]) -> dict[str, Cluster]:
@@ -166,6 +193,9 @@ def _http_settings(spec: ExternalAuthorization) -> Json:
         allowed_upstream_headers=_name_patterns(spec.upstream_headers),
         allowed_client_headers=_name_patterns(spec.denied_headers),
         allowed_client_headers_on_success=_name_patterns(spec.allowed_headers),
+        dynamic_metadata_from_headers=_name_patterns(
+            tuple(StringMatch(MatchKind.EXACT, name) for name in checked_headers(spec))
+        ),
     )
     service: Json = {"server_uri": server, "path_prefix": spec.path_prefix, "authorization_response": response_headers}
     if spec.added_headers:

@@ -17,14 +17,14 @@ import attrs
 
 from meshd.errors import ResponseFlag
 from meshd.net.http.headers import NameGroups, ResponseHead
-from meshd.policy.authz.aliases import remember_url
+from meshd.policy.authz.aliases import current_route, remember_url
 from meshd.policy.authz.attributes import Subject
 from meshd.policy.authz.filter import DENIED_BODY, ConnectionSubject
 from meshd.policy.authz.index import find_first
 from meshd.policy.authz.rules import Rule, compile_rules
 from meshd.policy.context import FilterContext, filter_step
-from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request, trusted_headers
-from meshd.policy.headers.edits import underscored_pattern
+from meshd.policy.ext_authz.headers import checked_headers, forged_pattern
+from meshd.policy.ext_authz.result import Verdict, edit_headers, edit_request
 from meshd.policy.metadata import compile_metadata_match
 from meshd.protocol.snapshot.filters import CustomMatch, ExternalAuthorization, RouteAuthorization
 from meshd.protocol.snapshot.matches import Recorder, Step
@@ -100,7 +100,7 @@ class ExternalAuthorizer:
         ConfigError: a rule, or a header for the authorizer, is invalid.
     """
 
-    __slots__ = ("_counters", "_enabled", "_forged", "_hints", "_protocol", "_rules", "_specification")
+    __slots__ = ("_checked", "_counters", "_enabled", "_forged", "_hints", "_protocol", "_rules", "_specification")
 
     def __init__(
         self, specification: ExternalAuthorization, context: FilterContext, hints: _Hints | None = None
@@ -111,16 +111,19 @@ class ExternalAuthorizer:
         self._protocol = authorizer_protocol_for(specification, context)
         self._counters = Counters(context.registry)
         self._enabled = None if specification.only_if is None else compile_metadata_match(specification.only_if)
-        # Many servers would join a client's ``x_user`` with the authorizer's ``x-user``.
-        self._forged = NameGroups(underscored_pattern(trusted_headers(specification)).encode())
+        self._forged = NameGroups(forged_pattern(specification).encode())
+        self._checked = tuple(name.encode() for name in checked_headers(specification))
 
     async def __call__(self, exchange: Exchange, next: Next) -> Response | Reply:
         specification = self._specification
-        exchange.request.headers.cut(self._forged)
+        if exchange.connection.destination_port in specification.own_ports and not specification.resource:
+            return await next(exchange)
+        self._remove_forged_headers(exchange)
         matches = exchange.get_state(_EarlyMatches)
         rule = matches[specification] if matches and specification in matches else self._rules.match(exchange)
         selected = rule is not None or (specification.resource and (self._enabled is None or self._enabled(exchange)))
         if not selected or (exchange.route is None and not specification.unrouted):
+            self._remove_checked_headers(exchange)
             return await next(exchange)
         if specification.problem and rule is not None:
             return deny_without_provider(specification, rule)
@@ -131,6 +134,7 @@ class ExternalAuthorizer:
                 reason=f"the request body is larger than the {specification.max_body_size} bytes that the external"
                 f" authorizer {specification.provider} checks: send less, or raise {self._hints.body_limit}",
             )
+        self._remove_checked_headers(exchange)
         outcome = self._apply(exchange, result, self._rules.reason_prefix(rule))
         if isinstance(outcome, Reply):
             outcome.reason += "" if rule is None else rule.spelling_note(exchange)
@@ -138,6 +142,20 @@ class ExternalAuthorizer:
         response = await next(exchange)
         edit_headers(response.head.headers, outcome.response)
         return response
+
+    def _remove_forged_headers(self, exchange: Exchange) -> None:
+        headers = exchange.request.headers
+        if not headers.has_any(self._forged):
+            return
+        headers.cut(self._forged)
+        if self._specification.reroute:
+            # A forged header may have selected the route.
+            exchange.reroute = True
+            current_route(exchange)
+
+    def _remove_checked_headers(self, exchange: Exchange) -> None:
+        for name in self._checked:
+            exchange.request.headers.remove(name)
 
     def selects(self, exchange: Exchange) -> bool:
         """Whether a rule of the CUSTOM policies matches a request."""
@@ -206,7 +224,10 @@ class ExternalAuthorizer:
         """Report to a recorder which rule would call which authorizer, without a call."""
         specification = self._specification
         if not specification.resource:
-            return self._rules.explain(exchange, record)
+            self._remove_forged_headers(exchange)
+            reply = self._rules.explain(exchange, record)
+            self._remove_checked_headers(exchange)
+            return reply
         reason = _describe_call(specification)
         if specification.only_if is not None:
             reason = f"if the metadata {':'.join(specification.only_if.path)} matches: {reason}"

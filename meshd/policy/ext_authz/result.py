@@ -15,8 +15,6 @@ import attrs
 
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.headers.edits import FRAMING
-from meshd.protocol.snapshot.filters import ExternalAuthorization
-from meshd.protocol.snapshot.matches import MatchKind
 from meshd.request.exchange import Reply
 
 _TARGET: Final = re.compile(rb"/[!-\"$-~]*")
@@ -65,11 +63,6 @@ class Verdict:
     def changes_request(self) -> bool:
         """Whether the verdict changes the request."""
         return bool(self.request or self.removed or self.parameters or self.dropped)
-
-
-def trusted_headers(specification: ExternalAuthorization) -> list[str]:
-    """The headers that the application expects from the authorizer, as far as the configuration names them."""
-    return [each.value for each in specification.upstream_headers if each.kind is MatchKind.EXACT]
 
 
 def edit_request(head: RequestHead, verdict: Verdict) -> None:

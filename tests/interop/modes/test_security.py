@@ -84,7 +84,7 @@ AUTHORIZATION = [
         get("/", {"header.grpc-status": "7"}, **GRPC),
     ]),
     Case("all spellings", site() + at_shop(
-        "AuthorizationPolicy", f"action: DENY, rules: [{{{ADMIN}}}]", annotations={"meshd.dev/all-spellings": "true"}), [
+        "AuthorizationPolicy", f"action: DENY, rules: [{{{ADMIN}}}]"), [
         *both("/", ALLOWED), *(get(path, DENIED) for path in ("/admin", "/ADMIN/", "//admin", "/admin;a", "/%61dmin")),
     ]),
     Case("client addresses", site() + at_gateway(
@@ -187,7 +187,7 @@ TOKENS = [
         get("/", ALLOWED, method="OPTIONS", headers={"origin": SITE, "access-control-request-method": "PUT"}),
     ], servers=SIGNS),
     Case("claims at a sidecar", site() + tokens(
-        """outputPayloadToHeader: x-payload, outputClaimToHeaders: [{header: x-user, claim: sub}, {header: x-org, claim: org.id},
+        """outputPayloadToHeader: x-payload, outputClaimToHeaders: [{header: x-user, claim: sub}, {header: x-org, claim: org.id}, {header: user, claim: sub},
            {header: x-groups, claim: groups}, {header: x-plan, claim: 'https://example.com/plan'}]""", at=at_shop) + at_shop(
         "AuthorizationPolicy", f"action: DENY, rules: [{{{ADMIN}, when: [{{key: 'request.auth.claims[groups]', notValues: [admin]}}]}}]"), [
         *both("/admin", {"shop.header.x-user": "ann"}, headers=bearer(groups=["admin"], org={"id": 12345678901})),
@@ -197,6 +197,8 @@ TOKENS = [
         *(call("/", ALLOWED, headers=bearer(org={"id": value})) for value in (True, 2**40, [1, 2.5, None], [], "")),
         call("/", ALLOWED, headers=bearer(**{"https://example.com/plan": "gold"})),
         call("/admin", DENIED, headers=bearer()), call("/", {"shop.header.x-user": None}, headers={"x-user": "forged"}),
+        *(call("/", {"shop.header.user": None, "shop.header.x-payload": None}, method="OPTIONS", headers={"user": "forged", "x-payload": "forged", **more})
+          for more in ({}, {"origin": SITE, "access-control-request-method": "PUT"})),
         call(f"/?a=b&access_token={token()}", {"shop.header.x-user": "ann"}),
         call("/", ALLOWED, headers={"authorization": f"bearer {token()}"}), call("/", ALLOWED, headers=basic("a:b")),
     ], servers=SIGNS),
@@ -265,6 +267,11 @@ CUSTOM = "action: CUSTOM, provider: {name: auth}, rules: [{to: [{operation: {not
 SESSION = {"cookie": "session=good", "x-user": "forged"}
 LOGIN = provider("Http", "pathPrefix: /check, includeRequestHeadersInCheck: [cookie, accept], headersToUpstreamOnAllow: [x-user], "
                  "includeAdditionalHeadersInCheck: {x-real-ip: '%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%'}, headersToDownstreamOnAllow: [set-cookie]")  # fmt: skip
+RETURNED = (
+    "includeRequestHeadersInCheck: [x-key], headersToUpstreamOnAllow: [user, x-key, 'x-auth-*', '*-role', 'cook*']"
+)
+FORGED = dict.fromkeys(("user", "x-key", "x_key", "x-auth-email", "x_auth_email", "a-role", "cookie"), "forged")
+NOT_FORGED = ALLOWED | {f"shop.header.{name}": None for name in FORGED} | {"shop.header.cookie": "forged"}
 CHECKED_SITE = site() + outside("auth") + at_gateway("AuthorizationPolicy", CUSTOM)
 GRPC_SERVICE = outside("auth", protocol="GRPC")
 AUTHORIZERS = [
@@ -272,6 +279,13 @@ AUTHORIZERS = [
         get("/a?b", {"shop.header.x-user": "ann", "auth.path": "/check/a?b"}, headers=SESSION),
         get("/", {"status": 302, "header.set-cookie": "a=1,b=2"}), get("/public", {"auth.calls": None, **ALLOWED}),
     ], LOGIN, servers={"auth": login_proxy}),
+    *(Case(f"forged headers {name}", CHECKED_SITE, [
+        get("/public", NOT_FORGED, headers=FORGED), get("/", NOT_FORGED | {"auth.header.x-key": "forged"} | more, headers=FORGED),
+    ], provider("Http", f"{RETURNED}, {fields}"), servers={"auth": server}) for name, fields, server, more in (
+        ("that the authorizer omits", "", answer(200), {}),
+        ("that it replaces", "clearRouteCache: true", answer(200, b"", [(b"x-key", b"a")]), {"shop.header.x-key": "a"}),
+        ("if it fails", "failOpen: true", answer(500), {}),
+    )),
     Case("HTTP authorizer at a sidecar", site() + outside("auth") + at_shop("AuthorizationPolicy", CUSTOM),
          both("/", {"auth.calls": 1, "shop.body": "order"}, method="POST", body=b"order", headers=basic("a:b")), provider("Http")),
     Case("authorizer with the body", CHECKED_SITE, [

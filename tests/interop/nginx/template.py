@@ -251,6 +251,9 @@ class Template:
         module = "grpc" if own.get("backend-protocol") == "GRPC" and location.service else "proxy"
         if not location.text.startswith(tuple(_items(get("no-auth-locations", _ACME)))):
             yield from self._login(name, login, module)
+        elif "auth-url" in login:
+            # Unlike the controller, meshd removes the authorizer's headers from the requests that it does not check.
+            yield from (f'{module}_set_header {each} "";' for each in _items(login.get("auth-response-headers", "")))
         for unit in "sm":
             if rate := own.get(f"limit-rp{unit}"):
                 zone, burst = site.name_of(location.ingress).replace("-", "_"), get("limit-burst-multiplier", 5)

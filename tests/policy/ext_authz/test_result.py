@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, Verdict, edit_request, trusted_headers
-from meshd.protocol.snapshot.filters import ExternalAuthorization
-from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.policy.ext_authz.result import AuthorizerHeaderEdit, Verdict, edit_request
 from tests.support.builders.exchanges import exchange
 
 
@@ -43,9 +41,3 @@ def test_both_names_change_the_host(name: bytes) -> None:
     head = exchange().request
     edit_request(head, Verdict(request=(AuthorizerHeaderEdit(name, b"other"),)))
     assert head.authority == b"other"
-
-
-def test_a_pattern_is_not_the_name_of_a_trusted_header() -> None:
-    """A client's ``x_role`` would be removed before a DENY rule sees it."""
-    matches = (StringMatch(MatchKind.EXACT, "x-user"), StringMatch(MatchKind.PREFIX, "x-role"))
-    assert trusted_headers(ExternalAuthorization("a", (), upstream_headers=matches)) == ["x-user"]

@@ -74,7 +74,10 @@ def compile_external_authorization(
         for is_tcp in (False, True)
     )
     if problem:
-        return CompiledAuthorizers(http, tcp)
+        # The requests that no rule matches still reach the application, which trusts these headers.
+        named = (each.envoyExtAuthzHttp for each in view.mesh.config.extensionProviders if each.name in providers)
+        trusted = tuple(name for each in named if each is not None for name in each.headersToUpstreamOnAllow)
+        return CompiledAuthorizers(attrs.evolve(http, upstream_headers=_name_matches(trusted)), tcp)
     provider = next(each for each in view.mesh.config.extensionProviders if each.name in providers)
     authorizer = authorizer_of(provider)
     assert authorizer is not None

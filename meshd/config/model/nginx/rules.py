@@ -36,6 +36,7 @@ from meshd.config.model.secrets import CA_SUFFIX
 from meshd.config.model.unsupported.ingress import RefusalScope
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced
 from meshd.grouping import grouped
+from meshd.policy.ext_authz.headers import reserved_names
 from meshd.protocol.snapshot.cluster import TlsMode, UpstreamTls
 from meshd.protocol.snapshot.matches import HeaderOperations
 from meshd.protocol.snapshot.names import outbound_cluster
@@ -393,7 +394,10 @@ class HostRules:
         if path.startswith(controller.without_redirect):
             found = attrs.evolve(found, https_only=False)
         if path.startswith(controller.without_auth):
-            found = attrs.evolve(found, passwords="", auth=None)
+            # The application still trusts the headers of the authorizer. An empty value removes a header.
+            trusted = reserved_names(found.auth.response_headers if found.auth is not None else ())
+            headers = (*((name, "") for name in trusted), *found.request_headers)
+            found = attrs.evolve(found, passwords="", auth=None, request_headers=headers)
         self.secrets.update(filter(None, (found.passwords,)))
         snippet = attrs.evolve(settings.snippet, variables=settings.annotations.variables)
         found = self._inherit(found, host, snippet, location)
