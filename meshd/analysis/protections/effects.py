@@ -24,9 +24,11 @@ from meshd.protocol.snapshot.filters import (
     AccessLists,
     Authorization,
     AuthorizationPolicy,
+    CredentialRemoval,
     ExternalAuthorization,
     Password,
     RateLimitService,
+    RoutePasswords,
     Scoped,
     TokenRules,
 )
@@ -288,6 +290,9 @@ def effects_of(part: Any, resources: Collection[str]) -> Iterator[Effect]:
             yield from (
                 attrs.evolve(each, asks_for_login=True) for each in _policy_effects(part.policies, Matching.DENY)
             )
+        case RoutePasswords() | CredentialRemoval():
+            # They repeat a Password that has a ``Scoped`` of its own.
+            return
         case Password() | AccessList():
             yield Effect(part.resource, matching=Matching.LIMIT, asks_for_login=_asks_for_login(part))
         case TokenRules():

@@ -705,6 +705,49 @@ class Scoped:
         )
 
 
+@attrs.frozen
+class RoutePassword:
+    """A Password for the requests of some routes that match ``rule``, as in ``Scoped``."""
+
+    routes: tuple[tuple[str, int], ...]
+    """The resource and the rule in their ``Origin``."""
+    rule: AuthorizationRule
+    password: Password
+
+
+@attrs.frozen
+class RoutePasswords:
+    """The passwords of published sites, on the other routes to their services. The first that matches applies."""
+
+    passwords: tuple[RoutePassword, ...]
+
+
+@attrs.frozen
+class CredentialRemoval:
+    """Removes the credentials of a Password's users from the requests that match its rule, as in ``Scoped``."""
+
+    sites: tuple[tuple[AuthorizationRule, Password], ...]
+
+
+@attrs.frozen
+class HttpsRedirect:
+    """Sends a route's redirect to HTTPS at once, for the requests that these CUSTOM policies select."""
+
+    policies: tuple[AuthorizationPolicy, ...]
+
+
+@attrs.frozen
+class LocalSites:
+    """Refuses other machines at the sites of ``localhost``."""
+
+    hosts: tuple[StringMatch, ...]
+    """Their authorities; in a chain for TCP, their server names."""
+    clients: tuple[str, ...]
+    """The address blocks that count as the gateway's machine."""
+    own_addresses: tuple[str, ...] = ()
+    """The addresses of that machine, which the gateway adds for Envoy."""
+
+
 FilterSpec = (
     Authorization
     | Fault
@@ -740,4 +783,8 @@ FilterSpec = (
     | InsertedFilter
     | Password
     | Scoped
+    | RoutePasswords
+    | CredentialRemoval
+    | HttpsRedirect
+    | LocalSites
 )
