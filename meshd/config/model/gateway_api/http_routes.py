@@ -59,6 +59,7 @@ from meshd.config.model.discovery.services import with_session_name
 from meshd.config.model.gateway_api.backends import NOT_SUPPORTED, Backends
 from meshd.config.model.unsupported.parts import UnsupportedPart, accepts_unenforced, refusal_reason
 from meshd.config.yaml.document import Document, Key
+from meshd.policy.ext_authz.headers import reserved_spellings
 
 WHOLE_PATH: Final = "^/.*$"
 
@@ -306,8 +307,11 @@ def _without_unsupported(rule: HTTPRouteRule) -> HTTPRouteRule:
 def rules_of(route: HTTPRoute, referrer: Key, backends: Backends) -> tuple[Rule, ...]:
     """All matches of all rules, in the order of the document."""
     rules: list[Rule] = []
+    trusted = _authorizer_headers(route)
     for index, rule in enumerate(route.rules):
         http = _route(rule, index, referrer, backends)
+        if trusted and all(each.externalAuth is None for each in rule.filters):
+            http = _without_headers(http, trusted)
         for match_index, match in enumerate(rule.matches or (HTTPRouteMatch(),)):
             # Without a path, a match of an HTTPRoute means the prefix /; a match of a GRPCRoute has no condition on the
             # path.
@@ -316,6 +320,23 @@ def rules_of(route: HTTPRoute, referrer: Key, backends: Backends) -> tuple[Rule,
                 Rule(attrs.evolve(http, match=matches), (str(referrer), index), match_index if rule.matches else -1)
             )
     return tuple(rules)
+
+
+def _authorizer_headers(route: HTTPRoute) -> tuple[str, ...]:
+    """The headers that the applications of a route expect only from its authorizers, in all spellings."""
+    names: list[str] = []
+    for rule in route.rules:
+        for each in rule.filters:
+            if each.externalAuth is not None and each.externalAuth.http is not None:
+                names += each.externalAuth.http.allowedResponseHeaders
+    return reserved_spellings(names)
+
+
+def _without_headers(http: IstioHTTPRoute, names: tuple[str, ...]) -> IstioHTTPRoute:
+    headers = http.headers or Headers()
+    request = headers.request or HeaderOperations()
+    request = attrs.evolve(request, remove=(*request.remove, *(name for name in names if name not in request.set)))
+    return attrs.evolve(http, headers=attrs.evolve(headers, request=request))
 
 
 def sort_by_precedence(rules: Iterable[Rule]) -> tuple[Rule, ...]:
