@@ -134,19 +134,19 @@ def abort(
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """Roll back the release that is in progress. You must be an editor."""
+    """Roll back the last release. Its version gets no requests until `retry`, even if no other one is ready. You must be an editor."""
     _print_row(_send("abort", name, namespace, version, control), output)
 
 
 @app.command("retry")
 def retry(
     name: NameArgument,
-    version: Annotated[str | None, _version_option("Any running version that gets no requests.")] = None,
+    version: Annotated[str | None, _version_option("Any version that gets no requests.")] = None,
     namespace: NamespaceOption = None,
     control: shared.ControlOrConsoleOption = "",
     output: OutputOption = "table",
 ) -> None:
-    """Retry the last failed release from its first step. You must be an editor."""
+    """Retry the last failed release from its first step, now or when its version runs again. You must be an editor."""
     _print_row(_send("retry", name, namespace, version, control), output)
 
 
@@ -158,7 +158,7 @@ def _send(action: str, name: str, namespace: str | None, version: str | None, co
 
 def _plain(row: RolloutRow) -> dict[str, object]:
     plain = attrs.asdict(row)
-    return {**plain, "inactive": list(plain["inactive"]), "builds": list(plain["builds"])}
+    return {**plain, "inactive": list(plain["inactive"]), "builds": list(plain["builds"]), "errors": list(row.errors)}
 
 
 def _print_row(row: RolloutRow, output: str) -> None:
@@ -170,6 +170,8 @@ def _print_row(row: RolloutRow, output: str) -> None:
 
 
 def _print_warning(row: RolloutRow) -> None:
+    for error in row.errors:
+        print_message(f"error: {row.name}: {error}")
     if row.warning:
         print_message(f"warning: {row.name}: {row.warning}; {row.hint}")
 

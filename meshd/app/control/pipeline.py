@@ -176,6 +176,10 @@ class ConfigPipeline:
         self._deployment_findings = reporter.findings
         await reporter.run()
 
+    def rollout_findings(self) -> tuple[Finding, ...]:
+        """The findings that the status of a Rollout may show."""
+        return (*self.cross_findings(), *self._deployment_findings())
+
     def cross_findings(self) -> tuple[Finding, ...]:
         """The results of the last analysis of all resources."""
         return self._analysis.cross_findings or ()

@@ -7,11 +7,13 @@ from functools import cache, partial
 
 import attrs
 
+from meshd.analysis.analyzers.meshd.deployments import CANNOT_HOLD, REMOVES_OLD_PODS
 from meshd.analysis.analyzers.meshd.rollouts import BYPASSED, CANNOT_SHIFT
 from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import is_etcd
+from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import CallReports, report_interval
@@ -74,12 +76,16 @@ def _callers(reports: CallReports, host: str) -> set[str]:
 
 def _with_findings(rows: Sequence[RolloutRow], findings: Iterable[Finding]) -> tuple[RolloutRow, ...]:
     """Add why a Rollout has no effect. It is no warning of the row, because `meshd check` already shows the finding."""
-    codes = CANNOT_SHIFT.code, BYPASSED.code
-    reasons = grouped((each.resource, each.message) for each in findings if each.code in codes) if rows else {}
-    return tuple(
-        attrs.evolve(row, message="; ".join((row.message, *reasons.get(f"Rollout {row.namespace}/{row.name}", ()))))
-        for row in rows
-    )
+    codes = CANNOT_SHIFT.code, BYPASSED.code, CANNOT_HOLD.code, REMOVES_OLD_PODS.code
+    by_resource = grouped((each.resource, each) for each in findings if each.code in codes) if rows else {}
+
+    def with_findings(row: RolloutRow) -> RolloutRow:
+        own = by_resource.get(f"Rollout {row.namespace}/{row.name}", ())
+        reasons = (finding.message for finding in own if finding.level is not Level.ERROR)
+        errors = dict.fromkeys(finding.message for finding in own if finding.level is Level.ERROR)
+        return attrs.evolve(row, message="; ".join((row.message, *reasons)), errors=tuple(errors))
+
+    return tuple(map(with_findings, rows))
 
 
 def _instances(nodes: Iterable[Node], activity: ServiceActivity | None) -> Iterator[Registered]:

@@ -18,6 +18,7 @@ from meshd.protocol.messages.graph import MAX_NAME_LENGTH
 from meshd.protocol.messages.rollouts import (
     ABORT,
     ACCEPT,
+    BY_DEPLOY,
     DEPLOY,
     ERRORS,
     FAILED,
@@ -156,6 +157,12 @@ def decide(observation: Observation, attempt: Attempt) -> Step:
     if row is None or version is None:
         return starting if unready else Wait("waiting for the Rollout")
     inactive = next((each for each in row.inactive if each.version == version), None)
+    if inactive is not None and inactive.aborted:
+        command = f"meshd rollout retry {row.name} -n {row.namespace} --version {version}"
+        reason = (
+            f"{version_name(version)} was rolled back: {inactive.reason}; to deploy it again, first run `{command}`"
+        )
+        return Failure(reason, is_verdict=True)
     if inactive is not None and _is_verdict(inactive, row, attempt):
         return Failure(
             f"{version_name(version)} was rolled back: {inactive.reason}", is_verdict=version not in row.unready
@@ -167,7 +174,7 @@ def decide(observation: Observation, attempt: Attempt) -> Step:
     if not observation.old and observation.ready_versions == {version}:
         return _judge_alone(row, version, inactive)
     if inactive is not None:
-        return RolloutRequest(RETRY, row.name, row.namespace, version)
+        return RolloutRequest(RETRY, row.name, row.namespace, version, BY_DEPLOY)
     return _accept_request(row, version, attempt) or _follow_release(observation, row, version)
 
 
@@ -307,4 +314,4 @@ def failure_report(observation: Observation, failure: Failure) -> RolloutRequest
 
 
 def _reported_reason(reason: str) -> str:
-    return mask_unprintable(f"in `meshd rollout deploy`, {reason}")[:MAX_NAME_LENGTH]
+    return mask_unprintable(f"{BY_DEPLOY}, {reason}")[:MAX_NAME_LENGTH]

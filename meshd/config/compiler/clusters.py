@@ -245,7 +245,10 @@ def compile_clusters(
     if service.split is not None and service.split.subsets:
         # The calls to all subsets count for the release.
         versions = dict.fromkeys(("", *versions), names.EITHER_VERSION) | service.split.subsets
-    builder = _ClusterBuilder(service, client, tls_client, rules, versions)
+    problems = {}
+    if service.split is not None:
+        problems = {subset.name: service.split.subset_problem(subset.labels) for subset in merged.subsets}
+    builder = _ClusterBuilder(service, client, tls_client, rules, versions, problems)
     return tuple(builder.cluster(*each) for each in _cluster_policies(service, merged))
 
 
@@ -360,6 +363,8 @@ class _ClusterBuilder:
     rules: tuple[NamedResource[DestinationRule], ...]
     versions: Mapping[str, str]
     """The label ``version`` of each subset."""
+    problems: Mapping[str, str]
+    """Why a Rollout may leave each subset without endpoints."""
 
     def cluster(self, port: Port, subset: str, policy: TrafficPolicy, part: str) -> Cluster:
         service = self.service
@@ -407,7 +412,7 @@ class _ClusterBuilder:
             dns_refresh=self.client.dns_refresh if service.source is Source.DNS else 0.0,
             tls_reason=reason,
             rules=tuple(str(rule) for rule in self.rules),
-            health_problem=_NO_LOCAL_WORKLOAD if service.same_node else "",
+            health_problem=_NO_LOCAL_WORKLOAD if service.same_node else self.problems.get(subset, ""),
         )
 
     def _tls(self, port: int, subset: str, policy: TrafficPolicy) -> tuple[UpstreamTls | None, str]:

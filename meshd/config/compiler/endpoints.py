@@ -142,10 +142,12 @@ def compile_endpoints(
             chosen = [each for each in candidates if selects(labels, each[0].labels)]
             unready = [each for each in chosen if each[0].unready and caller.knows_unready]
             chosen = [each for each in chosen if not each[0].unready]
-            chosen = [each for each in chosen if not each[0].last_choice] or chosen
             name = names.with_rollout(names.outbound_cluster(number, subset, service.host), part)
-            if split is not None and name not in caller.passthrough:
-                chosen = _split_endpoints(chosen, split, part)
+            if split is None or name in caller.passthrough:
+                chosen = _preferred(chosen)
+            else:
+                allowed = [each for each in chosen if not split.is_blocked(each[0].labels, dict(labels))]
+                chosen = _split_endpoints(_preferred(allowed), split, part)
             access = network_access
             if access is not None:
                 if name in caller.passthrough:
@@ -158,6 +160,10 @@ def compile_endpoints(
             groups.append(EndpointGroup(name, (*ordered, *(each for _, each in unready if each.unready))))
             usage.add(name, groups[-1], len(ordered))
     return tuple(groups)
+
+
+def _preferred(endpoints: list[tuple[Backend, Endpoint]]) -> list[tuple[Backend, Endpoint]]:
+    return [each for each in endpoints if not each[0].last_choice] or endpoints
 
 
 def _with_rollout_subsets(

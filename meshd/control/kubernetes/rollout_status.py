@@ -32,9 +32,13 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
         "Progressing": not is_late if is_starting else row.phase in (HELD, PROGRESSING),
         "Promoted": row.phase == PROMOTED and not is_starting,
         "Failed": is_late if is_starting else has_failed,
+        "Error": bool(row.errors),
     }
     phase = _STARTING if is_starting else row.phase.capitalize()
-    message = _message(row, starting, warnings)
+    message = "; ".join((*(f"error: {error}" for error in row.errors), _message(row, starting, warnings)))
+    if row.errors and not (values["Progressing"] or values["Failed"]):
+        # `kubectl get` shows only the phase.
+        phase = "Error"
     earlier = (existing.get("status") or {}).get("conditions") or ()
     times = {(each.get("type"), each.get("status")): each.get("lastTransitionTime") for each in earlier}
     conditions = [
@@ -56,6 +60,7 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
         "cause": "" if is_starting else row.cause,
         "message": message,
         "warnings": list(warnings),
+        "errors": list(row.errors),
         "conditions": conditions,
     }
 
@@ -90,10 +95,11 @@ def events_of(existing: Mapping[str, Any], status: Mapping[str, Any], now: str) 
     ):
         news.append(("Warning", "NeverReady", f"{before.get('canary')} was replaced before it became ready"))
     if any(status[name] != before.get(name) for name in _STATE_FIELDS):
-        has_failed = any((each["type"], each["status"]) == ("Failed", "True") for each in status["conditions"])
-        news.append(("Warning" if has_failed else "Normal", status["phase"], status["message"]))
-    known = before.get("warnings") or ()
-    news.extend(("Warning", "Problem", each) for each in status["warnings"] if each not in known)
+        is_bad = any(each["type"] in ("Failed", "Error") and each["status"] == "True" for each in status["conditions"])
+        news.append(("Warning" if is_bad else "Normal", status["phase"], status["message"]))
+    for field in ("errors", "warnings"):
+        known = before.get(field) or ()
+        news.extend(("Warning", "Problem", each) for each in status[field] if each not in known)
     subject = {name: metadata.get(name) for name in ("name", "namespace", "uid")}
     for number, (level, reason, message) in enumerate(news):
         name = f"rollout-{metadata['uid']}.{metadata['resourceVersion']}.{number}"

@@ -173,7 +173,9 @@ class RolloutReporter:
 
     async def _write(self, summary: RolloutSummary, findings: Sequence[Finding]) -> None:
         row, path = summary.row, path_of(summary.document)
-        warnings = list(dict.fromkeys(each.message for each in findings))
+        errors = dict.fromkeys(each.message for each in findings if each.level is Level.ERROR)
+        row = attrs.evolve(row, errors=tuple(errors))
+        warnings = list(dict.fromkeys(each.message for each in findings if each.level is not Level.ERROR))
         if row.warning:
             warnings.append(f"{row.warning}; {row.hint}")
         existing = await self.server.exchange("GET", path)

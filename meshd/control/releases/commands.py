@@ -8,6 +8,7 @@ import attrs
 
 from meshd.control.releases.intent import Deployed
 from meshd.control.releases.progress import Progress
+from meshd.control.releases.record import ABORT_REASON
 from meshd.control.releases.states import Held
 from meshd.control.releases.steps import accept_unjudged
 from meshd.errors import ConfigError
@@ -53,15 +54,23 @@ def apply_request(
     is_other_version = request.version not in (None, progress.canary)
     subject = "no release" if request.version is None else f"no release of {version_name(request.version)}"
     if request.action == ABORT:
-        if is_other_version or progress.candidate is None:
+        # After meshd's own rollback, a version still serves while the stable one is down. An operator can forbid that.
+        version = progress.candidate if request.is_automatic else progress.canary
+        if is_other_version or version is None or version in progress.aborted_versions:
             raise ConfigError(f"{subject} is in progress, because {progress.summary}")
-        reason = f"{operator} has aborted the release"
-        return progress.fail(BY_OPERATOR, f"{reason}: {request.reason}" if request.reason else reason, now)
+        reason = f"{operator} {ABORT_REASON}" + (f": {request.reason}" if request.reason else "")
+        return progress.fail(BY_OPERATOR, reason, now) if request.is_automatic else progress.abort(version, reason, now)
     if request.action == ACCEPT:
         if is_other_version or progress.candidate is None or not unjudgeable:
             raise ConfigError(f"{subject} has stopped waiting for requests: {progress.summary}")
         return accept_unjudged(progress, unjudgeable, now)
     if request.action == START:
+        version = request.version
+        if version is None and progress.candidate is None:
+            version = next((each for each in reversed(progress.held_versions) if each in ready), None)
+        if version != progress.candidate and version in progress.held_versions:
+            # Another version has replaced it while it was held.
+            return _retry(progress, attrs.evolve(request, version=version), ready, now)
         if is_other_version or not isinstance(progress.state, Held):
             raise ConfigError(f"{subject} is held, because {progress.summary}")
         return progress.begin(progress.state.version, now)
@@ -71,7 +80,7 @@ def apply_request(
         for other in sorted(progress.new_versions(ready) - {version}):
             progress = progress.without_traffic(other, f"{operator} has promoted {version_name(version)}")
         return progress.promote(version, operator, now)
-    return _retry(progress, request.version, ready, now)
+    return _retry(progress, request, ready, now)
 
 
 def _deploy(progress: Progress, request: RolloutRequest, now: float) -> Progress:
@@ -85,8 +94,15 @@ def _deploy(progress: Progress, request: RolloutRequest, now: float) -> Progress
     return progress if version in progress.failed_versions else progress.want(version, now)
 
 
-def _retry(progress: Progress, requested: str | None, ready: Collection[str], now: float) -> Progress:
-    version = _version_to_retry(progress, requested)
+def _retry(progress: Progress, request: RolloutRequest, ready: Collection[str], now: float) -> Progress:
+    version = _version_to_retry(progress, request.version, ready)
+    if request.is_automatic and version in progress.aborted_versions:
+        raise ConfigError(f"{version_name(version)} was aborted: allow it again with `meshd rollout retry`")
+    if request.is_automatic and version in progress.held_versions:
+        return progress.hold(version, now)
+    if version in progress.failed_versions and version not in ready:
+        # Its instances have been removed. The release begins when it is deployed again.
+        return progress.forget(version, now)
     _check_ready(version, ready)
     if progress.is_unwanted(version):
         raise ConfigError(f"the Deployment no longer has the template of {version_name(version)}: deploy it again")
@@ -103,9 +119,11 @@ def _version_to_promote(progress: Progress, ready: Collection[str]) -> str:
     raise ConfigError(f"no release is in progress: name the version with --version; {_ready_text(ready)}")
 
 
-def _version_to_retry(progress: Progress, version: str | None) -> str:
+def _version_to_retry(progress: Progress, version: str | None, ready: Collection[str]) -> str:
     if version is None:
         version = progress.canary if progress.phase == FAILED else None
+        if version is None and progress.candidate is None:
+            version = next((each for each in reversed(progress.aborted_versions) if each in ready), None)
         if version is None:
             raise ConfigError(f"no release has failed, because {progress.summary}: name the version with --version")
     if progress.stable is None:

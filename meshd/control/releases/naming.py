@@ -67,12 +67,15 @@ def _choose_version(
     if not build.id or (is_early and build.label in progress.versions) or _is_recreated(build, progress, instances):
         # The stored versions are labels, from a time without known builds.
         return build.label
-    originals = _possible_originals(build, progress)
+    aborted = _aborted_originals(build, progress)
+    if aborted is None:
+        return None
+    originals = [*_possible_originals(build, progress), *aborted]
     if originals and not build.content and not instance.is_serving:
         # Its tag may lead to another image, which the node has not pulled yet.
         return None
     copied = (each.version for each in reversed(originals) if build.content and each.content in ("", build.content))
-    version = next(copied, None)
+    version = aborted[-1].version if aborted and not build.content else next(copied, None)
     if version is None:
         version = _shared_version(build, progress, is_early=is_early)
     if version is None:
@@ -92,6 +95,18 @@ def _is_recreated(build: Build, progress: Progress, instances: Sequence[Instance
     # `meshd rollout deploy` starts a new build beside the stable one.
     is_beside_stable = build.label == progress.stable and any(each.build.key == (build.label, "") for each in instances)
     return progress.phase == PROGRESSING or not is_beside_stable
+
+
+def _aborted_originals(build: Build, progress: Progress) -> list[Build] | None:
+    """Return the aborted builds that a pod template restarts; None until its Deployment has been read."""
+    own = (each for each in progress.builds if each.is_of_deployment and each.has_same_owner(build))
+    aborted = [each for each in own if each.version in progress.aborted_versions]
+    intent = next((intent for intent in progress.intents if intent.owns(build)), None)
+    if intent is not None and intent.build == build.key:
+        return [each for each in aborted if each.id in intent.restart_of]
+    alike = (each for each in aborted if (each.label, each.tag) == (build.label, build.tag))
+    restarted = [each for each in alike if each.restarted_at != build.restarted_at]
+    return None if restarted and intent is not None else restarted
 
 
 def _possible_originals(build: Build, progress: Progress) -> list[Build]:
@@ -193,6 +208,9 @@ def _updated_builds(progress: Progress, instances: Sequence[Instance], now: floa
         builds.append(attrs.evolve(build, content=content, was_stable=was_stable, gone_at=gone_at))
     # The stable version may only be restarting.
     keys.update(each.key for each in progress.builds_of(progress.stable)[-MAX_GONE_BUILDS:])
+    # An aborted build must be recognized when it is deployed again.
+    aborted = [each.key for each in builds if each.version in progress.aborted_versions]
+    keys.update(aborted[-MAX_GONE_BUILDS:])
     forgotten = [each for each in builds if each.key not in keys][:-MAX_GONE_BUILDS]
     return tuple(each for each in builds if each not in forgotten)
 

@@ -121,9 +121,17 @@ class Progress:
                 new = version
             case Replacing():
                 old, new = self.state.old, self.state.new
-        builds = tuple((build.key, build.version) for build in self.builds)
-        release = "" if new is None else f"{self.started:.3f}"
-        return Split(old, new, self.percent, tuple(last_choices), self.summary, builds, release=release)
+        return Split(
+            old,
+            new,
+            self.percent,
+            tuple(last_choices),
+            self.summary,
+            builds=tuple((build.key, build.version) for build in self.builds),
+            release="" if new is None else f"{self.started:.3f}",
+            aborted=self.aborted_versions,
+            held=self.held_versions,
+        )
 
     @property
     def summary(self) -> str:
@@ -164,6 +172,27 @@ class Progress:
     @property
     def failed_versions(self) -> list[str]:
         return [inactive.version for inactive in self.inactive if inactive.failed]
+
+    @property
+    def rejected(self) -> list[InactiveVersion]:
+        """The failed versions, without those that were only absent."""
+        return [inactive for inactive in self.inactive if inactive.failed and not inactive.standby]
+
+    @property
+    def aborted_versions(self) -> tuple[str, ...]:
+        return tuple(inactive.version for inactive in self.inactive if inactive.aborted)
+
+    @property
+    def held_versions(self) -> tuple[str, ...]:
+        """Those that ``manualStart`` holds, or held until another version has replaced them."""
+        replaced = tuple(inactive.version for inactive in self.inactive if inactive.held)
+        return (*replaced, self.state.version) if isinstance(self.state, Held) and not self.postponement else replaced
+
+    @property
+    def started_versions(self) -> tuple[str, ...]:
+        """Those that have been stable, or have had a release."""
+        returning = {self.state.version} if isinstance(self.state, Returning) else set()
+        return tuple(sorted((self.versions | returning).difference(self.held_versions)))
 
     def new_versions(self, versions: Collection[str]) -> set[str]:
         """Return those that have had no release, and may be wanted."""
@@ -219,7 +248,7 @@ class Progress:
         tries: set[str] = set()
         for build in self.builds_of(version):
             tries.update(takewhile(lambda each: each != self.stable, self._originals(build)))
-        if any(each.failed and not each.standby for each in self.inactive if each.version in tries):
+        if any(inactive.version in tries for inactive in self.rejected):
             return Doubt(MAX_DOUBT)
         return Doubt(self.doubt.requests if tries else 0)
 
@@ -239,8 +268,15 @@ class Progress:
         """Return the state after the team has deployed a version in the place of the stable one."""
         if self.stable is None or version in (self.stable, self.candidate) or self.state == Returning(version):
             return self
+        if any(inactive.version == version for inactive in self.rejected):
+            # Tools apply a build again by themselves, so only `meshd rollout retry` ends a decision against it.
+            return self
         if self.was_stable(version) and version not in self.failed_versions:
             return self._make_room_for(version).enter(Returning(version), now)
+        return self.forget(version, now)
+
+    def forget(self, version: str, now: float) -> Progress:
+        """Return the state in which an inactive version counts as new."""
         builds = tuple(
             attrs.evolve(build, was_stable=False) if build.version == version else build for build in self.builds
         )
@@ -256,10 +292,12 @@ class Progress:
         """Return a change within the same phase and step."""
         return attrs.evolve(self, state=state)
 
-    def without_traffic(self, version: str, reason: str, *, failed: bool = False, standby: bool = True) -> Progress:
-        """Return the state in which a version is not released again by itself."""
-        inactive = (*self._activate(version).inactive, InactiveVersion(version, reason, failed, standby))
-        return attrs.evolve(self, inactive=inactive[-MAX_INACTIVE_VERSIONS:])
+    def without_traffic(
+        self, version: str, reason: str, *, failed: bool = False, standby: bool = True, held: bool = False
+    ) -> Progress:
+        """Return the state in which a version is not released again by itself. One that is held now remains so."""
+        held = held or version in self.held_versions
+        return self._deactivate(InactiveVersion(version, reason, failed, standby and not held, held=held))
 
     def with_stable(self, version: str, now: float) -> Progress:
         """Return the state in which a version is stable. The one before it counts as new if it runs."""
@@ -335,6 +373,15 @@ class Progress:
         # A version that was only absent has not served badly.
         progress = self.without_traffic(self.candidate, reason, failed=True, standby=cause == NO_INSTANCE)
         return progress.enter(Failed(self.candidate, cause, reason), now)
+
+    def abort(self, version: str, reason: str, now: float) -> Progress:
+        """Return the state after an operator's decision against the candidate, or a version that has failed."""
+        progress = self._deactivate(InactiveVersion(version, reason, failed=True, aborted=True))
+        return progress.enter(Failed(version, BY_OPERATOR, reason), now)
+
+    def _deactivate(self, added: InactiveVersion) -> Progress:
+        inactive = (*self._activate(added.version).inactive, added)
+        return attrs.evolve(self, inactive=inactive[-MAX_INACTIVE_VERSIONS:])
 
     def _activate(self, version: str) -> Progress:
         return attrs.evolve(self, inactive=tuple(inactive for inactive in self.inactive if inactive.version != version))

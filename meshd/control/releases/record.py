@@ -1,6 +1,8 @@
-"""The stored form of ``Progress``, and the migration of the records of 0.4.0 and 0.5.0. Pure."""
+"""The stored form of ``Progress``, and the migration of the records of earlier releases. Pure."""
 
 from __future__ import annotations
+
+from typing import Final
 
 import attrs
 
@@ -24,7 +26,19 @@ from meshd.control.releases.states import (
     Unjudged,
 )
 from meshd.control.releases.verdict import Sample
-from meshd.protocol.messages.rollouts import FAILED, HELD, PROGRESSING, PROMOTED, UNDECIDED, UNJUDGED, InactiveVersion
+from meshd.protocol.messages.rollouts import (
+    BY_DEPLOY,
+    FAILED,
+    HELD,
+    PROGRESSING,
+    PROMOTED,
+    UNDECIDED,
+    UNJUDGED,
+    InactiveVersion,
+)
+
+ABORT_REASON: Final = "has aborted the release"
+"""It follows the operator's name. In the records of 0.8.0 and earlier, nothing else marks an abort."""
 
 
 @attrs.frozen
@@ -121,7 +135,7 @@ def from_record(record: Record) -> Progress:
         state=_read_state(record),
         stable=record.stable,
         since=record.since,
-        inactive=record.inactive,
+        inactive=tuple(map(_read_inactive, record.inactive)),
         usual=record.usual,
         intents=record.intents,
         deployed=record.deployed,
@@ -134,6 +148,13 @@ def from_record(record: Record) -> Progress:
         if build.is_restored and build.version not in progress.failed_versions:
             progress = progress.want(build.version, record.since)
     return progress
+
+
+def _read_inactive(stored: InactiveVersion) -> InactiveVersion:
+    _, abort, details = stored.reason.partition(f" {ABORT_REASON}")
+    if stored.failed and abort and not details.startswith(f": {BY_DEPLOY}"):
+        return attrs.evolve(stored, aborted=True)
+    return stored
 
 
 def _read_build(stored: StoredBuild) -> Build:

@@ -32,7 +32,15 @@ from meshd.control.releases.states import (
 from meshd.control.releases.steps import MAX_CANARY_ABSENCE, Decision, compare_again, is_gone, judge
 from meshd.control.releases.verdict import Limits, Sample, Verdict, compare_outcomes, percent
 from meshd.control.releases.waiting import MIN_STEP_REQUESTS, with_fitting_steps
-from meshd.protocol.messages.rollouts import ERRORS, NO_REQUESTS, PROGRESSING, SERVING, version_name
+from meshd.protocol.messages.rollouts import (
+    BY_OPERATOR,
+    ERRORS,
+    NO_REQUESTS,
+    PROGRESSING,
+    SERVING,
+    InactiveVersion,
+    version_name,
+)
 
 MAX_STABLE_ABSENCE: Final = 20.0
 """Seconds without a ready instance after which the version that serves instead is stable. A restart takes less."""
@@ -44,6 +52,8 @@ MAX_UNSUCCESSFUL: Final = 50
 """The calls in a row without a success after which a stable version is compared with an earlier one."""
 ALONE_ERROR_INCREASE: Final = 0.1
 """The rise of the error rate that counts outside a release. Smaller ones happen to every service."""
+FAILED_BEFORE: Final = "failed_before"
+"""The cause when a version that was rolled back earlier is deployed again."""
 
 
 def decide(rollout: Rollout, progress: Progress, facts: Facts, now: float) -> Decision:
@@ -126,8 +136,19 @@ def _follow_versions(rollout: Rollout, progress: Progress, facts: Facts, now: fl
         return _release_newest(rollout, progress, new, facts, now)
     if isinstance(state, Failed) and state.cause == NO_INSTANCE:
         is_back = state.version in facts.ready and not progress.is_unwanted(state.version)
-        return progress.begin(state.version, now) if is_back else None
-    return None
+        if is_back:
+            return progress.begin(state.version, now)
+    return _repeat_failure(progress, now) if isinstance(state, Result) else None
+
+
+def _repeat_failure(progress: Progress, now: float) -> Progress | None:
+    """Return the state that says why an update gets no release, if its version has failed in an earlier one."""
+    updates = {intent.version for intent in progress.intents_for(progress.stable) if intent.replicas}
+    rejected = [inactive for inactive in progress.rejected if inactive.version in updates]
+    if not rejected or progress.canary in updates - {None}:
+        return None
+    latest = rejected[-1]
+    return progress.enter(Failed(latest.version, BY_OPERATOR if latest.aborted else FAILED_BEFORE, latest.reason), now)
 
 
 def _is_abandoned(progress: Progress, facts: Facts, now: float) -> bool:
@@ -158,11 +179,11 @@ def _version_order(version: str) -> list[tuple[int, str]]:
 
 def _successor(progress: Progress, facts: Facts, *, has_new: bool) -> str | None:
     """Return the known version that takes the place of a stable one without instances."""
-    # A version that waits for its second try has failed its first one.
-    has_candidate = progress.candidate in facts.ready and progress.postponement is None
+    # A held version waits for an operator, or has failed its first try.
+    has_candidate = progress.candidate in facts.ready and not isinstance(progress.state, Held)
     if has_candidate and isinstance(progress.state, Confirming):
         return progress.candidate
-    running = [inactive for inactive in progress.inactive if inactive.version in facts.ready]
+    running = _running_reserves(progress, facts)
     for inactive in reversed(running):
         is_acceptable = inactive.standby and not progress.is_unwanted(inactive.version)
         if is_acceptable or (has_candidate and not inactive.failed):
@@ -172,6 +193,11 @@ def _successor(progress: Progress, facts: Facts, *, has_new: bool) -> str | None
     # A decision against a version stands while it serves, but the next one must be compared with something.
     running.sort(key=lambda inactive: not inactive.failed)
     return running[-1].version if running and has_new else None
+
+
+def _running_reserves(progress: Progress, facts: Facts) -> list[InactiveVersion]:
+    """Return the inactive versions that could serve."""
+    return [inactive for inactive in progress.inactive if inactive.version in facts.ready and not inactive.is_blocked]
 
 
 def _take_over(progress: Progress, serving: str, now: float) -> Progress:
@@ -204,7 +230,7 @@ def _release_newest(rollout: Rollout, progress: Progress, new: list[str], facts:
         progress = progress.replace_stable(larger, Stable(), now)
     for other in others:
         reason = f"{version_name(version)} has replaced it"
-        progress = progress.without_traffic(other, reason, standby=not rollout.manualStart)
+        progress = progress.without_traffic(other, reason, held=rollout.manualStart)
     return _begin(rollout, progress, version, now)
 
 
@@ -235,7 +261,7 @@ def _watch_stable(rollout: Rollout, progress: Progress, facts: Facts, now: float
         problem = result.reason if result.cause == ERRORS else ""
     if isinstance(state, Replacing) and state.new == stable:
         return progress.with_state(attrs.evolve(state, result=result))
-    running = [inactive for inactive in progress.inactive if inactive.version in facts.ready]
+    running = _running_reserves(progress, facts)
     if progress.held_updates(stable):
         # Kubernetes is about to remove these pods.
         running = [inactive for inactive in running if not progress.is_unwanted(inactive.version)]

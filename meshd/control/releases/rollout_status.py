@@ -70,8 +70,11 @@ def rollout_row(
     elif progress.stable is None and len(ready) > 1:
         warning = f"{_names(ready)} all get requests, because the stable version is unknown"
         hint = f"name it in the field `stable`, or with {promote}"
-    elif (split := progress.split) and ready and progress.stable not in ready and not is_confirming:
-        serving = _names(split.select(sorted(ready), str))
+    elif (split := progress.split) and ready and not _unblocked(progress, ready):
+        reason, hint = split.explain_block(ready)
+        warning = f"no version gets requests, because {reason}"
+    elif split and ready and progress.stable not in ready and not is_confirming:
+        serving = _names(split.select(_unblocked(progress, ready), str))
         warning = f"the stable version, {stable}, has no ready instance, so all requests go to {serving}"
         hint = f"start {stable} again, or accept another version with {promote}"
     elif (progress.phase, progress.cause) == (UNJUDGED, ERRORS):
@@ -81,6 +84,8 @@ def rollout_row(
         warning = f"{document.annotations[LABEL_PROBLEM]}, so the defaults apply"
         hint = 'write "true", "false", or the duration of a step, such as 30s'
     message = progress.describe(share)
+    if any(each.version == progress.canary and progress.is_wanted(each.version) for each in progress.rejected):
+        message += f"; undo the update, or release it again with `meshd rollout retry {name} -n {document.namespace}`"
     if decision.waiting:
         message += f"; {decision.waiting}"
     return RolloutRow(
@@ -179,11 +184,16 @@ def _share_in_force(progress: Progress, ready: Collection[str]) -> int:
     """Return the share that proxies apply. They send nothing to a version without instances."""
     split = progress.split
     second = progress.state.new if isinstance(progress.state, Replacing) else progress.canary
-    if split is None or second not in ready:
+    unblocked = _unblocked(progress, ready)
+    if split is None or second not in unblocked:
         return 0
-    if split.select(sorted(ready), str) == [second]:
+    if split.select(unblocked, str) == [second]:
         return 100
     return progress.percent
+
+
+def _unblocked(progress: Progress, versions: Collection[str]) -> list[str]:
+    return sorted(set(versions).difference(progress.aborted_versions, progress.held_versions))
 
 
 def _names(versions: Iterable[str]) -> str:

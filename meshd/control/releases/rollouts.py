@@ -10,17 +10,17 @@ import logging
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
 
 import attrs
 import trio
 
 from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
-from meshd.config.kinds.registry import CORE
+from meshd.config.kinds.registry import CORE, MESHD
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.discovery.split import Split
-from meshd.config.model.discovery.workloads import Backends, ready_versions, selects
+from meshd.config.model.discovery.workloads import Backend, Backends, ready_versions, selects
 from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
@@ -86,6 +86,8 @@ ROLLBACK_TIMEOUT: Final = 2.0
 """Seconds for which a rollback waits for the shared state."""
 WRITE_TIMEOUT: Final = 6.0
 """The same for other changes. An API server can be slow, but the next rollback also waits for this write."""
+IMPLIED_SUFFIX: Final = ".aborted"
+"""Ends the name of a Rollout that exists only because a version was aborted."""
 
 
 @attrs.define(eq=False)
@@ -150,6 +152,15 @@ class _Watch:
             self.direct = self.direct.scaled(min(self.direct.requests, RECENT_CALLS)) + calls
 
     @property
+    def is_implied(self) -> bool:
+        return self.document.derived and self.document.name.endswith(IMPLIED_SUFFIX)
+
+    @property
+    def is_shown(self) -> bool:
+        """A service that was removed after an abort must not be reported for ever."""
+        return not (self.is_implied and self.has_instances and not self.instances)
+
+    @property
     def portless_owners(self) -> frozenset[str]:
         owners = frozenset(pod.build.owner for pod in self.portless)
         return owners.difference(instance.build.owner for instance in self.instances)
@@ -164,7 +175,8 @@ class _Watch:
     @property
     def split(self) -> Split | None:
         instances = self.instances if self.has_instances else None
-        split = split_with_holds(self.progress, instances, self.facts.stable_absence)
+        is_manual = self.document.resource.manualStart
+        split = split_with_holds(self.progress, instances, self.facts.stable_absence, is_manual=is_manual)
         # A new template that has lost the port must not replace the pods that have it.
         keys = {pod.build.key for pod in self.portless if pod.build.owner in self.portless_owners}
         return split and attrs.evolve(split, portless=tuple(sorted(keys)))
@@ -208,6 +220,14 @@ def _is_rollout(document: Document) -> bool:
     return isinstance(document.resource, Rollout)
 
 
+@lru_cache
+def _implied_rollout(host: str, namespace: str) -> Document:
+    """A label's Rollout ends with the instances that have the label, but an abort must outlast them."""
+    name = host.partition(".")[0]
+    service = name if resolve(name, namespace) == host else host
+    return Document("Rollout", f"{MESHD}/v1", namespace, f"{service}{IMPLIED_SUFFIX}", Rollout(service), derived=True)
+
+
 @attrs.define(eq=False)
 class Rollouts:
     """The Rollouts of one control plane."""
@@ -215,6 +235,7 @@ class Rollouts:
     _deps: RolloutDependencies
     _watches: dict[ServiceKey, _Watch] = attrs.field(factory=dict, init=False)
     _stored: dict[ServiceKey, Progress] = attrs.field(factory=dict, init=False)
+    _has_read: bool = attrs.field(default=False, init=False)
     _deleted: dict[ServiceKey, float] = attrs.field(factory=dict, init=False)
     """When the written Rollouts were deleted whose state is still stored."""
     _rollouts: ChunkCache[Document, Document] = attrs.field(factory=lambda: _selection(is_rollout=True), init=False)
@@ -230,13 +251,19 @@ class Rollouts:
     def with_status(self, documents: Sequence[Document]) -> Sequence[Document]:
         """Note the Rollouts among the resources, and return the resources with the decisions about them."""
         found = grouped((service_key(each), each) for each in self._rollouts(documents))
-        if not (found or self._watches):
+        if not self._has_read or found.keys() - self._watches.keys():
+            self._read_stored()
+        if not (found or self._watches or self._stored):
             return documents
         before, self._watches, now = self._watches, {}, trio.current_time()
+        deleted = self._deleted | {key: now for key, watch in before.items() if not watch.document.derived}
+        self._deleted = {key: at for key, at in deleted.items() if key in self._stored and key not in found}
+        for key, progress in self._stored.items():
+            if progress.aborted_versions and key not in found and key not in self._deleted:
+                found[key] = [_implied_rollout(*key)]
         self._documents = documents if found else ()
         if found.keys() - before.keys():
             self._instances_due = now
-            self._read_stored()
         replaced = {}
         for key, candidates in found.items():
             document, stored = deciding_rollout(candidates), self._stored.get(key, Progress(*key))
@@ -245,8 +272,6 @@ class Rollouts:
             watch = self._watches[key] = before.get(key) or _Watch(document, stored, facts, stored)
             watch.document = document
             replaced[id(document)] = watch.with_status()
-        deleted = self._deleted | {key: now for key, watch in before.items() if not watch.document.derived}
-        self._deleted = {key: at for key, at in deleted.items() if key in self._stored and key not in found}
         self._wake.set()
         rollouts = tuple(replaced.get(id(each), each) for candidates in found.values() for each in candidates)
         return concatenate(self._others(documents), rollouts)
@@ -296,7 +321,7 @@ class Rollouts:
     def _read_stored(self) -> None:
         # A promotion lets Kubernetes delete pods, so it must not take effect while its write can still fail.
         if not self._deps.agreement.is_settling(DIRECTORY):
-            self._stored = self._deps.files.read_all()
+            self._stored, self._has_read = self._deps.files.read_all(), True
 
     def refresh(self) -> None:
         """Follow the stored states and the instances."""
@@ -344,7 +369,18 @@ class Rollouts:
         return mesh.backends.get(key, ()) if mesh is not None else ()
 
     def _ready(self, key: ServiceKey, progress: Progress) -> Mapping[str, int]:
-        return ready_versions(self._backends(key), lambda each: progress.version_of(build_key(each.labels)))
+        def version_of(backend: Backend) -> str | None:
+            return progress.version_of(build_key(backend.labels))
+
+        backends = self._backends(key)
+        ready = ready_versions(backends, version_of)
+        if blocked := {*progress.aborted_versions, *progress.held_versions}:
+            # Callers prefer even an instance whose sidecar is silent to these versions.
+            others = (
+                (port, tuple(each for each in listed if version_of(each) not in blocked)) for port, listed in backends
+            )
+            ready |= ready_versions(tuple(others), version_of)
+        return ready
 
     def _decide(self, watch: _Watch) -> Decision:
         now = self._deps.wall_clock()
@@ -409,18 +445,24 @@ class Rollouts:
         mesh, now = self._deps.mesh(), trio.current_time()
         assert mesh is not None
         for key, progress in tuple(self._stored.items()):
-            if key in self._watches or now < self._deleted.get(key, self._complete_at) + REMOVAL_DELAY:
-                continue
-            # The removal of the label makes a new build, so the label `version` tells whether the stable one runs.
-            labels = {progress.stable, *(each.label for each in progress.builds_of(progress.stable))}
-            is_running = not labels.isdisjoint(self._ready(key, Progress(*key)))
-            if key in self._deleted or key not in mesh.backends or is_running:
+            if now >= self._deleted.get(key, self._complete_at) + REMOVAL_DELAY and self._is_unused(progress, mesh):
                 with trio.move_on_after(WRITE_TIMEOUT), suppress(AuditWriteError, OSError):
                     await self._deps.agreement.settle(partial(self._deps.files.remove, key))
 
+    def _is_unused(self, progress: Progress, mesh: Mesh) -> bool:
+        key = progress.host, progress.namespace
+        if (watch := self._watches.get(key)) is not None:
+            # The stable version runs without the label. A running aborted version would get its share again.
+            is_aborted_running = not watch.facts.existing.isdisjoint(progress.aborted_versions)
+            return watch.is_implied and progress.stable in watch.facts.ready and not is_aborted_running
+        # The removal of the label makes a new build, so the label `version` tells whether the stable one runs.
+        labels = {progress.stable, *(each.label for each in progress.builds_of(progress.stable))}
+        is_running = not labels.isdisjoint(self._ready(key, Progress(*key)))
+        return key in self._deleted or key not in mesh.backends or is_running
+
     def rows(self) -> tuple[RolloutRow, ...]:
         """Return the state of each Rollout."""
-        return tuple(self._row(key, watch) for key, watch in sorted(self._watches.items()))
+        return tuple(self._row(key, watch) for key, watch in sorted(self._watches.items()) if watch.is_shown)
 
     def summaries(self) -> Iterator[RolloutSummary]:
         """Yield the Rollouts with their pods."""

@@ -47,7 +47,9 @@ def pending_updates(progress: Progress, unready: Sequence[str]) -> tuple[str, ..
     return tuple(intent.owner for intent in progress.intents if intent.replicas and intent.version not in shown)
 
 
-def split_with_holds(progress: Progress, instances: Sequence[Instance] | None, absence: float = 0.0) -> Split | None:
+def split_with_holds(
+    progress: Progress, instances: Sequence[Instance] | None, absence: float = 0.0, *, is_manual: bool = False
+) -> Split | None:
     """Return the split with the versions for whose ready pods a Deployment would remove stable ones too early.
 
     One successful probe is enough for that, and it cannot be undone. So versions without a pod are held too, and it does
@@ -57,26 +59,36 @@ def split_with_holds(progress: Progress, instances: Sequence[Instance] | None, a
         progress: The state in force.
         instances: None while they are unknown.
         absence: The seconds for which only other versions have been ready.
+        is_manual: Whether the Rollout has ``manualStart``.
     """
     split = progress.split
     if split is None:
         return None
+    if is_manual:
+        split = attrs.evolve(split, started=progress.started_versions)
     serving = [build for build in progress.builds if build.version in (progress.stable, split.stable)]
+    updating = [intent for intent in progress.intents if intent.can_hold and any(map(intent.owns, serving))]
     if absence >= MAX_START_TIME:
         serving = []
     elif instances is not None:
         existing = {instance.build for instance in instances}
         serving = [build for build in serving if any(map(build.is_same, existing))]
-    holding = [intent for intent in progress.intents if intent.can_hold and any(map(intent.owns, serving))]
+    holding = [intent for intent in updating if any(map(intent.owns, serving))]
     withheld = set()
     for build in progress.builds:
         if not build.is_of_deployment or build.version in (progress.stable, split.stable):
             continue
-        if build.version in progress.failed_versions:
+        # Callers without a sidecar reach each ready pod, so the next two cases do not end with the stable pods.
+        if build.version in split.aborted:
+            is_held = True
+        elif split.is_held(build.version):
+            is_held = any(intent.owns(build) for intent in updating)
+        elif build.version in progress.failed_versions:
             is_held = any(map(build.has_same_owner, serving))
         else:
             needs_verdict = build.version == progress.candidate or not progress.was_stable(build.version)
             is_held = needs_verdict and any(intent.owns(build) for intent in holding)
         if is_held:
             withheld.add(build.version)
-    return attrs.evolve(split, withheld=tuple(sorted(withheld)), withholds_unnamed=bool(holding))
+    withholds_unnamed = bool(updating if is_manual else holding)
+    return attrs.evolve(split, withheld=tuple(sorted(withheld)), withholds_unnamed=withholds_unnamed)

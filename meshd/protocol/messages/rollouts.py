@@ -41,6 +41,8 @@ ACCEPT: Final = "accept"
 """End a release without a verdict. It is refused unless the row is ``unjudgeable``."""
 REPORT_FAILURE: Final = "report_failure"
 """A deployment has failed without a verdict, as with a container that exits at its start. It shifts no traffic."""
+BY_DEPLOY: Final = "in `meshd rollout deploy`"
+"""Begins the reason of each request that this command sends by itself."""
 
 
 def version_name(version: str | None) -> str:
@@ -57,6 +59,15 @@ class InactiveVersion:
     failed: bool = False
     standby: bool = False
     """Whether it gets requests again if the stable version fails. Neither its calls nor an operator speak against it."""
+    aborted: bool = False
+    """Whether an operator has aborted it."""
+    held: bool = False
+    """Whether ``manualStart`` has held it, and no operator has started it."""
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether it gets no requests even if no other version is ready."""
+        return self.aborted or self.held
 
 
 @attrs.frozen
@@ -113,6 +124,8 @@ class RolloutRow:
     """Whether the callers alone will not bring the release to a verdict."""
     unjudgeable: str = ""
     """Why it is of no use to wait for a verdict."""
+    errors: tuple[str, ...] = ()
+    """Why the Rollout cannot stop the update to a bad version."""
 
     def version_of_build(self, build_id: str, label: str) -> str | None:
         """Return the version of a build; None if it does not run, or has no name yet."""
@@ -145,3 +158,8 @@ class RolloutRequest:
     """Why a release is aborted, or why a deployment has failed."""
     replicas: int = 0
     """With ``DEPLOY``, the wanted number of instances; 0 if it is unknown."""
+
+    @property
+    def is_automatic(self) -> bool:
+        """Whether ``meshd rollout deploy`` has decided on this ``ABORT`` or ``RETRY``, and not an operator."""
+        return self.reason.startswith(BY_DEPLOY)

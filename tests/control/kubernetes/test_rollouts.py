@@ -167,15 +167,20 @@ async def test_unreadable_deployments(nursery, autojump_clock, status, intents, 
         ({}, [{"type": "ReplicaFailure", "reason": "FailedCreate", "message": "exceeded quota"}], "exceeded quota"),
     ],
 )
-async def test_the_status_warns_about_pods(nursery, autojump_clock, labels, conditions, text):
+async def test_the_status_has_the_problems_of_pods(nursery, autojump_clock, labels, conditions, text):
     control = ControlPlane(nursery)
     control.cluster.deploy("a", 1, conditions=conditions)
     control.pods = documents(
         json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db-0", "labels": labels}})
     )
     await control.events()
-    (warning,) = control.cluster.objects[PATH]["status"]["warnings"]
-    assert text in warning
+    events = await control.events(phase="stable", canary=None)
+    status = control.cluster.objects[PATH]["status"]
+    (problem,) = status["warnings" if conditions else "errors"]
+    assert text in problem
+    (condition,) = (each for each in status["conditions"] if each["type"] == "Error")
+    expected = ("Stable", "False", "Normal") if conditions else ("Error", "True", "Warning")
+    assert (status["phase"], condition["status"], events[-1][0]) == expected
 
 
 async def test_a_version_that_never_became_ready_leaves_a_warning(nursery, autojump_clock):

@@ -100,7 +100,8 @@ class Deployment(Service):
             progress = follow_intents(follow_builds(self.progress, instances, self.now), [intent], self.now)
             self._follow(with_shares(self.rollout, progress, self.facts, self.now))
             super().decide()
-            self.withheld = split_with_holds(self.progress, instances, self.facts.stable_absence).withheld
+            absence, is_manual = self.facts.stable_absence, self.rollout.manualStart
+            self.withheld = split_with_holds(self.progress, instances, absence, is_manual=is_manual).withheld
 
     def _roll(self):
         sizes, ready = self.sizes, Counter(pod.tag for pod in self.pods if pod.is_ready)

@@ -154,8 +154,11 @@ class Service:
     @property
     def shares(self):
         split, shares = self.progress.split, Counter()
+        if self.rollout.manualStart:
+            split = attrs.evolve(split, started=self.progress.started_versions)
+        allowed = [version for version in self.instances if not split.is_blocked({"version": version})]
         for subset, percent in ((STABLE_SUBSET, 100 - split.percent), (CANARY_SUBSET, split.percent)):
-            chosen = {each: self.instances[each] for each in split.select(list(self.instances), str, subset)}
+            chosen = {each: self.instances[each] for each in split.select(allowed, str, subset)}
             for version, share in balanced(chosen).items():
                 shares[version] += share * percent / 100
         return +shares

@@ -8,10 +8,19 @@ import pytest
 from meshd.control.releases.builds import Build
 from meshd.control.releases.commands import apply_request
 from meshd.control.releases.intent import Deployed, Intent
-from meshd.control.releases.progress import Progress
+from meshd.control.releases.progress import DELIVERY_TIME, Progress
 from meshd.control.releases.states import Comparing, Failed, Promoted, Returning, Stable, Unjudged
 from meshd.errors import ConfigError
-from meshd.protocol.messages.rollouts import ABORT, BY_OPERATOR, DEPLOY, PROMOTE, RETRY, START, RolloutRequest
+from meshd.protocol.messages.rollouts import (
+    ABORT,
+    BY_DEPLOY,
+    BY_OPERATOR,
+    DEPLOY,
+    PROMOTE,
+    RETRY,
+    START,
+    RolloutRequest,
+)
 
 NOW = 9
 BUILDS = tuple(Build(name, name, owner="shop", version=name, was_stable=name == "v0") for name in ("v0", "v1", "v2"))
@@ -20,6 +29,7 @@ STABLE = UNDECIDED.with_stable("v1", 0)
 HELD = STABLE.hold("v2", 0)
 COMPARING = STABLE.begin("v2", 0)
 FAILED = COMPARING.fail("errors", "it fails", 0)
+ABORTED = COMPARING.abort("v2", "anna has aborted the release", 0)
 UNDONE = attrs.evolve(FAILED, intents=(Intent("shop", ("v1", "v1"), 1, version="v1"),))
 
 
@@ -43,7 +53,8 @@ def command(progress, action, version=None, ready="v1 v2", **fields):
         (COMPARING, RETRY, None, "v2", "no release has failed"),
         (UNDECIDED, RETRY, "v2", "v2", "not known yet"),
         (STABLE, RETRY, "v1", "v1", "v1 is the stable version"),
-        (FAILED, RETRY, None, "", "ready now: none"),
+        (STABLE, RETRY, "v2", "", "ready now: none"),
+        (ABORTED, ABORT, None, "v2", "no release is in progress"),
         (UNDONE, RETRY, None, "v2", "no longer has the template of v2"),
     ],
 )
@@ -61,6 +72,10 @@ def test_a_command_that_does_not_fit_is_refused(progress, action, version, ready
         (COMPARING, DEPLOY, "v1", Stable()),
         (STABLE, DEPLOY, "v0", Returning("v0")),
         (FAILED, DEPLOY, "v2", FAILED.state),
+        (FAILED, ABORT, None, ABORTED.state),
+        (ABORTED, RETRY, None, Comparing("v2", NOW, counts_from=DELIVERY_TIME)),
+        (ABORTED.enter(Stable(), 0), RETRY, None, Comparing("v2", NOW)),
+        (HELD.withdraw(0), START, None, Comparing("v2", NOW)),
     ],
 )
 def test_the_state_after_a_command(progress, action, version, state):
@@ -69,6 +84,24 @@ def test_the_state_after_a_command(progress, action, version, state):
 
 def test_an_abort_records_its_reason():
     assert command(HELD, ABORT, reason="too slow").reason == "anna has aborted the release: too slow"
+
+
+def test_only_the_abort_of_an_operator_blocks_a_version():
+    assert command(COMPARING, ABORT, reason="too slow").aborted_versions == ("v2",)
+    assert command(COMPARING, ABORT, reason=f"{BY_DEPLOY}, web-2 has exited").aborted_versions == ()
+
+
+def test_the_deploy_command_ends_neither_an_abort_nor_a_hold():
+    with pytest.raises(ConfigError, match="v2 was aborted"):
+        command(ABORTED, RETRY, "v2", reason=BY_DEPLOY)
+    timed_out = command(HELD, ABORT, reason=BY_DEPLOY)
+    assert timed_out.held_versions == ("v2",)
+    assert command(timed_out, RETRY, "v2", reason=BY_DEPLOY).state == HELD.state
+
+
+@pytest.mark.parametrize("progress", [FAILED, ABORTED])
+def test_a_retry_without_an_instance_allows_the_next_deployment(progress):
+    assert command(progress, RETRY, ready="v1").new_versions(["v2"]) == {"v2"}
 
 
 def test_a_deployment_records_a_valid_number_of_instances():

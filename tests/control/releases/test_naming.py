@@ -27,7 +27,7 @@ from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.protocol.messages.builds import RESTARTED_AT, build_key, creation_time, image_tag
 from meshd.protocol.messages.proxy import MAX_LABELS, Registration
-from meshd.protocol.messages.rollouts import RolloutRequest
+from meshd.protocol.messages.rollouts import BY_DEPLOY, RolloutRequest
 from tests.support.builders.compiled import SIDECAR, compiled, endpoints
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, resource
@@ -156,11 +156,13 @@ def test_a_build_beside_an_old_stable_container_is_new_only_between_releases(pro
     assert versions(progress, old_container("v1"), instance("b", "1.1", "v1")) == ["v1", expected]
 
 
-@pytest.mark.parametrize(("again", "is_new"), [({"created": 500}, True), ({"created": 200}, False)])
-def test_a_failed_build_is_new_if_it_is_created_again(again, is_new):
+@pytest.mark.parametrize(
+    ("cause", "created", "is_new"), [("no_instance", 500, True), ("no_instance", 200, False), ("errors", 500, False)]
+)
+def test_a_failed_build_that_is_created_again_is_new_only_if_it_was_absent(cause, created, is_new):
     old = instance("a", "1.0")
-    failed = follow_builds(stable(old), (old, instance("b", "1.1")), 200).begin("1.1", 200).fail("errors", "", 300)
-    returned = (old, instance("b", "1.1", **again))
+    failed = follow_builds(stable(old), (old, instance("b", "1.1")), 200).begin("1.1", 200).fail(cause, "", 300)
+    returned = (old, instance("b", "1.1", created=created))
     assert follow_builds(failed, returned, 500) == failed, "it was never absent"
     progress = follow_builds(follow_builds(failed, (old,), 400), returned, 500)
     assert bool(progress.new_versions(["1.1"])) == is_new
@@ -376,18 +378,21 @@ async def test_a_rollout_that_arrives_with_a_new_build_releases_it(tmp_path, aut
     assert (row.stable, row.canary) == ("1.0", "1.1")
 
 
-async def test_failed_pods_are_unready_until_the_stable_ones_have_failed_alone_for_long(cluster, autojump_clock):
+@pytest.mark.parametrize("reason", [BY_DEPLOY, ""])
+async def test_only_aborted_pods_stay_unready_when_the_stable_ones_have_failed_for_long(
+    cluster, autojump_clock, reason
+):
     cluster.add("b", "1.1")
     await cluster.run()
     assert not cluster.is_withheld("b")
-    await cluster.rollouts.command(RolloutRequest("abort", "shop"), "anna")
+    await cluster.rollouts.command(RolloutRequest("abort", "shop", reason=reason), "anna")
     assert (cluster.is_withheld("a"), cluster.is_withheld("b")) == (False, True)
     cluster.add("a", "1.0", ready=False)
     await cluster.run(30)
     assert cluster.is_withheld("b")
     autojump_clock.jump(MAX_START_TIME)
     await cluster.run()
-    assert not cluster.is_withheld("b")
+    assert cluster.is_withheld("b") == (not reason)
 
 
 async def test_the_owners_of_a_pod_name_its_deployment(tmp_path, autojump_clock):

@@ -359,8 +359,6 @@ def test_a_command_must_fit_the_state(action, version, problem):
 def test_a_retry_does_not_count_the_reports_from_before_it():
     service = release()
     serve(service, 5, v2=DEAD)
-    with pytest.raises(ConfigError, match="no release is in progress"):
-        service.command("abort")
     service.command("retry")
     assert serve(service, 5, v2=DEAD) == FIRST_STEP
 

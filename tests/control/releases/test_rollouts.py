@@ -457,10 +457,11 @@ async def test_a_third_version_restarts_the_release(mesh):
 
 
 async def test_a_failed_version_serves_only_without_the_stable_one(mesh):
-    shop = await Shop.open(mesh, LONG)
+    shop = await Shop.open(mesh, LONG, v2=500)
     await shop.start("v2")
-    await shop.command("abort")
-    assert "anna has aborted" in shop.row.message
+    await shop.load()
+    assert shop.row.cause == "errors"
+    shop.service["v2"].app.behave("v2")
     await shop.service["v2"].proxy.restart()
     await mesh.sleep(2)
     assert (await shop.served(), await shop.warnings()) == ({"v1": 20}, [])

@@ -23,7 +23,7 @@ from tests.support.builders.resources import app_service, resource, workload_ent
 
 KEY = ("shop.default.svc.cluster.local", "default")
 RUNNING = Progress(*KEY, Comparing("v2", 0, percent=10, capacity=1), "v1")
-ABORTED = RUNNING.fail(BY_OPERATOR, "anna has aborted the release", 1)
+ABORTED = RUNNING.abort("v2", "anna has aborted the release", 1)
 
 
 def registered(*labels):

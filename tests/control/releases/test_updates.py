@@ -48,7 +48,7 @@ def test_a_new_pod_gets_at_most_its_share_after_the_update(replicas, steps, afte
     assert (deployment.instances, deployment.withheld, deployment.progress.split.canary) == ({"v2": replicas}, (), None)
 
 
-def test_a_failed_version_is_held_until_it_is_deployed_again():
+def test_a_failed_version_is_held_until_a_retry_even_if_it_is_deployed_again():
     deployment = update()
     serve(deployment, 5, v2=DEAD)
     deployment.evict("v2")
@@ -56,7 +56,9 @@ def test_a_failed_version_is_held_until_it_is_deployed_again():
     deployment.apply("v1")
     assert (serve(deployment, 5)[0], deployment.instances, deployment.withheld) == ("failed", {"v1": 1}, ("v2",))
     deployment.apply("v2")
-    assert serve(deployment, START_TIME) == FIRST_STEP
+    assert (history(deployment, "v2", 300), deployment.withheld) == ([("failed", 0)], ("v2",))
+    deployment.command("retry")
+    assert serve(deployment, 5) == FIRST_STEP
 
 
 @pytest.mark.parametrize("tag", ["v1", MISTYPED])

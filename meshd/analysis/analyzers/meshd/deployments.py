@@ -20,14 +20,14 @@ from meshd.config.model.codes import Code
 REMOVES_OLD_PODS: Final = Code(
     "MD0218",
     "DeploymentEndsRelease",
-    Level.WARNING,
+    Level.ERROR,
     "A Deployment removes its old pods without waiting for the verdict of its Rollout, because of its strategy or a long `minReadySeconds`.",
     "Remove `minReadySeconds`, and use the default strategy. The Rollout then holds the update by itself.",
 )
 CANNOT_HOLD: Final = Code(
     "MD0295",
     "RolloutCannotHold",
-    Level.WARNING,
+    Level.ERROR,
     "A Rollout cannot stop the update to a bad version: the pods have no sidecar or no Deployment, or the control plane may not read Deployments.",
     "Run the service as a Deployment with sidecars, and use the ClusterRole of the current chart.",
 )
@@ -87,7 +87,7 @@ def controller_problems(
         elif not _keeps_an_old_pod(controller.spec):
             reason = f"{subject} removes all old pods before a new one is ready, so no version is judged"
             yield REMOVES_OLD_PODS.problem(("spec",), f"{reason}: use `RollingUpdate` with `maxUnavailable: 0`")
-        elif _has_timer(rollout, controller.spec):
+        elif not can_hold(rollout, controller):
             reason = f"{subject} waits for `minReadySeconds`, so a second update can delete the pods that serve"
             hint = "remove `minReadySeconds`, and the Rollout holds each update until its verdict"
             yield REMOVES_OLD_PODS.problem(("spec",), f"{reason}: {hint}")

@@ -366,12 +366,21 @@ class _Steps:
         services = merge_services_by_visibility(service for _, service in declared)
         if split is not None:
             services = tuple(attrs.evolve(each, split=split) if each.is_balanced else each for each in services)
+        return _HostServices(services, backends, self._health_problem(services, backends), tuple(restrictions))
+
+    def _health_problem(self, services: Sequence[Service], backends: Backends) -> str | None:
+        """Why no endpoint of a host serves, if that is known."""
+        split = next((service.split for service in services if service.split is not None), None)
+        ready = [each.labels for _, listed in backends for each in listed if not each.unready]
+        if ready:
+            if split is None or not all(map(split.is_blocked, ready)):
+                return None
+            return ": ".join(split.explain_block(map(split.version_of, ready)))
         problem = None
-        is_served = any(not each.unready for _, listed in backends for each in listed)
-        for service in () if is_served else sorted(services, key=_AGE):
-            reasons = {each.health_problem for each in self._select(namespace, service.selector)} - {""}
+        for service in sorted(services, key=_AGE):
+            reasons = {each.health_problem for each in self._select(service.namespace, service.selector)} - {""}
             problem = "; ".join(sorted(reasons)[:MAX_REASONS]) or problem
-        return _HostServices(services, backends, problem, tuple(restrictions))
+        return problem
 
 
 _NO_SERVICES: Final = _HostServices()

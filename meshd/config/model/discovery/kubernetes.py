@@ -320,6 +320,10 @@ class Pods:
         # After a promotion, the pod must keep its requests until the kubelet has probed it again.
         return pod.held == SINCE_START or bool(self.split.unready_reason(pod.labels))
 
+    def is_blocked(self, pod: Workload | None) -> bool:
+        """Whether the service's Rollout gives a pod no requests, even if no other one is ready."""
+        return self.split is not None and pod is not None and self.split.is_blocked(pod.labels)
+
 
 def runs_in(sidecar: Workload, pod: Workload) -> bool:
     """Whether a registration with the address and service account of a pod is of the same cluster, and so its sidecar."""
@@ -366,8 +370,8 @@ def backends_of_slices(service: Service, slices: Iterable[EndpointSlice], pods: 
     no request fails while the last pods of a Deployment end.
     """
     rows = list(_single_ip_family(service, [row for part in slices for row in _rows_of(service, part, pods)]))
-    if all(row.unready for row in rows):
-        rows = [attrs.evolve(row, unready=not row.terminating) for row in rows]
+    if all(row.unready or pods.is_blocked(row.pod) for row in rows):
+        rows = [attrs.evolve(row, unready=row.unready and not row.terminating) for row in rows]
     return _backends_of_rows(service, rows)
 
 
