@@ -130,7 +130,7 @@ def _split_by_method(route: Route) -> Iterator[Route]:
         safe = attrs.evolve(route, action=attrs.evolve(route.action, retry=safe_retry_policy(retry)))
     else:
         # ``retry_after_reset`` adds this condition anyway. Here, it also covers the resets that a sidecar reports.
-        with_resets = attrs.evolve(retry, on=(*retry.on, "reset"))
+        with_resets = attrs.evolve(retry, on=(*retry.conditions, "reset"))
         route = attrs.evolve(route, action=attrs.evolve(route.action, retry=with_resets))
     if retry.is_exclusive:
         edits = attrs.evolve(route.request_headers, set=(*route.request_headers.set, (CALLER_RETRIES_HEADER, "1")))

@@ -67,6 +67,15 @@ class RetryPolicy:
     """No retry begins earlier (``backoff`` of the Gateway API)."""
 
     @property
+    def conditions(self) -> tuple[str, ...]:
+        """The conditions in force.
+
+        The default of ``on`` is Istio's list, and stands for a policy that names none. It does not ask to repeat a gRPC
+        call that the application has answered.
+        """
+        return _DEFAULT_CONDITIONS if self.on == _DEFAULT_RETRIES.on else self.on
+
+    @property
     def is_default(self) -> bool:
         """Whether these are the retries of a route without a policy of the user."""
         return (self.attempts, self.on) == (_DEFAULT_RETRIES.attempts, _DEFAULT_RETRIES.on)
@@ -81,7 +90,13 @@ class RetryPolicy:
         return self.attempts > 0 and covers_resets and not self.is_default and not self.read_timeout
 
 
+def written_conditions(on: tuple[str, ...]) -> tuple[str, ...]:
+    """The value of ``RetryPolicy.on`` for a user's list. Another order tells Istio's list from the default."""
+    return tuple(sorted(on)) if on == _DEFAULT_RETRIES.on else on
+
+
 _DEFAULT_RETRIES: Final = RetryPolicy()
+_DEFAULT_CONDITIONS: Final = ("connect-failure", "refused-stream", "retriable-status-codes")
 RESET_CONDITIONS: Final = frozenset(("reset", "5xx", "gateway-error"))
 """The conditions that include each attempt without a response, also one that has timed out."""
 CALLER_RETRIES_HEADER: Final = "x-envoy-retry-by-caller"
