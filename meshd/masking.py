@@ -213,11 +213,16 @@ def mask_quotes(message: str, secrets: Collection[str]) -> str:
     """A message without these secrets, also if it quotes only a part of one."""
     if not secrets:
         return message
-    escaped = [form for secret in secrets for form in {secret, repr(secret)[1:-1], json.dumps(secret)[1:-1]}]
+    # Of ``USER:PASSWORD``, a message may have only the password.
+    parts = {*secrets, *(secret.partition(":")[2] for secret in secrets)} - {""}
+    escaped = [form for secret in parts for form in {secret, repr(secret)[1:-1], json.dumps(secret)[1:-1]}]
 
     def mask_quoted(match: re.Match[str]) -> str:
         content = match[2].removesuffix("...")
         is_long = len(content) >= MIN_UNQUOTED_LENGTH
+        if is_long and content != match[2]:
+            # A shortened text may end within a secret.
+            content = content[-MIN_UNQUOTED_LENGTH:]
         if any(content == secret or (is_long and content in secret) for secret in escaped):
             return f"{match[1]}{MASK}{match[1]}"
         return match[0]
@@ -227,13 +232,6 @@ def mask_quotes(message: str, secrets: Collection[str]) -> str:
             message = message.replace(secret, MASK)
     # A message may cut off a long value together with its closing quote.
     return re.sub(r"""(?<!\w)(["'])((?:(?!\1).){79}(?= )|(?:(?!\1).)+(?=\1))\1?""", mask_quoted, message)
-
-
-def mask_message(message: str, resource: Any) -> str:
-    """A message about a resource, without the secrets of that resource."""
-    # The search in a large resource takes longer than most checks.
-    may_quote = not {'"', "'", "@", "?"}.isdisjoint(message)
-    return mask_quotes(message, secrets_in(resource)) if may_quote else message
 
 
 def mask_output(output: str, environment: Mapping[str, str]) -> str:
@@ -265,7 +263,7 @@ _HEADER_FIELDS: Final = frozenset(
     }
     | {"request", "response", "request_headers", "response_headers", "added_headers", "input_headers", "cors_headers"}
     | {"refusal_headers", "unenforced_headers", "includeAdditionalHeadersInCheck", "environmentVariables", "env"}
-    | {"proxyMetadata", "environment", "context", "context_extensions", "variables", "header", "customTags"}
+    | {"proxyMetadata", "environment", "context", "context_extensions", "variables", "header"}
 )
 """Fields in which users choose the names, and give a value to each."""
 _SETTINGS_FIELDS: Final = frozenset({"settings", "params", "pluginConfig", "configuration", "data", "filter_context"})
@@ -293,7 +291,7 @@ _VALUE_FIELDS: Final = frozenset(
     }
 )
 """The fields with the value that belongs to a name."""
-_STRUCTURE_FIELDS: Final = frozenset({"kind", "type", "@type", "name", "action"})
+_STRUCTURE_FIELDS: Final = frozenset({"kind", "type", "@type", "name", "envName", "action"})
 _PRIVATE_JWK_FIELDS: Final = frozenset({"k", "d", "p", "q", "dp", "dq", "qi"})
 _POLICY_FIELDS: Final = frozenset({"permissions", "principals"})
 """The rules of Envoy's RBAC filter."""
@@ -314,6 +312,7 @@ class _Place:
     in_policy: bool = False
     in_collector: bool = False
     is_login: bool = False
+    in_password: bool = False
 
     def enter(self, field: str) -> _Place:
         if field not in _PLACE_FIELDS and not self.has_headers:
@@ -325,6 +324,7 @@ class _Place:
             self.in_policy or field in _POLICY_FIELDS,
             in_collector,
             self.is_login or (in_collector and field in _LOGIN_FIELDS),
+            self.in_password,
         )
 
 
@@ -380,6 +380,8 @@ class _Masker:
     def _mask_object(self, fields: Mapping[Any, Any], place: _Place) -> dict[Any, Any]:
         if fields.get("type") in ("RbacRules", "ConnectionRbac"):
             place = attrs.evolve(place, in_policy=True)
+        elif "Password" in (fields.get("kind"), fields.get("type")):
+            place = attrs.evolve(place, in_password=True)
         secret_fields = self._secret_fields(fields, place)
         name = next((fields[each] for each in _NAME_FIELDS if isinstance(fields.get(each), str)), None)
         masked = {}
@@ -393,8 +395,8 @@ class _Masker:
                 and (place.has_headers or place.is_login)
             ):
                 masked[field] = self._mask_header(name, value, place)
-            elif field == "users" and isinstance(value, list | tuple) and fields.keys().isdisjoint(_NOT_PASSWORD):
-                masked[field] = [self._mask_user(entry) for entry in value]
+            elif field == "users" and place.in_password:
+                masked[field] = self._mask_users(value)
             else:
                 masked[field] = self._mask_field(str(field), value, place)
         return masked
@@ -458,10 +460,12 @@ class _Masker:
     def _mask_setting(self, field: str, value: str, place: _Place) -> Any:
         return self._hide_all(value) if is_secret_name(field) else self._mask_string(value, place)
 
-    def _mask_user(self, entry: Any) -> Any:
-        """``USER:HASH``. An invalid entry may have the password itself."""
-        user, colon, hashed = entry.partition(":") if isinstance(entry, str) else ("", "", "")
-        return f"{user}:{self.hide(hashed)}" if colon else self._hide_all(entry)
+    def _mask_users(self, users: Any) -> Any:
+        """Entries ``USER:HASH``. An invalid one may have the password itself."""
+        if isinstance(users, list | tuple):
+            return [self._mask_users(entry) for entry in users]
+        user, colon, hashed = users.partition(":") if isinstance(users, str) else ("", "", "")
+        return f"{user}:{self.hide(hashed)}" if colon else self._hide_all(users)
 
     def _hide_all(self, value: Any) -> Any:
         if attrs.has(type(value)):
@@ -469,7 +473,7 @@ class _Masker:
         if isinstance(value, Mapping):
             is_record = "value" in value or value.keys() <= _STRUCTURE_FIELDS | {"ignore_case"}
             kept = _STRUCTURE_FIELDS if is_record else ()
-            return {field: each if field in kept else self._hide_all(each) for field, each in value.items()}
+            return {field: self.mask(each) if field in kept else self._hide_all(each) for field, each in value.items()}
         if isinstance(value, list | tuple):
             return [self._hide_all(each) for each in value]
         if not value or isinstance(value, bool) or _PLACEHOLDERS.fullmatch(str(value)):
@@ -477,13 +481,11 @@ class _Masker:
         return self.hide(str(value))
 
 
-_NOT_PASSWORD: Final = ("groups", "paths", "sha256", "systemdUnits")
-
-
 def _is_mixer_list(fields: Mapping[Any, Any]) -> bool:
     """Whether these are the settings of Mixer's ``listchecker``, with other entries than addresses."""
     entries = fields.get("overrides") or (fields.get("entries") if "adapter" in fields else None)
-    is_list = isinstance(entries, list | tuple) and all(isinstance(entry, str) for entry in entries)
+    # The overrides of a quota or of metrics are objects.
+    is_list = isinstance(entries, str | list | tuple) and all(isinstance(entry, str) for entry in entries)
     return is_list and fields.get("entryType", fields.get("entry_type")) != "IP_ADDRESSES"
 
 
