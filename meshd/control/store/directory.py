@@ -17,7 +17,6 @@ import errno
 import json
 import logging
 import os
-import stat
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
@@ -30,6 +29,7 @@ from meshd.config.documents.directory import is_below
 from meshd.config.documents.source import SourceSet
 from meshd.control.sources.files import Store
 from meshd.control.sources.reader import FileReader
+from meshd.control.store.modes import close_files, make_directories, write_staged
 from meshd.control.store.plan import APPLIED_PREFIX, ConcurrentChange, NotWritable, digest_of
 from meshd.disk import files
 from meshd.errors import describe_os_error
@@ -39,7 +39,6 @@ from meshd.protocol.snapshot.codec import read_json
 log = logging.getLogger(__name__)
 
 JOURNAL: Final = "change.json"
-PRIVATE_MODE, DEFAULT_MODE = 0o600, 0o666
 MAX_FILE_SIZE: Final = 64 * 1024 * 1024
 """The largest file that is read. The limit of the store itself is much lower."""
 MAX_JOURNAL_SIZE: Final = 4 * MAX_FILE_SIZE
@@ -111,6 +110,7 @@ class WritableDirectory:
                 for path, below, _ in os.walk(self.root):
                     below[:] = [name for name in below if not name.startswith(".")]
                     files.delete_unfinished_files(Path(path))
+                close_files(self.root / APPLIED_PREFIX, self.root)
                 self._swept = True
             yield
 
@@ -178,7 +178,7 @@ class WritableDirectory:
         moves: list[Move] = []
         try:
             for file, (name, text) in {self.file_of(*each): each for each in texts.items()}.items():
-                moves.append(_stage(file, text, expected.get(name, "")))
+                moves.append(_stage(file, text, expected.get(name, ""), self.root))
             # The content of a link must be compared before its target changes.
             moves.sort(key=lambda move: -_link_depth(Path(move.file)))
             self._write_journal(moves)
@@ -287,22 +287,22 @@ def _link_depth(file: Path) -> int:
     return depth
 
 
-def _stage(file: Path, text: bytes | None, before: str) -> Move:
+def _stage(file: Path, text: bytes | None, before: str, root: Path) -> Move:
     """Put the new text and the old file under hidden names beside the file."""
     staged = ""
     if text is not None:
-        file.parent.mkdir(parents=True, exist_ok=True)
-        staged = str(_write(file, text))
+        make_directories(file.parent)
+        staged = str(write_staged(file, text, root))
     elif not os.access(file.parent, os.W_OK):
         raise PermissionError(errno.EACCES, "permission denied", str(file))
     try:
-        return Move(str(file), staged, before, str(_save(file)) if os.path.lexists(file) else "", digest_of(text))
+        return Move(str(file), staged, before, str(_save(file, root)) if os.path.lexists(file) else "", digest_of(text))
     except OSError:
         _remove_hidden(staged)
         raise
 
 
-def _save(file: Path) -> Path:
+def _save(file: Path, root: Path) -> Path:
     saved = files.temporary_path(file)
     if file.is_symlink():
         saved.symlink_to(file.readlink())
@@ -311,26 +311,8 @@ def _save(file: Path) -> Path:
         saved.hardlink_to(file)
     except OSError:
         # Some file systems have no hard links, and Linux allows none to the files of other users.
-        return _write(file, file.read_bytes())
+        return write_staged(file, file.read_bytes(), root)
     return saved
-
-
-def _write(file: Path, text: bytes) -> Path:
-    """Write a file with the permissions of the old one.
-
-    New files use the umask, and Secrets are readable only for their owner.
-    """
-    try:
-        mode = stat.S_IMODE(file.stat().st_mode)
-    except FileNotFoundError:
-        return files.write_temporary(file, text, mode=PRIVATE_MODE if b"Secret" in text else DEFAULT_MODE)
-    staged = files.write_temporary(file, text)
-    try:
-        staged.chmod(mode)
-    except OSError:
-        _remove_hidden(str(staged))
-        raise
-    return staged
 
 
 def _apply_move(move: Move) -> None:

@@ -147,7 +147,7 @@ async def test_who_edits_a_file_before_a_change_is_ended_keeps_what_he_wrote(
 async def test_rights_stay_and_a_secret_is_private(folder: WritableDirectory) -> None:
     (folder.root / "a.yaml").write_bytes(b"a")
     (folder.root / "a.yaml").chmod(0o640)
-    texts = {"a.yaml": b"A", "b.yaml": b"B", "s.yaml": b"kind: Secret"}
+    texts = {"a.yaml": b"A", "b.yaml": b"B", "s.yaml": b"{kind: Secret, data: {a: Yg==}}"}
     await folder.replace(texts, {"a.yaml": digest_of(b"a"), "b.yaml": ABSENT_DIGEST, "s.yaml": ABSENT_DIGEST})
     umask = os.umask(0o022)
     os.umask(umask)
@@ -301,13 +301,13 @@ async def test_a_file_whose_mode_cannot_be_kept_is_not_replaced(folder, monkeypa
     (file := folder.root / "a.yaml").write_bytes(b"a")
     monkeypatch.setattr(Path, "chmod", Mock(side_effect=OSError(errno.EIO, "input/output error")))
     with pytest.raises(OSError, match="input/output"):
-        module._write(file, b"b")
+        module.write_staged(file, b"b", file.parent)
 
 
 def test_a_link_is_saved_as_a_link_without_hard_links(folder, monkeypatch):
     (link := folder.root / "a.yaml").symlink_to("missing")
     monkeypatch.setattr(Path, "hardlink_to", Mock(side_effect=OSError))
-    assert module._save(link).readlink() == Path("missing")
+    assert module._save(link, link.parent).readlink() == Path("missing")
 
 
 async def test_nothing_is_written_below_a_lost_directory_and_the_reader_learns_of_the_rest(folder):

@@ -18,6 +18,7 @@ from meshd.app.control.backup.configuration import Changes, Configuration, Direc
 from meshd.app.control.backup.create import Installation
 from meshd.app.control.backup.settings import (
     is_placeholder,
+    private_permissions,
     read_permissions,
     read_settings,
     select_settings,
@@ -222,7 +223,7 @@ class Restore:
         if settings and (root := self.installation.root) is not None:
             if not self.options.dry_run:
                 self._undo_log.add(partial(self._undo_settings, root, settings, _links(root, settings)))
-                write_settings(root, settings, self.backup.permissions)
+                write_settings(root, settings, private_permissions(settings, self.backup.permissions))
             self._report(f"the settings: {first_names(sorted(f'/{name}' for name in settings), MAX_LISTED_NAMES)}")
 
     async def _undo_settings(self, root: Path, settings: Files, links: Mapping[str, Path]) -> None:

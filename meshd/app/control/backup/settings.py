@@ -15,8 +15,11 @@ from typing import Final
 from meshd.app.control.backup.archive import Backup, Files, Permissions
 from meshd.app.control.backup.directory import read_directory
 from meshd.app.environment_file import parse_variables
+from meshd.config.documents.files import has_suffix
+from meshd.control.store.modes import PRIVATE_MODE, has_secrets
 from meshd.disk import files
 from meshd.errors import ConfigError
+from meshd.masking import mask_text
 
 PATTERNS: Final = ("etc/meshd", "etc/meshd/*", "etc/systemd/system/meshd-*")
 STORE: Final = "etc/meshd/store"
@@ -25,6 +28,8 @@ PROXY_PATTERNS: Final = tuple(
     for prefix in ("etc/meshd/", "etc/systemd/system/meshd-")
     for name in ("sidecar", "gateway", "agent")
 )
+SERVICE_USER: Final = "meshd"
+"""The user of the systemd units."""
 CONTROL_SETTINGS: Final = "etc/meshd/control.env"
 
 
@@ -80,6 +85,25 @@ def store_variables(settings: Files) -> dict[str, str]:
     """The variables with which the unit of the control plane reaches its store."""
     variables = parse_variables(settings.get(CONTROL_SETTINGS, b"").decode("utf-8", "replace"))
     return {name: value for name, value in variables.items() if name.startswith(("ETCDCTL_", "KUBECONFIG"))}
+
+
+def private_permissions(settings: Files, permissions: Mapping[str, Permissions]) -> dict[str, Permissions]:
+    """The same, but files with secrets are closed to other users. Only systemd reads the variables, as root."""
+    result = dict(permissions)
+    for name, data in settings.items():
+        if not permissions[name].mode & stat.S_IRWXO:
+            continue
+        if has_suffix(name):
+            is_secret = has_secrets(data)
+        else:
+            lines = (line for line in data.decode("utf-8", "replace").splitlines() if not line.startswith("#"))
+            text = "\n".join(lines)
+            is_secret = mask_text(text) != text
+        if is_secret:
+            is_for_systemd = name.endswith(".env") or name.startswith("etc/systemd/")
+            user = permissions[name].user if is_for_systemd else SERVICE_USER
+            result[name] = Permissions(user, permissions[name].group, PRIVATE_MODE)
+    return result
 
 
 def write_settings(root: Path, settings: Files, permissions: Mapping[str, Permissions]) -> None:

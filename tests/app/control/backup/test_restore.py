@@ -105,6 +105,19 @@ def test_a_new_installation_gets_everything_without_a_flag(tmp_path, backup):
     assert not any(path.stat().st_mode & 0o077 for path in (new.state, *new.state.rglob("*")))
 
 
+def test_settings_with_secrets_are_closed_to_other_users(tmp_path):
+    files = {
+        CONTROL_ENV: b"VAULT_TOKEN=hvs.abcdefgh\n",
+        "etc/meshd/gateway/site.yaml": b"{kind: Secret, stringData: {a: b}}",
+        "etc/meshd/gateway.env": b"# VAULT_TOKEN=example\nMESHD_GATEWAY_ACME=you@example.com\n",
+    }
+    old, new = install(tmp_path / "old", "own", files), install(tmp_path / "new", files={})
+    for name in files:
+        (old.root / name).chmod(0o644)
+    restore(backup_of(old), new)
+    assert [(new.root / name).stat().st_mode & 0o777 for name in files] == [0o600, 0o600, 0o644]
+
+
 def test_the_settings_of_proxies_can_stay_out(tmp_path, backup):
     new = install(tmp_path / "new", files={"etc/meshd/sidecar-shop.env": b"B=2\n"})
     restore(backup, new, proxies=False)
