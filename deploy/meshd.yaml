@@ -177,6 +177,10 @@ rules:
 - apiGroups: [authentication.k8s.io]
   resources: [tokenreviews]
   verbs: [create]
+# Whether the service account of a proxy may list Secrets
+- apiGroups: [authorization.k8s.io]
+  resources: [subjectaccessreviews]
+  verbs: [create]
 # The certificate by which the API server knows the webhooks
 - apiGroups: [admissionregistration.k8s.io]
   resources: [mutatingwebhookconfigurations, validatingwebhookconfigurations]
@@ -458,6 +462,8 @@ spec:
         - --proxy-image=meshd:0.9.0
         - --capture=node
         - "--proxy-resources={\"limits\":{\"cpu\":\"2\",\"memory\":\"1Gi\"},\"requests\":{\"cpu\":\"100m\",\"memory\":\"96Mi\"}}"
+        - --secret-rbac
+        - --secret-reader=meshd-system/meshd-gateway
         - --revision=default
         - --trust-domain=cluster.local
         env:

@@ -8,7 +8,6 @@ meshConfig:
 control:
   caSecret: cacerts
   caSecretOptional: true
-  secretRbac: true
 
 gateway:
   name: istio-ingressgateway

@@ -105,9 +105,11 @@ control:
   caSecret: ""
   # Whether the control plane creates a root if that Secret does not exist at its start.
   caSecretOptional: false
-  # Whether a proxy gets the key of a credentialName only if its service account may list Secrets, as in Istio. The
-  # gateways of this chart need no Role.
-  secretRbac: false
+  # Whether a proxy gets keys from Secrets only if its service account may list Secrets, as in Istio. The gateways of
+  # this chart and those of the Gateway API need no Role.
+  secretRbac: true
+  # Other service accounts that need no Role, as NAMESPACE/NAME.
+  secretReaders: []
   # A Secret whose key `url` has the URL of a Slack or Mattermost webhook. Incidents and failed Rollouts are posted there.
   notifySecret: ""
   replicas: 2

@@ -12,7 +12,7 @@ import pytest
 from tests.support.builders.pki import make_ca
 from tests.support.servers.kubernetes import chart_account, gateway_api_object, needs_kubernetes
 from tests.support.system.ports import free_port
-from tests.support.system.programs import QUIET, running, running_control, until
+from tests.support.system.programs import QUIET, finished, running, running_control, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), needs_kubernetes]
 
@@ -21,12 +21,10 @@ ISTIO = "networking.istio.io/v1"
 HOST = "vault.example.com"
 
 
-def grant(cluster, account, role):
-    namespace, name = account.split("/")
-    path = "namespaces/default/rolebindings" if namespace == "default" else "clusterrolebindings"
-    subjects = [{"kind": "ServiceAccount", "namespace": namespace, "name": name}]
-    kind = "Role" if namespace == "default" else "ClusterRole"
-    cluster.create(f"{RBAC}/{path}", f"{name}-secrets", roleRef={"kind": kind, "name": role}, subjects=subjects)
+def grant(cluster, account):
+    subjects = [{"kind": "ServiceAccount", "namespace": "default", "name": account}]
+    role = {"kind": "Role", "name": "list-secrets"}
+    cluster.create(f"{RBAC}/namespaces/default/rolebindings", f"{account}-secrets", roleRef=role, subjects=subjects)
 
 
 def configure(cluster, ca, port):
@@ -91,7 +89,6 @@ def test_a_key_needs_a_role(cluster, tmp_path):
     ca, ports = make_ca(), {name: free_port() for name in ("edge", "web-meshd", "other", "curl")}
     configure(cluster, ca, ports["edge"])
     flags = ("--store", f"kubernetes://{chart_account(cluster)}", "--secret-rbac", "--secret-reader", "default/edge")
-    grant(cluster, "meshd-system/meshd-control", "system:auth-delegator")
     with running_control(tmp_path, *flags, "--proxy-image", "meshd:test") as control, ExitStack() as stack:
 
         def start(account, *arguments):
@@ -107,6 +104,11 @@ def test_a_key_needs_a_role(cluster, tmp_path):
         for name in ("curl", "other"):
             control.wait_for(f"--role=list-secrets --serviceaccount=default:{name}")
         assert status_through(ports["curl"]) == 503
-        grant(cluster, "default/curl", "list-secrets")
+        grant(cluster, "curl")
         until(lambda: status_through(ports["curl"]) == 200)
         assert not has_key(ca, ports["other"])
+        _, output = finished(tmp_path, "check")
+        assert "--serviceaccount=default:other" in output
+        assert "--serviceaccount=default:curl" not in output
+        assert "Secret default/vault" in output
+        assert "tls.crt" not in output

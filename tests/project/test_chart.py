@@ -581,3 +581,14 @@ def test_the_notes_warn_about_the_image_of_another_release(image, warns) -> None
     result = run_command([chart.HELM, "install", "meshd", chart.CHART, "--dry-run=client", f"--set=image={image}"])
     assert result.returncode == 0, result.stderr
     assert ("--reuse-values" in result.stdout.partition("\nNOTES:\n")[2]) is warns
+
+
+def test_only_the_gateways_and_the_named_accounts_get_keys_without_a_role() -> None:
+    found = rendered(extraGateways={"partners": {}}, network="n", control={"secretReaders": ["shop/edge"]})
+    flags = pod_of(found, "meshd-control")["containers"][0]["args"]
+    readers = {flag.partition("=")[2] for flag in flags if flag.startswith("--secret-reader=")}
+    assert "--secret-rbac" in flags
+    assert readers == {
+        "shop/edge",
+        *(f"meshd-system/{name}" for name in ("meshd-gateway", "meshd-eastwest", "partners")),
+    }

@@ -37,8 +37,8 @@ def helm(cluster, *arguments, refusal=""):
     assert refusal in result.stderr
 
 
-def upgrade(cluster, directory, refusal=""):
-    flags = ("--install", "--create-namespace", "--set=definitions=false")
+def upgrade(cluster, directory, refusal="", *values):
+    flags = ("--install", "--create-namespace", "--set=definitions=false", *values)
     helm(cluster, "upgrade", "meshd", directory, *flags, refusal=refusal)
 
 
@@ -82,3 +82,35 @@ def test_the_claim_of_a_moved_state_survives_an_upgrade_and_a_rollback(cluster, 
     helm(cluster, "rollback", "meshd")
     assert is_claim_kept(cluster)
     assert cluster.ask("GET", CONTROL)["spec"] == before
+
+
+def test_an_upgrade_is_refused_while_a_proxy_would_lose_its_key(cluster, tmp_path):
+    def deploy(name, **annotations):
+        labels = {"app": name}
+        pod = {"serviceAccountName": name, "containers": [{"name": "app", "image": "auto"}]}
+        template = {"metadata": {"labels": labels, "annotations": annotations}, "spec": pod}
+        spec = {"selector": {"matchLabels": labels}, "template": template}
+        cluster.create("/apis/apps/v1/namespaces/default/deployments", name, spec=spec)
+
+    upgrade(cluster, released_chart(LAST_COMMIT, tmp_path))
+    cluster.define_kinds("networking.istio.io", "meshd.dev")
+    deploy("edge", **{"inject.istio.io/templates": "gateway"})
+    for name in ("client", "admin", "web"):
+        deploy(name)
+    cluster.create("/api/v1/namespaces/default/secrets", "site", stringData={"tls.crt": "a", "tls.key": "b"})
+    tls = {"mode": "MUTUAL", "credentialName": "site"}
+    rule = {"host": "a.test", "workloadSelector": {"matchLabels": {"app": "client"}}, "trafficPolicy": {"tls": tls}}
+    password = {"selector": {"matchLabels": {"app": "admin"}}, "secret": "users"}
+    for group, kind, spec in (("networking.istio.io", "DestinationRule", rule), ("meshd.dev", "Password", password)):
+        path = f"/apis/{group}/v1/namespaces/default/{kind.lower()}s"
+        cluster.create(path, "a", apiVersion=f"{group}/v1", kind=kind, spec=spec)
+    upgrade(cluster, chart.CHART, "Secrets: default/admin, default/client, default/edge. ")
+
+    rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default"
+    cluster.create(f"{rbac}/roles", "list", rules=[{"apiGroups": [""], "resources": ["secrets"], "verbs": ["list"]}])
+    subjects = [{"kind": "ServiceAccount", "name": name} for name in ("admin", "client")]
+    cluster.create(f"{rbac}/rolebindings", "list", roleRef={"kind": "Role", "name": "list"}, subjects=subjects)
+    upgrade(cluster, chart.CHART, "Secrets: default/edge. ")
+
+    upgrade(cluster, chart.CHART, "", "--set=control.secretReaders={default/edge}")
+    assert "--secret-reader=default/edge" in str(cluster.ask("GET", CONTROL))

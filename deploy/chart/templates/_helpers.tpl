@@ -178,3 +178,32 @@ capabilities:
         - {{ toJson . }}
 {{- end }}
 {{- end }}
+
+{{- /* The accounts that get keys without a Role, as JSON. A Role in this namespace would also open the key of the CA. */}}
+{{- define "meshd.secretReaders" }}
+{{- $readers := list }}
+{{- range $name, $values := include "meshd.gateways" . | fromJson }}
+{{- $readers = append $readers (printf "%s/%s" $.Release.Namespace ($values.serviceAccount | default $name)) }}
+{{- end }}
+{{- if .Values.network }}
+{{- $readers = append $readers (printf "%s/meshd-eastwest" .Release.Namespace) }}
+{{- end }}
+{{- concat $readers (.Values.control.secretReaders | default list) | uniq | toJson }}
+{{- end }}
+
+{{- /* Not empty if a RoleBinding lets an account list the Secrets of its namespace. Arguments: namespace, account. */}}
+{{- define "meshd.hasSecretRole" }}
+{{- $namespace := first . }}
+{{- $account := last . }}
+{{- range $binding := (lookup "rbac.authorization.k8s.io/v1" "RoleBinding" $namespace "").items }}
+{{- range .subjects }}
+{{- if and (eq .kind "ServiceAccount") (eq .name $account) (eq (.namespace | default $namespace) $namespace) }}
+{{- $role := $binding.roleRef }}
+{{- range (lookup "rbac.authorization.k8s.io/v1" $role.kind (eq $role.kind "Role" | ternary $namespace "") $role.name).rules }}
+{{- $hasSecrets := or (has "secrets" .resources) (has "*" .resources) }}
+{{- if and $hasSecrets (or (has "list" .verbs) (has "*" .verbs)) (not .resourceNames) }}true{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

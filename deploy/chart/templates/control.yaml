@@ -95,12 +95,8 @@ spec:
         {{- end }}
         {{- if .Values.control.secretRbac }}
         - --secret-rbac
-        {{- /* A Role in this namespace would also let the gateways read the key of the CA. */}}
-        {{- range $name, $values := include "meshd.gateways" . | fromJson }}
-        - --secret-reader={{ $.Release.Namespace }}/{{ $values.serviceAccount | default $name }}
-        {{- end }}
-        {{- if .Values.network }}
-        - --secret-reader={{ .Release.Namespace }}/meshd-eastwest
+        {{- range include "meshd.secretReaders" . | fromJsonArray }}
+        - --secret-reader={{ . }}
         {{- end }}
         {{- end }}
         {{- if .Values.ambientOnSidecars }}

@@ -59,7 +59,7 @@ class KeyAccess(Enum):
 
     ALL = "all"
     GATEWAY_API = "gateway-api"
-    """Those that Gateways of the Gateway API refer to."""
+    """Those that Gateways of the Gateway API refer to, and the entries of Passwords and AccessLists."""
     NONE = "none"
 
 
@@ -78,7 +78,9 @@ def may_have_key(
     if name.startswith(PASSWORD_FILE) and f"/{_INLINE_USERS}" in name:
         # Kubernetes has no such Secret, so its RBAC does not apply.
         return (namespace, name) in granted
-    if access is KeyAccess.NONE or (access is KeyAccess.GATEWAY_API and not name.startswith(CREDENTIAL)):
+    if access is KeyAccess.NONE:
+        return False
+    if access is KeyAccess.GATEWAY_API and not name.startswith((CREDENTIAL, *PASSWORD_PREFIXES)):
         return False
     if name.startswith((ACME_CERTIFICATE, ACME_CHALLENGE)):
         host = name.removeprefix(ACME_CHALLENGE).removeprefix(ACME_CERTIFICATE)

@@ -42,6 +42,7 @@ AUTOMATIC = "the automatic certificate of "
 """The beginning of a name for operators."""
 PROXY_HINT = "correct the cause; if it is not in the configuration, read the proxy's log, and restart it"
 FILES_HINT = "correct the files before the proxy restarts"
+_NO_ROLE = "the service account of the gateway has no Role to list Secrets, so TLS handshakes fail"
 _EMPTY = "there is no certificate in it, because tls.crt is empty or absent, so TLS handshakes fail"
 _NO_REPORT = ReportedCertificate("")
 _DATES = ("expires", "renewal")
@@ -68,7 +69,7 @@ class ServingProxy:
     delivered: frozenset[str] = frozenset()
     """The secrets that its configuration lets it fetch."""
     denied: frozenset[str] = frozenset()
-    """The automatic certificates that its identity may not have."""
+    """The certificates that its identity may not have."""
 
 
 @attrs.frozen(cache_hash=True)
@@ -188,6 +189,8 @@ def _find(name: str, proxy: ServingProxy, report: ReportedCertificate) -> _Found
         return _Found(name, report.chain, "", report) if report.chain or report.problem else None
     if name.startswith(ACME_CERTIFICATE):
         return None
+    if name in proxy.denied:
+        return _Found(f"Secret {proxy.place(name)}", "", "", attrs.evolve(_NO_REPORT, problem=_NO_ROLE))
     secret, place = proxy.secret(name), f"Secret {proxy.place(name)}"
     if secret is None or not secret.certificate:
         return _Found(place, "", "", _NO_REPORT, is_empty=secret is not None)
@@ -205,6 +208,8 @@ def status_of_certificate(served: NamedCertificate, proxies: tuple[str, ...], no
     if not certificate.chain:
         problem = served.problem or "there is no certificate in it, so TLS handshakes fail"
         fix = PROXY_HINT if served.problem else "create it with tls.crt and tls.key, in the namespace of the gateway"
+        if served.problem == _NO_ROLE:
+            fix = "let the service account list Secrets: `meshd check` and the control plane's log show the commands"
         if served.is_empty:
             problem, fix = _EMPTY, "put the PEM text of the certificate into tls.crt"
         return CertificateStatus(served.name, ERROR, proxies, certificate.hosts, 0.0, problem, fix, automatic=False)

@@ -107,6 +107,8 @@ class Health:
     """Returns the members of the store's etcd with their problems."""
     exposure: Callable[[Sequence[Node]], Iterable[Line]] = lambda _nodes: ()
     """Returns the ways to these sidecars that lead around a gateway's protection."""
+    missing_roles: Callable[[Sequence[Node]], Iterable[Line]] = lambda _nodes: ()
+    """Returns the proxies among these to which Kubernetes RBAC denies a key."""
     mismatches: RootMismatches = attrs.field(factory=RootMismatches, init=False)
     capture: CaptureCheck = attrs.field(init=False)
     _state_check: StateCheck = attrs.field(init=False)
@@ -193,6 +195,7 @@ class Health:
             *label(Check.CONTAINERS, (*context.health.containers(), *context.nodes.sites.check())),
             *faults,
             *label(Check.PROXIES, self.exposure(list(self._connected()))),
+            *label(Check.PROXIES, self.missing_roles(list(self._connected()))),
             *check_outages(self._connected()),
             *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
             *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),

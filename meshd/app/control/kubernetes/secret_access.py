@@ -9,19 +9,22 @@ Source: ``Authorize`` in Istio's ``pilot/pkg/credentials/kube``.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
 import trio
 
+from meshd.app.control.kubernetes.store import pod_namespace
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.model.secrets import CA_SUFFIX, KeyAccess, may_have_key
+from meshd.config.model.secrets import CA_SUFFIX, KeyAccess, may_have_key, secret_at
 from meshd.control.api.requests import Refusal
+from meshd.control.health.lines import report
 from meshd.control.publisher import Halves, Publisher
-from meshd.control.registry.proxies import Nodes
+from meshd.control.registry.proxies import Node, Nodes
 from meshd.net.owners import run_job
+from meshd.protocol.messages.health import ERROR, PROXIES, Line
 from meshd.protocol.snapshot.encoder import SnapshotHalf
 from meshd.units import SECONDS
 
@@ -46,14 +49,6 @@ class _Review:
     tried: trio.Event = attrs.field(factory=trio.Event)
 
 
-def _missing_role(namespace: str, account: str) -> str:
-    return (
-        f"the service account {namespace}/{account} gets no private keys without a Role to list Secrets: run"
-        f" `kubectl -n {namespace} create role list-secrets --verb=list --resource=secrets` and `kubectl -n {namespace}"
-        f" create rolebinding {account}-secrets --role=list-secrets --serviceaccount={namespace}:{account}`"
-    )
-
-
 @attrs.define(eq=False)
 class SecretAccess:
     """The reviews of the accounts whose proxies need a key. ``readers`` (``NAMESPACE/NAME``) need no review."""
@@ -61,6 +56,8 @@ class SecretAccess:
     review: AccessReview
     readers: frozenset[str]
     compile_halves: Callable[[Mesh, ProxyAttributes], Halves]
+    own_namespace: str = attrs.field(factory=pod_namespace)
+    """The namespace of the control plane, whose Secrets have the key of the CA."""
     _reviews: dict[Account, _Review] = attrs.field(factory=dict, init=False)
     _allowed: Mapping[Account, bool] = attrs.field(factory=dict, init=False)
     """The results of the reviews. The compiler's thread reads only this, so it is replaced and never changed."""
@@ -111,7 +108,37 @@ class SecretAccess:
         review = self._review_of(scope)
         if review.allowed is False and not review.is_logged:
             review.is_logged = True
-            logger.warning("%s", _missing_role(scope.namespace, scope.service_account), extra={"needs": name})
+            logger.warning("%s", self._missing_role(scope.namespace, scope.service_account), extra={"needs": name})
+
+    def _missing_role(self, namespace: str, account: str) -> str:
+        problem = f"the service account {namespace}/{account} gets no private keys without a Role to list Secrets"
+        if namespace == self.own_namespace:
+            return (
+                f"{problem}, which would also open the key of the CA here: add {namespace}/{account} to the Helm value"
+                " control.secretReaders (--secret-reader), or use the account of the chart's gateway"
+            )
+        return (
+            f"{problem}: run `kubectl -n {namespace} create role list-secrets --verb=list --resource=secrets` and"
+            f" `kubectl -n {namespace} create rolebinding {account}-secrets --role=list-secrets"
+            f" --serviceaccount={namespace}:{account}`"
+        )
+
+    def check(self, publisher: Publisher[Any, ProxyAttributes], nodes: Iterable[Node]) -> Iterator[Line]:
+        """The line of ``meshd check`` about the proxies whose configuration needs a key that they do not get."""
+        mesh, problems = publisher.mesh, dict[Account, str]()
+        for scope in {node.scope for node in nodes}:
+            account = scope.namespace, scope.service_account
+            published = publisher.usable(scope) if self._allowed.get(account) is False else None
+            if mesh is None or published is None:
+                continue
+            for name in sorted(published.secrets):
+                exists = secret_at(mesh.secrets, name, scope.namespace) is not None
+                if exists and self._needs_role(mesh, scope, name):
+                    problems.setdefault(account, f"{name}: {self._missing_role(*account)}")
+        hint = "give their service accounts a Role, or turn control.secretRbac off"
+        yield from report(
+            PROXIES, ERROR, "some proxies do not get the keys in Secrets", sorted(problems.values()), hint
+        )
 
     async def require(
         self, publisher: Publisher[Any, ProxyAttributes], scope: ProxyAttributes, names: Sequence[str]
@@ -129,7 +156,7 @@ class SecretAccess:
         if review.allowed is None:
             raise Refusal(503, "no_kubernetes", review.problem, retry_after=DENIED_TTL)
         if not review.allowed:
-            raise Refusal(404, "no_secret", _missing_role(scope.namespace, scope.service_account))
+            raise Refusal(404, "no_secret", self._missing_role(scope.namespace, scope.service_account))
 
     async def run(self, publisher: Publisher[Any, ProxyAttributes], nodes: Nodes) -> None:
         """Review each account while it has proxies, until cancelled."""

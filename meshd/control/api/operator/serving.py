@@ -41,6 +41,12 @@ def serving_proxies(context: ApiContext, nodes: Iterable[Node]) -> Iterator[Serv
         if published is not None and published.servers:
             namespace, account = node.workload.namespace, node.workload.service_account
             automatic = (name for each in published.servers for name in each.names if name.startswith(ACME_CERTIFICATE))
+            denied = {name for name in automatic if not may_have_key(namespace, account, name, granted)}
+            for name, version in published.secrets.items():
+                # Only --secret-rbac leaves out the version of a Secret that exists.
+                secret = None if version else context.secrets(node.scope, name)
+                if secret is not None and not secret.key:
+                    denied.add(name)
             yield ServingProxy(
                 node.full_name,
                 published.servers,
@@ -49,7 +55,7 @@ def serving_proxies(context: ApiContext, nodes: Iterable[Node]) -> Iterator[Serv
                 node.certificates.rows,
                 namespace=namespace,
                 delivered=frozenset(published.secrets),
-                denied=frozenset(name for name in automatic if not may_have_key(namespace, account, name, granted)),
+                denied=frozenset(denied),
             )
 
 
