@@ -9,6 +9,7 @@ import attrs
 from meshd.config.kinds.problems import Level, MissingTarget, Problem
 from meshd.config.model.codes import documentation_url
 from meshd.config.yaml.origins import Origin, format_path
+from meshd.masking import mask_quotes, secrets_in
 from meshd.text import printable
 
 if TYPE_CHECKING:
@@ -80,25 +81,27 @@ class Finding:
 def problem_finding(problem: Problem, document: Document) -> Finding:
     """The finding for a problem in a document."""
     origin = document.origin_of(problem.path, value=problem.at_value)
+    secrets = secrets_in(document.resource)
     return Finding(
         problem.code,
         problem.level,
-        problem.message,
+        mask_quotes(problem.message, secrets),
         str(document.key),
         origin,
         format_path(problem.path),
         missing=problem.missing,
-        summary=problem.summary,
+        summary=mask_quotes(problem.summary, secrets),
     )
 
 
 def load_findings(loaded: LoadResult) -> tuple[Finding, ...]:
     """The findings from reading a document."""
+    secrets = secrets_in(loaded.value) if loaded.problems else ()
     return tuple(
         Finding(
             problem.code,
             problem.level,
-            problem.message,
+            mask_quotes(problem.message, secrets),
             loaded.named,
             loaded.origin_of(problem),
             format_path(problem.path),

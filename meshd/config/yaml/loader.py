@@ -63,6 +63,7 @@ from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Tree, parse
 from meshd.config.yaml.positions import Node, Positions, pack_mark
 from meshd.config.yaml.protections import PROTECTION_KINDS, may_be_protection
 from meshd.errors import BUG
+from meshd.masking import has_hidden_secrets
 from meshd.text import printable, read_text, similar_names
 
 ENVELOPE = frozenset({"apiVersion", "kind", "metadata", "status"})
@@ -213,6 +214,11 @@ class _Text:
         """Whether the text may contain characters that look like others."""
         return hints.may_have_lookalikes(self.source)
 
+    @cached_property
+    def may_have_masks(self) -> bool:
+        """Whether the text may be output in which secrets are hidden."""
+        return b"(hidden" in self.source if isinstance(self.source, bytes) else "(hidden" in self.source
+
 
 class Loader:
     """Reads texts. Create one loader and reuse it (see ``Converter``).
@@ -335,6 +341,12 @@ class Loader:
             problem = error(("apiVersion",), f"{kind_name} has no version {version}; known: {kinds}")
             return self._load_unknown(value, problem, marks, origin)
         loaded = self._load_known(kind, api_version, value, marks, origin)
+        if text.may_have_masks and has_hidden_secrets(value):
+            problem = error((), "it has hidden values, as `meshd get` prints them: replace them with the real values")
+            without_resource = loaded.without_resource or (
+                loaded.document and attrs.evolve(loaded.document, resource=None)
+            )
+            return attrs.evolve(loaded, document=None, without_resource=without_resource, problems=(problem,))
         if kind.in_spec and kind.resource is not UntypedResource and text.may_have_lookalikes:
             # Labels have their own check, and annotations may have any value.
             left_out = ("status", "metadata") if isinstance(value.get("metadata"), dict) else ("status",)

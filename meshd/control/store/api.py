@@ -212,11 +212,11 @@ class ChangeApi:
         except NotWritable as error:
             raise Refusal(400, "not_writable", str(error)) from error
 
-    async def _objects(self, body: bytes, _: Operator) -> ObjectsResponse:
-        return await self.list_objects(read(ObjectsRequest, body))
+    async def _objects(self, body: bytes, operator: Operator) -> ObjectsResponse:
+        return await self.list_objects(read(ObjectsRequest, body), for_editor=operator.role >= Role.EDITOR)
 
-    async def list_objects(self, request: ObjectsRequest) -> ObjectsResponse:
-        """Return the applied resources that a request selects.
+    async def list_objects(self, request: ObjectsRequest, *, for_editor: bool = False) -> ObjectsResponse:
+        """Return the applied resources that a request selects. Only editors get their secrets.
 
         Raises:
             ChangeNotPossible: the response would be too large.
@@ -234,7 +234,9 @@ class ChangeApi:
             if request.name in ("", each.name) and (not request.namespace or each.namespace in ("", request.namespace))
         )
         present = StoreView(deps.content(), str, deps.name_of, deps.read_text)
-        rows = await deps.work(partial(resource_rows, documents, kinds, present, texts=request.texts))
+        rows = await deps.work(
+            partial(resource_rows, documents, kinds, present, texts=request.texts, for_editor=for_editor)
+        )
         mesh = self.rollout.publisher.mesh
         root = mesh.root_namespace if isinstance(mesh, Mesh) else ""
         return ObjectsResponse(self.changer.history.version, tuple(rows), deps.without_certificate is None, root)

@@ -15,6 +15,7 @@ from meshd.config.yaml.document import CLUSTER_PREFIX, Document
 from meshd.config.yaml.writer import to_yaml
 from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
 from meshd.incremental.persistent import changed_keys
+from meshd.masking import mask_text
 from meshd.protocol.messages.operator import FindingRow, ObjectChange, ObjectRow, PastChange
 from meshd.units import MIB
 
@@ -217,7 +218,12 @@ def history_to_json(history: ConfigurationHistory) -> dict[str, Any]:
 
 
 def resource_rows(
-    documents: Iterable[Document], wanted: frozenset[tuple[str, str]], present: StoreView, *, texts: bool
+    documents: Iterable[Document],
+    wanted: frozenset[tuple[str, str]],
+    present: StoreView,
+    *,
+    texts: bool,
+    for_editor: bool = False,
 ) -> list[ObjectRow]:
     """Return resources for ``meshd get``.
 
@@ -226,6 +232,7 @@ def resource_rows(
         wanted: Groups and kinds; empty for all.
         present: The store with their texts.
         texts: Whether to include the texts.
+        for_editor: Whether they keep their secrets, so that they can be applied again. Those of a Secret never do.
 
     Raises:
         ChangeNotPossible: the response would be too large.
@@ -238,7 +245,7 @@ def resource_rows(
             continue
         text = value = note = ""
         if texts:
-            text, value, note = _render_resource(document, present)
+            text, value, note = _render_resource(document, present, masks=not for_editor or key.kind == "Secret")
             size += len(text)
             if size > MAX_RESPONSE_LENGTH:
                 raise ChangeNotPossible("too_many", ["the response would be too large: name a kind or a namespace"])
@@ -247,17 +254,20 @@ def resource_rows(
     return rows
 
 
-def _render_resource(document: Document, present: StoreView) -> tuple[str, str, str]:
+def _render_resource(document: Document, present: StoreView, *, masks: bool) -> tuple[str, str, str]:
     """Return a resource's YAML, its JSON, and a remark."""
     places = [entry for entry in present.content.places(document.key) if entry.file == document.origin.file]
     written = present.resource_in(present.name_of(document.origin.file), document.key) if places else None
     if written is None:
-        value: Mapping[str, Any] = without_secrets(as_object(document))
+        value: Mapping[str, Any] = without_secrets(as_object(document)) if masks else as_object(document)
         return to_yaml(value), json.dumps(value), ""
     stamped = {**written.value, "metadata": {**written.value["metadata"], STAMP: written.stamp}}
-    value = without_secrets(stamped)
+    value = without_secrets(stamped) if masks else stamped
     # Objects of a cluster are stored as JSON, which is hard to read.
     as_written = value is stamped and not written.text.startswith("{")
+    if masks and "#" in written.text and mask_text(written.text) != written.text:
+        # A comment may have an earlier secret.
+        as_written = False
     text = written.with_metadata(STAMP, written.stamp) if as_written else to_yaml(value)
     return text, json.dumps(value, default=str), "" if places[0].document is not None else INVALID_VERSION_NOTE
 

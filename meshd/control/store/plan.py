@@ -349,7 +349,7 @@ def plan_apply(wanted: Iterable[WrittenResource], present: StoreView, *, dry_run
 def _is_as_shown(resource: WrittenResource, present: StoreView) -> bool:
     """Whether a resource is unchanged output of ``meshd get`` that cannot be written.
 
-    It is a Secret with hidden values, or it comes from the registration of a proxy.
+    It has hidden values, or it comes from the registration of a proxy.
     """
     if present.read_only_reason(resource.key):
         return False
@@ -369,7 +369,7 @@ def _comparison_problem(resource: WrittenResource, present: StoreView) -> _Probl
     if reason := present.read_only_reason(resource.key):
         return _Problem("elsewhere", f"{subject} {reason}")
     if is_hidden(resource.value):
-        hint = "replace them with the real values"
+        hint = "replace them with the real values; an editor gets those of all kinds but Secret"
         return _Problem("hidden", f"{subject} has hidden values, as `meshd get` prints them: {hint}")
     return _Problem()
 
