@@ -57,28 +57,28 @@ async def test_who_is_in_a_list_is_refused(mesh: Mesh) -> None:
     assert b'meshd_access_list_refusals_total{policy="default/blocked"} 2' in page
 
 
-async def test_one_of_the_lists_that_allow_must_have_the_caller(mesh: Mesh) -> None:
+async def test_a_caller_must_be_on_one_list_of_each_attribute(mesh: Mesh) -> None:
     mesh.service("reviews")
-    mesh.service("productpage")
-    address = mesh.service("other").workloads[0].ip
+    address = mesh.service("productpage").workloads[0].ip
+    mesh.service("other")
     mesh.apply(
         access_list("robots", "action: ALLOW, by: 'request.headers[x-api-key]', entries: [key-1, 'test-*']"),
         access_list("hosts", f"action: ALLOW, by: source.ip, entries: ['::ffff:{address}']"),
-        access_list("nobody", "action: ALLOW, entries: []"),
+        access_list("nobody", "action: ALLOW, by: source.ip, entries: []"),
     )
 
     async def status(caller: str, *keys: str) -> int:
         headers = [("x-api-key", key) for key in keys]
         return (await mesh.call(caller, "GET http://reviews/", headers=headers)).status
 
-    assert await status("other") == 200
+    assert await status("other", "key-1") == 403
     assert await status("productpage") == 403
     assert await status("productpage", "key-1") == 200
     assert await status("productpage", "test-7") == 200
     assert await status("productpage", "key-1", "key-2") == 403, "the application may look at either"
     refused = await mesh.call("productpage", "GET http://reviews/", headers={"x-api-key": "key-2"})
-    assert "not on any list of allowed callers (AccessList default/hosts, " in refused.reason
-    assert refused.reason.endswith(", request.headers[x-api-key]"), "a key stays out of logs"
+    assert "not on any list of allowed callers (AccessList default/robots)" in refused.reason
+    assert refused.reason.endswith(": request.headers[x-api-key]"), "a key stays out of logs"
     assert "no request.headers[x-api-key]" in (await mesh.call("productpage", "GET http://reviews/")).reason
 
 

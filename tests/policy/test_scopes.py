@@ -163,6 +163,24 @@ async def test_only_lists_with_the_same_scope_are_alternatives(nursery, autojump
     assert [await proxy.status("/api/x", {"key": each}) for each in "abc"] == [403, 200, 403]
 
 
+@pytest.mark.parametrize("scope", [to("paths: ['*']"), "when: []"])
+async def test_only_lists_with_the_same_attribute_are_alternatives(nursery, autojump_clock, scope):
+    def lists(network):
+        cdn = f"action: ALLOW, by: source.ip, {scope}, entries:"
+        specs = (
+            *(f"{cdn} [{each}]" for each in (network, "'::2'")),
+            f"{KEYS}, {scope}, entries: [a, denied]",
+            f"{KEYS.replace('key', 'KEY')}, {scope}, entries: [b]",
+            f"by: 'request.headers[key]', {scope}, entries: [denied]",
+        )
+        return "".join(resource("AccessList", spec, name) for name, spec in zip("abcde", specs, strict=True))
+
+    proxy = await start_proxy(nursery, lists(CLIENT))
+    assert [await proxy.status("/", {"key": each}) for each in ("a", "b", "c", "denied")] == [200, 200, 403, 403]
+    proxy.load(lists("192.0.2.1"))
+    assert await proxy.status("/", {"key": "a"}) == 403
+
+
 async def test_a_list_follows_its_secret(nursery, autojump_clock):
     secrets = {}
     proxy = await start_proxy(nursery, resource("AccessList", f"{KEYS}, secret: keys"), secret=secrets.get)

@@ -31,9 +31,9 @@ spec:
               Without `failOpen`, a list with `DENY` allows all callers until then, and a list with `ALLOW` allows none. `secret`
               names a Secret of this namespace, whose key `entries` has further entries. With it, `failOpen` is false by default.
               `from`, `to` and `when` are those of an AuthorizationPolicy''s rule. The list applies only to requests that
-              match them, in any spelling of their host and path. `ALLOW` lists are alternatives only if these fields are
-              equal. It applies to the workloads of its namespace that `selector` selects. In the root namespace it applies
-              to workloads of all namespaces.'
+              match them, in any spelling of their host and path. `ALLOW` lists are alternatives only if these fields and
+              `by` are equal. It applies to the workloads of its namespace that `selector` selects. In the root namespace
+              it applies to workloads of all namespaces.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:

@@ -58,7 +58,8 @@ class AccessList:
     false by default.
 
     ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. The list applies only to requests that
-    match them, in any spelling of their host and path. ``ALLOW`` lists are alternatives only if these fields are equal.
+    match them, in any spelling of their host and path. ``ALLOW`` lists are alternatives only if these fields and
+    ``by`` are equal.
 
     It applies to the workloads of its namespace that ``selector`` selects. In the root namespace it applies to
     workloads of all namespaces.
@@ -167,7 +168,21 @@ def _compile(policies: Sequence[NamedResource[AccessList]], compiler: Compiler) 
     for policy in policies:
         rule = compiler.rule(policy, scope_of(policy.resource)) or filters.AuthorizationRule()
         by_scope.setdefault(rule, []).append(policy)
-    return sum((_compile_scope(each, compiler) for each in by_scope.values()), CompiledFilters())
+    groups = (group for of_scope in by_scope.values() for group in _alternatives(of_scope))
+    return sum((_compile_scope(group, compiler) for group in groups), CompiledFilters())
+
+
+def _alternatives(policies: Sequence[NamedResource[AccessList]]) -> list[list[NamedResource[AccessList]]]:
+    """One group for each ``by`` of the ALLOW lists, because a CDN's addresses must not replace an API key.
+
+    The DENY lists are in the first group.
+    """
+    attributes = [policy.resource.by.lower() for policy in policies if policy.resource.action is Action.ALLOW]
+    groups: dict[str, list[NamedResource[AccessList]]] = {by: [] for by in attributes or [""]}
+    for policy in policies:
+        allows = policy.resource.action is Action.ALLOW
+        groups[policy.resource.by.lower() if allows else next(iter(groups))].append(policy)
+    return [*groups.values()]
 
 
 def _compile_scope(policies: Sequence[NamedResource[AccessList]], compiler: Compiler) -> CompiledFilters:

@@ -112,6 +112,11 @@ LISTS = [
         *(get("/", ALLOWED, headers={"x-api-key": key}) for key in ("one", "two-a")),
         *(get("/", DENIED, headers={"x-api-key": key, "X-Api-Key": "other"}) for key in ("one", "two-a")),
     ]),
+    Case("API keys behind a CDN", site() + at_gateway("AccessList", KEY_LIST, "entries: [one]")
+         + at_gateway("AccessList", f"action: ALLOW, by: source.ip, entries: [{REMOTE}]", name="cdn"), [
+        get("/", DENIED, source=REMOTE), get("/", DENIED, headers={"x-api-key": "one"}),
+        get("/", ALLOWED, source=REMOTE, headers={"x-api-key": "one"}),
+    ]),
     Case("list at a URL", site() + at_gateway("AccessList", "action: DENY, url: 'https://issuer.example.com/list'", ADMIN),
          [get("/", ALLOWED), get("/admin", {"status": 403}), get("/admin", ALLOWED, source=REMOTE)],
          servers={"issuer": answer(200, f"{CLIENT}\n".encode())}),
