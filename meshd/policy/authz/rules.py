@@ -475,10 +475,18 @@ def _headers(
     A field that denies a value also finds it in comma-separated lists, and under names that servers treat as equal.
     """
     encoded = name.encode()
-    title = f"header {name}"
+    # Only few policies compare headers.
+    from meshd.masking import MASK, is_secret_if_compared, mask_header
+
+    title, is_secret = f"header {name}", is_secret_if_compared(name)
 
     def read(subject: Subject) -> bytes:
-        return b",".join(subject.request.headers.get_all(encoded))
+        """The value for a reason, which clients and viewers see."""
+        value = b",".join(subject.request.headers.get_all(encoded)).decode("latin-1")
+        return mask_header(name, value, (name,) if is_secret else ()).encode("latin-1")
+
+    def show(match: StringMatch) -> str:
+        return describe(attrs.evolve(match, value=MASK) if is_secret else match)
 
     def compile_test(matches: tuple[StringMatch, ...], *, all_forms: bool) -> Test:
         predicate = compile_any(matches)
@@ -498,10 +506,10 @@ def _headers(
         return any_form_matches
 
     if values:
-        yield Field(title, _format_values(values, describe), compile_test(values, all_forms=denies), read)
+        yield Field(title, _format_values(values, show), compile_test(values, all_forms=denies), read)
     if not_values:
         test = _negate(compile_test(not_values, all_forms=not denies))
-        yield Field(title, f"not {_format_values(not_values, describe)}", test, read)
+        yield Field(title, f"not {_format_values(not_values, show)}", test, read)
 
 
 def _compile_list_values(holds: Callable[[bytes], object]) -> Callable[[list[bytes]], object]:
