@@ -249,7 +249,7 @@ class ControlPlane:
     async def _serve(self, listeners: Listeners) -> None:
         components, pipeline, deps = self.components, self.pipeline, self._deps
         rollouts = open_rollouts(
-            self.settings, components, pipeline.on_rollout, self._shared_state_problem, pipeline.cross_findings
+            self.settings, components, pipeline.on_rollout, self._shared_state_problem, pipeline.rollout_findings
         )
         pipeline.attach(components, rollouts, deps)
         replica = self._shared.replica if self._shared is not None else None
