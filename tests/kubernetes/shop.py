@@ -98,13 +98,14 @@ def wait_mesh(node):
         wait_replaced(node, namespace)
 
 
-def upgrade(node):
+def upgrade(node, *, has_errors=False):
     """The steps of the manual until the control planes and the gateways are new."""
     check, control, _sidecars, _versions = blocks("operate", "Upgrade")
     node.until(check)
     steps, _, check = control.strip().rpartition("\n")
     node.run(steps)
-    node.until(check)
+    if not has_errors:
+        node.until(check)
     wait_replaced(node, "meshd-system")
 
 

@@ -91,7 +91,7 @@ def test_an_upgrade_finishes_the_updates_that_wait_for_min_ready_seconds(node):
         # Without requests, there is no verdict.
         fleet.wait_status("phase", "Progressing")
 
-    upgrade(node)
+    upgrade(node, has_errors=True)
     node.until(f"{CONTROL} meshd analyze || true", "MD0218")
     with good.load(), bad.load():
         bad.wait_status("phase", "Failed")

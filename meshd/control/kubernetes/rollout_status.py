@@ -36,7 +36,7 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
     }
     phase = _STARTING if is_starting else row.phase.capitalize()
     message = "; ".join((*(f"error: {error}" for error in row.errors), _message(row, starting, warnings)))
-    if row.errors and not (values["Progressing"] or values["Failed"]):
+    if row.errors and not (values["Progressing"] or values["Promoted"] or values["Failed"]):
         # `kubectl get` shows only the phase.
         phase = "Error"
     earlier = (existing.get("status") or {}).get("conditions") or ()

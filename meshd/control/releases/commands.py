@@ -98,8 +98,9 @@ def _retry(progress: Progress, request: RolloutRequest, ready: Collection[str], 
     version = _version_to_retry(progress, request.version, ready)
     if request.is_automatic and version in progress.aborted_versions:
         raise ConfigError(f"{version_name(version)} was aborted: allow it again with `meshd rollout retry`")
-    if request.is_automatic and version in progress.held_versions:
-        return progress.hold(version, now)
+    if request.is_automatic and version in (*progress.failed_versions, *progress.held_versions):
+        # As for any new version, `manualStart` decides whether its release begins.
+        return progress.forget(version, now)
     if version in progress.failed_versions and version not in ready:
         # Its instances have been removed. The release begins when it is deployed again.
         return progress.forget(version, now)

@@ -55,6 +55,12 @@ def test_only_a_verdict_about_the_calls_of_these_containers_counts(since, was_ab
     assert type(decide(observation, attrs.evolve(ATTEMPT, has_begun=True))) is Failure
 
 
+def test_an_aborted_version_is_not_retried():
+    inactive = (attrs.evolve(FAILED, aborted=True),)
+    step = decide(observe(phase="failed", canary="v2", since=99, inactive=inactive), ATTEMPT)
+    assert "first run `meshd rollout retry web -n shop --version v2`" in step.reason
+
+
 def test_an_unchanged_service_does_not_end_the_release_of_another_machine():
     assert deploy_request(observe(), [OLD]).version == "v1"
     assert deploy_request(observe(phase="progressing", canary="v2"), [OLD]) is None

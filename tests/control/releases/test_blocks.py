@@ -11,10 +11,10 @@ from meshd.control.releases.progress import Progress
 from meshd.control.releases.record import from_record, to_record
 from meshd.protocol.messages.outcomes import FAILED
 from meshd.protocol.messages.rollouts import BY_DEPLOY, BY_OPERATOR, RolloutRequest
+from tests.control.releases.cluster import KEY, Cluster, instance, stable
 from tests.control.releases.deployment import START_TIME, Deployment
 from tests.control.releases.shop import LONG, Shop
 from tests.control.releases.simulation import QUICK, Calls, Service, percents, serve
-from tests.control.releases.test_naming import KEY, Cluster, instance, stable
 from tests.support.builders.compiled import SIDECAR, compiled, endpoints
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, http_gateway, resource

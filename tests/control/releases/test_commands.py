@@ -96,7 +96,8 @@ def test_the_deploy_command_ends_neither_an_abort_nor_a_hold():
         command(ABORTED, RETRY, "v2", reason=BY_DEPLOY)
     timed_out = command(HELD, ABORT, reason=BY_DEPLOY)
     assert timed_out.held_versions == ("v2",)
-    assert command(timed_out, RETRY, "v2", reason=BY_DEPLOY).state == HELD.state
+    for progress in (timed_out, FAILED):
+        assert command(progress, RETRY, "v2", reason=BY_DEPLOY).new_versions(["v2"]) == {"v2"}
 
 
 @pytest.mark.parametrize("progress", [FAILED, ABORTED])

@@ -79,7 +79,7 @@ class Life:
             assert worse_time <= VERDICT_TIME, "\n".join(self.log)
 
     def without_rollout(self):
-        """The share of good outcomes that the guarantee demands, with the two exceptions in the manual."""
+        """The share of good outcomes that the guarantee demands, with the exceptions in the manual."""
         instances, progress = self.service.instances, self.service.progress
         if progress.phase == PROGRESSING and GOOD not in map(self.outcomes.get, (progress.stable, progress.canary)):
             return 0
