@@ -242,6 +242,10 @@ class UpstreamError(MeshdError):
         return self.flag is ResponseFlag.UPSTREAM_REMOTE_RESET and not self.sent
 
 
+REFUSED_STREAM_REASON: Final = r"(URX,)?UR(,URX)?; (remote refused stream reset|upstream_reset_before_response_started\{remote_refused_stream_reset)"
+"""Matches the beginning of ``x-meshd-reason`` if the server of meshd's proxy or of Envoy has refused a stream."""
+
+
 def upstream_protocol_error(cause: str, *, sent: bool = True) -> UpstreamError:
     """The error for a response that breaks the rules of its protocol."""
     return UpstreamError("protocol error", ResponseFlag.UPSTREAM_PROTOCOL_ERROR, cause=cause, sent=sent)

@@ -161,7 +161,7 @@ def test_explain_names_the_conditions_and_the_times():
     (table,) = snapshot_of(edge(HOST, 9080)).route_tables
     (route,) = (each for each in table.virtual_hosts[0].routes if each.match.path.value == "/pause")
     assert retries_text(route.action.retry) == (
-        "3, on connect-failure, refused-stream, reset, unavailable, cancelled, retriable-status-codes, 500,"
+        "3, on connect-failure, refused-stream, reset, retriable-status-codes, 500,"
         " 3 s for each attempt, after at least 1 s"
     )
 

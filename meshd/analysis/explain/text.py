@@ -332,7 +332,7 @@ def retries_text(retry: RetryPolicy | None) -> str:
     timeout = f", {retry.per_try_timeout:g} s for each attempt" if retry.per_try_timeout else ""
     codes = [str(code) for code in retry.status_codes]
     pause = f", after at least {retry.min_interval:g} s" if retry.min_interval else ""
-    return f"{retry.attempts}, on {', '.join((*retry.on, *codes))}{timeout}{pause}"
+    return f"{retry.attempts}, on {', '.join((*retry.conditions, *codes))}{timeout}{pause}"
 
 
 def _mirror_text(share: DestinationShare) -> str:

@@ -25,7 +25,7 @@ import attrs
 
 from meshd.envoy.formats import header_edits
 from meshd.envoy.values import Json, duration, extension, fraction, non_empty
-from meshd.errors import ConfigError
+from meshd.errors import REFUSED_STREAM_REASON, ConfigError
 from meshd.protocol.snapshot.cluster import Hashing
 from meshd.protocol.snapshot.envoy import REDIRECT_STATUSES
 from meshd.protocol.snapshot.matches import HeaderOperations, MatchKind, StringMatch
@@ -128,10 +128,12 @@ _RESET_CONDITIONS: Final[Mapping[str, tuple[int, ...]]] = {
 _UNSENT_CONDITIONS: Final = ("connect-failure", "refused-stream", "reset-before-request")
 """Conditions that are only true if the server has not seen the request."""
 
-_UNREACHABLE: Final = {"name": "x-meshd-reason", "string_match": {"prefix": "UF"}}
+_UNREACHABLE: Final = {"name": "x-meshd-reason", "string_match": {"safe_regex": {"regex": r"(URX,)?UF\C*"}}}
 """The response of another proxy that has not passed the request to its application. It counts as a failed connection."""
+_REFUSED: Final = {"name": "x-meshd-reason", "string_match": {"safe_regex": {"regex": rf"{REFUSED_STREAM_REASON}\C*"}}}
 _UNANSWERED: Final = {"name": "x-meshd-reason", "string_match": {"safe_regex": {"regex": "U[CR](;.*)?|(URX,)?UF.*"}}}
 """The response of a sidecar that has got none from its application. It counts as a reset."""
+_REPORTED_CONDITIONS: Final = {"connect-failure": _UNREACHABLE, "refused-stream": _REFUSED}
 
 _MAX_HOST_SELECTIONS: Final = 60
 """Maximum number of attempts to select another endpoint for a retry.
@@ -154,22 +156,24 @@ _PREVIOUS_PRIORITIES: Final = extension(
 
 def retries_processed_requests(policy: RetryPolicy | None) -> bool:
     """Whether Envoy would repeat requests that the server may have processed."""
-    return policy is not None and policy.attempts > 0 and not _RESET_CONDITIONS.keys().isdisjoint(policy.on)
+    return policy is not None and policy.attempts > 0 and not _RESET_CONDITIONS.keys().isdisjoint(policy.conditions)
 
 
 def safe_retry_policy(policy: RetryPolicy) -> RetryPolicy:
     """A policy that retries the same responses, and only requests that no server has seen."""
-    codes = set(policy.status_codes) if _BY_STATUS in policy.on else set()
-    codes.update(code for word in policy.on for code in _RESET_CONDITIONS.get(word, ()))
-    conditions = [word for word in policy.on if word not in _RESET_CONDITIONS]
+    codes = set(policy.status_codes) if _BY_STATUS in policy.conditions else set()
+    codes.update(code for word in policy.conditions for code in _RESET_CONDITIONS.get(word, ()))
+    conditions = [word for word in policy.conditions if word not in _RESET_CONDITIONS]
     on = (*conditions, *_UNSENT_CONDITIONS, *((_BY_STATUS,) if codes else ()))
     return attrs.evolve(policy, on=tuple(dict.fromkeys(on)), status_codes=tuple(sorted(codes)))
 
 
 def retry_policy(policy: RetryPolicy) -> Json:
     """A ``RetryPolicy``."""
-    reasons = [_UNREACHABLE] * ("connect-failure" in policy.on) + [_UNANSWERED] * retries_processed_requests(policy)
-    on = (*policy.on, "retriable-headers") if reasons else policy.on
+    reasons = [reason for condition, reason in _REPORTED_CONDITIONS.items() if condition in policy.conditions]
+    if retries_processed_requests(policy):
+        reasons.append(_UNANSWERED)
+    on = (*policy.conditions, "retriable-headers") if reasons else policy.conditions
     result: Json = {
         "retry_on": ",".join(on),
         "num_retries": policy.attempts,

@@ -631,7 +631,7 @@ def apply_header_overrides(plan: RoutePlan, forward: Forward, headers: Headers) 
     policy = attrs.evolve(
         policy,
         attempts=policy.attempts if max_retries is None else max_retries,
-        on=(*policy.on, *on),
+        on=(*policy.conditions, *on) if on else policy.on,
         status_codes=(*policy.status_codes, *codes),
         per_try_timeout=policy.per_try_timeout if per_try is None else per_try / 1000,
     )

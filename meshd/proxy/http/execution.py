@@ -6,13 +6,15 @@ application cannot produce by forwarding what it has received. A closed connecti
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 import attrs
 
-from meshd.errors import NoResponseError, ResponseFlag, TlsAlert, UpstreamError
+from meshd.errors import REFUSED_STREAM_REASON, NoResponseError, ResponseFlag, TlsAlert, UpstreamError
 from meshd.net.http.headers import ResponseHead
 from meshd.proxy.http.replies import reason_flags
+from meshd.request.exchange import REASON_HEADER
 
 UNREACHABLE_STATUS: Final = 503
 """The status that a proxy sends when it cannot reach the server."""
@@ -47,6 +49,11 @@ class AttemptFacts:
     """Whether the endpoint is a proxy of the mesh that reads HTTP, and has created the response itself."""
 
 
+def reports_refused_stream(head: ResponseHead) -> bool:
+    """Whether a proxy says that its server has refused the stream of the request."""
+    return re.match(REFUSED_STREAM_REASON.encode(), head.headers.get(REASON_HEADER) or b"") is not None
+
+
 def is_unexecuted(facts: AttemptFacts) -> bool:
     """Whether no application can have begun to execute the request."""
     outcome = facts.outcome
@@ -56,7 +63,7 @@ def is_unexecuted(facts: AttemptFacts) -> bool:
         return (
             facts.is_proxy_response
             and (outcome.status == UNREACHABLE_STATUS or outcome.headers.has(b"grpc-status"))
-            and ResponseFlag.UPSTREAM_CONNECTION_FAILURE in reason_flags(outcome)
+            and (ResponseFlag.UPSTREAM_CONNECTION_FAILURE in reason_flags(outcome) or reports_refused_stream(outcome))
         )
     if isinstance(outcome, TlsAlert):
         return facts.is_handshake_open and outcome.name in _HANDSHAKE_ALERTS

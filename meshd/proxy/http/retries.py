@@ -5,6 +5,7 @@ have executed is not repeated unless its method is idempotent.** After a reset, 
 timeout, the proxy does not know whether the server has executed the request. Therefore ``5xx``, ``gateway-error`` and
 ``reset`` repeat a POST only with a proof from ``execution.py``. A *response* is different, because the server
 itself reports the failure: the status codes and gRPC statuses in the policy are retried for all methods, as in Istio.
+Unlike Istio's, the default policy has none of them.
 
 Source: Envoy's router filter.
 """
@@ -20,14 +21,13 @@ from meshd.errors import DeadlineExceeded, NoResponseError, ResponseFlag, Upstre
 from meshd.net.backoff import Backoff
 from meshd.net.http.headers import ResponseHead, read_grpc_status
 from meshd.protocol.snapshot.route import RESET_CONDITIONS, RetryPolicy
-from meshd.proxy.http.execution import UNREACHABLE_STATUS
+from meshd.proxy.http.execution import UNREACHABLE_STATUS, reports_refused_stream
 from meshd.proxy.http.replies import reason_flags
 
 IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))
 """RFC 9110 section 9.2.2."""
 RATE_LIMITED: Final = b"x-envoy-ratelimited"
 
-_DEFAULT_CONDITIONS: Final = RetryPolicy().on
 _GRPC_CONDITIONS: Final = {
     "cancelled": 1,
     "deadline-exceeded": 4,
@@ -60,7 +60,7 @@ class RetryPlan:
     @classmethod
     def of(cls, policy: RetryPolicy, header_names: Iterable[bytes] = ()) -> RetryPlan:
         """Compile a policy. ``retriable-headers`` refers to the given header names."""
-        on = frozenset(policy.on)
+        on = frozenset(policy.conditions)
         statuses: set[int] = set()
         if "gateway-error" in on:
             statuses.update((502, 503, 504))
@@ -95,13 +95,13 @@ class RetryPlan:
             return self.rate_limited
         if self.wants_status(head.status) or any(name in head.headers for name in self.header_names):
             return True
-        if head.status == UNREACHABLE_STATUS and (unexecuted or method in IDEMPOTENT) and self._wants_reason(head):
+        if unexecuted and self.refused_stream and reports_refused_stream(head):
+            return True
+        is_safe = unexecuted or (head.status == UNREACHABLE_STATUS and method in IDEMPOTENT)
+        if is_safe and self._wants_reason(head):
             return True
         # A status in trailers comes too late, because the body is already sent.
-        if not grpc or read_grpc_status(head.headers) not in self.grpc_statuses:
-            return False
-        # A status with flags is that of a proxy, whose application may have received the call.
-        return unexecuted or self.policy.on != _DEFAULT_CONDITIONS or not reason_flags(head)
+        return grpc and read_grpc_status(head.headers) in self.grpc_statuses
 
     def _wants_reason(self, head: ResponseHead) -> bool:
         """Whether the sidecar of the server reports a failure that would be retried without that sidecar.

@@ -91,7 +91,7 @@ def _compare_timeout(expect: Expect, explanation: Explanation) -> Iterator[Misma
 def _compare_retries(expect: Expect, explanation: Explanation) -> Iterator[Mismatch]:
     expected, actual = expect.retries, explanation.hops[0].decision.retry
     assert expected is not None
-    attempts, on = (actual.attempts, actual.on) if actual is not None else (0, ())
+    attempts, on = (actual.attempts, actual.conditions) if actual is not None else (0, ())
     if expected.attempts is not None and expected.attempts != attempts:
         yield Mismatch("retries.attempts" if expected.retryOn else "retries", str(expected.attempts), str(attempts))
     if expected.retryOn is not None and set(expected.retryOn) != set(on):

@@ -149,11 +149,17 @@ def test_retries() -> None:
     )
     made = action(retry=policy)["retry_policy"]
     assert made["retry_on"] == "connect-failure,retriable-status-codes,retriable-headers"
-    assert made["retriable_headers"] == [{"name": "x-meshd-reason", "string_match": {"prefix": "UF"}}]
+    (header,) = made["retriable_headers"]
+    assert header == {"name": "x-meshd-reason", "string_match": {"safe_regex": {"regex": r"(URX,)?UF\C*"}}}
     assert (made["num_retries"], made["retriable_status_codes"], made["per_try_timeout"]) == (3, [503], "0.5s")
     assert made["retry_back_off"] == {"base_interval": "0.1s", "max_interval": "1s"}
     assert made["host_selection_retry_max_attempts"] == 64, "sixty more"
     assert "retry_priority" not in made
+
+
+def test_the_default_repeats_no_answer_of_an_application() -> None:
+    made = action(retry=RetryPolicy())["retry_policy"]
+    assert made["retry_on"] == "connect-failure,refused-stream,retriable-status-codes,retriable-headers"
 
 
 def test_what_may_have_been_executed_is_repeated_only_where_that_is_harmless() -> None:

@@ -78,8 +78,16 @@ RETRIES = (
     Scenario("a status code among words", {"a": host(503, 429, 200)}, http=retry_on("gateway-error,429")),
     Scenario("a rate limit's answer stays", {"a": host(LIMITED, 200)}, http=retry_on("5xx")),
     Scenario("a rate limit's answer, when asked for", {"a": host(LIMITED, 200)}, http=retry_on("envoy-ratelimited")),
-    grpc_call("by default a gRPC call that is UNAVAILABLE", host(grpc(14), grpc(0))),
-    grpc_call("by default a gRPC call that is CANCELLED", host(grpc(1), grpc(0))),
+    *(
+        grpc_call(
+            f"by default a gRPC call that is {name}",
+            host(grpc(code), grpc(0)),
+            instead={0: f"1 x 200/{code} [-] via_upstream tries=1 a#1"},
+            because="what the application has answered is repeated only if a policy asks for it",
+        )
+        for name, code in (("UNAVAILABLE", 14), ("CANCELLED", 1))
+    ),
+    grpc_call("unavailable and cancelled", host(grpc(14), grpc(1), grpc(0)), http=retry_on("unavailable,cancelled")),
     grpc_call("by default a gRPC call that is INTERNAL", host(grpc(13), grpc(0))),
     grpc_call("by default a gRPC call that is UNAVAILABLE at its end", host(grpc(14, last=True), grpc(0))),
     grpc_call(

@@ -309,13 +309,14 @@ async def test_a_try_that_answers_early_leaves_the_rest_of_the_body_to_the_next(
     assert backend.requests[1].body == b"first second"
 
 
-async def test_grpc_statuses_in_headers_are_retried(nursery, autojump_clock):
-    policy = RetryPolicy()
+@pytest.mark.parametrize(
+    ("policy", "status", "calls"), [(RetryPolicy(), "14", 1), (RetryPolicy(on=("unavailable",)), "0", 2)]
+)
+async def test_grpc_statuses_in_headers_are_retried_only_if_asked_for(nursery, autojump_clock, policy, status, calls):
     proxy, backend = await with_backend(nursery, gateway_to(A, retry=policy))
     backend.script(answer(200, b"", [GRPC, (b"grpc-status", b"14")]), answer(200, b"", [GRPC, (b"grpc-status", b"0")]))
     got = await proxy.client.post(proxy.address(), "/s/m", b"x", headers=[GRPC])
-    assert got.header("grpc-status") == "0"
-    assert len(backend.requests) == 2
+    assert (got.header("grpc-status"), len(backend.requests)) == (status, calls)
 
 
 @pytest.mark.parametrize(("status", "meaning"), [(200, 2), (404, 12), (503, 14)])

@@ -5,13 +5,18 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.config.compiler.routes.http import outbound_retry_policy
+from meshd.config.kinds.networking.virtual_service import HTTPRetry
 from meshd.errors import ConnectionLost, NoResponseError, ResponseFlag, UpstreamError
 from meshd.net.http.body import EMPTY_BODY
 from meshd.net.http.headers import Headers, ResponseHead
-from meshd.protocol.snapshot.route import RetryPolicy
+from meshd.protocol.snapshot.route import Forward, RetryPolicy
+from meshd.proxy.http.attempts import apply_header_overrides
 from meshd.proxy.http.body import RequestBody
+from meshd.proxy.http.execution import AttemptFacts, is_unexecuted
 from meshd.proxy.http.replies import TryTimeout
 from meshd.proxy.http.retries import IDEMPOTENT, RetryPlan
+from meshd.proxy.http.router import UNPLANNED
 
 REFUSED_CONNECTION = UpstreamError("remote connection failure", ResponseFlag.UPSTREAM_CONNECTION_FAILURE)
 REFUSED_STREAM = UpstreamError("remote refused stream reset", ResponseFlag.UPSTREAM_REMOTE_RESET)
@@ -25,14 +30,14 @@ def plan(*on: str, **more: object) -> RetryPlan:
     return RetryPlan.of(RetryPolicy(on=on, **more), header_names=[b"grpc-status"])
 
 
-def test_istio_s_default_is_two_retries_of_what_was_not_executed():
+def test_the_default_is_two_retries_of_what_was_not_executed():
     default = RetryPlan.of(RetryPolicy())
     assert default.policy.attempts == 2
     assert default.wants_failure(REFUSED_CONNECTION, method=b"POST", unexecuted=True)
     assert default.wants_failure(REFUSED_STREAM, method=b"POST", unexecuted=True)
     assert not default.wants_failure(BROKEN, method=b"GET", unexecuted=False)
     assert not default.wants_status(503)
-    assert default.grpc_statuses == {1, 14}
+    assert not default.grpc_statuses
 
 
 @pytest.mark.parametrize("method", [b"POST", b"PATCH", b"CONNECT", b"get"])
@@ -128,11 +133,28 @@ def test_responses(on, status, header, grpc, wanted):
     assert plan(on).wants(head, grpc=grpc, method=b"GET", unexecuted=False) == wanted
 
 
-@pytest.mark.parametrize(("reason", "wanted"), [(b"-", True), (b"UF", False), (b"OM", False), (b"URX,UR; x", False)])
-def test_only_the_user_s_policy_repeats_a_call_that_an_application_has_not_answered(reason, wanted):
+@pytest.mark.parametrize("reason", [b"-", b"UF", b"OM", b"URX,UR; x", b"UR; remote refused stream reset"])
+def test_only_the_user_s_policy_repeats_a_call_that_may_have_run(reason):
     head = ResponseHead(200, Headers.of([(b"grpc-status", b"14"), (b"x-meshd-reason", reason)]))
-    assert RetryPlan.of(RetryPolicy()).wants(head, grpc=True, method=b"POST", unexecuted=False) == wanted
+    assert not RetryPlan.of(RetryPolicy()).wants(head, grpc=True, method=b"POST", unexecuted=False)
     assert plan("unavailable").wants(head, grpc=True, method=b"POST", unexecuted=False)
+
+
+@pytest.mark.parametrize(
+    ("reason", "wanted"),
+    [
+        (b"UF; remote connection failure", True),
+        (b"URX,UF; upstream_reset_before_response_started{remote_connection_failure}", True),
+        (b"UR; remote refused stream reset: refused", True),
+        (b"UR; upstream_reset_before_response_started{remote_refused_stream_reset}", True),
+        (b"UR; remote reset", False),
+        (b"-; the application has forwarded: UR; remote refused stream reset", False),
+    ],
+)
+def test_the_default_repeats_a_call_that_a_sidecar_has_not_delivered(reason, wanted):
+    head = ResponseHead(200, Headers.of([(b"grpc-status", b"14"), (b"x-meshd-reason", reason)]))
+    unexecuted = is_unexecuted(AttemptFacts(head, is_sent=True, is_proxy_response=True))
+    assert RetryPlan.of(RetryPolicy()).wants(head, grpc=True, method=b"POST", unexecuted=unexecuted) == wanted
 
 
 @pytest.mark.parametrize("condition", ["connect-failure", "reset", "retriable-status-codes"])
@@ -161,3 +183,28 @@ async def test_a_closed_body_has_no_sender(nursery):
     sender = body.start_sender(0)
     body.close()
     assert (body.is_wanted(), sender.scope.cancel_called) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("headers", "statuses"),
+    [
+        ([(b"x-envoy-max-retries", b"5")], set()),
+        ([(b"x-envoy-retry-on", b"5xx")], set()),
+        ([(b"x-envoy-retry-grpc-on", b"unavailable")], {14}),
+    ],
+)
+def test_the_headers_of_a_request_add_only_what_they_name(headers, statuses):
+    forward = Forward((), retry=RetryPolicy())
+    assert apply_header_overrides(UNPLANNED, forward, Headers.of(headers)).retry.grpc_statuses == statuses
+
+
+@pytest.mark.parametrize(
+    ("written", "statuses"),
+    [
+        ("", set()),
+        ("connect-failure,refused-stream,unavailable,cancelled,503", {1, 14}),
+        (",".join(RetryPolicy().on), {1, 14}),
+    ],
+)
+def test_a_policy_asks_for_grpc_statuses_only_by_naming_them(written, statuses):
+    assert RetryPlan.of(outbound_retry_policy(HTTPRetry(attempts=2, retryOn=written))).grpc_statuses == statuses

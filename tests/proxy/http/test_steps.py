@@ -59,7 +59,7 @@ def unavailable(flag):
         (EMPTY, {}, DEFAULT, "FAIL"),
         (EMPTY, {}, ON_5XX, "RETRY counted"),
         (EMPTY, {"retries": 2}, ON_5XX, "FAIL"),
-        (unavailable("-"), {}, DEFAULT, "RETRY counted"),
+        (unavailable("-"), {}, DEFAULT, "RESPOND"),
         (unavailable("UF"), {"is_unexecuted": True}, DEFAULT, "RETRY counted"),
     ],
 )

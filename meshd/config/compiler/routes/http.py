@@ -72,6 +72,7 @@ from meshd.protocol.snapshot.route import (
     RouteMatch,
     Session,
     WeightedCluster,
+    written_conditions,
 )
 
 HOST_HEADERS = frozenset({"host", ":authority"})
@@ -172,17 +173,16 @@ def compile_cors(policy: CorsPolicy | None) -> tuple[Cors, ...]:
     )
 
 
-# Retry policies, with Istio's defaults.
+# Retry policies.
 
 RETRY_ON_STATUS: Final = "retriable-status-codes"
-OUTBOUND_RETRY_ON: Final = ("connect-failure", "refused-stream", "unavailable", "cancelled", RETRY_ON_STATUS)
 INBOUND_RETRY_ON: Final = ("reset-before-request",)
 DEFAULT_RETRY_ATTEMPTS: Final = 2
 DEFAULT_RETRY_BACKOFF: Final = 0.025
 MAX_BACKOFF_FACTOR: Final = 10
 """The maximum pause, as a multiple of the first one (Envoy)."""
 
-DEFAULT_OUTBOUND_RETRIES: Final = RetryPolicy(attempts=DEFAULT_RETRY_ATTEMPTS, on=OUTBOUND_RETRY_ON)
+DEFAULT_OUTBOUND_RETRIES: Final = RetryPolicy(attempts=DEFAULT_RETRY_ATTEMPTS)
 DEFAULT_INBOUND_RETRIES: Final = RetryPolicy(
     attempts=DEFAULT_RETRY_ATTEMPTS, on=INBOUND_RETRY_ON, ignore_previous_hosts=False
 )
@@ -235,7 +235,7 @@ def _retry_conditions(text: str) -> tuple[tuple[str, ...], tuple[int, ...]]:
     conditions = [each for each in entries if each and each not in codes]
     if codes and RETRY_ON_STATUS not in conditions:
         conditions.append(RETRY_ON_STATUS)
-    return tuple(conditions), tuple(map(int, codes))
+    return written_conditions(tuple(conditions)), tuple(map(int, codes))
 
 
 # Conversion of a VirtualService's http rules to routes.

@@ -229,8 +229,9 @@ def _backend(backend: GRPCBackendRef) -> HTTPBackendRef:
 
 # Conversion of an HTTPRoute's rules to routes of a VirtualService: one for each match.
 
-RETRY_ON: Final = ("connect-failure", "refused-stream", "reset", "unavailable", "cancelled")
-"""The Gateway API (GEP-1731) retries after each disconnect, reset and timeout. Istio's list lacks ``reset``."""
+RETRY_ON: Final = ("connect-failure", "refused-stream", "reset")
+"""The Gateway API (GEP-1731) retries after each disconnect, reset and timeout. Istio's list lacks ``reset``, and
+also repeats gRPC calls that the application has answered."""
 RETRY_ATTEMPTS: Final = 2
 """The number of attempts of a ``retry`` without a number (Istio)."""
 

@@ -24,7 +24,15 @@ from meshd.config.validation.virtual_service import RETRY_ON
 from meshd.policy.headers.edits import check_host
 from meshd.protocol.snapshot.envoy import REDIRECT_STATUSES
 from meshd.protocol.snapshot.matches import HeaderMatch, HeaderOperations, MatchKind, Redirect, RouteMatch, StringMatch
-from meshd.protocol.snapshot.route import DirectResponse, Forward, Origin, RetryPolicy, Route, VirtualHost
+from meshd.protocol.snapshot.route import (
+    DirectResponse,
+    Forward,
+    Origin,
+    RetryPolicy,
+    Route,
+    VirtualHost,
+    written_conditions,
+)
 
 _RETRY_CONDITIONS: Final = RETRY_ON - {"envoy-ratelimited", "retriable-headers", "http3-post-connect-failure"}
 _ENVOY_RETRY: Final = RetryPolicy(attempts=1, on=(), ignore_previous_hosts=False, host_selection_attempts=1)
@@ -119,7 +127,7 @@ def _retries(policy: Message) -> Iterator[tuple[str, Any]]:
     backoff = policy.message("retry_back_off")
     base = backoff.duration("base_interval")
     fields = {
-        "on": on,
+        "on": written_conditions(on),
         "attempts": policy.integer("num_retries"),
         "status_codes": policy.integers("retriable_status_codes"),
         "per_try_timeout": policy.duration("per_try_timeout"),
