@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import attrs
+
+from meshd.masking import mask_header
 from meshd.protocol.snapshot.matches import HeaderMatch, MatchKind, QueryMatch, Redirect, RouteMatch, StringMatch
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route
 
@@ -21,7 +24,8 @@ def match_text(match: RouteMatch, *, values: bool = False) -> str:
 
 def _value_text(match: HeaderMatch | QueryMatch) -> str:
     negation = "not " if isinstance(match, HeaderMatch) and match.invert else ""
-    return f": {negation}{_pattern_text(match.match)}"
+    masked = attrs.evolve(match.match, value=mask_header(match.name, match.match.value))
+    return f": {negation}{_pattern_text(masked)}"
 
 
 def _pattern_text(match: StringMatch) -> str:

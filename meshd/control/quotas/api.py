@@ -6,7 +6,7 @@ contains its identity.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from hashlib import blake2b
 from heapq import nlargest
 from typing import Final
@@ -15,13 +15,14 @@ import attrs
 import trio
 
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.api.operator.roles import Operator, Role, RoleGuard
+from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role, RoleGuard
 from meshd.control.api.proxy.handlers import ProxyApi
 from meshd.control.api.requests import Refusal, Request, Response, Routes, uncached_response
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
+from meshd.masking import is_secret_name
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.quota import (
     SEPARATOR,
@@ -34,6 +35,7 @@ from meshd.protocol.messages.quota import (
     QuotaRow,
     QuotasResponse,
     consumer_name,
+    hashed_name,
 )
 from meshd.protocol.snapshot.filters import Quota
 from meshd.protocol.snapshot.limits import Allowance, Lease, LeaseReport
@@ -56,16 +58,18 @@ class QuotaUsageApi:
     """Writes a line of the audit log."""
 
     def handlers(self, allow: RoleGuard) -> Routes:
-        show = allow(Role.VIEWER, "see quota usage", lambda request, _: self.show(request))
+        show = allow(Role.VIEWER, "see quota usage", self.show)
         return {
             (b"GET", "/v1/quotas"): show,
             (b"POST", "/v1/quotas"): show,
             (b"POST", "/v1/quotas/reset"): allow(Role.EDITOR, "reset quotas", self._reset),
         }
 
-    async def show(self, request: Request) -> Response:
+    async def show(self, request: Request, operator: Operator = ANONYMOUS) -> Response:
         """The use of the quotas that a POST selects, otherwise of all."""
-        return self.answer(read(QuotaRequest, request.body) if request.method == b"POST" else QuotaRequest())
+        message = read(QuotaRequest, request.body) if request.method == b"POST" else QuotaRequest()
+        response = self.answer(message)
+        return response if operator.role >= Role.EDITOR else mask_consumers(response, self.counters.quotas())
 
     async def _reset(self, request: Request, operator: Operator) -> Response:
         message = read(QuotaRequest, request.body)
@@ -79,7 +83,7 @@ class QuotaUsageApi:
                     400, "elsewhere", f"Redis counts {quota.allowance.name}, at {quota.redis}: reset it there"
                 )
             consumer = self._consumer(quota, message.consumer)
-            self.record("quota_reset", by=operator.name, quota=message.name, consumer=consumer)
+            self.record("quota_reset", by=operator.name, quota=message.name, consumer=_masked_key(quota, consumer))
             if not self.counters.reset(quota.allowance, consumer):
                 raise Refusal(
                     400, "no_consumer", f"{_format_key(consumer)!r} has not used {message.name} in this period"
@@ -138,6 +142,22 @@ class QuotaUsageApi:
 
 def _quota_name(quota: Quota) -> str:
     return quota.allowance.name.partition(" ")[2]
+
+
+def mask_consumers(response: Response, quotas: Iterable[Quota]) -> Response:
+    """A ``QuotasResponse`` for viewers. A short API key is its own name, and only editors may see keys."""
+    by_name = {_quota_name(quota): quota for quota in quotas}
+    rows = []
+    for row in read(QuotasResponse, response.body, limit=len(response.body), lenient=True).quotas:
+        if quota := by_name.get(row.name):
+            used = (attrs.evolve(each, consumer=_masked_key(quota, each.consumer)) for each in row.used)
+            rows.append(attrs.evolve(row, used=tuple(used)))
+    return uncached_response(write(QuotasResponse(tuple(rows))))
+
+
+def _masked_key(quota: Quota, key: str) -> str:
+    has_secret = any(is_secret_name(attribute.partition("[")[2].rstrip("]")) for attribute in quota.by)
+    return hashed_name(key) if has_secret else key
 
 
 def _format_key(key: str) -> str:

@@ -75,8 +75,8 @@ MAX_VALUE_LENGTH: Final = 128
 """The maximum length of any other value."""
 MAX_CONSUMER_LENGTH: Final = 256
 """The maximum length of several values together."""
-CREDENTIALS: Final = frozenset({"authorization", "cookie", "proxy-authorization"})
-"""Headers that always contain secrets."""
+ALWAYS_HASHED: Final = frozenset({"authorization", "cookie", "proxy-authorization"})
+"""Part of the format: proxies of two releases, Redis and the file of the counts must agree on a consumer's name."""
 SEPARATOR: Final = "\n"
 """The separator between several values; no value contains it."""
 
@@ -84,7 +84,7 @@ SEPARATOR: Final = "\n"
 def value_name(attribute: str, value: bytes) -> str:
     """The name for one value. ``attribute`` has the same form as in resources: ``request.headers[x-api-key]``."""
     limit = MAX_PLAIN_LENGTH if attribute.startswith("request.headers[") else MAX_VALUE_LENGTH
-    secret = attribute.partition("[")[2].rstrip("]").lower() in CREDENTIALS
+    secret = attribute.partition("[")[2].rstrip("]").lower() in ALWAYS_HASHED
     text = value.decode("latin-1")
     if len(text) <= limit and not secret and _is_plain(text):
         return text
@@ -98,6 +98,12 @@ def _is_plain(text: str) -> bool:
 
 def _hash(value: bytes) -> str:
     return blake2b(value, digest_size=10).hexdigest()
+
+
+def hashed_name(name: str) -> str:
+    """A name of ``value_name`` that has no part of its value."""
+    is_hashed = name[-21:-20] == "~"
+    return name[-21:] if is_hashed else name and f"~{_hash(name.encode())}"
 
 
 def consumer_name(by: Iterable[str], values: Iterable[bytes]) -> str:

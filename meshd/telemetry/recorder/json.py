@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -216,7 +216,7 @@ def _record(entry: Entry, offset: float, started: str, secret_names: frozenset[s
         "bytes_sent": entry.bytes_sent,
         "version": entry.version,
         "request_headers": request,
-        "response_headers": _headers(entry.response_headers, names)[0],
+        "response_headers": _headers(entry.response_headers, names, secrets)[0],
     }
 
 
@@ -232,12 +232,12 @@ def _policy(rule: str) -> str:
     return f"AuthorizationPolicy {match[1]}/{match[2]} rule {match[3]}" if match is not None else ""
 
 
-def _headers(block: bytes, names: frozenset[str]) -> tuple[list[list[str]], list[str]]:
-    """The masked headers, and the true values of those that have a secret."""
+def _headers(block: bytes, names: frozenset[str], known: Sequence[str] = ()) -> tuple[list[list[str]], list[str]]:
+    """The masked headers, and the true values of those that have a secret. A response may quote ``known`` ones."""
     headers, secrets = list[list[str]](), list[str]()
     for raw_name, raw_value in _HEADER_LINE.findall(block):
         name, value = decode_text(raw_name).lower(), decode_text(raw_value.rstrip(b" \t"))
-        shown = mask_header(name, value, names)
+        shown = mask_header(name, mask_quotes(value, known), names)
         headers.append([name, shown])
         if shown != value:
             secrets.append(value)

@@ -20,11 +20,13 @@ import trio
 from meshd.control.api.context import ApiContext
 from meshd.control.api.operator import merge
 from meshd.control.api.operator.handlers import find_proxy
+from meshd.control.api.operator.roles import Role
 from meshd.control.api.requests import Handler, Refusal, Request, Response, Routes, uncached_response
 from meshd.control.health.control_plane import check_unreachable_peers
 from meshd.control.health.verdict import Facts, merge_health
 from meshd.control.peers.exchange import Link, PeerExchange
 from meshd.control.peers.messages import EXCHANGE_PATH, LEND_PATH, LendRequest, LendResponse
+from meshd.control.quotas.api import mask_consumers
 from meshd.control.registry.status import Node, NodeKey, status_row
 from meshd.control.store.api import MAX_WAIT
 from meshd.errors import MeshdError
@@ -304,7 +306,13 @@ class WholeMesh:
         response, counter = await local_handler(request), self._counting_link
         if counter is None:
             return response
-        return uncached_response((await self._forward(request, [counter])).bodies.get(counter, response.body))
+        response = uncached_response((await self._forward(request, [counter])).bodies.get(counter, response.body))
+        try:
+            self.context.access.require(request.caller, Role.EDITOR, "see keys")
+        except Refusal:
+            # The other control plane does not know who asks.
+            return mask_consumers(response, self.context.counters.quotas())
+        return response
 
     async def _registrations(self, request: Request, local_handler: Handler) -> Response:
         local = _parse(RegistrationsResponse, (await local_handler(request)).body)
