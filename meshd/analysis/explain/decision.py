@@ -211,7 +211,7 @@ class Decision:
             "timeout": self.timeout,
             "retries": {
                 "attempts": retry.attempts if retry else 0,
-                "on": list(retry.on) if retry else [],
+                "on": list(retry.conditions) if retry else [],
                 "status_codes": list(retry.status_codes) if retry else [],
                 "per_try_timeout": retry.per_try_timeout if retry else 0.0,
                 "min_interval": retry.min_interval if retry else 0.0,

@@ -315,7 +315,10 @@ def _outcome(hops: tuple[Hop, ...]) -> CallOutcome:
 
 def _decision_settings(decision: Decision) -> Iterator[tuple[str, str]]:
     retry, fault = decision.retry, decision.fault
-    yield "retries", f"{retry.attempts} on {', '.join(retry.on)}" if retry is not None and retry.attempts else "none"
+    yield (
+        "retries",
+        f"{retry.attempts} on {', '.join(retry.conditions)}" if retry is not None and retry.attempts else "none",
+    )
     yield "redirect", decision.location
     yield "path", decision.rewritten.path.partition("?")[0]
     yield "host", decision.rewritten.host
