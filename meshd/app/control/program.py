@@ -366,7 +366,7 @@ class ControlPlane:
         warnings = tuple(check_console(reachable, private=is_private))
         for line in warnings:
             logger.warning("%s; %s", line.text, line.hint)
-        return Health(
+        health = Health(
             context,
             components.rotation,
             components.audit,
@@ -379,6 +379,9 @@ class ControlPlane:
             etcd_members=lambda: members.problems if members is not None else {},
             exposure=partial(check_exposure, context),
         )
+        if components.secret_access is not None:
+            health.missing_roles = partial(components.secret_access.check, components.publisher)
+        return health
 
     def _log_addresses(self, listeners: Listeners) -> None:
         console = listeners.console
