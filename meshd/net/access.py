@@ -12,7 +12,6 @@ Networks: metrics name the services of a mesh and their addresses, so clients wi
 
 from __future__ import annotations
 
-import ipaddress
 import logging
 import os
 from collections.abc import Callable, Iterable, Mapping
@@ -26,7 +25,7 @@ import trio
 
 from meshd.net import linux
 from meshd.net.abc import Connection
-from meshd.net.address import Address, is_loopback
+from meshd.net.address import Address, is_loopback, is_private_address
 from meshd.net.log_limit import LogLimit
 
 log = logging.getLogger(__name__)
@@ -35,9 +34,6 @@ CONTAINER_VARIABLE: Final = "MESHD_CONTAINER"
 """meshd's image sets it to ``true``."""
 CREDENTIAL_VARIABLE: Final = "MESHD_ADMIN_CREDENTIAL"
 """A secret with which any client can use the admin interface. Commands send it."""
-PRIVATE_NETWORKS: Final = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
-"""RFC 1918, 6598 and 4193."""
-ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
 ROOT: Final = 0
 OVERFLOW_USER: Final = 65534
 """In a user namespace, all users outside of it have this ID (``man 7 user_namespaces``)."""
@@ -113,7 +109,9 @@ class PortAccess:
     users: TrustedUsers | None = None
     """None: users are not checked."""
     own_networks: Callable[[], Iterable[str]] = tuple
-    """Returns the networks of the pod or container. They count as private."""
+    """Returns the networks of the container. They count as private."""
+    is_in_pod: bool = False
+    """Then all addresses count as private: a cluster may give its pods any, and a pod cannot find out which."""
     admin_credential: str = attrs.field(default="", repr=False)
     log_limit: LogLimit | None = None
 
@@ -128,8 +126,7 @@ class PortAccess:
         is_container = environ.get(CONTAINER_VARIABLE) == "true"
         # The chart and injection set POD_IP, also for other images.
         if environ.get("KUBERNETES_SERVICE_HOST") and (is_container or environ.get("POD_IP")):
-            # A cluster may give its pods any addresses, and a pod cannot find out which.
-            return attrs.evolve(access, own_networks=lambda: ALL_NETWORKS)
+            return attrs.evolve(access, is_in_pod=True)
         if is_container:
             return attrs.evolve(access, own_networks=linux.attached_networks)
         if not linux.IS_LINUX:
@@ -171,11 +168,9 @@ class Client:
     @cached_property
     def is_private(self) -> bool:
         """Whether it runs on this machine, or in a private network."""
-        if self.is_local:
+        if self.is_local or self._access.is_in_pod:
             return True
-        address = ipaddress.ip_address(self.connection.peer.host)
-        networks = (*PRIVATE_NETWORKS, *self._access.own_networks())
-        return any(address in ipaddress.ip_network(network, strict=False) for network in networks)
+        return is_private_address(self.connection.peer.host, self._access.own_networks())
 
     async def check_user(self) -> Distrust | None:
         """Why it needs a credential; None if its user is trusted."""

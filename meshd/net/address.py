@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Iterable
 from typing import Final
 
 import attrs
@@ -11,6 +12,8 @@ from meshd.errors import ConfigError
 
 WILDCARD_HOSTS: Final = ("", "::", "0.0.0.0")  # noqa: S104 - to recognise them
 """The hosts with which a listener uses all interfaces."""
+PRIVATE_NETWORKS: Final = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
+"""RFC 1918, 6598 and 4193."""
 _OCTETS: Final = frozenset(map(str, range(256)))
 
 
@@ -72,6 +75,12 @@ def is_wildcard_host(host: str) -> bool:
 def is_loopback(host: str) -> bool:
     """Whether only this machine can reach the host ("" means all interfaces)."""
     return host.startswith("127.") or host in ("::1", "localhost", "localhost.")
+
+
+def is_private_address(host: str, own_networks: Iterable[str] = ()) -> bool:
+    """Whether an IP address is in a private network, or in one of these."""
+    address = ipaddress.ip_address(host)
+    return any(address in ipaddress.ip_network(network, strict=False) for network in (*PRIVATE_NETWORKS, *own_networks))
 
 
 def client_address_key(host: str) -> str:

@@ -20,6 +20,7 @@ from meshd.net.address import Address
 from meshd.net.log_limit import LogLimit
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
+from meshd.protocol.messages.admin import SCRAPE_QUERY
 from tests.support.fakes.backends import FakeClient
 from tests.support.fakes.process import memory_dependencies
 from tests.support.mesh.control import OPERATORS
@@ -143,6 +144,11 @@ async def test_only_the_address_of_the_flag_is_open_to_public_clients(sidecar, s
     async with sidecar(PortAccess(), PUBLIC_CLIENT, stats=stats, app_metrics="8080/metrics") as (request, _):
         for port in (15021, 15090) if is_listening else (15021,):
             assert (await request(Address(HOST, port), "GET", STATS)).status == (200 if port in open_ports else 403)
+
+
+async def test_a_relayed_scrape_includes_the_application(sidecar):
+    async with sidecar(PortAccess(), app_metrics="8080/metrics") as (_, servers):
+        assert b"the metrics at port 8080" in b"".join(await servers.fetch_page(STATS, SCRAPE_QUERY))
 
 
 @pytest.mark.parametrize(("client", "has_reason"), [("10.1.2.3", True), (PUBLIC_CLIENT, False)])

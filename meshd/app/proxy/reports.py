@@ -17,7 +17,7 @@ from meshd.certs.renewal import Freshness
 from meshd.errors import ProblemKind, RuntimeProblem
 from meshd.protocol.messages.graph import CALLS_HEADER
 from meshd.protocol.messages.problems import OPEN_APPLICATION_HEADER, RECORDING_PROBLEM_HEADER
-from meshd.protocol.messages.proxy import METRICS_HEADER, header_text, read, write
+from meshd.protocol.messages.proxy import METRICS_HEADER, PRIVATE_METRICS_HEADER, header_text, read, write
 from meshd.protocol.snapshot.decoder import ON_DEMAND_HEADER
 from meshd.proxy.engine import Engine
 from meshd.telemetry.graph.reporter import ServiceGraphReporter
@@ -40,6 +40,8 @@ def report_headers(parts: ProxyParts, agent: AgentStatus, *, uses_envoy: bool) -
         headers += CAPABILITY_HEADERS
     if diagnostics.metrics_address:
         headers.append((METRICS_HEADER, header_text(diagnostics.metrics_address)))
+    if diagnostics.has_private_metrics:
+        headers.append((PRIVATE_METRICS_HEADER, b"1"))
     if problem := parts.data_plane.recording_problem:
         headers.append((RECORDING_PROBLEM_HEADER, header_text(problem)))
     if diagnostics.is_application_open:

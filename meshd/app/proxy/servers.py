@@ -19,6 +19,8 @@ from meshd.app.settings import ListenAddress, ProxySettings
 from meshd.errors import ConfigError
 from meshd.net.abc import Listener
 from meshd.net.address import Address, is_loopback, is_wildcard_host
+from meshd.net.http.headers import Headers
+from meshd.protocol.messages.admin import SCRAPE_QUERY
 from meshd.protocol.messages.scraping import SECURE_MERGED_PORT, SECURE_PORT
 from meshd.proxy.admin.server import (
     STATS,
@@ -38,6 +40,9 @@ from meshd.proxy.admin.server import (
 
 ENVOY_PAGES = ("/stats", "/server_info", "/secrets")
 """The pages that scripts for Istio read from Envoy."""
+
+RELAYED_SCRAPE_TIMEOUT = (b"x-prometheus-scrape-timeout-seconds", b"1.5")
+"""The control plane waits for 2 s, and the proxy's metrics must arrive even if the application does not respond."""
 
 AdminPorts = Mapping[str, Listener]
 """The bound ports, by the name of their flag or variable."""
@@ -132,7 +137,10 @@ class AdminServers:
         Raises:
             ConfigError: the page reports an error.
         """
-        page = await self._servers["admin"].page(path, query)
+        if query == SCRAPE_QUERY:
+            page = await self._all_metrics.page({}, Headers.of([RELAYED_SCRAPE_TIMEOUT]))
+        else:
+            page = await self._servers["admin"].page(path, query)
         if page.status != 200:
             raise ConfigError(b"".join(page.pieces).decode(errors="replace").strip())
         return page.pieces
@@ -155,7 +163,7 @@ class AdminServers:
         traffic_pages = self._traffic_pages()
         own_metrics = traffic_pages.get(STATS, Action(lambda _query: metrics_page(engine.deps.registry)))
         role_pages = role.create_pages(self._parts, own_metrics, {port.address.port for port in self._ports.values()})
-        all_metrics = role_pages.health.get(STATS, own_metrics)
+        all_metrics = self._all_metrics = role_pages.health.get(STATS, own_metrics)
         admin_pages = {**traffic_pages, **role_pages.admin, **self._source.pages(), "/status": Action(self._status)}
         with_application = Action(lambda _query: ready_page(unready_reason() or role.application_unready_reason()))
         health_pages = {**role_pages.health, "/healthz/application": with_application}

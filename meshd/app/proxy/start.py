@@ -114,6 +114,7 @@ def open_proxy(
         admin_ports = bind_admin_ports(settings, deps, role, cleanup)
         scraped_at = RELAY if relays_metrics else find_metrics_address(settings, admin_ports, role)
         status.diagnostics.metrics_address = scraped_at
+        status.diagnostics.has_private_metrics = not (settings.stats.explicit or deps.port_access.is_in_pod)
         metrics.follow_certificate(partial(_certificate_expiry, credentials, source))
         readiness = ProxyReadiness(source, engine, data_plane, status)
         servers = AdminServers(settings, admin_ports, role, parts, source=source, readiness=readiness)

@@ -54,6 +54,8 @@ class Diagnostics:
         """Whether other machines can connect to the application without its sidecar."""
         self.metrics_address = ""
         """The address for Prometheus, or ``RELAY``; "" if there is none. It is known before any task runs."""
+        self.has_private_metrics = False
+        """Whether that address refuses clients with public addresses."""
         self._problems: dict[tuple[ProblemKind, str, str], RuntimeProblem] = {}
         self._ejections: dict[tuple[str, str], Ejection] = {}
         self._max_ejections = 0

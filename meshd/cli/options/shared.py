@@ -30,7 +30,7 @@ AdminOption = Annotated[
     ListenAddress | None,
     parsers.optional_address_option(
         "--admin",
-        help="The admin address; `off` to disable.",
+        help="The admin address; `off` to disable. On Linux, only root and meshd's user and group can use it without MESHD_ADMIN_CREDENTIAL.",
         show_default="127.0.0.1:15000, or the next free port",
     ),
 ]
@@ -47,7 +47,8 @@ StatsOption = Annotated[
     ListenAddress | None,
     parsers.optional_address_option(
         "--stats",
-        help="The address for Prometheus metrics (/stats/prometheus); `off` to disable.",
+        help="The address for Prometheus metrics (/stats/prometheus); `off` to disable. Without this flag, "
+        "only clients with private addresses get them.",
         show_default=":15090, or the next free port",
     ),
 ]

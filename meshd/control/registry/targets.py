@@ -18,7 +18,7 @@ from meshd.config.model.proxy import peer_of
 from meshd.control.peers.table import Peer
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
-from meshd.net.address import Address, is_ip_literal, is_loopback, is_wildcard_host
+from meshd.net.address import Address, is_ip_literal, is_loopback, is_private_address, is_wildcard_host
 from meshd.protocol.messages.admin import METRICS, RELAY
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, Registration
 
@@ -54,13 +54,14 @@ class Relay:
     """Gets the full name of a proxy."""
 
 
-def locate_metrics(registration: Registration, bound: str, caller: str) -> Registration:
+def locate_metrics(registration: Registration, bound: str, caller: str, *, is_private: bool = False) -> Registration:
     """Return the registration with an address for Prometheus that is valid on the control plane's machine, or none.
 
     Args:
         registration: The registration of a proxy.
         bound: The address at which the proxy listens, or ``RELAY``; "" if it has none.
         caller: The address from which the proxy connects; "" if it runs on this machine.
+        is_private: Whether the proxy refuses clients with public addresses.
     """
     if bound == RELAY:
         return attrs.evolve(registration, metrics=RELAYED)
@@ -69,6 +70,9 @@ def locate_metrics(registration: Registration, bound: str, caller: str) -> Regis
         address = Address.parse(bound)
         if is_wildcard_host(address.host):
             host = registration.address if _is_routable(registration.address) else caller
+            if is_private and caller and not is_private_address(host):
+                # Prometheus would call a public address from its own public one.
+                return attrs.evolve(registration, metrics=RELAYED)
             return attrs.evolve(registration, metrics=str(Address(host, address.port)))
         # Here, the loopback address of another machine belongs to another process.
         if _is_routable(address.host) or (not caller and is_ip_literal(address.host)):

@@ -74,6 +74,8 @@ STATUS_HEADER = b"meshd-status"
 """On every poll: a ``PollStatus`` as JSON in ASCII."""
 METRICS_HEADER = b"meshd-metrics"
 """On registrations: the address at which the proxy listens for ``/stats/prometheus``."""
+PRIVATE_METRICS_HEADER = b"meshd-metrics-private"
+"""On registrations: the proxy gives that page only to clients with private addresses."""
 GENERATION_HEADER = b"meshd-generation"
 """On every response to a poll: ``<epoch>.<count>``. The epoch changes with each start of the control plane; within one
 epoch, the count never decreases."""

@@ -38,6 +38,19 @@ def test_a_remote_proxy_cannot_name_an_address_that_is_local_to_prometheus(host)
     assert locate_metrics(Registration(address=host), ":9000", "10.0.0.5").metrics == "10.0.0.5:9000"
 
 
+@pytest.mark.parametrize(
+    ("caller", "is_private", "located"),
+    [
+        ("203.0.113.9", True, ":0"),
+        ("203.0.113.9", False, "203.0.113.9:9000"),
+        ("10.0.0.5", True, "10.0.0.5:9000"),
+        ("", True, ":9000"),
+    ],
+)
+def test_private_metrics_at_a_public_address_are_relayed(caller, is_private, located):
+    assert locate_metrics(Registration(), ":9000", caller, is_private=is_private).metrics == located
+
+
 def test_the_addresses_of_control_planes():
     local = Peer("a:15012", "10.0.0.1:15012", console="0.0.0.0:15014")
     others = [

@@ -39,6 +39,7 @@ from meshd.protocol.messages.proxy import (
     MAX_BATCH_PARTS,
     MAX_SECRET_BATCH_SIZE,
     METRICS_HEADER,
+    PRIVATE_METRICS_HEADER,
     STATUS_HEADER,
     PartsRequest,
     PollStatus,
@@ -174,7 +175,8 @@ class ProxyApi:
         spiffe, key = self._identify(request)
         metrics = (request.headers.get(METRICS_HEADER) or b"").decode("latin-1")
         origin = request.caller.peer.host if request.caller.from_outside else ""
-        registration = locate_metrics(read(Registration, request.body), metrics, origin)
+        is_private = request.headers.get(PRIVATE_METRICS_HEADER) is not None
+        registration = locate_metrics(read(Registration, request.body), metrics, origin, is_private=is_private)
         workload = Workload(spiffe.namespace, spiffe.service_account, key.name, registration)
         workload = attrs.evolve(workload, refused=self._refusal(workload))
         before = self._nodes.get(key)
