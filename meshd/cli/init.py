@@ -23,8 +23,7 @@ Then run these commands, each in its own terminal:
 
   curl -plaintext-> gateway :8000 =mutual TLS=> sidecar :15006 -plaintext-> application :8080
 
-Both proxies accept clients from other machines.
-Set `mode: STRICT` in config/mtls.yaml, so that the sidecar refuses plaintext.
+Other machines can call the gateway. The sidecar accepts only mutual TLS, as config/mtls.yaml says.
 Add a host with `meshd publish app app.localhost`, or with HTTPS: `meshd publish app https://app.localhost`.
 Test each change with `meshd analyze config` and `meshd test config`.
 gw.yaml is for a gateway without a control plane: `meshd gateway --config gw.yaml`.

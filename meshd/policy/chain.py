@@ -35,6 +35,7 @@ from meshd.protocol.snapshot.filters import (
     BodyLimit,
     ChallengeResponses,
     Cors,
+    CredentialRemoval,
     CustomMatch,
     ExternalAuthorization,
     Fault,
@@ -43,8 +44,10 @@ from meshd.protocol.snapshot.filters import (
     GrpcWeb,
     HeaderEdit,
     HeaderPolicies,
+    HttpsRedirect,
     InsertedFilter,
     LocalRateLimit,
+    LocalSites,
     Password,
     Quotas,
     RateLimits,
@@ -53,6 +56,7 @@ from meshd.protocol.snapshot.filters import (
     ResponseDecompression,
     RouteAuthorization,
     RouteCors,
+    RoutePasswords,
     Scoped,
     TokenRequirements,
     TokenRules,
@@ -158,10 +162,13 @@ FILTERS: Final = (
     FilterRegistration("tracing", Tracing, (factories.tracer,)),
     # The certificate authority cannot fulfil the conditions of any policy.
     FilterRegistration("certificate-challenge", ChallengeResponses, (factories.challenge_responder,)),
+    # It needs the host that the client has sent.
+    FilterRegistration("localhost", LocalSites, (factories.local_sites,), factories.local_sites),
     # This filter comes before all policies. So they see the same request as the application, and no changed path
     # bypasses them.
     FilterRegistration("header-policy", HeaderPolicies, _HEADER_POLICY),
     FilterRegistration("network-rbac", ConnectionRbac, (), factories.connection_rbac),
+    FilterRegistration("https-redirect", HttpsRedirect, (factories.https_redirector,)),
     FilterRegistration(
         "external-authorization", ExternalAuthorization, (factories.authorizer,), factories.connection_authorizer
     ),
@@ -179,6 +186,8 @@ FILTERS: Final = (
     FilterRegistration("rate-limit-service", RateLimitService, (factories.service_limiter,)),
     # Rate limits also count wrong passwords, but quotas do not.
     FilterRegistration("password", Password, (factories.password,)),
+    FilterRegistration("route-password", RoutePasswords, (factories.route_passwords,)),
+    FilterRegistration("credentials", CredentialRemoval, (factories.credential_remover,)),
     FilterRegistration("quota", Quotas, (factories.quota,)),
     FilterRegistration("mixer", MixerRules, (factories.mixer,)),
     FilterRegistration("adapter", Adapter, (factories.adapter,)),

@@ -4,17 +4,22 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from meshd.policy.context import FilterContext
 from meshd.protocol.snapshot.filters import (
     AccessLists,
     Adapter,
     BodyLimit,
     ChallengeResponses,
+    CredentialRemoval,
     CustomMatch,
     ExternalAuthorization,
     GlobalRateLimit,
     HeaderPolicies,
+    HttpsRedirect,
     LocalRateLimit,
+    LocalSites,
     Password,
     Quotas,
     RateLimits,
@@ -22,6 +27,7 @@ from meshd.protocol.snapshot.filters import (
     ResponseCompression,
     ResponseDecompression,
     RouteAuthorization,
+    RoutePasswords,
     TokenRequirements,
     TokenRules,
 )
@@ -32,6 +38,9 @@ from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.rbac import ConnectionRbac, RbacRules
 from meshd.protocol.snapshot.tracing import Tracing
 from meshd.request.exchange import AnyConnectionFilter, Filter, HeadFilter
+
+if TYPE_CHECKING:
+    from meshd.policy.localhost import LocalSitesFilter
 
 AnyFilter = HeadFilter | Filter
 
@@ -118,6 +127,30 @@ def password(specification: Password, context: FilterContext) -> AnyFilter:
     from meshd.policy.passwords.filter import PasswordFilter
 
     return PasswordFilter(specification, context)
+
+
+def route_passwords(specification: RoutePasswords, context: FilterContext) -> AnyFilter:
+    from meshd.policy.passwords.sites import RoutePasswordFilter
+
+    return RoutePasswordFilter(specification, context)
+
+
+def credential_remover(specification: CredentialRemoval, context: FilterContext) -> AnyFilter:
+    from meshd.policy.passwords.sites import CredentialRemover
+
+    return CredentialRemover(specification, context)
+
+
+def https_redirector(specification: HttpsRedirect, _context: FilterContext) -> AnyFilter:
+    from meshd.policy.https_redirect import HttpsRedirector
+
+    return HttpsRedirector(specification)
+
+
+def local_sites(specification: LocalSites, _context: FilterContext) -> LocalSitesFilter:
+    from meshd.policy.localhost import LocalSitesFilter
+
+    return LocalSitesFilter(specification)
 
 
 def quota(specification: Quotas, context: FilterContext) -> AnyFilter:

@@ -19,6 +19,7 @@ from meshd.app.proxy.start import ProxyProgram
 from meshd.app.settings import GatewaySettings, ListenAddress, Logging, PortMap, ServiceBind, SidecarSettings
 from meshd.app.settings import Workload as Account
 from meshd.certs.credentials import IdentityHolder
+from meshd.certs.local.names import is_own_machine
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.kinds.conversion import suggestion
 from meshd.net.abc import Connection
@@ -267,13 +268,15 @@ class Outsider:
 class Gateway:
     """A gateway of the mesh. Created by ``Mesh.gateway``. It joins in the background, like a ``Service``."""
 
-    def __init__(self, name: str, ip: str, proxy: ProxyProcess, ports: Mapping[int, int], outsider: Outsider) -> None:
+    def __init__(
+        self, name: str, ip: str, proxy: ProxyProcess, ports: Mapping[int, int], clients: tuple[Outsider, Outsider]
+    ) -> None:
         self.name = name
         self.ip = ip
         self.proxy = proxy
         self.ports = ports
         """The port where it listens, by the port of the Gateway server. Only for ports that differ."""
-        self._outsider = outsider
+        self._outsider, self._local_client = clients
 
     def __await__(self) -> Generator[Any, None, Gateway]:
         """Wait until it is ready and runs the current configuration."""
@@ -291,8 +294,12 @@ class Gateway:
         protocol: str = "http",
         trust: str = "",
     ) -> Answer:
-        """Send a request from outside the mesh, as ``Outsider.call``. The URL has the port of the Gateway server."""
-        return await self._outsider.call(
+        """Send a request from outside the mesh, as ``Outsider.call``. The URL has the port of the Gateway server.
+
+        A request for ``localhost``, or a name below it, comes from the gateway's own machine.
+        """
+        is_local = is_own_machine(urlsplit(Call.of(request, url).url).hostname or "")
+        return await (self._local_client if is_local else self._outsider).call(
             request, url, to=self, headers=headers, body=body, timeout=timeout, protocol=protocol, trust=trust
         )
 
@@ -442,7 +449,11 @@ class Machines:
             return ProxyProgram(proxy_settings, lambda deps, _status: GatewayRole(proxy_settings, deps), (observer,))
 
         gateway = Gateway(
-            account.service, ip, ProxyProcess(node, program, self.host(ip, node)), dict(ports), self.outsider()
+            account.service,
+            ip,
+            ProxyProcess(node, program, self.host(ip, node)),
+            dict(ports),
+            (self.outsider(), self._client_at(ip)),
         )
         gateway.proxy.start()
         return gateway
@@ -450,7 +461,9 @@ class Machines:
     def outsider(self) -> Outsider:
         """Add a machine outside of the mesh, with its own address."""
         self._outsiders += 1
-        ip = f"203.0.113.{self._outsiders}"
+        return self._client_at(f"203.0.113.{self._outsiders}")
+
+    def _client_at(self, ip: str) -> Outsider:
         contexts = TlsContexts(IdentityHolder(), wall_clock=self._clocks)
 
         def trusting(roots: str, alpn: str) -> ssl.SSLContext:

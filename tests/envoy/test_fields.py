@@ -77,7 +77,7 @@ REFUSED = (
     *("ResponseCompression", "ResponseDecompression", "RouteCors", "TokenRequirements"),
 )
 """The filters with which the translation refuses a snapshot, so their fields do not matter."""
-DELEGATED = ("Adapter", "MixerRules", "Password", "Quotas")
+DELEGATED = ("Adapter", "MixerRules", "Password", "Quotas", "RoutePasswords", "CredentialRemoval", "HttpsRedirect")
 """The supervisor runs these filters, with all their fields."""
 WITHOUT_CONTENT = ("MetadataMatch", "MixerReports")
 """The only field with such a value is refused or reported, whatever its content is."""
@@ -174,6 +174,7 @@ def patched(part, operation, destination="outbound|80||a", telemetry=Telemetry()
 
 INBOUND = "inbound|80||"
 CHECKS = (
+    filters.LocalSites((StringMatch(MatchKind.EXACT, "a"),), ("10.0.0.1",), ("10.0.0.2",)),
     filters.Scoped(("a",), RULE, filters.AccessLists((EXAMPLES[filters.AccessList],))),
     filters.Authorization((POLICY,), watched=(filters.WatchedPolicy("DENY", POLICY),)),
     filters.ExternalAuthorization("a", (POLICY,), cluster="a", max_body_size=1),

@@ -102,10 +102,15 @@ def test_from_init_to_more_sites(machine: Machine) -> None:
 
     urls = ["http://localhost:8000/api", "https://own.localhost:8443/", "https://shop.localhost:8443/"]
     assert [row["url"] for row in json.loads(machine.run("meshd publish -o json"))] == urls
-    policy = machine.home / "config/mtls.yaml"
-    policy.write_text(policy.read_text().replace("mode: PERMISSIVE", "mode: STRICT"))
-    until(lambda: not machine.curl("--fail 127.0.0.1:15006"))
-    assert machine.curl(trusting).startswith("8080 ")
+    assert not machine.curl("--fail 127.0.0.1:15006")
+
+    machine.run(f"meshd publish app https://shop.localhost --password {USER}")
+    assert machine.curl("127.0.0.1:8000") == "Unauthorized"
+    assert machine.curl(f"{trusting} -u admin:secret").startswith("8080 ")
+    assert machine.problems() == []
+    assert "would make VirtualService default/app at */ public" in machine.run("meshd unpublish shop.localhost", 1)
+    machine.run("meshd publish app https://shop.localhost --no-password --force")
+    assert machine.curl("127.0.0.1:8000").startswith("8080 ")
 
 
 def test_a_standalone_gateway_beside_the_control_plane(machine: Machine) -> None:

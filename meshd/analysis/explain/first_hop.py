@@ -11,7 +11,7 @@ from meshd.analysis.analyzers.istio.annotations import topology_of
 from meshd.analysis.explain.config import Labels, MeshConfiguration, account_of, address_of, no_sidecar_reason
 from meshd.analysis.explain.names import described_workload, running_proxy, similar_proxy
 from meshd.analysis.explain.request import SCHEME_PORTS, Call, ExplainRequest, InvalidRequestSpec, Tls
-from meshd.certs.local.names import is_localhost
+from meshd.certs.local.names import is_localhost, is_own_machine
 from meshd.config.compiler.servers import servers_of
 from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
@@ -395,6 +395,8 @@ def infer_call_addresses(call: Call, proxy: DecidingProxy) -> Call:
     """The call, with the properties that follow from its first proxy."""
     if proxy.mode is Direction.OUTBOUND and not call.client:
         return attrs.evolve(call, client=proxy.scope.address)
+    if proxy.mode is Direction.GATEWAY and not call.client and is_own_machine(call.url_host or call.host):
+        return attrs.evolve(call, client="127.0.0.1")
     if proxy.mode is Direction.INBOUND and call.tls is Tls.MTLS and not call.address:
         return attrs.evolve(call, address=proxy.scope.address)
     return call

@@ -22,6 +22,7 @@ from meshd.config.extensions.registry import ACCESS_KINDS
 from meshd.config.kinds.problems import ANY_RESOURCE, ANY_ROUTE, MissingTarget, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy, MutualTLSMode, PeerAuthentication
 from meshd.config.model.resource import selector_labels
+from meshd.config.yaml.document import SERVICE_ANNOTATION
 from meshd.proxy.upstream.inbound import CALLED_HOST
 from meshd.text import first_names
 
@@ -225,6 +226,9 @@ class GapCheck:
         if any(effect.operation.not_hosts for effect in self._effects(proxy)):
             return
         for twin in self._coverage.compile(proxy).with_same_routes(entrance):
+            if twin.host == "*" and SERVICE_ANNOTATION in self._policy.annotations:
+                # Such a Password also covers the routes for all hosts.
+                continue
             if not self._is_protected(proxy, twin, twin.sample_host):
                 name = "any other host" if twin.host == "*" else twin.host
                 yield _open_way(f"{proxy} has the same routes for {name}; add it to the scope, or remove it there")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
+from meshd.analysis.sites.coverage import Coverage, SiteRoute
 from meshd.analysis.sites.stored import (
     ROUTING_KINDS,
     StoredSites,
@@ -12,14 +13,12 @@ from meshd.analysis.sites.stored import (
     gateway_names,
     is_from_label,
     is_generated,
-    protected_paths,
     spec_of,
     title,
 )
 from meshd.certs.local.trust import LOCAL_ISSUER
-from meshd.config.documents.passwords import paths_overlap
 from meshd.config.documents.publish import INGRESS_SELECTOR, Destination, Site, site_url, www_alias
-from meshd.config.model.hosts import covers, service_aliases
+from meshd.config.model.hosts import service_aliases
 from meshd.protocol.messages.operator import ObjectRow
 from meshd.protocol.messages.proxy import NodesResponse
 
@@ -46,19 +45,23 @@ def listed_sites(
 ) -> list[ListedSite]:
     """The sites of the command, and of the labels of containers. ``local_hosts``: those of the local CA."""
     redirected = {host for row in stored.rows if _is_www_redirect(row) for host in gateway_hosts(row)}
+    coverage = Coverage(stored)
     sites = []
     for row in stored.rows:
         if not is_generated(row) or _is_www_redirect(row):
             continue
         for site, destination in stored.sites_of(row):
             options = [*_rewrite_options(site), *(["--redirect-www"] if www_alias(site.host) in redirected else [])]
+            route = SiteRoute(row, site, destination or Destination("", 0))
+            if route.is_exempt:
+                options.append("--no-password")
             fields = {
                 "url": site_url(site, listen_ports),
                 "host": site.host,
                 "path": site.path or "/",
                 "service": _service_text(destination),
                 "certificate": _certificate_text(site, local_hosts),
-                "password": " ".join(_password_paths(stored, site)),
+                "password": " ".join(sorted(path or "/" for path in coverage.paths(route))),
                 "options": " ".join(options),
                 "source": "label" if is_from_label(row) else "command",
             }
@@ -105,19 +108,3 @@ def _certificate_text(site: Site, local_hosts: Collection[str]) -> str:
     if site.server.files is not None:
         return site.server.files.certificate
     return LOCAL_ISSUER if site.host in local_hosts else "ACME"
-
-
-def _password_paths(stored: StoredSites, site: Site) -> list[str]:
-    """The paths of a site that a generated Password protects."""
-    passwords = [row for row, _ in stored.passwords(site.host)]
-    for row in stored.rows:
-        if row.kind == "Password" and is_from_label(row) and _protects_host(row, site.host):
-            passwords.append(row)
-    paths = (path for row in passwords for path in protected_paths(row) if paths_overlap(path, site.path))
-    return sorted({max(path, site.path, key=len) or "/" for path in paths})
-
-
-def _protects_host(row: ObjectRow, host: str) -> bool:
-    operation = (spec_of(row).get("to") or [{}])[0].get("operation") or {}
-    is_included = any(covers(each, host) for each in operation.get("hosts") or ("*",))
-    return is_included and host not in (operation.get("notHosts") or ())

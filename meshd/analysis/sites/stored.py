@@ -16,6 +16,7 @@ from meshd.config.documents.publish import (
     INGRESS_SELECTOR,
     CertificateFiles,
     Destination,
+    Resource,
     Server,
     Site,
     annotated_routes,
@@ -49,7 +50,7 @@ class StoredSites:
     def _with_server(self, site: Site, row: ObjectRow) -> Site:
         name = next(iter(gateway_names(row)), "")
         gateway = self._gateway(name)
-        if _annotation(row, SHARED_GATEWAY_ANNOTATION):
+        if annotation_of(row, SHARED_GATEWAY_ANNOTATION):
             port = next((port for port, each in self.catch_all_gateways().items() if each == name), 0)
             return attrs.evolve(site, https=False, server=Server(port, name))
         servers = spec_of(gateway).get("servers") or () if gateway else ()
@@ -70,7 +71,7 @@ class StoredSites:
 
     def catch_all_gateways(self) -> dict[int, str]:
         """The ports at which a user's Gateway accepts plain HTTP for all hosts, as that of ``meshd init`` does."""
-        owners = (row for row in self.rows if is_generated(row) and not _annotation(row, SHARED_GATEWAY_ANNOTATION))
+        owners = (row for row in self.rows if is_generated(row) and not annotation_of(row, SHARED_GATEWAY_ANNOTATION))
         generated = {name for row in owners for name in gateway_names(row)}
         found: dict[int, str] = {}
         for row in self.rows:
@@ -108,7 +109,7 @@ class StoredSites:
         if row.kind == "Gateway":
             name = f"{row.namespace}/{row.name}"
             own = (
-                each for each in self.rows if is_generated(each) and not _annotation(each, SHARED_GATEWAY_ANNOTATION)
+                each for each in self.rows if is_generated(each) and not annotation_of(each, SHARED_GATEWAY_ANNOTATION)
             )
             routes = [each for each in own if name in gateway_names(each)]
         hosts = {site.host for each in routes for site, _ in rule_sites(spec_of(each))}
@@ -119,13 +120,13 @@ class StoredSites:
         """The passwords of ``meshd publish`` for one host, or for all, each with its site."""
         for row in self.rows:
             with suppress(ConfigError):
-                if row.kind == "Password" and host in {"", (site := parse_site(_annotation(row))).host}:
+                if row.kind == "Password" and host in {"", (site := parse_site(annotation_of(row))).host}:
                     yield row, site
 
 
 def is_generated(row: ObjectRow) -> bool:
     """Whether this is a VirtualService of ``meshd publish``, or of the labels of containers."""
-    return row.kind == "VirtualService" and (bool(_annotation(row)) or is_from_label(row))
+    return row.kind == "VirtualService" and (bool(annotation_of(row)) or is_from_label(row))
 
 
 def is_from_label(row: ObjectRow) -> bool:
@@ -135,7 +136,7 @@ def is_from_label(row: ObjectRow) -> bool:
 
 def published_routes(row: ObjectRow) -> Routes:
     """The sites of a VirtualService as the user has written them."""
-    return annotated_routes(_annotation(row)) if row.kind == "VirtualService" else {}
+    return annotated_routes(annotation_of(row)) if row.kind == "VirtualService" else {}
 
 
 def gateway_names(row: ObjectRow) -> list[str]:
@@ -171,6 +172,14 @@ def spec_of(row: ObjectRow) -> dict[str, Any]:
     return _value(row).get("spec") or {}
 
 
+def resource_of(row: ObjectRow) -> Resource:
+    """A resource that can be applied again, without the metadata of its store."""
+    value = _value(row)
+    metadata = {key: each for key, each in value["metadata"].items() if key in {"name", "labels", "annotations"}}
+    metadata["namespace"] = row.namespace
+    return {"apiVersion": row.api_version, "kind": row.kind, "metadata": metadata, "spec": value["spec"]}
+
+
 def _port(server: Mapping[str, Any]) -> int:
     return int(server["port"].get("number", 0))
 
@@ -179,7 +188,8 @@ def _protocol(server: Mapping[str, Any]) -> str:
     return str(server["port"].get("protocol", "")).upper()
 
 
-def _annotation(row: ObjectRow, name: str = PUBLISHED_ANNOTATION) -> str:
+def annotation_of(row: ObjectRow, name: str = PUBLISHED_ANNOTATION) -> str:
+    """The value of an annotation; "" if it is missing."""
     return str((_value(row).get("metadata", {}).get("annotations") or {}).get(name, ""))
 
 

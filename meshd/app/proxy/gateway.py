@@ -6,6 +6,7 @@ import logging
 import math
 import os
 from collections.abc import Collection, Mapping
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -17,6 +18,7 @@ from meshd.app.limits import GATEWAY
 from meshd.app.process import runtime
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy import discovery
+from meshd.app.proxy.localhost import LocalClients, find_addresses
 from meshd.app.proxy.parts import ProxyParts
 from meshd.app.proxy.ports import listen_ports, reserve_gateway_ports
 from meshd.app.proxy.role import IstioAgentAddresses, Job, RolePages
@@ -90,6 +92,7 @@ class GatewayRole:
         self.node = _node(settings, deps.hostname)
         self.state = proxy_state("gateway", settings, self.node, os.environ)
         self.istio_agent_addresses = IstioAgentAddresses(public=settings.istio_metrics)
+        self._local_clients = LocalClients(partial(find_addresses, os.environ))
         self._empty_directories = empty_directories
         self._has_spare_ports = has_spare_ports
         self._unused_ports: frozenset[int] = frozenset()
@@ -185,14 +188,15 @@ class GatewayRole:
     def create_pages(self, parts: ProxyParts, metrics: Action, admin_ports: Collection[int]) -> RolePages:  # noqa: ARG002 - the interface has them
         return RolePages(admin={}, health={})
 
-    def create_jobs(self, parts: ProxyParts) -> list[Job]:  # noqa: ARG002 - the interface has it
-        return []
+    def create_jobs(self, parts: ProxyParts) -> list[Job]:
+        return [partial(self._local_clients.follow, parts.applier.apply)]
 
     def adapt(self, snapshot: Snapshot) -> Snapshot:
-        return with_listen_ports(snapshot, self._listen_ports)
+        return self._local_clients.adapt(with_listen_ports(snapshot, self._listen_ports))
 
     def note_applied(self, received: Snapshot, adapted: Snapshot) -> None:  # noqa: ARG002 - the interface has it
         """Log the ports of ``--port`` without a server."""
+        self._local_clients.note_applied(received)
         served = {port for listener in received.listeners for port in (listener.port, *listener.server_ports)}
         unused = frozenset(mapping.port for mapping in self.settings.ports) - served if served else frozenset()
         if unused - self._unused_ports and not self._has_spare_ports:

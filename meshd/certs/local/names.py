@@ -19,6 +19,12 @@ def is_localhost(host: str) -> bool:
     return host == LOCALHOST or host.endswith(f".{LOCALHOST}")
 
 
+def is_own_machine(host: str) -> bool:
+    """Whether a name or an address means the client's own machine."""
+    host = host.lower().rstrip(".").strip("[]")
+    return is_localhost(host) or host == "::1" or (host.startswith("127.") and host.replace(".", "").isdecimal())
+
+
 def is_local_name(host: str) -> bool:
     """Whether the local CA can issue a certificate for a host."""
     if host.endswith(_SERVICE_SUFFIX):

@@ -12,6 +12,7 @@ import typer
 
 from meshd.analysis.sites.listing import COLUMNS, listen_ports_of, other_routes, site_rows
 from meshd.certs.acme.records import WAITING
+from meshd.certs.local.names import is_own_machine
 from meshd.certs.local.trust import LOCAL_ISSUER
 from meshd.cli.cert.acme import error_explanation, list_control_certificates, trust_instructions, wait_for_orders
 from meshd.cli.clock import wall_clock
@@ -202,6 +203,8 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     for problem in problems:
         print_message("\n".join(map(printable, problem.splitlines())))
     url = site_url(site, listen_ports_of(nodes))
+    if is_own_machine(site.host):
+        print_message(f"{site.host} responds only to clients of the gateway's machine")
     print_message(f"{url} is published, but does not work yet" if problems else f"{url} is published")
     return not problems
 

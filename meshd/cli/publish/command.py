@@ -21,7 +21,11 @@ SITE_METAVAR = "HOST[:PORT][/PATH]"
 SITE_HELP = "The host, or one path of it with all paths below. http:// or https:// before it sets the scheme."
 ForceOption = Annotated[
     bool,
-    typer.Option("--force", help="Continue even if the host has another service, other routes, or edited resources."),
+    typer.Option(
+        "--force",
+        help="Continue even if the host has another service, other routes or edited resources, or if a protected path "
+        "becomes public.",
+    ),
 ]
 
 
@@ -46,6 +50,12 @@ class PasswordFlags(NamedTuple):
             show_default="the whole site",
         ),
     ] = None
+    no_password: Annotated[
+        bool,
+        typer.Option(
+            "--no-password", help="Remove the site's password, and exempt it from those of the service's other sites."
+        ),
+    ] = False
 
 
 class SiteFlags(NamedTuple):
@@ -94,7 +104,7 @@ class SiteFlags(NamedTuple):
         bool, typer.Option("--no-cert", help="Replace the files of an earlier --cert with an automatic certificate.")
     ] = False
 
-    def options(self, site: Site, port: int, *, force: bool) -> SiteOptions:
+    def options(self, site: Site, port: int, *, force: bool, drops_password: bool = False) -> SiteOptions:
         """Check the flags and the files."""
         from meshd.cli.publish.client import read_certificate
         from meshd.cli.publish.plan import SiteOptions
@@ -112,7 +122,7 @@ class SiteFlags(NamedTuple):
         if self.cert:
             alias = www_alias(site.host) if self.redirect_www else ""
             files = read_certificate(self.cert, self.key, [site.host, alias] if alias else [site.host], force=force)
-        return SiteOptions(port, self.redirect_www, self.strip_prefix, host_header, files, self.no_cert)
+        return SiteOptions(port, self.redirect_www, self.strip_prefix, host_header, files, self.no_cert, drops_password)
 
 
 @expand_flag_groups
@@ -155,7 +165,9 @@ def publish(
     parsed, port = client.read_site(site)
     if password_flags.password_path and not password_flags.password:
         raise typer.BadParameter("this needs --password USER", param_hint="--password-path")
-    options = site_flags.options(parsed, port, force=force)
+    if password_flags.no_password and password_flags.password:
+        raise typer.BadParameter("this contradicts --password", param_hint="--no-password")
+    options = site_flags.options(parsed, port, force=force, drops_password=password_flags.no_password)
     change = client.Change.read(control, dry_run=dry_run, force=force)
     destination = plan.find_destination(service, namespace, change.planner.rows)
     # Nobody should type a password for a command that fails anyway.
@@ -163,7 +175,7 @@ def publish(
     if password_flags.password:
         password = client.read_site_password(password_flags.password, password_flags.password_path or (), parsed)
         planned = change.planner.publish(parsed, destination, password, options)
-    version = change.send(planned)
+    version = change.send(change.planner.check_protection(planned))
     if not client.report(change, planned, destination, version if wait else "", timeout):
         raise typer.Exit(NOT_DONE)
 
@@ -171,7 +183,12 @@ def publish(
 def unpublish(
     site: Annotated[str, typer.Argument(metavar=SITE_METAVAR, help=SITE_HELP)],
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the changes, but do not apply them.")] = False,
-    force: Annotated[bool, typer.Option("--force", help="Continue even if the resources were edited.")] = False,
+    force: Annotated[
+        bool,
+        typer.Option(
+            "--force", help="Continue even if the resources were edited, or if a protected path becomes public."
+        ),
+    ] = False,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
     """Remove a host or path that `meshd publish` has published. Other paths of the host stay.
@@ -182,4 +199,4 @@ def unpublish(
 
     parsed, _ = client.read_site(site)
     change = client.Change.read(control, dry_run=dry_run, force=force)
-    change.send(change.planner.unpublish(parsed))
+    change.send(change.planner.check_protection(change.planner.unpublish(parsed)))

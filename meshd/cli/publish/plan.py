@@ -8,28 +8,36 @@ If these sites no longer give the same resources, somebody has edited them, and 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import product
 from typing import Final
 
 import attrs
 
+from meshd.analysis.sites.coverage import Coverage, place_name, rule_hosts
 from meshd.analysis.sites.stored import (
     ROUTING_KINDS,
     Routes,
     StoredSites,
+    annotation_of,
     gateway_hosts,
     gateway_names,
-    is_generated,
     protected_paths,
     published_routes,
+    resource_of,
     spec_of,
     title,
 )
 from meshd.certs.local.names import is_local_name
 from meshd.cli.publish.hints import https_hint, service_hint
 from meshd.cli.publish.ports import PortChoice
-from meshd.config.documents.passwords import SitePassword, includes_path, password_resource, share_paths
+from meshd.config.documents.passwords import (
+    ProtectedService,
+    SitePassword,
+    includes_path,
+    password_resource,
+    share_paths,
+)
 from meshd.config.documents.publish import (
     HTTP_PORT,
     CertificateFiles,
@@ -49,9 +57,16 @@ from meshd.config.documents.publish import (
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import covers, is_wildcard, resolve, service_aliases, service_host
-from meshd.config.yaml.document import PUBLISHED_ANNOTATION, SHARED_GATEWAY_ANNOTATION
+from meshd.config.yaml.document import (
+    OWN_PASSWORD_ANNOTATION,
+    PUBLISHED_ANNOTATION,
+    SERVICE_ANNOTATION,
+    SHARED_GATEWAY_ANNOTATION,
+)
 from meshd.errors import MeshdError
+from meshd.grouping import grouped
 from meshd.protocol.messages.operator import ObjectName, ObjectRow
+from meshd.text import first_names
 
 NAME: Final = "published"
 KINDS: Final = (*ROUTING_KINDS, "Password", "Service", "ServiceEntry")
@@ -70,6 +85,8 @@ class SiteOptions:
     files: CertificateFiles | None = None
     drops_files: bool = False
     """Whether the host returns to an automatic certificate."""
+    drops_password: bool = False
+    """Whether the site loses its password, and those of its service's other sites."""
 
 
 @attrs.frozen
@@ -136,7 +153,7 @@ def _service_ports(rows: Sequence[ObjectRow]) -> Iterator[tuple[str, list[int]]]
 
 @attrs.frozen
 class Planner:
-    """Plans changes of the resources ``rows``. ``force`` overwrites edits and ignores other routes of a host."""
+    """Plans changes of the resources ``rows``. ``force`` overwrites edits, ignores other routes of a host, and may end a password."""
 
     rows: Sequence[ObjectRow]
     has_acme: bool
@@ -184,21 +201,59 @@ class Planner:
         if is_first:
             self._check_wildcards(resolved)
         passwords = [self._password(password, resolved, explicit=site.https is False)] if password else []
-        notes = (*self._password_notes(site, passwords), *self._other_host_notes(site, destination, passwords))
+        dropped = self._own_passwords(site) if options.drops_password else []
+        notes = tuple(self._password_notes(site, passwords, dropped))
+        service = ProtectedService(destination, site.path if resolved.rewrite.strip_prefix else "")
+        if not passwords and not dropped:
+            stale = (row for row in self._own_passwords(site) if annotation_of(row, SERVICE_ANNOTATION) != str(service))
+            passwords = list(map(resource_of, stale))
         notes += tuple(self._moved_sites(resolved, routes, is_requested=bool(options.port)))
         alias = self._choose_alias(resolved, options.redirect_www)
         if alias:
             notes += (f"{alias} redirects to {site.host}",)
         unused = _names(site)[:1] if resolved.server.gateway else []
-        return Plan(
-            (*passwords, *self._resources(routes, resolved, redirect_www=bool(alias))),
-            deletions=() if alias else self._stored_redirect(site),
+        resources = self._resources(routes, resolved, redirect_www=bool(alias))
+        exempt = self._exempt_sites(site, routes) | ({location(site)} if options.drops_password else set())
+        plan = Plan(
+            (*map(service.annotate, passwords), *_with_exemptions(resources, exempt)),
+            deletions=(*map(_name_of, dropped), *(() if alias else self._stored_redirect(site))),
             unused_gateways=tuple(filter(self._row, unused)),
             alias=alias,
             site=resolved,
             is_plain_by_choice=False in schemes,
             notes=notes,
         )
+        return attrs.evolve(plan, notes=(*notes, *_coverage_notes(self._coverage_after(plan), site, service)))
+
+    def check_protection(self, plan: Plan) -> Plan:
+        """The plan with a note for what it makes public.
+
+        Raises:
+            MeshdError: something that needs a password would be public, and there is no ``force``.
+        """
+        opened = first_names(Coverage(self.stored).opened_by(self._coverage_after(plan)))
+        if not opened:
+            return plan
+        if not self.force:
+            hint = "first unpublish that, or give it a password of its own"
+            if plan.site is not None:
+                hint = "keep it protected with --password, and a --password-path for each path"
+            raise MeshdError(f"this would make {opened} public, which needs a password now: {hint}, or use --force")
+        return attrs.evolve(plan, notes=(*plan.notes, f"this makes {opened} public"))
+
+    def _coverage_after(self, plan: Plan) -> Coverage:
+        written = list(map(_row_of, plan.writes))
+        gone = {*plan.deletions, *map(_name_of, written)}
+        return Coverage(StoredSites([*(row for row in self.rows if _name_of(row) not in gone), *written]))
+
+    def _own_passwords(self, site: Site) -> list[ObjectRow]:
+        return [row for row, owner in self.stored.passwords(site.host) if owner.path == site.path]
+
+    def _exempt_sites(self, site: Site, routes: Routes) -> set[str]:
+        """Those of the routes that were published with ``--no-password``."""
+        row = self._row(_names(site)[1])
+        listed = annotation_of(row, OWN_PASSWORD_ANNOTATION).split() if row else ()
+        return set(listed).intersection(map(location, routes))
 
     def _resolve(self, site: Site, routes: Routes, options: SiteOptions, *, is_first: bool) -> Site:
         """The site with its scheme, its server and its rewrite."""
@@ -239,13 +294,12 @@ class Planner:
             # A password also covers the longer paths of other services.
             if not any(includes_path(owner.path, each) for each in paths):
                 self._check_unedited(row, _is_generated_password(row, owner))
-                deletions.append(ObjectName(row.full_kind, row.name, row.namespace))
-                if any(includes_path(each, owner.path) for each in paths):
-                    notes.append(f"a shorter path now serves {location(owner)}, without this password")
+                deletions.append(_name_of(row))
             elif owner.path == site.path:
                 notes.append(f"the password stays for the longer paths; {_delete_hint(row)}")
         # The remaining paths keep their scheme.
-        return Plan(tuple(self._as_stored(site, routes)), tuple(deletions), notes=tuple(notes))
+        resources = _with_exemptions(self._as_stored(site, routes), self._exempt_sites(site, routes))
+        return Plan(tuple(resources), tuple(deletions), notes=tuple(notes))
 
     def _choose_alias(self, site: Site, redirect_www: bool | None) -> str:
         """The host that redirects to a site; "" for none."""
@@ -269,7 +323,7 @@ class Planner:
         return _generate(routes, resolved, redirect_www=bool(self._stored_redirect(site)))
 
     def _row(self, name: ObjectName) -> ObjectRow | None:
-        return next((row for row in self.rows if ObjectName(row.full_kind, row.name, row.namespace) == name), None)
+        return next((row for row in self.rows if _name_of(row) == name), None)
 
     def _stored_site(self, site: Site) -> Site:
         """A site with its present settings. A new path has the scheme and the server of the others."""
@@ -399,34 +453,36 @@ class Planner:
                     f"limit one with --password-path; {_delete_hint(row)}"
                 )
 
-    def _password_notes(self, site: Site, new: Sequence[Resource]) -> Iterator[str]:
+    def _password_notes(self, site: Site, new: Sequence[Resource], dropped: Sequence[ObjectRow]) -> Iterator[str]:
         for row, owner in self.stored.passwords(site.host):
             if owner.path == site.path and new:
                 yield f"this replaces the users and paths of the earlier password for {location(site)}"
-            elif includes_path(owner.path, site.path):
+            elif includes_path(owner.path, site.path) and row not in dropped:
                 yield f"the password for {location(owner)} still applies; {_delete_hint(row)}"
 
-    def _other_host_notes(self, site: Site, destination: Destination, new: Sequence[Resource]) -> Iterator[str]:
-        """A password belongs to a host, so a second host of the service is a way around it."""
-        routes = (route for row in self.rows for route in published_routes(row).items())
-        sites = [site, *(each for each, target in routes if target == destination)]
-        owners = [owner for _, owner in self.stored.passwords()] + [site] * len(new)
-        protected = {
-            each.host
-            for each, owner in product(sites, owners)
-            if each.host == owner.host and includes_path(owner.path, each.path)
-        }
-        if protected and (others := {each.host for each in sites} - protected):
+
+def _coverage_notes(coverage: Coverage, site: Site, service: ProtectedService) -> Iterator[str]:
+    """What the passwords of a service cover besides their own sites, and the routes that they do not cover."""
+    routes = [route for route in coverage.routes if service.is_behind(route.destination)]
+    for route in routes:
+        inherited = coverage.inherited_paths(route)
+        for row, paths in grouped((row, path or "/") for path, row in sorted(inherited.items())).items():
+            if location(site) in {location(route.site), annotation_of(row)}:
+                places = first_names([place_name(route) + path for path in paths])
+                hint = "; `meshd publish` with --no-password --force ends this" if published_routes(route.row) else ""
+                yield f"the password for {annotation_of(row) or row.name} also covers {places}, which has the same service{hint}"
+    protected = {route.site.host for route in routes if coverage.paths(route)}
+    if site.host not in protected:
+        return
+    if exempt := [location(route.site) for route in routes if route.is_exempt and route.site.host != site.host]:
+        yield f"this password does not cover {first_names(exempt)}, which was published with --no-password"
+    covered = {route.row for route in routes}
+    for row in coverage.stored.rows:
+        if row not in covered and (hosts := _hosts_leading_to(row, service.destination) - protected):
             yield (
-                f"this service has a password at {', '.join(sorted(protected))}, but none at {', '.join(sorted(others))}: "
-                "publish each host with --password"
+                f"{title(row)} also leads to this service at {', '.join(sorted(hosts))}, without this password: "
+                "replace this route with `meshd publish`, or write a Password for it"
             )
-        for row in self.rows if site.host in protected else ():
-            if not is_generated(row) and (hosts := _hosts_leading_to(row, destination) - protected):
-                yield (
-                    f"{title(row)} also leads to this service at {', '.join(sorted(hosts))}, without this password: "
-                    "publish each host with --password, or replace this route"
-                )
 
 
 def _hosts_leading_to(row: ObjectRow, destination: Destination) -> set[str]:
@@ -435,8 +491,7 @@ def _hosts_leading_to(row: ObjectRow, destination: Destination) -> set[str]:
     listed = gateway_hosts(row)
     for site, target in rule_sites(spec_of(row)) if gateway_names(row) else ():
         if target is not None and resolve(target.host, row.namespace) == destination.host:
-            # The condition of a rule can name several hosts, as in (a|b).
-            hosts.update(listed if site.host in listed else site.host.strip("()").split("|"))
+            hosts.update(listed if site.host in listed else rule_hosts(site))
     return hosts
 
 
@@ -482,6 +537,24 @@ def _annotate(resource: Resource, text: str, shared_gateway: str = "") -> Resour
     if shared_gateway:
         annotations[SHARED_GATEWAY_ANNOTATION] = shared_gateway
     return resource | {"metadata": resource["metadata"] | {"annotations": annotations}}
+
+
+def _with_exemptions(resources: Sequence[Resource], locations: set[str]) -> Iterator[Resource]:
+    for resource in resources:
+        annotations = resource["metadata"].get("annotations", {})
+        if locations and PUBLISHED_ANNOTATION in annotations:
+            annotations[OWN_PASSWORD_ANNOTATION] = " ".join(sorted(locations))
+        yield resource
+
+
+def _name_of(row: ObjectRow) -> ObjectName:
+    return ObjectName(row.full_kind, row.name, row.namespace)
+
+
+def _row_of(resource: Resource) -> ObjectRow:
+    metadata = resource["metadata"]
+    name = resource["kind"], resource["apiVersion"], metadata["namespace"], metadata["name"]
+    return ObjectRow(*name, origin="", value=json.dumps(resource))
 
 
 def _names_host(row: ObjectRow, host: str) -> bool:

@@ -8,10 +8,9 @@ from typing import Final
 
 import attrs
 
-from meshd.certs.local.names import is_localhost
+from meshd.certs.local.names import is_own_machine
 from meshd.config.documents.publish import HTTP_PORT, HTTPS_PORT, Server, Site, parse_site
 from meshd.errors import ConfigError
-from meshd.net.address import is_loopback
 
 UNPRIVILEGED_PORTS: Final = {HTTP_PORT: 8000, HTTPS_PORT: 8443}
 """The replacements for a gateway without root. Port 8000 is that of ``meshd init``, whose application has 8080."""
@@ -69,7 +68,6 @@ class PortChoice:
             return usual
         own_port = min(self.catch_all_gateways, default=HTTP_PORT)
         # After `meshd init`, users call their own machine at the port of its Gateway, also if they are root.
-        is_own_machine = is_localhost(site.host) or is_loopback(site.host)
-        if real_port is None and not (is_own_machine and own_port != HTTP_PORT):
+        if real_port is None and not (is_own_machine(site.host) and own_port != HTTP_PORT):
             return usual
         return UNPRIVILEGED_PORTS[usual] if site.https or own_port == HTTP_PORT else own_port

@@ -22,6 +22,7 @@ from meshd.config.compiler.clusters import ExtraClusters
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart
+from meshd.config.compiler.localhost import local_hosts
 from meshd.config.compiler.nginx import compile_backends, password_secrets, subrequest_clusters, with_server_settings
 from meshd.config.compiler.routes.browsers import VersionCookie, with_browser_routes
 from meshd.config.compiler.routes.matches import catches_all
@@ -42,7 +43,7 @@ from meshd.protocol.snapshot import names
 from meshd.protocol.snapshot.cluster import Cluster, EndpointGroup, by_name
 from meshd.protocol.snapshot.filters import FilterSpec, RouteAuthorization
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
-from meshd.protocol.snapshot.matches import Direction
+from meshd.protocol.snapshot.matches import Direction, StringMatch
 from meshd.protocol.snapshot.names import MESH_ALPN
 from meshd.protocol.snapshot.root import certificate_files
 from meshd.protocol.snapshot.route import Forward, Route, RouteTable, VirtualHost
@@ -262,6 +263,8 @@ class CompiledGateway:
     """The number of references to each cluster."""
     passwords: Counter[str]
     """The same for the secrets for basic authentication."""
+    local_hosts: Counter[StringMatch]
+    """The same for the authorities of sites at ``localhost``."""
     certificate: str
 
     @property
@@ -296,6 +299,7 @@ def compile_gateway(view: ProxyView, targets: tuple[Target, ...], inbound_polici
         compile_auto_passthrough_clusters(view, served) if any(map(auto_passthrough, served)) else None,
         uses=uses,
         passwords=Counter(password_secrets(routed)),
+        local_hosts=Counter(local_hosts(routed)),
         certificate=certificate,
     )
 

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 
@@ -29,6 +29,7 @@ from meshd.config.compiler.gateway import (
     virtual_hosts,
 )
 from meshd.config.compiler.inbound import InboundPolicies
+from meshd.config.compiler.localhost import local_hosts
 from meshd.config.compiler.nginx import compile_backends, password_secrets
 from meshd.config.compiler.servers import HTTP, HTTPS, GatewayServerOnPort, servers_of
 from meshd.config.compiler.tls import with_revocation_lists
@@ -45,6 +46,8 @@ from meshd.incremental.lists import changed_items, find_by_name, splice
 from meshd.incremental.persistent import difference
 from meshd.protocol.snapshot.names import without_rollout
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
+
+Key = TypeVar("Key")
 
 _NAME: Final = attrgetter("name")
 _CLUSTER: Final = attrgetter("cluster")
@@ -157,8 +160,15 @@ def _update_routes(
     new_clusters = routed_clusters(new, new.services.values(), uses, gateway.certificate)
     if (clusters := splice(gateway.clusters, old_clusters, new_clusters, _NAME)) is None:
         return None
-    passwords = update.count(gateway.passwords, password_secrets)
-    return attrs.evolve(gateway, listeners=listeners, tables=tables, clusters=clusters, uses=uses, passwords=passwords)
+    return attrs.evolve(
+        gateway,
+        listeners=listeners,
+        tables=tables,
+        clusters=clusters,
+        uses=uses,
+        passwords=update.count(gateway.passwords, password_secrets),
+        local_hosts=update.count(gateway.local_hosts, local_hosts),
+    )
 
 
 def _affects_only_own_routes(placed: GatewayServerOnPort) -> bool:
@@ -253,7 +263,7 @@ class _TableUpdate:
             or ((tls := each.server.tls) and tls.httpsRedirect and _lists_any(each, self.hosts))
         )
 
-    def count(self, before: Counter[str], references: Callable[[list[VirtualHost]], Iterable[str]]) -> Counter[str]:
+    def count(self, before: Counter[Key], references: Callable[[list[VirtualHost]], Iterable[Key]]) -> Counter[Key]:
         """The numbers of some references in the new tables."""
         counts = before.copy()
         counts.update(references(self._added))

@@ -23,7 +23,9 @@ from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
 from meshd.config.compiler.gateway_updates import compiled_gateway
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart, compile_inbound, compile_served_ports
+from meshd.config.compiler.localhost import with_local_sites
 from meshd.config.compiler.outbound import compile_outbound, secrets_of, special_clusters, with_reasons
+from meshd.config.compiler.passwords import with_route_passwords
 from meshd.config.compiler.policies import authz
 from meshd.config.compiler.policies.authn import MeshIssuer, compile_tokens, rules_for
 from meshd.config.compiler.policies.callers import CallerCheck, caller_checks, with_checks
@@ -60,6 +62,7 @@ from meshd.protocol.snapshot.filters import (
     Adapter,
     FilterSpec,
     HeaderPolicies,
+    HttpsRedirect,
     Quotas,
     RateLimits,
     RateLimitService,
@@ -334,7 +337,10 @@ def _compile_gateway(view: ProxyView) -> tuple[Snapshot, frozenset[str]]:
     """The configuration without the parts of ``endpoint_updates.py``, and the clusters that its routes use."""
     inbound_policies, authorizers = compile_inbound_policies(view)
     gateway = compiled_gateway(view, inbound_policies)
-    part = gateway.part
+    listeners = with_route_passwords(gateway.listeners.listeners, view, inbound_policies.http, gateway.listeners.tables)
+    part = attrs.evolve(
+        gateway.part, listeners=tuple(with_local_sites(listeners, gateway.local_hosts, view.own_config))
+    )
     return _assemble(view, part, authorizers, special_clusters(), gateway.passwords), part.routed
 
 
@@ -395,7 +401,8 @@ def _compile_policies(
     reroutes = any(getattr(each, "reroute", False) for each in (tokens, *extensions.http))
     all_policies = dict.fromkeys((*policies, *(policy for each in attached for policy in each.authorization)))
     authorizers = compile_external_authorization(view, all_policies, domains, unrouted=reroutes)
-    http = (authorizers.http, tokens, *authorizations(view, http_authz, attached, tcp=False), *policy_filters)
+    redirect = HttpsRedirect(authorizers.http.policies) if view.is_gateway and authorizers.http else None
+    http = (redirect, authorizers.http, tokens, *authorizations(view, http_authz, attached, tcp=False), *policy_filters)
     tcp = (authorizers.tcp, *authorizations(view, tcp_authz, attached, tcp=True), *extensions.tcp)
     inbound_policies = InboundPolicies(
         policies=view.policies(scope.namespace),

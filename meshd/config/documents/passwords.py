@@ -1,6 +1,7 @@
 """Translates the password of a published host, as in the label ``meshd.dev/password``, to a resource. Pure.
 
 Labels and ``meshd publish`` share one rule: a password covers its paths and all below them, whichever service serves them.
+It also covers the same pages of its own service at other sites (``config/compiler/passwords.py``).
 """
 
 from __future__ import annotations
@@ -13,8 +14,9 @@ from typing import Final
 
 import attrs
 
-from meshd.config.documents.publish import INGRESS_SELECTOR, Resource, Site, fits_name, parse_site
+from meshd.config.documents.publish import INGRESS_SELECTOR, Destination, Resource, Site, fits_name, parse_site
 from meshd.config.model.hosts import covers, is_wildcard
+from meshd.config.yaml.document import SERVICE_ANNOTATION
 from meshd.errors import ConfigError
 from meshd.htpasswd import entry_problem, read_hashes
 
@@ -34,6 +36,41 @@ class SitePassword:
     def paths_at(self, site: Site) -> list[str]:
         """The protected paths at the host of a site. Without a path, this is the site itself."""
         return [each or site.path for each in self.paths if paths_overlap(each, site.path)]
+
+
+@attrs.frozen
+class ProtectedService:
+    """The service of a password. The port 0 stands for all."""
+
+    destination: Destination
+    prefix: str = ""
+    """What the site of the password strips from its paths."""
+
+    @classmethod
+    def parse(cls, text: str) -> ProtectedService | None:
+        """Read the ``SERVICE_ANNOTATION``; None if it names no service."""
+        match = re.fullmatch(r"([^:/]+)(?::([0-9]{1,5}))?(/.*)?", text)
+        return None if match is None else cls(Destination(match[1], int(match[2] or 0)), match[3] or "")
+
+    def __str__(self) -> str:
+        port = f":{self.destination.port}" if self.destination.port else ""
+        return f"{self.destination.host}{port}{self.prefix}"
+
+    def is_behind(self, destination: Destination) -> bool:
+        """Whether a route with this destination leads to the service."""
+        ports = {self.destination.port, destination.port} - {0}
+        return destination.host == self.destination.host and len(ports) <= 1
+
+    def forwarded(self, path: str) -> str:
+        """A protected path as the service gets it."""
+        if includes_path(path, self.prefix):
+            return ""
+        return path.removeprefix(self.prefix) if includes_path(self.prefix, path) else path
+
+    def annotate(self, password: Resource) -> Resource:
+        """A Password that names this service."""
+        annotations = password["metadata"].get("annotations", {}) | {SERVICE_ANNOTATION: str(self)}
+        return password | {"metadata": password["metadata"] | {"annotations": annotations}}
 
 
 def includes_path(path: str, other: str) -> bool:

@@ -162,7 +162,7 @@ def rule_sites(spec: Mapping[str, Any]) -> Iterator[tuple[Site, Destination | No
         match = (rule.get("match") or [{}])[0]
         host = (spec.get("hosts") or ["*"])[0]
         if pattern := (match.get("authority") or {}).get("regex"):
-            host = pattern.removeprefix(_AUTHORITY_PATTERN[0]).removesuffix(_AUTHORITY_PATTERN[1]).replace("\\", "")
+            host = pattern_host(pattern)
         rewrite = rule.get("rewrite") or {}
         path = (match.get("uri") or {}).get("exact", "")
         site = Site(host, path, rewrite=Rewrite(bool(rewrite.get("uri")), rewrite.get("authority", "")))
@@ -170,6 +170,11 @@ def rule_sites(spec: Mapping[str, Any]) -> Iterator[tuple[Site, Destination | No
         for target in (each["destination"] for each in rule.get("route") or ()):
             destination = Destination(target["host"], (target.get("port") or {}).get("number", 0))
         yield site, destination
+
+
+def pattern_host(pattern: str) -> str:
+    """The host in the condition of a generated rule."""
+    return pattern.removeprefix(_AUTHORITY_PATTERN[0]).removesuffix(_AUTHORITY_PATTERN[1]).replace("\\", "")
 
 
 def annotated_routes(annotation: str) -> dict[Site, Destination]:

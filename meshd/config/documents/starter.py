@@ -29,7 +29,7 @@ spec:
   - route:
     - destination: {host: %s}
 """
-_STANDALONE: Final = (
+MINIMAL_GATEWAY: Final = (
     _ROUTES % "app.internal"
     + """\
 ---
@@ -40,25 +40,23 @@ spec:
   hosts: [app.internal]
   resolution: STATIC
   endpoints: [{address: 127.0.0.1}]
-  ports: [{number: %d, name: http, protocol: HTTP}]  # %s
+  ports: [{number: 8080, name: http, protocol: HTTP}]  # Your application's port.
 """
 )
-MINIMAL_GATEWAY: Final = _STANDALONE % (8080, "Your application's port.")
 
 _FILES: Final = {
     "gw.yaml": """\
-# For `meshd gateway --config gw.yaml`: forwards port 8000 to the sidecar.
-# This standalone gateway has no mesh certificate, so it sends plaintext.
-# It ignores config/ and `meshd publish`, so check this file alone: `meshd analyze gw.yaml`.
+# For `meshd gateway --config gw.yaml`: forwards port 8000 to the application, without a control plane or a sidecar.
+# It ignores config/ and `meshd publish`, with their passwords. Check this file alone: `meshd analyze gw.yaml`.
 """
-    + _STANDALONE % (15006, "The sidecar logs its port as virtualInbound."),
+    + MINIMAL_GATEWAY,
     "config/app.yaml": """\
 # `meshd sidecar --upstream :8080 --service app` adds an endpoint to this service.
 apiVersion: v1
 kind: Service
 metadata:
   name: app
-  annotations: {galley.istio.io/analyze-suppress: MD0037}  # With gw.yaml, the service needs no endpoint.
+  annotations: {galley.istio.io/analyze-suppress: MD0037}  # It has no endpoint until the sidecar starts.
 spec:
   selector: {app: app}
   ports: [{name: http, port: 80, targetPort: 8080}]
@@ -67,13 +65,13 @@ spec:
 """
     + _ROUTES % "app",
     "config/mtls.yaml": """\
-# PERMISSIVE: sidecars accept mutual TLS and plaintext. STRICT: only mutual TLS.
+# STRICT: sidecars accept only mutual TLS. PERMISSIVE: also plaintext, from anybody.
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata: {name: default, namespace: istio-system}  # This namespace makes it mesh-wide.
 spec:
   mtls:
-    mode: PERMISSIVE
+    mode: STRICT
 """,
     "config/test.yaml": """\
 # `meshd test config` runs these cases in a simulated mesh. The control plane ignores them.

@@ -18,9 +18,13 @@ from meshd.config.yaml.document import Document
 from meshd.htpasswd import entry_problem
 from meshd.policy.lists.urls import HTPASSWD_FILE
 from meshd.protocol.snapshot import filters
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 
 MAX_USERS: Final = 200
 """Proxies get them as one secret, whose size is limited."""
+_HAS_CREDENTIALS: Final = filters.Condition(
+    "request.headers[authorization]", (StringMatch(MatchKind.PREFIX, "basic ", ignore_case=True),)
+)
 
 
 @attrs.frozen
@@ -29,8 +33,8 @@ class Password:
 
     Exactly one field has the entries, each ``USER:HASH`` from ``meshd password`` or ``htpasswd``: ``users``, the key
     ``auth`` of the ``secret`` in this namespace, or a ``file`` in the directory that the proxies got with ``--lists``.
-    Browsers keep one password for each ``realm``. The application gets the header ``authorization`` only with
-    ``forwardHeader``.
+    Browsers keep one password for each ``realm``. Without ``forwardHeader``, no application gets the credentials of
+    these users, at any path of the same hosts.
 
     ``from``, ``to`` and ``when`` are those of an AuthorizationPolicy's rule. Only requests that match them need the
     password, in any spelling of their host and path.
@@ -73,12 +77,27 @@ def _validate(document: Document) -> Iterator[Problem]:
 
 
 def _compile(policies: Sequence[NamedResource[Password]], compiler: Compiler) -> CompiledFilters:
-    compiled = []
+    compiled: list[filters.FilterSpec] = []
+    sites = []
     for policy in policies:
         spec = policy.resource
         password = filters.Password(str(policy), compiler.secret(policy), spec.file, spec.realm, spec.forwardHeader)
-        compiled.append(filters.Scoped((str(policy),), compiler.scope(policy, scope_of(spec)), password))
+        scope = compiler.scope(policy, scope_of(spec))
+        compiled.append(filters.Scoped((str(policy),), scope, password))
+        site = site_rule(scope)
+        if not spec.forwardHeader and attrs.evolve(site, conditions=()) != scope:
+            sites.append((site, password))
+    if sites:
+        compiled.append(filters.CredentialRemoval(tuple(sites)))
     return CompiledFilters(http=tuple(compiled))
+
+
+def site_rule(scope: filters.AuthorizationRule) -> filters.AuthorizationRule:
+    """The requests with credentials to the hosts and ports of a scope. After a login, browsers send them to other paths too."""
+    operations = (
+        filters.Operation(each.hosts, each.not_hosts, each.ports, each.not_ports) for each in scope.operations
+    )
+    return filters.AuthorizationRule(operations=tuple(operations), conditions=(_HAS_CREDENTIALS,))
 
 
 EXTENSION: Final = Extension(Password, _validate, _compile, protects=True)

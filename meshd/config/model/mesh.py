@@ -55,7 +55,7 @@ from meshd.config.model.unsupported.parts import TrafficRefusal, accepts_unenfor
 from meshd.config.model.unsupported.policies import selected_gateway
 from meshd.config.model.unsupported.search import ENVOY_FILTER, ENVOY_KINDS, POLICIES, find_refusals
 from meshd.config.model.unsupported.targets import Targets
-from meshd.config.yaml.document import Document, Key
+from meshd.config.yaml.document import PUBLISHED_ANNOTATION, SERVICE_ANNOTATION, Document, Key
 from meshd.incremental.dataflow import Input, Query, Record
 from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import Chunks, SortedMap, difference
@@ -458,6 +458,8 @@ def named_resource(document: Document, export_to: tuple[str, ...]) -> NamedResou
         if document.kind == "Gateway"
         or WWW_AUTHENTICATE in document.annotations
         or ALL_SPELLINGS in document.annotations
+        or PUBLISHED_ANNOTATION in document.annotations
+        or SERVICE_ANNOTATION in document.annotations
         else Map(),
         export_to=getattr(document.resource, "exportTo", ()) or export_to,
     )

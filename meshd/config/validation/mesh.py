@@ -14,7 +14,13 @@ from meshd.config.kinds.kubernetes import ConfigMap
 from meshd.config.kinds.mesh.config import CertificateData, IstioNetworkGateway, MeshConfig, MeshNetworks
 from meshd.config.kinds.mesh.installation import is_for_mesh, read_settings, written_path
 from meshd.config.kinds.mesh.providers import ExtensionProvider, ServiceProvider
-from meshd.config.kinds.mesh.proxy_config import PrivateKeyProvider, ProxyConfig, Tracing
+from meshd.config.kinds.mesh.proxy_config import (
+    LOCAL_CLIENTS,
+    PrivateKeyProvider,
+    ProxyConfig,
+    Tracing,
+    read_local_clients,
+)
 from meshd.config.kinds.mesh.reader import NAME, NAMESPACE
 from meshd.config.kinds.networking.proxies import ProxyConfig as ProxyConfigResource
 from meshd.config.kinds.networking.virtual_service import HTTPRetry
@@ -187,6 +193,10 @@ def check_proxy_config(proxy: ProxyConfig, path: Path, namespace: str) -> Iterat
     if proxy.tracing is not None:
         yield from _check_tracing(proxy.tracing, (*path, "tracing"), namespace)
     yield from fields.check_optional(_check_key_provider, proxy.privateKeyProvider, (*path, "privateKeyProvider"))
+    for block in read_local_clients(proxy)[1]:
+        yield warning(
+            (*path, "proxyMetadata", LOCAL_CLIENTS), f'"{block}" is ignored: write a block such as 10.0.0.0/8'
+        )
     if DNS_AUTO_ALLOCATE in proxy.proxyMetadata:
         yield warning(
             (*path, "proxyMetadata", DNS_AUTO_ALLOCATE),

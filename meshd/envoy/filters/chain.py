@@ -16,6 +16,7 @@ import attrs
 from meshd.envoy.filters import aliases, delegation, ext_authz, headers, jwt, lists, rate_limits, rbac
 from meshd.envoy.filters.challenges import challenge_filter
 from meshd.envoy.filters.compressor import report_compression
+from meshd.envoy.filters.localhost import local_sites_filters
 from meshd.envoy.filters.rbac import ConnectionOrigin
 from meshd.envoy.filters.substitutes import resources_of, with_substitutes
 from meshd.envoy.formats import header_mutations, request_mutations
@@ -43,6 +44,7 @@ from meshd.protocol.snapshot.filters import (
     GrpcWeb,
     HeaderEdit,
     HeaderPolicies,
+    LocalSites,
     RateLimits,
     RateLimitService,
     RouteAuthorization,
@@ -195,6 +197,7 @@ HTTP_WRITERS: Final[Mapping[type, Writer]] = {
     # The connection manager contains it: see ``envoy/tracing.py``.
     Tracing: _no_filters,
     ChallengeResponses: lambda spec, _origin: [challenge_filter(spec)],
+    LocalSites: local_sites_filters,
     HeaderPolicies: headers.header_policy_filters,
     ExternalAuthorization: ext_authz.ext_authz_filters,
     TokenRules: lambda spec, _origin: jwt.jwt_authn_http_filters(spec),
@@ -210,7 +213,7 @@ HTTP_WRITERS: Final[Mapping[type, Writer]] = {
 
 NETWORK_WRITERS: Final[Mapping[type, Writer]] = {
     kind: HTTP_WRITERS[kind]
-    for kind in (ExternalAuthorization, Authorization, AccessLists, Scoped, delegation.Delegated)
+    for kind in (LocalSites, ExternalAuthorization, Authorization, AccessLists, Scoped, delegation.Delegated)
 }
 
 

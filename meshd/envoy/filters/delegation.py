@@ -21,6 +21,7 @@ from meshd.envoy.context import POLICIES_CLUSTER
 from meshd.envoy.filters import ext_authz, rbac
 from meshd.envoy.filters.predicates import created_if, has_mark
 from meshd.envoy.filters.rbac import ConnectionOrigin
+from meshd.envoy.filters.rbac_matchers import PERMISSIONS
 from meshd.envoy.values import METADATA_NAMESPACE, REPLY_NAMESPACE, Json, duration, extension
 from meshd.policy.chain import position_of
 from meshd.policy.limits.filter import ENVOY_NAME as LIMITS_NAMESPACE
@@ -32,15 +33,18 @@ from meshd.protocol.snapshot.filters import (
     AccessLists,
     Adapter,
     AuthorizationRule,
+    CredentialRemoval,
     FilterSpec,
+    HttpsRedirect,
     Password,
     Quotas,
     RateLimits,
+    RoutePasswords,
     Scoped,
 )
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.mixer_rules import MixerRules
-from meshd.protocol.snapshot.route import Route, RouteMatch
+from meshd.protocol.snapshot.route import Origin, Route, RouteMatch
 from meshd.protocol.snapshot.spellings import with_all_spellings
 from meshd.text import to_base64url
 from meshd.units import HOURS, MINUTES
@@ -62,7 +66,8 @@ IDENTITY_HEADER: Final = "x-meshd-identity"
 SERVER_NAME_HEADER: Final = "x-meshd-server-name"
 """The metadata of a call. The client's headers are inside of its message, so they cannot replace these."""
 ROUTE_DIGEST: Final = "digest"
-"""The key in the metadata of a route."""
+HTTPS_REDIRECT: Final = "https_redirect"
+"""Keys in the metadata of a route."""
 MAX_CACHED_DIGESTS: Final = 4096
 """With more different routes, each translation computes their digests again."""
 _ADDRESSES: Final = (
@@ -107,7 +112,8 @@ def _value_digest(value: object) -> str:
 
 def name_route(named: dict[str, Route], route: Route) -> str:
     """Add the parts of a route that policies read to ``named``, and return their digest."""
-    for_policies = Route("", RouteMatch(route.match.path), route.action, route.filters)
+    origin = Origin(route.origin.resource, route.origin.rule)
+    for_policies = Route("", RouteMatch(route.match.path), route.action, route.filters, origin=origin)
     digest = _route_digest(for_policies)
     named[digest] = for_policies
     return digest
@@ -122,6 +128,8 @@ def is_delegated(spec: FilterSpec, *, http: bool) -> bool:
             return any(_is_too_much_for_envoy(access_list, http=http) for access_list in spec.lists)
         case RateLimits():
             return http and any(limit.shared for limit in spec.limits)
+        case RoutePasswords() | CredentialRemoval() | HttpsRedirect():
+            return http
     return http and isinstance(spec, Password | Quotas | MixerRules | Adapter)
 
 
@@ -209,7 +217,9 @@ def scopes_of(delegated: Delegated) -> list[AuthorizationRule] | None:
     for spec in delegated.filters:
         if isinstance(spec, RateLimits):
             rules += [limit.only for limit in spec.limits]
-        else:
+        elif isinstance(spec, CredentialRemoval):
+            rules += [rule for rule, _ in spec.sites]
+        elif not isinstance(spec, RoutePasswords | HttpsRedirect):
             rules.append(spec.rule if isinstance(spec, Scoped) else None)
     scopes = [rule for rule in rules if rule is not None and rule != AuthorizationRule()]
     return [*map(with_all_spellings, dict.fromkeys(scopes))] if len(scopes) == len(rules) else None
@@ -219,11 +229,35 @@ def call_filters(delegated: Delegated, origin: ConnectionOrigin) -> list[Json]:
     """The HTTP filters, or the network filters."""
     scopes = scopes_of(delegated)
     mark = f"{_NAME} {delegated.digest}"
-    selector = rbac.request_mark_filter(mark, scopes or [AuthorizationRule()], origin) | {"name": f"{_NAME}.scope"}
+    writer = rbac.RuleWriter(origin, denies=True)
+    policies = [writer.policy(rule) for rule in ([AuthorizationRule()] if scopes is None else scopes)]
+    policies += _route_scopes(delegated, writer)
+    selector = rbac.mark_filter(mark, policies, origin) | {"name": f"{_NAME}.scope"}
     if not origin.http:
         return [selector, _connection_call(delegated, mark, origin)]
     call = _request_call(delegated, origin)
     return [call] if scopes is None else [selector, created_if(has_mark(mark), call)]
+
+
+def _route_scopes(delegated: Delegated, writer: rbac.RuleWriter) -> Iterator[Json]:
+    """The RBAC policies for the filters that ``scopes_of`` leaves out, because they depend on the route."""
+
+    def on_routes(rule: AuthorizationRule, key: str, values: Iterable[Json]) -> Json:
+        policy = writer.policy(with_all_spellings(rule))
+        is_route = PERMISSIONS.any_of([_route_metadata(key, value) for value in values])
+        return policy | {"permissions": [PERMISSIONS.all_of([is_route, *policy["permissions"]])]}
+
+    if delegated.of_type(HttpsRedirect):
+        yield on_routes(AuthorizationRule(), HTTPS_REDIRECT, [{"bool_match": True}])
+    for spec in delegated.of_type(RoutePasswords):
+        for each in spec.passwords:
+            resources = dict.fromkeys(resource for resource, _ in each.routes)
+            yield on_routes(each.rule, "resource", [{"string_match": {"exact": name}} for name in resources])
+
+
+def _route_metadata(key: str, value: Json) -> Json:
+    matcher = {"filter": METADATA_NAMESPACE, "path": [{"key": key}], "value": value}
+    return {"sourced_metadata": {"metadata_matcher": matcher, "metadata_source": "ROUTE"}}
 
 
 def _request_call(delegated: Delegated, origin: ConnectionOrigin) -> Json:

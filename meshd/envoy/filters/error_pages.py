@@ -7,6 +7,7 @@ from typing import Final
 
 from meshd.envoy.filters.headers import log_conditions
 from meshd.envoy.filters.lists import denial_mapper
+from meshd.envoy.filters.localhost import refusal_mapper
 from meshd.envoy.filters.predicates import has_metadata, has_response_header, header_input, skipped_if
 from meshd.envoy.filters.rbac import challenge_mappers
 from meshd.envoy.filters.reasons import REASON
@@ -53,8 +54,8 @@ def local_reply_config(filters: Sequence[FilterSpec], report: ReportDifference, 
             problem = f"Envoy does not show the errorPage of spec.rules[{rule.rule}] for the errors of sidecars"
             report(Difference(problem, "remove its match", rule.resource))
     challenges = (mapper for each in filters if isinstance(each, Authorization) for mapper in challenge_mappers(each))
-    # Open connections keep these settings, so they must already have the mapper for a list that is added later.
-    denials = [] if is_outbound else [denial_mapper()]
+    # Open connections keep these settings, so they must already have the mapper for a list or a local site that is added later.
+    denials = [] if is_outbound else [denial_mapper(), refusal_mapper()]
     # Envoy uses the first mapper that matches, and the last rule applies.
     return non_empty(mappers=[*challenges, *reversed(pages), *denials])
 

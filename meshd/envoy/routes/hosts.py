@@ -16,7 +16,7 @@ import attrs
 
 from meshd.envoy.filters.aliases import new_path_settings, route_metadata
 from meshd.envoy.filters.chain import SESSION_FILTER, route_filters, route_session
-from meshd.envoy.filters.delegation import ROUTE_DIGEST
+from meshd.envoy.filters.delegation import HTTPS_REDIRECT, ROUTE_DIGEST
 from meshd.envoy.filters.rbac_matchers import claim_principal
 from meshd.envoy.filters.reasons import reason_option
 from meshd.envoy.formats import escape_format, header_edits
@@ -43,6 +43,7 @@ from meshd.envoy.values import (
     typed,
 )
 from meshd.errors import ConfigError
+from meshd.policy.https_redirect import redirects_to_https
 from meshd.protocol.snapshot.claims import claim_path
 from meshd.protocol.snapshot.cluster import Hashing
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
@@ -383,6 +384,8 @@ def _route(route: Route, context: RouteContext) -> Json:
         metadata = {"resource": route.origin.resource, "rule": route.origin.rule, "match": route.origin.match}
     if context.name_route is not None:
         metadata[ROUTE_DIGEST] = context.name_route(route)
+        if redirects_to_https(route):
+            metadata[HTTPS_REDIRECT] = True
     if isinstance(action, Forward):
         filters |= new_path_settings(result)
         metadata |= route_metadata(action)

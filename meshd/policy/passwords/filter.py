@@ -4,23 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from hashlib import blake2b
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 import trio
 
 from meshd.htpasswd import read_hashes
-from meshd.policy.authz.aliases import current_route
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import preflight_reply
+from meshd.policy.https_redirect import https_redirect
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
 from meshd.policy.limits.rules import local_counter, seconds_to_wait
 from meshd.policy.lists.loader import ListReader, keep_list
 from meshd.policy.lists.parser import SearchableList, Steps, decode_list
-from meshd.policy.passwords.verifier import Credentials, Verifier, client_address, credentials_of
-from meshd.policy.rewrites import REDIRECT_STATUSES, redirector
+from meshd.policy.passwords.verifier import Credentials, Verifier, client_address, credentials_of, remove_credentials
 from meshd.protocol.snapshot.filters import Password, RateLimit
-from meshd.protocol.snapshot.matches import Recorder, Redirect
+from meshd.protocol.snapshot.matches import Recorder
 from meshd.request.exchange import Exchange, Next, Reply, Response
 
 MAX_ATTEMPTS_PER_MINUTE: Final = 10
@@ -38,19 +37,10 @@ def _read_file(data: bytes) -> Steps[SearchableList]:
     return _PasswordFile(hashes.__contains__, len(hashes), hashes)
 
 
-def _https_redirect(exchange: Exchange) -> Reply | None:
-    """The redirect of a plaintext request to the same page with HTTPS. A browser would answer a 401 in plaintext."""
-    if exchange.request.scheme == b"https":
-        return None
-    route = current_route(exchange)
-    if route is None:
-        # Only the exchange of a proxy has this attribute.
-        reply: Reply | None = getattr(exchange, "no_route", None)
-        return reply if reply is not None and reply.status in REDIRECT_STATUSES else None
-    action = route.action
-    if not isinstance(action, Redirect) or action.scheme != "https" or action.host or action.path or action.prefix:
-        return None
-    return redirector(route.match, action)(exchange)
+class Checked(NamedTuple):
+    """The state of a request that is in the scope of a Password."""
+
+    forwards_header: bool
 
 
 class PasswordFilter:
@@ -58,6 +48,7 @@ class PasswordFilter:
 
     def __init__(self, specification: Password, context: FilterContext) -> None:
         resource, file = specification.resource, specification.file
+        self.resource = resource
         self._specification = specification
         self._verifier = Verifier(resource, specification.realm, specification.secret, context)
         limit = RateLimit(resource, 0, MAX_ATTEMPTS_PER_MINUTE, 60.0, MAX_ATTEMPTS_PER_MINUTE, by=("remote.ip",))
@@ -77,23 +68,31 @@ class PasswordFilter:
 
     async def check(self, exchange: Exchange) -> Reply | None:
         """None if the request may pass."""
-        if (own_reply := _https_redirect(exchange) or preflight_reply(exchange)) is not None:
+        if (own_reply := https_redirect(exchange) or preflight_reply(exchange)) is not None:
             return own_reply
         verifier = self._verifier
-        if self._file is None:
-            hashes = verifier.hashes_of_secret()
-            problem = "its Secret is missing, has no users, or belongs to another namespace: see `meshd analyze`"
-        else:
-            if not self._file.attempted.is_set():
-                await self._file.wait_loaded()
-            hashes = self._file.members.hashes if isinstance(self._file.members, _PasswordFile) else {}
-            problem = f"its file has no users: {self._file.problem or 'add one with `meshd password`'}"
+        hashes = await self._hashes()
         if not hashes:
+            problem = "its Secret is missing, has no users, or belongs to another namespace: see `meshd analyze`"
+            if self._file is not None:
+                problem = f"its file has no users: {self._file.problem or 'add one with `meshd password`'}"
             return verifier.unavailable(problem)
         credentials = self._take_credentials(exchange)
         if credentials is None:
             return verifier.challenge()
         return await self._attempt(credentials, hashes, exchange)
+
+    async def may_have_user(self, user: str) -> bool:
+        """Whether a user has an entry, or the entries are missing."""
+        hashes = await self._hashes()
+        return user in hashes or not hashes
+
+    async def _hashes(self) -> Mapping[str, str]:
+        if self._file is None:
+            return self._verifier.hashes_of_secret()
+        if not self._file.attempted.is_set():
+            await self._file.wait_loaded()
+        return self._file.members.hashes if isinstance(self._file.members, _PasswordFile) else {}
 
     async def _attempt(self, credentials: Credentials, hashes: Mapping[str, str], exchange: Exchange) -> Reply | None:
         key = blake2b(b"%b %b" % (client_address(exchange), credentials.user.encode()), digest_size=16).digest()
@@ -121,11 +120,10 @@ class PasswordFilter:
         return reply
 
     def _take_credentials(self, exchange: Exchange) -> Credentials | None:
-        # An earlier Password may have removed the header.
-        credentials = exchange.get_state(Credentials) or credentials_of(exchange)
+        exchange.set_state(Checked(self._specification.forwards_header))
+        credentials = credentials_of(exchange)
         if credentials is not None and not self._specification.forwards_header:
-            exchange.set_state(credentials)
-            exchange.request.headers.remove(b"authorization")
+            remove_credentials(exchange, credentials)
         return credentials
 
     def _limit_reply(self, key: bytes, exchange: Exchange) -> Reply | None:
@@ -143,7 +141,7 @@ class PasswordFilter:
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
         """Explanations have no hashes, so they assume that a password is correct."""
-        if (own_reply := _https_redirect(exchange) or preflight_reply(exchange)) is not None:
+        if (own_reply := https_redirect(exchange) or preflight_reply(exchange)) is not None:
             return own_reply
         is_missing = self._take_credentials(exchange) is None
         reason = (

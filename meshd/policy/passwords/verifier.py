@@ -75,7 +75,9 @@ class Credentials(NamedTuple):
 
 
 def credentials_of(exchange: Exchange) -> Credentials | None:
-    """The content of the header ``authorization``; None if it is missing or invalid."""
+    """The content of the header ``authorization``, even after its removal; None if it is missing or invalid."""
+    if (removed := exchange.get_state(Credentials)) is not None:
+        return removed
     scheme, _, encoded = (exchange.request.headers.get(b"authorization") or b"").partition(b" ")
     if scheme.lower() != b"basic" or len(encoded) > MAX_CREDENTIALS_SIZE:
         return None
@@ -84,6 +86,12 @@ def credentials_of(exchange: Exchange) -> Credentials | None:
     except binascii.Error:
         return None
     return Credentials(user.decode(errors="replace"), password) if user and colon else None
+
+
+def remove_credentials(exchange: Exchange, credentials: Credentials) -> None:
+    """Hide the header from the application. Later checks still get its content."""
+    exchange.set_state(credentials)
+    exchange.request.headers.remove(b"authorization")
 
 
 def _hash_to_compute(user: str, hashes: Mapping[str, str]) -> str:

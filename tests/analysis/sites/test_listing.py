@@ -15,13 +15,19 @@ def test_each_site_with_its_settings() -> None:
     store = Store(has_starter=True)
     store.publish("shop", "a.com", "/admin", redirect_www=True)
     store.publish("api", "a.com/api", strip_prefix=True, host_header="localhost:4000")
-    store.publish("shop", "b.com", "", files=CertificateFiles("/b.crt", "/b.key"))
+    store.publish("blog", "b.com", "", files=CertificateFiles("/b.crt", "/b.key"))
     store.publish("shop", "https://c.test")
     assert [[row[column] for column in COLUMNS] for row in store.listed({"c.test"})] == [
         ["https://a.com/", "shop:80", "ACME", "/admin", "--redirect-www"],
-        ["https://a.com/api", "api:80", "ACME", "", "--strip-prefix --host-header localhost:4000 --redirect-www"],
-        ["https://b.com/", "shop:80", "/b.crt", "/", ""],
-        ["https://c.test/", "shop:80", "local CA", "", ""],
+        [
+            "https://a.com/api",
+            "api:80",
+            "ACME",
+            "/api/admin",
+            "--strip-prefix --host-header localhost:4000 --redirect-www",
+        ],
+        ["https://b.com/", "blog:80", "/b.crt", "/", ""],
+        ["https://c.test/", "shop:80", "local CA", "/admin", ""],
     ]
     assert other_routes(store.planner().stored) == ["VirtualService default/app"]
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from pathlib import Path
 
 import pytest
 
 from meshd.analysis.repository.runner import analyse
 from meshd.analysis.repository.selection import Request
-from meshd.cli.publish.plan import Planner, find_destination
+from meshd.cli.publish.plan import Plan, Planner
 from meshd.config.documents.publish import CertificateFiles, Destination, parse_site, resources_text
 from meshd.config.documents.source import read_entries
 from meshd.config.yaml.loader import Loader
@@ -175,54 +176,84 @@ def test_a_path_gets_only_one_password(sites: tuple[str, str]) -> None:
     store.publish("shop", sites[0], "")
     with pytest.raises(MeshdError, match="cannot send two"):
         store.publish("api", sites[1], "")
-    store.publish("shop", "a.com", "/admin")
+    store.publish("shop", "a.com", "/admin", force=True)
     store.publish("shop", "a.com/api", "")
 
 
-def test_a_way_around_a_password_is_named() -> None:
+def test_the_other_sites_of_a_service_are_named() -> None:
     store = Store()
     store.publish("shop", "a.com", "/admin")
     assert not store.publish("blog", "b.com").notes
-    assert "but none at www.a.com" in store.publish("shop", "www.a.com").notes[0]
+    assert "password for a.com also covers www.a.com/admin" in store.publish("shop", "www.a.com").notes[0]
     assert not store.publish("shop", "www.a.com", "/admin").notes
-    store.publish("blog", "b.com/admin", "")
-    assert "without this password" in store.unpublish("b.com/admin").notes[0]
-    store.publish("blog", "c.com")
-    assert "but none at b.com" in store.publish("blog", "c.com", "").notes[0]
+    assert "password for c.com also covers b.com/" in store.publish("blog", "c.com", "").notes[0]
 
 
-def test_one_path_does_not_take_a_host_from_a_wildcard() -> None:
+def run(store: Store, command: str, *, force: bool = False) -> Plan:
+    """``SERVICE SITE``, with the paths of a password and flags; or only the site, to unpublish it."""
+    words = [word for word in command.split() if not word.startswith("--")]
+    if len(words) == 1:
+        return store.unpublish(words[0], force=force)
+    flags = {"strip_prefix": "--strip-prefix" in command, "drops_password": "--no-password" in command}
+    return store.publish(*(word.removesuffix("/") for word in words), force=force, **flags)
+
+
+@pytest.mark.parametrize(
+    ("before", "command", "opened"),
+    [
+        ("shop a.com /admin", "shop a.com /reports", "a.com/admin"),
+        ("shop a.com /", "shop a.com /admin", "a.com/"),
+        ("shop a.com /admin", "shop a.com --no-password", "a.com/admin"),
+        ("shop a.com /admin", "shop b.com --no-password", "b.com/admin"),
+        ("shop a.com /admin; shop b.com", "a.com", "b.com/admin"),
+        ("app a.com /", "a.com", "VirtualService default/app at */"),
+        ("shop a.com; api a.com/admin /", "a.com/admin", "a.com/admin"),
+        ("shop a.com /; api a.com/api", "api b.com", "b.com/api"),
+        ("shop a.com /; api a.com/api --strip-prefix", "api b.com/v1 --strip-prefix", "b.com/v1"),
+        ("shop a.com/x /x/admin --strip-prefix; shop b.com", "shop a.com/x", "b.com/admin"),
+    ],
+)
+def test_only_force_makes_a_protected_path_public(before: str, command: str, opened: str) -> None:
+    store = Store(has_starter=True)
+    for earlier in before.split(";"):
+        run(store, earlier)
+    with pytest.raises(MeshdError, match=f"would make {re.escape(opened)} public.*--force"):
+        run(store, command)
+    assert run(store, command, force=True).notes[-1] == f"this makes {opened} public"
+    run(store, "blog c.com")
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "shop a.com /admin; shop a.com; shop a.com /admin /reports; shop a.com /; a.com",
+        "shop a.com /admin; shop b.com/x --strip-prefix; b.com/x; a.com",
+        "shop a.com /admin; shop b.com /admin; a.com",
+        "api b.com; shop a.com /; api a.com/api; api c.com",
+        "shop b.com --no-password; shop a.com /; shop b.com; api b.com/api; a.com",
+    ],
+)
+def test_a_change_that_opens_nothing_needs_no_force(commands: str) -> None:
     store = Store()
-    store.publish("shop", "localhost")
-    store.publish("shop", "*.b.com")
-    store.add("Gateway", {"servers": [{"hosts": ["*.org"]}]})
-    store.add("VirtualService", {"hosts": ["*.c.com"], "gateways": ["own"]})
-    store.publish("api", "a.org/api")
-    for host in ("a.b.com", "a.c.com"):
-        with pytest.raises(MeshdError, match="would lose all its other paths"):
-            store.publish("api", f"{host}/api")
-        store.publish("shop", host)
-        store.publish("api", f"{host}/api")
+    rules = [{"route": [{"destination": {"host": name}}]} for name in ("app", "blog")]
+    store.add("VirtualService", {"hosts": ["*"], "gateways": ["own"], "http": rules})
+    store.add("Gateway", {"servers": [{"hosts": ["*"], "port": {"number": 8000}}]})
+    store.publish("app", "app.com", "")
+    for command in commands.split(";"):
+        assert not any("this makes" in note for note in run(store, command).notes)
 
 
-def test_the_service_and_its_port() -> None:
+def test_a_password_without_its_service_gets_it_by_a_repetition() -> None:
     store = Store()
-    store.add("Service", {"ports": [{"port": 9080}]}, "v1", "shop")
-    store.add("Service", {"ports": [{"port": 81}, {"port": 82}]}, "v1", "api")
-    store.add("ServiceEntry", {"hosts": ["wiki.internal"], "ports": [{"number": 443}, {"number": 80}]})
-    rows = store.planner().rows
-    assert find_destination("shop.default", "team", rows) == Destination("shop.default.svc.cluster.local", 9080)
-    assert find_destination("api:82", "default", rows).port == 82
-    assert find_destination("wiki.internal", "default", rows) == Destination("wiki.internal", 80)
-    for text, hint in {
-        "api": "api:81 or api:82",
-        "shop:80": "shop:9080",
-        "shopp": "did you mean",
-        "www.example.org": "the service comes before the host",
-        "db": "sidecar",
-    }.items():
-        with pytest.raises(MeshdError, match=hint):
-            find_destination(text, "default", rows)
+    store.publish("shop", "a.com", "/admin")
+    del store.resources["Password", "published-for-a.com"]["metadata"]["annotations"]["meshd.dev/service"]
+    (spec,) = store.specs("Password")
+    with pytest.raises(MeshdError, match=r"b\.com/admin public"):
+        store.publish("shop", "b.com")
+    store.publish("shop", "a.com")
+    store.publish("shop", "b.com")
+    assert store.specs("Password") == [spec]
+    assert [row["password"] for row in store.listed()] == ["/admin", "/admin"]
 
 
 @pytest.mark.slow
@@ -296,12 +327,17 @@ def test_https_without_acme_needs_files_or_a_local_name() -> None:
 
 
 def test_a_route_of_the_user_around_a_password_is_named() -> None:
-    notes = Store(has_starter=True).publish("app", "https://a.localhost", "").notes
-    assert [note.partition(",")[0] for note in notes] == ["VirtualService default/app also leads to this service at *"]
+    store = Store(has_starter=True)
+    rule = {"route": [{"destination": {"host": "app"}}]}
+    store.add("VirtualService", {"hosts": ["own.test"], "gateways": ["public"], "http": [rule]})
+    assert [note.partition(",")[0] for note in store.publish("app", "https://a.localhost", "").notes] == [
+        "the password for a.localhost also covers VirtualService default/app at */",
+        "VirtualService default/own also leads to this service at own.test",
+    ]
 
 
-@pytest.mark.parametrize(("hosts", "open_hosts"), [(r"a\.test", []), (r"a\.test|localhost", ["localhost"])])
-def test_only_the_hosts_without_the_password_are_named(hosts: str, open_hosts: list[str]) -> None:
+@pytest.mark.parametrize(("hosts", "open_hosts"), [(r"a\.test", []), (r"a\.test|localhost", ["localhost/"])])
+def test_only_the_further_hosts_of_a_password_are_named(hosts: str, open_hosts: list[str]) -> None:
     store = Store()
     rule = {"match": [{"authority": {"regex": f"(?i)({hosts})(:[0-9]+)?"}}], "route": [{"destination": {"host": "a"}}]}
     store.add("VirtualService", {"hosts": ["*"], "gateways": ["own"], "http": [rule]})
@@ -350,7 +386,7 @@ def test_a_new_password_replaces_one_that_an_earlier_release_has_named() -> None
     stored = store.resources.pop(("Password", "published-for-a.com"))
     stored["metadata"]["name"] = "published-8fa6"
     store.resources["Password", "published-8fa6"] = stored
-    store.publish("shop", "a.com", "/admin")
+    store.publish("shop", "a.com", "/admin", force=True)
     (spec,) = store.specs("Password")
     assert spec["to"][0]["operation"]["paths"] == ["/admin/*"]
     store.unpublish("a.com")

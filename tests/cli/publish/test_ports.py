@@ -92,7 +92,7 @@ async def test_sites_beside_the_routes_of_the_starter(mesh: Mesh) -> None:
     store = Store(has_starter=True)
     for site in ("api.localhost", "localhost/api", "shop.localhost/api", "127.0.0.1/v1", "*.a.localhost"):
         store.publish("api", site)
-    store.publish("api", "http://admin.localhost/api", "/api")
+    store.publish("api", "http://admin.localhost/api", "/api/admin")
     mesh.service("app", port=8080)
     mesh.service("api")
     mesh.apply(store.text())
@@ -101,22 +101,23 @@ async def test_sites_beside_the_routes_of_the_starter(mesh: Mesh) -> None:
         (await edge.call(f"GET http://{url.replace('/', ':8000/', 1)}")).expect(served_by="api")
     for url in ("localhost/", "shop.localhost/apiary", "shop-localhost/api", "other.test/api", "admin.localhost/"):
         (await edge.call(f"GET http://{url.replace('/', ':8000/', 1)}")).expect(served_by="app")
-    (await edge.call("GET http://admin.localhost:8000/api")).expect(status=401)
-    assert [finding.code for finding in mesh.control.findings if finding.code != "MD0217"] == []
+    (await edge.call("GET http://admin.localhost:8000/api/admin")).expect(status=401)
+    assert [finding.code for finding in mesh.control.findings] == []
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("service", "is_bypassed"), [("api", False), ("app", True)])
-async def test_only_a_real_way_around_a_password_is_reported(mesh: Mesh, service: str, is_bypassed: bool) -> None:
+@pytest.mark.parametrize("service", ["api", "app"])
+async def test_the_starter_is_no_way_around_a_password(mesh: Mesh, service: str) -> None:
     """The starter's Gateway also accepts the host at its own port, and sends it to ``app``."""
     store = Store(has_starter=True)
     store.publish(service, "https://a.localhost", "")
     mesh.service("app", port=8080)
     mesh.service("api")
     mesh.apply(store.text())
-    await mesh.gateway()
+    edge = mesh.gateway()
+    (await edge.call("GET http://other.test:8000/")).expect(status=401 if service == "app" else 200)
     program = mesh.control.program
     codes = {finding.code for finding in await program.pipeline.current_findings()}
-    assert ("MD0262" in codes) == is_bypassed
+    assert "MD0262" not in codes
     (line,) = check_exposure(program.components.api_context, list(program.components.nodes))
     assert [detail.partition(".")[0] for detail in line.details] == [service]

@@ -9,7 +9,7 @@ import trio
 from meshd.analysis.analyzers.registry import analyze
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.secrets import KeyAccess, find_secret
-from meshd.policy.passwords.filter import _https_redirect
+from meshd.policy.https_redirect import https_redirect
 from meshd.protocol.snapshot.route import Redirect
 from tests.support.builders.compiled import compiled
 from tests.support.builders.documents import documents, problem_lines
@@ -198,4 +198,4 @@ async def test_a_redirect_of_a_request_with_tls_needs_the_password(nursery, auto
 def test_a_redirect_to_another_prefix_needs_the_password():
     request = exchange()
     request.route = route(Redirect(scheme="https", prefix="/private"))
-    assert _https_redirect(request) is None
+    assert https_redirect(request) is None

@@ -48,14 +48,16 @@ class Store:
 
     def publish(self, service: str, site: str, *paths: str, force: bool = False, **options: Any) -> Plan:
         password = SitePassword(USERS, paths) if paths else None
-        destination = Destination(f"{service}.default.svc.cluster.local", 80)
+        name, _, number = service.partition(":")
+        destination = Destination(f"{name}.default.svc.cluster.local", int(number or 80))
         parsed, port = parse_site_url(site)
-        return self._apply(
-            self.planner(force=force).publish(parsed, destination, password, SiteOptions(port, **options))
-        )
+        planner = self.planner(force=force)
+        plan = planner.publish(parsed, destination, password, SiteOptions(port, **options))
+        return self._apply(planner.check_protection(plan))
 
     def unpublish(self, site: str, *, force: bool = False) -> Plan:
-        return self._apply(self.planner(force=force).unpublish(parse_site_url(site)[0]))
+        planner = self.planner(force=force)
+        return self._apply(planner.check_protection(planner.unpublish(parse_site_url(site)[0])))
 
     def _apply(self, plan: Plan) -> Plan:
         self.resources |= {(each["kind"], each["metadata"]["name"]): each for each in plan.writes}

@@ -15,28 +15,33 @@ from meshd.config.kinds.security import Operation
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import covers
-from meshd.config.yaml.document import PUBLISHED_ANNOTATION, Document
+from meshd.config.yaml.document import OWN_PASSWORD_ANNOTATION, PUBLISHED_ANNOTATION, SERVICE_ANNOTATION, Document
 
 HOST_WITHOUT_PASSWORD: Final = Code(
     "MD0217",
     "HostWithoutPassword",
     Level.WARNING,
     "A published service needs a password at one host, but another host leads to the same pages without one.",
-    "Repeat `meshd publish` for the other host with `--password`.",
+    "Repeat `meshd publish` for the host with the password, so that it covers the whole service.",
 )
 
 
 @analyzer("meshd.PublishedHosts", "all published hosts of a service have its password", HOST_WITHOUT_PASSWORD)
 def hosts_without_password(context: AnalyzerContext) -> Iterable[Finding]:
-    """Compares the sites that have the same destination."""
+    """Compares the sites that have the same destination. A Password that names its service covers them all."""
     passwords = context.all(Password)
-    published = [each for each in passwords if PUBLISHED_ANNOTATION in each.annotations]
+    published = [
+        each
+        for each in passwords
+        if PUBLISHED_ANNOTATION in each.annotations and SERVICE_ANNOTATION not in each.annotations
+    ]
     if not published:
         return
     sites: dict[Destination, list[Site]] = {}
     for document in context.all(VirtualService):
         for site, destination in annotated_routes(document.annotations.get(PUBLISHED_ANNOTATION, "")).items():
-            sites.setdefault(destination, []).append(site)
+            if f"{site.host}{site.path}" not in document.annotations.get(OWN_PASSWORD_ANNOTATION, "").split():
+                sites.setdefault(destination, []).append(site)
     for destination, group in sites.items():
         for document in published if len(group) > 1 else ():
             paths = [path for site in group for path in _protected_paths(document, site)]

@@ -6,7 +6,8 @@ Source: Istio's ``mesh/v1alpha1/proxy.proto``.
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import ClassVar
+from ipaddress import ip_network
+from typing import ClassVar, Final
 
 import attrs
 
@@ -15,6 +16,9 @@ from meshd.config.kinds.mesh.providers import TraceContext
 from meshd.config.kinds.networking.destination_rule import ClientTLSSettings, TcpKeepalive
 from meshd.config.kinds.networking.entries import ReadinessProbe
 from meshd.config.kinds.networking.proxies import ProxyImage
+
+LOCAL_CLIENTS: Final = "LOCALHOST_CLIENTS"
+"""The entry of ``proxyMetadata`` with further networks that may call a gateway's sites at ``localhost``."""
 
 
 @attrs.frozen
@@ -421,3 +425,14 @@ class ProxyConfig:
             "zipkinAddress",
         }
     )
+
+
+def read_local_clients(config: ProxyConfig) -> tuple[list[str], list[str]]:
+    """The valid and the invalid address blocks in ``LOCAL_CLIENTS``."""
+    valid, invalid = [], []
+    for block in config.proxyMetadata.get(LOCAL_CLIENTS, "").replace(",", " ").split():
+        try:
+            valid.append(str(ip_network(block, strict=False)))
+        except ValueError:
+            invalid.append(block)
+    return valid, invalid

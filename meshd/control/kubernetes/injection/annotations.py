@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import attrs
 
+from meshd.config.kinds.mesh.proxy_config import LOCAL_CLIENTS
 from meshd.config.yaml.parser import Limits, read_value
 from meshd.control.kubernetes.injection.selection import AGENT_PORT, HEALTH_PORT, STATS_PORT
 from meshd.durations import parse_duration
@@ -48,7 +49,7 @@ USED_FIELDS: Final = frozenset(
 TOPOLOGY: Final = "gatewayTopology"
 TOPOLOGY_FIELDS: Final = ("numTrustedProxies", "forwardClientCertDetails", "proxyProtocol")
 USED_VARIABLES: Final = frozenset(
-    {DNS_CAPTURE, *SCRAPING_VARIABLES, "SSL_CERT_DIR", "SSL_CERT_FILE", "TMPDIR"}
+    {DNS_CAPTURE, LOCAL_CLIENTS, *SCRAPING_VARIABLES, "SSL_CERT_DIR", "SSL_CERT_FILE", "TMPDIR"}
     | {"HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"}
 )
 """The entries of ``proxyMetadata`` that have an effect, besides the variables of flags."""

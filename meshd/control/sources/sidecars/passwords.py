@@ -13,6 +13,7 @@ from itertools import combinations
 import attrs
 
 from meshd.config.documents.passwords import (
+    ProtectedService,
     SitePassword,
     has_dot_segment,
     includes_path,
@@ -21,7 +22,7 @@ from meshd.config.documents.passwords import (
     share_paths,
     takes_host,
 )
-from meshd.config.documents.publish import Resource, Site
+from meshd.config.documents.publish import Destination, Resource, Site
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.hosts import covers
 from meshd.errors import ConfigError
@@ -142,7 +143,7 @@ def protection_resources(
         others = [each for each, service in services.items() if service != protection.service]
         resource = password_resource(protection.password, site, others, name=prefix, namespace=GATEWAY_NAMESPACE)
         if resource is not None:
-            yield resource
+            yield ProtectedService(Destination(protection.service, 0)).annotate(resource)
 
 
 def find_conflicts(protections: Iterable[Protection]) -> list[str]:

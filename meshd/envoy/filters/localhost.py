@@ -1,0 +1,38 @@
+"""The RBAC filter that refuses other machines at the sites of ``localhost``, as ``policy/localhost.py`` does. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from meshd.envoy.filters.rbac import ConnectionOrigin, RuleWriter, cidr, denied_by, rbac_filter
+from meshd.envoy.filters.rbac_matchers import PERMISSIONS
+from meshd.envoy.values import Json, string_matcher
+from meshd.policy.localhost import LOCAL_AUTHORITY, NAME, REASON
+from meshd.protocol.snapshot.filters import AuthorizationRule, LocalSites, Source
+from meshd.protocol.snapshot.matches import StringMatch
+
+
+def local_sites_filters(spec: LocalSites, origin: ConnectionOrigin) -> list[Json]:
+    """The HTTP filter, or the network filter."""
+
+    def has_host(match: StringMatch) -> Json:
+        if origin.http:
+            return {"header": {"name": ":authority", "string_match": string_matcher(match)}}
+        return {"requested_server_name": string_matcher(match)}
+
+    def policy(destination: Json, clients: Sequence[str]) -> Json:
+        others = (Source(not_ip_blocks=tuple(clients)), Source(not_remote_ip_blocks=tuple(clients)))
+        written = RuleWriter(origin, denies=True).policy(AuthorizationRule(sources=others))
+        is_site = PERMISSIONS.any_of([*map(has_host, spec.hosts)])
+        return written | {"permissions": [PERMISSIONS.all_of([has_host(LOCAL_AUTHORITY), is_site, destination])]}
+
+    # Envoy cannot compare the two addresses of a connection, so each address of the machine has its own policy.
+    destinations = {address: {"destination_ip": cidr(address)} for address in spec.own_addresses}
+    policies = {f"{NAME}-{address}": policy(test, (*spec.clients, address)) for address, test in destinations.items()}
+    policies[NAME] = policy(PERMISSIONS.negate(PERMISSIONS.any_of([*destinations.values()])), spec.clients)
+    return [rbac_filter(origin, rules={"action": "DENY", "policies": policies})]
+
+
+def refusal_mapper() -> Json:
+    """The entry of a ``local_reply_config`` that explains these refusals."""
+    return {"filter": denied_by(NAME), "body": {"inline_string": REASON}}
