@@ -80,6 +80,8 @@ def get(
     for row in resources:
         if row.note:
             print_message(printable(f"{row.kind} {row.namespace}/{row.name}: {row.note}"))
+        elif row.is_held:
+            print_message(printable(f"{row.kind} {row.namespace}/{row.name} is held back: `meshd check` shows why"))
     if output == "yaml":
         print("---\n".join(row.text for row in resources), end="")
     elif output == "json":

@@ -74,6 +74,10 @@ class _Unreadable:
     since: str = "~"
     """The creation time of an object that was never valid; otherwise a text that sorts after all times."""
 
+    @property
+    def cause(self) -> str:
+        return f"{self.origin} is unreadable and may be a protection: correct or remove it"
+
 
 class RouteHold:
     """Follows the sets of one store."""
@@ -83,6 +87,8 @@ class RouteHold:
         self._invalid = ChunkCache[Entry, Entry](lambda some: [each for each in some if each.document is None])
         self._running: SourceEntries | None = None
         self._held: dict[Place, Entry] = {}
+        self.cause = ""
+        """Why new routes are held back after the last set; "" if they are not."""
 
     def apply(self, sources: SourceSet, recall: Recall = lambda _wanted: ()) -> SourceSet:
         """The set that may be published; ``sources`` itself if nothing is held back. Only the first call recalls."""
@@ -92,6 +98,7 @@ class RouteHold:
             self._running = _running_at_start(sources, entries, invalid, recall)
         running = self._running.good
         unreadable = sorted(_find_unreadable(sources, invalid, running), key=lambda each: str(each.origin))
+        self.cause = unreadable[0].cause if unreadable else ""
         reasons = _find_held(sources, entries, running, unreadable) if unreadable else {}
         if reasons:
             sources = self._without(sources, running, reasons)
@@ -219,10 +226,9 @@ def _find_held(
             new = definitions[0].stand_in
         if new is None or not _is_route(new) or (old is not None and _serves_no_more(new, old)):
             continue
-        origin = next((each.origin for each in unreadable if _may_belong(each, new, shared)), None)
-        if origin is None:
+        cause = next((each.cause for each in unreadable if _may_belong(each, new, shared)), "")
+        if not cause:
             continue
-        cause = f"{origin} is unreadable and may be a protection: correct or remove it"
         subject = "this new route" if old is None else "this change of a running route"
         reasons[key] = f"{subject} is held back, because {cause}"
         causes_by_host.update(dict.fromkeys(_hosts_of(new), cause))

@@ -89,6 +89,15 @@ class Pending:
 
 
 @attrs.frozen
+class Hold:
+    """A store has an unreadable protection, so other sources must publish no new route either."""
+
+    cause: str
+    since: float
+    """Seconds since the epoch."""
+
+
+@attrs.frozen
 class SourceSet:
     """Everything that a source has now.
 
@@ -117,6 +126,7 @@ class SourceSet:
     pending: Pending | None = attrs.field(default=None, eq=False)
     as_written: Sequence[Entry] | None = attrs.field(default=None, eq=False)
     """The entries of the store, if some of them are held back (``hold.py``)."""
+    hold: Hold | None = None
 
     def keeps(self, place: Place) -> bool:
         """Whether an object that is missing in the set stays in force."""

@@ -307,7 +307,7 @@ class Loader:
             if key is None:
                 return LoadResult(origin, problems=(self.report_bug(bug, origin.file),), marks=marks, may_protect=True)
             return LoadResult(origin, None, key, str(key), (self.report_bug(bug, key),), marks, value=fields)
-        if loaded.key is None and any_error(loaded.problems):
+        if loaded.key is None and any_error(list(loaded.problems)):
             return attrs.evolve(loaded, may_protect=may_be_protection(repr(value)))
         return loaded
 

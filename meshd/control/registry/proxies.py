@@ -21,7 +21,7 @@ import attrs
 import trio
 
 from meshd.caches import put_newest
-from meshd.config.documents.source import Entry, ListedClusters, SourceSet
+from meshd.config.documents.source import Entry, Hold, ListedClusters, SourceSet
 from meshd.config.model.discovery.announcements import RegisteredGateway, announcement_documents
 from meshd.config.model.hosts import service_host
 from meshd.config.model.proxy import ProxyAttributes
@@ -43,6 +43,9 @@ from meshd.protocol.snapshot.formats import FORMAT
 from meshd.units import MIB, SECONDS
 
 log = logging.getLogger(__name__)
+
+REGISTRATIONS = "registrations"
+"""The name of ``ProxySource``."""
 
 
 MAX_FILE_SIZE = 256 * MIB
@@ -364,6 +367,11 @@ class Nodes:
         self.sites.claims = claims
         self._notify()
 
+    def set_hold(self, hold: Hold | None) -> None:
+        """Hold back new published hosts, or release them."""
+        self.sites.hold = hold
+        self._notify()
+
     def set_packs(self, node: Node, *, packs: bool) -> None:
         """Record whether a proxy wants the services of a large mesh in packs."""
         if node.scope.packs != packs:
@@ -602,7 +610,7 @@ class ProxySource:
     """Publishes the resources for the registrations."""
 
     _nodes: Nodes
-    name: str = "registrations"
+    name: str = REGISTRATIONS
     _announced: Sequence[Entry] = attrs.field(default=(), init=False)
 
     def _announcements(self, workloads: Sequence[Workload]) -> Sequence[Entry]:
@@ -631,6 +639,6 @@ class ProxySource:
             for line in logged - before:
                 log.warning("%s (%s): %s", line.text, "; ".join(line.details), line.hint)
             others = (*sites, *self._announcements(endpoints))
-            publish(SourceSet(self.name, (*services, *others) if others else services))
+            publish(SourceSet(self.name, (*services, *others) if others else services, self._nodes.sites.findings))
             await changed.wait()
             await trio.sleep(DEBOUNCE_DELAY)

@@ -55,6 +55,8 @@ class ReaderRecord:
 
     roots: tuple[str, ...] = ()
     volumes: tuple[tuple[str, Volume], ...] = ()
+    held_since: float = 0.0
+    """``Hold.since``; 0 if no protection is unreadable."""
 
 
 class _Index:

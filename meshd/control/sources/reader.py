@@ -27,7 +27,7 @@ from meshd.config.documents.directory import (
 from meshd.config.documents.hold import RouteHold
 from meshd.config.documents.readings import MAX_WAIT, REMOVAL_REST, REST, Scan, State, decide, start
 from meshd.config.documents.removals import MOUNT_DELETED, Reading, is_policy, places_of
-from meshd.config.documents.source import Place, SourceLost, SourceSet, loss_finding
+from meshd.config.documents.source import Hold, Place, SourceLost, SourceSet, loss_finding
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import KEPT_WITHOUT_FILE, LAST_GOOD_IN_FORCE, Finding
 from meshd.config.yaml.document import Key, Origin
@@ -74,6 +74,8 @@ class FileReader:
         self._state = start(Tree(), (), {}, Tree())
         self._result = SourceSet(self.name)
         self._hold = RouteHold()
+        # What the first reading finds unreadable has been so since the start, or longer.
+        self._held_since = store.wall_clock()
         self._written: dict[str, str] = {}
         self._dropped: deque[Collection[Place]] = deque()
         """The event loop appends to it while a thread reads."""
@@ -170,11 +172,20 @@ class FileReader:
         if self._memory is not None and reading.identities is not self._state.published.identities:
             volumes = tuple((path, Volume(identity)) for path, identity in sorted(reading.identities.items()))
             self._memory.record = ReaderRecord(self._roots, volumes)
+        result = self._hold_routes(result)
         if self._last_good is None:
-            return self._hold.apply(result)
-        loader = self._store.loader
-        result = self._hold.apply(result, partial(self._last_good.recall_entries, loader=loader))
-        return self._last_good.keep(result, reading.tree.texts, loader)
+            return result
+        return self._last_good.keep(result, reading.tree.texts, self._store.loader)
+
+    def _hold_routes(self, sources: SourceSet) -> SourceSet:
+        if self._last_good is None:
+            return self._hold.apply(sources)
+        sources = self._hold.apply(sources, partial(self._last_good.recall_entries, loader=self._store.loader))
+        cause = self._hold.cause
+        self._held_since = (self._held_since or self._store.wall_clock()) if cause else 0.0
+        if self._memory is not None:
+            self._memory.record = attrs.evolve(self._memory.record, held_since=self._held_since)
+        return attrs.evolve(sources, hold=Hold(cause, self._held_since)) if cause else sources
 
     def _wait_findings(self) -> list[Finding]:
         """Report a wait that is longer than usual, and the resources that it keeps."""
@@ -208,6 +219,7 @@ class FileReader:
         first = start(tree, (), {}, Tree())
         if self._memory is not None:
             versions, record = self._memory.recall()
+            self._held_since = record.held_since or self._held_since
             if record.roots in ((), self._roots):
                 places = {place for place in versions if is_below(place[1], self._store.paths)}
                 policies = [place for place in places if is_policy(place[0])]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -15,7 +15,7 @@ from meshd.config.kinds.aliases import kinds_named
 from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.yaml.document import Key
+from meshd.config.yaml.document import Document, Key
 from meshd.control.api.operator.credentials import check_role
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role, RoleGuard
 from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Response, Routes
@@ -26,7 +26,7 @@ from meshd.control.releases.guards import ChangeGuards
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
 from meshd.control.store.history import VersionHistory
-from meshd.control.store.plan import ChangeNotPossible, ConcurrentChange, NotWritable, StoreView
+from meshd.control.store.plan import ChangeNotPossible, ConcurrentChange, NotWritable, StoreContent, StoreView
 from meshd.errors import MeshdError, ProblemKind
 from meshd.protocol.messages.operator import (
     MAX_UPLOAD_SIZE,
@@ -228,15 +228,18 @@ class ChangeApi:
         kinds = (
             frozenset((kind.group, kind.name) for kind in kinds_named(request.kind)) if request.kind else frozenset()
         )
+        held = {error.resource for error in deps.errors() if error.code == HELD_BACK}
         documents = tuple(
             each
-            for each in deps.documents()
+            for each in _with_held(deps.documents(), held, deps.content())
             if request.name in ("", each.name) and (not request.namespace or each.namespace in ("", request.namespace))
         )
         present = StoreView(deps.content(), str, deps.name_of, deps.read_text)
         rows = await deps.work(
             partial(resource_rows, documents, kinds, present, texts=request.texts, for_editor=for_editor)
         )
+        if held:
+            rows = [attrs.evolve(row, is_held=f"{row.kind} {row.namespace}/{row.name}" in held) for row in rows]
         mesh = self.rollout.publisher.mesh
         root = mesh.root_namespace if isinstance(mesh, Mesh) else ""
         return ObjectsResponse(self.changer.history.version, tuple(rows), deps.without_certificate is None, root)
@@ -358,6 +361,15 @@ class ChangeApi:
         texts = options.dry_run or len(steps) <= MAX_RESOURCE_TEXTS
         changes = await self.changer.deps.work(lambda: tuple(change_of(step, texts=texts) for step in steps))
         return ChangeResponse(self.changer.history.version, changes, tuple(finding_rows(done.findings)), done.previous)
+
+
+def _with_held(in_force: Sequence[Document], held: Collection[str], content: StoreContent) -> Sequence[Document]:
+    """Add the new routes that are held back. Commands must know them, because they go live later."""
+    if not held:
+        return in_force
+    keys = {document.key for document in in_force}
+    stored = (entry.document for entry in content.entries if entry.document is not None)
+    return (*in_force, *(document for document in stored if document.key not in keys and str(document.key) in held))
 
 
 def _change_options(operator: Operator, operation: str, request: ChangeRequest | RollbackRequest) -> ChangeOptions:

@@ -145,6 +145,8 @@ class ObjectRow:
     value: str = ""
     note: str = ""
     """A remark about the text."""
+    is_held: bool = False
+    """Whether its stored version is held back, because a protection is unreadable."""
 
     @property
     def full_kind(self) -> str:

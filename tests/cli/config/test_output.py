@@ -10,7 +10,9 @@ import typer
 import yaml
 
 from meshd.cli.config.output import finish_change, parse_selection, wait_for_proxies
-from meshd.protocol.messages.operator import ChangeResponse, ObjectChange, WaitResponse
+from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import HELD_BACK, Finding
+from meshd.protocol.messages.operator import ChangeResponse, FindingRow, ObjectChange, WaitResponse
 from tests.support.system.commands import invoke
 from tests.support.system.programs import finished, running_control
 
@@ -132,3 +134,17 @@ def test_a_change_fails_while_its_own_filter_keeps_the_previous_version(monkeypa
     with pytest.raises(typer.Exit):
         apply("Adapter shop/keys")
     assert "its previous version still runs" in capsys.readouterr().err
+
+
+def test_a_held_route_fails_its_change_and_a_wait_for_the_store(monkeypatch, capsys) -> None:
+    response = WaitResponse("1", done=True, held=("VirtualService default/a is held back",))
+    monkeypatch.setattr("meshd.cli.config.client.wait_for_version", lambda *_: response)
+    with pytest.raises(typer.Exit):
+        wait_for_proxies("", "", 1)
+    assert "default/a is held back" in capsys.readouterr().err
+
+    changes = (ObjectChange("created", "VirtualService default/b"),)
+    wait_for_proxies("", "1", 1, changes)
+    finding = FindingRow(**Finding(HELD_BACK, Level.ERROR, "held", "VirtualService default/b").to_json())
+    with pytest.raises(typer.Exit):
+        finish_change(ChangeResponse("1", changes, (finding,)), "", dry_run=False, wait=False, timeout=1)

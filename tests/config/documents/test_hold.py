@@ -74,7 +74,7 @@ class Process:
     def read(self, seconds=60):
         end = self.now + seconds
         while True:
-            sources = self.reader.read()
+            sources = self.sources = self.reader.read()
             if not (sources.pending and sources.pending.is_first):
                 self.merger.accept(sources)
                 self.merger.flush()
@@ -137,6 +137,17 @@ def test_holds_without_a_state_directory(process):
     process.start(has_state=False)
     process.change(a=NEW + BROKEN)
     assert process.specs.keys() == {"shop", "deny"}
+
+
+def test_other_sources_learn_since_when_routes_are_held(process):
+    process.change(login=BROKEN)
+    hold = process.sources.hold
+    process.now += 100
+    process.restart()
+    assert process.sources.hold == hold
+    assert "login.yaml" in hold.cause
+    process.change(login=None)
+    assert process.sources.hold is None
 
 
 def test_the_first_start_holds_all_routes(tmp_path):

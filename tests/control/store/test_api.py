@@ -331,3 +331,20 @@ async def test_commands_during_a_held_removal(mesh, open_shop):
     assert await shop.said() == ""
     with pytest.raises(Refusal, match="editor"):
         await shop.ask("accept-loss", LostSource("files"), EVA)
+
+
+async def test_commands_learn_that_a_route_is_held_back(mesh: Mesh, open_shop: Open) -> None:
+    shop = await open_shop(mesh)
+    (shop.store / "login.yaml").write_text("apiVersion: meshd.dev/v1\nkind: Password\nspec: {users: [\n")
+    for _ in range(2):
+        (finding,) = (await shop.apply(ROUTE))["findings"]
+        assert (finding["code"], finding["origin"]) == ("MD0320", "VirtualService default/reviews")
+    (held,) = (await shop.ask("wait", WaitRequest("", 10)))["held"]
+    assert "login.yaml:4 is unreadable" in held
+    (row,) = (await shop.ask("objects", ObjectsRequest("vs")))["objects"]
+    assert row["is_held"]
+    assert await shop.said() == ""
+
+    (shop.store / "login.yaml").unlink()
+    assert not (await shop.ask("wait", WaitRequest("", 10))).get("held")
+    assert await shop.said() == "hello"

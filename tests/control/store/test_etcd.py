@@ -498,3 +498,15 @@ async def test_a_change_that_another_one_follows_before_its_response_has_succeed
     assert store.shared.digests.keys() == {"web", "db"}
     # A change of comments has no entry in the history.
     await store._confirm(store._client, store.shared, store.shared.version)
+
+
+async def test_a_new_route_is_refused_while_a_text_is_missing(clock):
+    route = b"{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: a}, spec: {rules: [{host: a.test}]}}"
+    await store_in(etcd := FakeEtcd()).replace({"lost": SERVICE, "running": route}, {})
+    store = store_in(etcd)
+    await store._client.change([], {}, [f"a/texts/{digest_of(SERVICE)}"])
+    await store._read_head(store._client)
+    new = {"new": route.replace(b"name: a", b"name: b")}
+    with pytest.raises(NotWritable, match=r"Ingress default/b: .* because lost is unreadable"):
+        await store.replace(new, {})
+    await store.replace({**new, "lost": OTHER}, {})

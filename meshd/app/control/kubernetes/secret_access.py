@@ -22,7 +22,8 @@ from meshd.config.model.secrets import CA_SUFFIX, KeyAccess, may_have_key, secre
 from meshd.control.api.requests import Refusal
 from meshd.control.health.lines import report
 from meshd.control.publisher import Halves, Publisher
-from meshd.control.registry.proxies import Node, Nodes
+from meshd.control.registry.proxies import Nodes
+from meshd.control.registry.status import Node
 from meshd.net.owners import run_job
 from meshd.protocol.messages.health import ERROR, PROXIES, Line
 from meshd.protocol.snapshot.encoder import SnapshotHalf

@@ -28,11 +28,12 @@ from meshd.config.documents.publish import (
     wants_https,
     www_alias,
 )
-from meshd.config.documents.source import Entry, read_entries
+from meshd.config.documents.source import Entry, Hold, read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
+from meshd.config.model.findings import HELD_BACK, Finding
 from meshd.config.model.hosts import covers, is_ip, is_wildcard, service_host
-from meshd.config.yaml.document import HOST_LABEL_FILE
+from meshd.config.yaml.document import HOST_LABEL_FILE, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.control.health.lines import report
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
@@ -86,6 +87,10 @@ class PublishedSites:
     """The result of ``valid_claims``."""
     is_remembered: Callable[[str], bool] = lambda _service: True
     """A service that ``meshd forget`` has removed keeps no host."""
+    hold: Hold | None = None
+    """That of the store."""
+    findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
+    """The errors about the hosts that are held back."""
     _owners: dict[str, _Label] = attrs.field(factory=dict, init=False)
     _routes: dict[Site, Destination | HTTPStatus] = attrs.field(factory=dict, init=False)
     _passwords: list[Resource] = attrs.field(factory=list, init=False)
@@ -105,7 +110,7 @@ class PublishedSites:
         containers = [each for each in workloads if each.registration.ports and each.registration.service]
         containers.sort(key=_age)
         running = [label for each in containers for label in _labels_of(each, self.allows)]
-        labels = self._ordered_labels(running)
+        labels = self._without_held(self._ordered_labels(running))
         known, sites = self._problems, {each.site for each in labels}
         self._problems = {each: known[each] if each in known else self._find_problem(each) for each in sites}
         routes = self._make_routes(labels, {_service_of(each) for each in containers})
@@ -119,6 +124,19 @@ class PublishedSites:
             self._entries = self._read(routes, passwords, www_hosts)
             self._routes, self._passwords, self._www_hosts = routes, passwords, www_hosts
         return self._entries
+
+    def _without_held(self, labels: list[_Label]) -> list[_Label]:
+        """Leave out the hosts and paths that no project had before a protection became unreadable."""
+        self.findings = ()
+        if self.hold is None:
+            return labels
+        known = {claim.location for claim in self.claims if claim.first_used_at < self.hold.since}
+        message = f"this new route is held back, because {self.hold.cause}"
+        self.findings = tuple(
+            Finding(HELD_BACK, Level.ERROR, message, location, Origin(HOST_LABEL_FILE))
+            for location in sorted({label.location for label in labels} - known)
+        )
+        return [label for label in labels if label.location in known]
 
     def _find_www_hosts(self, labels: Iterable[_Label]) -> set[str]:
         """The hosts that get a redirect. One instance can ask for it, and an owner keeps it during a restart."""

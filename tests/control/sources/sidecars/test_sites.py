@@ -8,6 +8,7 @@ import attrs
 import pytest
 import yaml
 
+from meshd.config.documents.source import Hold
 from meshd.config.documents.text import as_object
 from meshd.config.yaml.writer import to_yaml
 from meshd.control.sources.sidecars.claims import Claim, parse_sites
@@ -223,3 +224,15 @@ def test_a_host_with_https_needs_no_closed_path(monkeypatch):
 def test_the_label_of_a_running_service_replaces_its_claim():
     sites = PublishedSites(allow_all, claims=[Claim("default", "shop", *parse_sites(["http://a.com"]))])
     assert sites.entries([container("shop", "https://a.com")]) == ()
+
+
+def test_a_new_host_is_held_back_while_a_protection_is_unreadable():
+    names = {"old": 50.0, "new": 150.0}
+    claims = [Claim("default", name, *parse_sites([f"{name}.test"]), at, at) for name, at in names.items()]
+    containers = [container(name, f"{name}.test") for name in (*names, "unreported")]
+    sites = PublishedSites(allow_all, claims=claims, hold=Hold("a.yaml is unreadable", since=100.0))
+    assert servers(sites, *containers) == {"http": ("old.test",)}
+    assert [finding.resource for finding in sites.findings] == ["new.test", "unreported.test"]
+    sites.hold = None
+    assert servers(sites, *containers) == {"http": ("new.test", "old.test", "unreported.test")}
+    assert not sites.findings
