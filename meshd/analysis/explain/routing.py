@@ -34,6 +34,7 @@ from meshd.net.http.paths import normalizer
 from meshd.policy.chain import build_connection_filters, build_filters, registrations_in_order
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.cors import ALLOW_ORIGIN, ORIGIN, CrossOrigin
+from meshd.policy.https_redirect import MissingRoute
 from meshd.policy.nginx.client import ClientFinder
 from meshd.policy.rewrites import REDIRECT_STATUSES
 from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, canonical_ip, virtual_addresses
@@ -50,9 +51,9 @@ from meshd.protocol.snapshot.filters import (
     Fault,
     FilterSpec,
     HeaderPolicies,
+    HttpsRedirect,
     InsertedFilter,
-    Password,
-    Scoped,
+    LocalSites,
     TokenRules,
 )
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, HttpManager, Listener, TcpProxy
@@ -332,9 +333,10 @@ def decide_http_request(
     else:
         entry, decision = _find_route(snapshot, manager, head, decision, record)
     if isinstance(entry, RouteEntry):
-        exchange.route, exchange.virtual_host = entry.route, entry.virtual_host
+        exchange.virtual_host = entry.virtual_host
+    _set_route(exchange, entry)
     # Filters come before the missing route: a denied client must not learn which routes exist.
-    excluded = (*early, *(late if isinstance(entry, RouteEntry) else _passwords_after(entry, manager)))
+    excluded = (*early, *(late if isinstance(entry, RouteEntry) else ()))
     reply = first_filter_reply([each for each in manager.filters if each not in excluded], exchange, record)
     if reply is not None:
         return _with_reply(decision, _verdict_of(reply), reply), exchange
@@ -350,32 +352,34 @@ def _early_reply(
     """Run the filters that precede the final selection of the route."""
     if manager.records_headers and manager.filters:
         first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None)
-        exchange.route = first.route if isinstance(first, RouteEntry) else None
+        _set_route(exchange, first)
         ClientFinder().request(exchange)
     early = list(filter(_precedes_routing, manager.filters))
     reply = None
-    header_policies = [each for each in early if isinstance(each, HeaderPolicies)]
-    for group in (header_policies, [each for each in early if each not in header_policies]):
+    first_group = [each for each in early if isinstance(each, LocalSites | HeaderPolicies)]
+    for group in (first_group, [each for each in early if each not in first_group]):
         if group and reply is None:
             # Filters read the settings and the rewrite of the route.
             first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None)
-            exchange.route = first.route if isinstance(first, RouteEntry) else None
+            _set_route(exchange, first)
             reply = first_filter_reply(group, exchange, record)
     if reply is None:
         exchange.route = None
     return reply
 
 
-def _passwords_after(reply: Reply, manager: HttpManager) -> list[FilterSpec]:
-    """A Password sends the redirect to HTTPS instead of its 401."""
-    filters = manager.filters if reply.status in REDIRECT_STATUSES else ()
-    return [each for each in filters if isinstance(each, Scoped) and isinstance(each.filter, Password)]
+def _set_route(exchange: Exchange, found: RouteEntry | Reply) -> None:
+    if isinstance(found, RouteEntry):
+        exchange.route = found.route
+    else:
+        exchange.route = None
+        exchange.set_state(MissingRoute(found))
 
 
 def _precedes_routing(specification: FilterSpec) -> bool:
     if isinstance(specification, InsertedFilter):
         return specification.before in ("external-authorization", "tokens", "authorization")
-    return isinstance(specification, HeaderPolicies | TokenRules | ExternalAuthorization)
+    return isinstance(specification, LocalSites | HeaderPolicies | HttpsRedirect | TokenRules | ExternalAuthorization)
 
 
 def _create_exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> Exchange:
