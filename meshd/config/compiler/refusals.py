@@ -17,6 +17,7 @@ from meshd.config.compiler.servers import servers_of
 from meshd.config.compiler.view import ProxyView
 from meshd.config.model.discovery.membership import Target
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_NAMESPACE
+from meshd.config.model.hosts import covers
 from meshd.config.model.replacement import (
     replaced_namespace,
     selects_labels,
@@ -172,6 +173,7 @@ def chain_test(snapshot: Snapshot, chains: Chains) -> ChainTest:
             and chains.name in {"", *chain.patch_names}
             and chains.server_name in {"", *match.server_names}
             and chains.transport in {"", transport}
+            and (not chains.origin or (chain.tcp is not None and chain.tcp.origin.resource == chains.origin))
             and set(chains.protocols) <= set(match.application_protocols)
         )
 
@@ -274,6 +276,8 @@ def _refuse_routes(
             hosts = _with_domains(table.virtual_hosts, refusal, routes.new_domains)
             domains = {each.name: each.domains for each in hosts}
             displaced.update(each.name for each in table.virtual_hosts if each.domains != domains.get(each.name))
+        elif routes.listener_host:
+            hosts = tuple(part for each in table.virtual_hosts for part in _refuse_listener(each, refusal, routes))
         else:
             hosts = tuple(_refuse_host(each, refusal, routes, exempt, of_table) for each in table.virtual_hosts)
         if hosts == table.virtual_hosts:
@@ -359,6 +363,23 @@ def _refuse_host(
 
     new = tuple(map(refused, host.routes))
     return host if new == host.routes else attrs.evolve(host, routes=new)
+
+
+def _refuse_listener(host: VirtualHost, refusal: TrafficRefusal, routes: Routes) -> tuple[VirtualHost, ...]:
+    """A virtual host, split in two if only some of its domains belong to the listener."""
+
+    def belongs(domain: str) -> bool:
+        covering = [each for each in routes.port_hosts if covers(each, domain)]
+        return max(covering, key=lambda each: len(each.lstrip("*")), default="") == routes.listener_host
+
+    domains = tuple(filter(belongs, host.domains))
+    refused = _refuse_host(host, refusal, routes, [], set()) if domains else host
+    if refused is host or domains == host.domains:
+        return (refused,)
+    others = tuple(domain for domain in host.domains if domain not in domains)
+    return attrs.evolve(host, domains=others), attrs.evolve(
+        refused, name=f"{refusal.name}:{domains[0]}", domains=domains
+    )
 
 
 def _with_domains(

@@ -5,7 +5,7 @@ matches as if the wrong part were missing, an unreadable mode of mutual TLS is S
 refuses its requests. Other kinds stay plain data, and ``config/model/unsupported`` refuses all traffic that they select.
 
 A selector with an error counts with the labels that it has. If it has no readable label, there is no substitute:
-a typing error must not block a whole namespace.
+a typing error must not block a whole namespace. A target that meshd does not support remains in the substitute.
 """
 
 from __future__ import annotations
@@ -47,6 +47,7 @@ from meshd.config.model.mixer.rules import CHECKING_KINDS, PERMISSION_DENIED
 from meshd.config.model.unsupported.ingress import RefusalScope, annotation_scopes
 from meshd.config.model.unsupported.nginx_controller import belongs_to_controller, protecting_keys
 from meshd.config.model.unsupported.parts import ACCEPT_UNENFORCED, REFUSAL_BODY, REFUSAL_STATUS
+from meshd.config.model.unsupported.targets import name_with_section
 from meshd.config.validation.cost import LIMITS, check_cost
 from meshd.config.validation.names import check_names, with_escaped_names
 from meshd.config.validation.registry import validate_written
@@ -224,7 +225,9 @@ def _load_substitute(loader: Loader, loaded: LoadResult, spec: Spec) -> tuple[Do
     )
     # The marks belong to the original document: they are correct for lines, but not for the presence of fields.
     document = reloaded.document and attrs.evolve(reloaded.document, marks=None)
-    problems = () if document is None else validate_written(document, reloaded.value)
+    found = () if document is None else validate_written(document, reloaded.value)
+    # It keeps the targets that meshd does not support, so that proxies refuse their traffic.
+    problems = (each for each in found if each.path[:2] != ("spec", "targetRefs"))
     errors = (each.path for each in (*reloaded.problems, *problems) if each.level is Level.ERROR)
     error_paths = {path for path in errors if path[:1] != ("metadata",)}
     if error_paths or reloaded.document is None:
@@ -252,12 +255,8 @@ def _with_selector(spec: Spec, kind: str) -> Spec | None:
     if not written:
         return rest
     listed = [one for each in written for one in (each if isinstance(each, list) else (each,))]
-    groups = {name: group for group, name in reversed(TARGETS)}
-    targets = [
-        {"group": groups.get(each["kind"], GATEWAY_API), "kind": each["kind"], "name": each["name"]}
-        for each in map(_fields, listed)
-        if isinstance(each.get("kind"), str) and isinstance(each.get("name"), str)
-    ]
+    has_references = any(name.startswith("target") for name in map(str, given))
+    targets = [target for each in map(_fields, listed) if "kind" in each or has_references for target in _targets(each)]
     if targets:
         return {**rest, "targetRefs": targets}
     labels = dict(pair for each in listed if "kind" not in _fields(each) for pair in _labels(each))
@@ -266,6 +265,17 @@ def _with_selector(spec: Spec, kind: str) -> Spec | None:
     if kind in ("EnvoyFilter", "Sidecar"):
         return {**rest, "workloadSelector": {"labels": labels}}
     return {**rest, "selector": {"matchLabels": labels}}
+
+
+def _targets(written: Spec) -> Iterator[Spec]:
+    """A reference with the right group. A Gateway with another group could also be one of Istio."""
+    kind, name = _text(written.get("kind")), _text(written.get("name"))
+    if not name:
+        return
+    group = next((group for group, known in TARGETS if known == kind), GATEWAY_API)
+    yield {"group": group, "kind": kind, "name": name_with_section(name, written.get("sectionName"))}
+    if kind == "Gateway" and written.get("group") != GATEWAY_API:
+        yield {"group": NETWORKING, "kind": kind, "name": name}
 
 
 def _labels(selector: object, parent: str = "") -> Iterator[tuple[str, str]]:

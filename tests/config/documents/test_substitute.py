@@ -158,6 +158,7 @@ PATH = {"to": [{"operation": {"paths": ["/a"]}}]}
 ON_PORT, UNKNOWN = {"key": "destination.port", "values": ["80"]}, {"key": "no", "values": ["a"]}
 DENY, CUSTOM = {"action": "DENY"}, {"action": "CUSTOM", "provider": {"name": "a"}}
 SITE = {"kind": "Gateway", "name": "site"}
+SITES = [{**SITE, "group": group} for group in ("gateway.networking.k8s.io", "networking.istio.io")]
 STRICT, PERMISSIVE = {"mode": "STRICT"}, {"mode": "PERMISSIVE"}
 ROUTE, ADMIN = {"route": [{"destination": {"host": "a"}}]}, {"match": [{"uri": {"prefix": "/admin"}}]}
 REFUSAL = {"directResponse": {"status": 403, "body": {"string": "RBAC: access denied"}}}
@@ -199,9 +200,9 @@ SUBSTITUTES = {
         ({"selector": {"matchLabels": {"v": 1, "on": True}}}, {"selector": {"matchLabels": {"v": "1", "on": "true"}}}),
         ({"selector": {"matchLabels": "web"}}, None),
         ({"workloadSelector": {"app": "web"}, "selectr": {"version": "v1"}}, WEB),
-        ({"targetRef": SITE, "targetRfs": [{**SITE, "name": "b"}]}, {"targetRefs": [{**SITE, "group": "gateway.networking.k8s.io"}]}),
+        ({"targetRef": SITE, "targetRfs": [{**SITE, "name": "b"}]}, {"targetRefs": SITES}),
         ({"selector": {}, "unknown": 1}, {}),
-        ({"targetRefs": [SITE, {"kind": "Gateway"}, {"name": "a"}], "unknown": 1}, {"targetRefs": [{**SITE, "group": "gateway.networking.k8s.io"}]}),
+        ({"targetRefs": [SITE, {"kind": "Gateway"}, {"name": "a"}], "unknown": 1}, {"targetRefs": [*SITES, {"group": "gateway.networking.k8s.io", "kind": "", "name": "a"}]}),
         ({"targetRefs": [{"kind": "Gateway", "nam": "site"}]}, None),
     ],
     "PeerAuthentication": [

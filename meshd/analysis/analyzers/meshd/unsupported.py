@@ -110,7 +110,7 @@ def _findings_of_other_kinds(context: AnalyzerContext) -> list[Finding]:
         elif isinstance(document.resource, VirtualService):
             unsupported = unsupported_pseudo_headers(document)
         elif document.kind in ("HTTPRoute", "GRPCRoute"):
-            served = (document.kind, document.namespace, document.name) in targets.served_routes
+            served = (document.kind, document.namespace, document.name) in targets.attachments.served_routes
             unsupported = unsupported_route_filters(document) if served else ()
         unsupported, others = with_envoy(document, unsupported, context, targets)
         findings += findings_of(document, (*(unsupported_problem(document, each) for each in unsupported), *others))

@@ -60,6 +60,8 @@ class Chains:
     protocols: tuple[str, ...] = ()
     http: bool = True
     tcp: bool = True
+    origin: str = ""
+    """The resource with the destination of a chain for TCP."""
 
 
 @attrs.frozen
@@ -68,6 +70,9 @@ class Routes(RouteCondition):
 
     origin: str = ""
     """The resource from which they were compiled."""
+    listener_host: str = ""
+    port_hosts: tuple[str, ...] = ()
+    """Only the domains for which ``listener_host`` is the most specific of these hosts, as for a Gateway's listener."""
     new_path: StringMatch | None = None
     """The unsupported part is a new route: only requests for this path are selected."""
     new_domains: tuple[str, ...] = ()

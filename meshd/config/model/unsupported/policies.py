@@ -20,7 +20,6 @@ from meshd.config.model.hosts import DOMAIN, service_host
 from meshd.config.model.resource import selector_labels
 from meshd.config.model.unsupported.envoy_values import FIRST_ERROR_STATUS
 from meshd.config.model.unsupported.parts import (
-    ALL_DIRECTIONS,
     INBOUND,
     OUTBOUND,
     POLICY_DIRECTIONS,
@@ -34,7 +33,7 @@ from meshd.config.model.unsupported.parts import (
     Workloads,
     refusal_name,
 )
-from meshd.config.model.unsupported.targets import Targets, references_of
+from meshd.config.model.unsupported.targets import SECTION_SEPARATOR, Targets, is_supported, references_of
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.matches import Direction
 
@@ -54,18 +53,26 @@ def can_refuse(document: Document) -> bool:
     return not harmless and document.annotations.get(DRY_RUN, "") not in TRUE
 
 
-def unsupported_waypoint_targets(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
-    """The targets of a valid policy that only a waypoint serves."""
-    if targets.config.ambientOnSidecars:
-        return
-    for reference in references_of(document):
-        if targets.is_for_waypoint(document.namespace, reference) and can_refuse(document):
+def unsupported_targets(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
+    """The targets of a policy that meshd does not support, or that only a waypoint serves."""
+    for reference in references_of(document) if can_refuse(document) else ():
+        path = ("spec", "targetRefs" if reference in document.resource.targetRefs else "targetRef")
+        if not is_supported(reference):
+            if selections := targets.possible_traffic(document.namespace, reference, tcp=_covers_tcp(document)):
+                what = f"a policy for {reference.kind} {reference.name}"
+                alternative = "a whole Gateway as the target, or a selector,"
+                yield UnsupportedPart(path, what, selections=tuple(selections), alternative=alternative)
+        elif targets.is_for_waypoint(document.namespace, reference) and not targets.config.ambientOnSidecars:
             yield UnsupportedPart(
-                ("spec", "targetRefs" if reference in document.resource.targetRefs else "targetRef"),
+                path,
                 f"the rules for the waypoint of {reference.kind} {reference.name}",
                 selections=tuple(targets.behind_waypoint(document.namespace, reference)),
                 alternative=f"a selector for the workloads, which need sidecars, or set {SETTING}",
             )
+
+
+def _covers_tcp(document: Document) -> bool:
+    return document.kind in ("AuthorizationPolicy", "AccessList")
 
 
 def selected_gateway(document: Document) -> str:
@@ -79,16 +86,17 @@ def gateway_refusals(document: Document, targets: Targets) -> Iterator[TrafficRe
 
     No finding reports this, because it depends on the flags of a proxy.
     """
-    names = [each.name for each in references_of(document) if each.kind == "Gateway"]
+    names = [each.name for each in references_of(document) if each.kind == "Gateway" and is_supported(each)]
     for name in filter(None, (*names, selected_gateway(document))) if can_refuse(document) else ():
         reason = (
             f"this proxy does not get {document.key}, so it refuses the traffic of its Gateway: start it with "
             f"--namespace {document.namespace} --label {GATEWAY_NAME}={name}"
         )
         workloads = Workloads(document.namespace, gateway=name, unnamed=True)
-        for route in targets.served_routes.get(("Gateway", document.namespace, name), ()):
-            selection = Selection(workloads, frozenset({Direction.GATEWAY}), Routes(origin=route))
-            yield TrafficRefusal(refusal_name(document), reason, selection)
+        for attached in targets.attachments.traffic("Gateway", document.namespace, name):
+            if _covers_tcp(document) or isinstance(attached.traffic, Routes):
+                selection = Selection(workloads, frozenset({Direction.GATEWAY}), attached.traffic)
+                yield TrafficRefusal(refusal_name(document), reason, selection)
 
 
 def _refuses(rule: HTTPRoute) -> bool:
@@ -119,7 +127,7 @@ def unsupported_invalid_resource(document: Document, targets: Targets) -> Iterat
         selections = (Selection(_restricted_workloads(document, targets), OUTBOUND, UNKNOWN_HOSTS),)
         yield UnsupportedPart(("spec",), "REGISTRY_ONLY", selections=selections)
     else:
-        chains = Chains(tcp=document.kind == "AccessList")
+        chains = Chains(tcp=_covers_tcp(document))
         yield UnsupportedPart(("spec",), "the policy", selections=targets.select(document, POLICY_DIRECTIONS, chains))
 
 
@@ -150,27 +158,14 @@ def unsupported_installation(document: Document, targets: Targets) -> Iterator[U
 
 def unsupported_attached_policy(document: Document, targets: Targets) -> Iterator[UnsupportedPart]:
     """A policy of another product that is attached to a Gateway or a route that meshd serves."""
-    served = targets.served_routes
-    routes = {
-        # A route may also have other parents than the Gateway with the policy.
-        (route, each.name if each.kind == "Gateway" else "")
-        for each in references_of(document)
-        for route in served.get((each.kind, document.namespace, each.name), ())
-    }
-    if routes:
-        yield UnsupportedPart(
-            ("kind",),
-            f"the kind {document.kind}",
-            protects=not _HARMLESS_POLICY.search(document.kind),
-            selections=tuple(
-                Selection(
-                    Workloads(document.namespace if gateway else "", gateway=gateway),
-                    ALL_DIRECTIONS,
-                    Routes(origin=route),
-                )
-                for route, gateway in sorted(routes)
-            ),
-        )
+    selections: list[Selection] = []
+    for reference in references_of(document):
+        name, _, section = reference.name.partition(SECTION_SEPARATOR)
+        attached = targets.attachments.traffic(reference.kind, document.namespace, name, section)
+        selections += (selection for selection in attached if isinstance(selection.traffic, Routes))
+    if selections:
+        protects = not _HARMLESS_POLICY.search(document.kind)
+        yield UnsupportedPart(("kind",), f"the kind {document.kind}", protects=protects, selections=tuple(selections))
 
 
 def unsupported_authentication(document: Document, _targets: Targets) -> Iterator[UnsupportedPart]:

@@ -50,7 +50,7 @@ def unsupported_parts(document: Document, targets: Targets) -> Iterable[Unsuppor
     """The unsupported parts whose traffic the compiler refuses. Ingresses and routes refuse it themselves."""
     kind = (document.key.group, document.kind)
     if not isinstance(document.resource, UntypedResource):
-        return policies.unsupported_waypoint_targets(document, targets) if kind in POLICIES else ()
+        return policies.unsupported_targets(document, targets) if kind in POLICIES else ()
     if kind == ENVOY_FILTER:
         return _unsupported_patches(document, targets)
     if kind in _FINDERS_BY_KIND:

@@ -6,9 +6,9 @@ a target stands for all traffic to the service. Source: Istio's ``pilot/pkg/mode
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from functools import cached_property
-from typing import Any
+from typing import Final
 
 import attrs
 
@@ -24,14 +24,28 @@ from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.kinds.registry import CORE, GATEWAY_API, NETWORKING
 from meshd.config.model.ambient import USE_WAYPOINT, WAYPOINT_NAMESPACE
 from meshd.config.model.discovery.endpoints import ServiceKey
-from meshd.config.model.gateway_api.listeners import WAYPOINT_CLASS, serves_gateway_class
+from meshd.config.model.gateway_api.listeners import WAYPOINT_CLASS
 from meshd.config.model.hosts import DOMAIN, service_host
-from meshd.config.model.unsupported.parts import ALL_DIRECTIONS, Clusters, Selection, Traffic, Workloads
+from meshd.config.model.unsupported.attachments import ATTACHABLE_KINDS, Attachments, DocumentLookup
+from meshd.config.model.unsupported.parts import ALL_DIRECTIONS, Chains, Clusters, Selection, Traffic, Workloads
+from meshd.config.validation.selectors import TARGET_KINDS
 from meshd.config.yaml.document import Document
 from meshd.protocol.snapshot.matches import Direction
 
-DocumentLookup = Callable[[str, str], Sequence[Document]]
-"""Returns the documents of a kind, by its name and group."""
+SECTION_SEPARATOR: Final = "/"
+"""A reference has no field for a ``sectionName``, so that follows its name. Such a name selects no proxy."""
+
+
+def name_with_section(name: str, section: object) -> str:
+    """The name in a reference to a part of a target."""
+    return f"{name}{SECTION_SEPARATOR}{section}" if section else name
+
+
+def is_supported(reference: PolicyTargetReference) -> bool:
+    """Whether meshd can attach a policy to a target. Of the others, only a GatewayClass passes validation."""
+    if SECTION_SEPARATOR in reference.name or (reference.group, reference.kind) == (NETWORKING, "Gateway"):
+        return False
+    return reference.name == WAYPOINT_CLASS if reference.kind == "GatewayClass" else reference.kind in TARGET_KINDS
 
 
 def references_of(document: Document) -> tuple[PolicyTargetReference, ...]:
@@ -42,7 +56,11 @@ def references_of(document: Document) -> tuple[PolicyTargetReference, ...]:
         return (*resource.targetRefs, *(() if single is None else (single,)))
     listed = (*look_up_list(resource.get("spec", "targetRefs")), resource.get("spec", "targetRef"))
     return tuple(
-        PolicyTargetReference(kind=look_up_text(each, "kind"), name=look_up_text(each, "name"))
+        PolicyTargetReference(
+            look_up_text(each, "kind"),
+            name_with_section(look_up_text(each, "name"), look_up_text(each, "sectionName")),
+            look_up_text(each, "group"),
+        )
         for each in listed
         if each is not None
     )
@@ -68,9 +86,48 @@ class Targets:
         gateways = (
             Selection(Workloads(document.namespace, gateway=each.name), directions, traffic)
             for each in references
-            if each.kind == "Gateway" and each.name
+            if each.kind == "Gateway" and each.name and is_supported(each)
         )
-        return (*gateways, *(found for each in references for found in self.behind_waypoint(document.namespace, each)))
+        selections = [*gateways]
+        for reference in references:
+            if is_supported(reference):
+                selections += self.behind_waypoint(document.namespace, reference)
+            elif document.stands_in:
+                has_tcp = not isinstance(traffic, Chains) or traffic.tcp
+                selections += self.possible_traffic(document.namespace, reference, tcp=has_tcp)
+        return tuple(selections)
+
+    def possible_traffic(self, namespace: str, reference: PolicyTargetReference, *, tcp: bool) -> list[Selection]:
+        """The traffic that an unsupported target could mean. Without ``tcp``, its routes for TCP are left out."""
+        name, _, section = reference.name.partition(SECTION_SEPARATOR)
+        kinds = (*ATTACHABLE_KINDS, "Service", "ServiceEntry")
+        selections: list[Selection] = []
+        if reference.kind == "GatewayClass":
+            for gateway in self.attachments.gateways_of_class(name):
+                if namespace in (gateway.namespace, self.config.rootNamespace):
+                    selections += self.attachments.traffic(gateway.kind, gateway.namespace, gateway.name)
+        elif (reference.group, reference.kind) == (NETWORKING, "Gateway"):
+            selections += self.attachments.istio_gateway_traffic(namespace, name)
+        else:
+            # An unknown kind could be any resource with this name.
+            for kind in (reference.kind,) if reference.kind in kinds else kinds:
+                if kind in ATTACHABLE_KINDS:
+                    selections += self.attachments.traffic(kind, namespace, name, section)
+                selections += self._port_traffic(namespace, PolicyTargetReference(kind, name), section)
+        return [each for each in selections if tcp or not isinstance(each.traffic, Chains)]
+
+    def _port_traffic(self, namespace: str, reference: PolicyTargetReference, port_name: str) -> Iterator[Selection]:
+        """As ``behind_waypoint``, but for only one port if the target has a port with this name."""
+        numbers: dict[str, int] = {}
+        if reference.kind == "Service" and (
+            service := self.attachments.find("Service", CORE, namespace, reference.name)
+        ):
+            numbers = {port.name: port.port for port in service.resource.ports}
+        elif entry := self.attachments.find("ServiceEntry", NETWORKING, namespace, reference.name):
+            numbers = {port.name: port.number for port in entry.resource.ports if reference.kind == entry.kind}
+        number = numbers.get(port_name, 0) if port_name else 0
+        for host, owner in self._services(namespace, reference):
+            yield Selection(Workloads(), ALL_DIRECTIONS, Clusters(service=host, namespace=owner, port=number))
 
     def behind_waypoint(self, namespace: str, reference: PolicyTargetReference) -> Iterator[Selection]:
         """The traffic to the services of a target, if only a waypoint serves the target."""
@@ -121,18 +178,6 @@ class Targets:
         return found
 
     @cached_property
-    def served_routes(self) -> dict[tuple[str, str, str], list[str]]:
-        """The routes of the Gateway API that meshd serves, by the kind, namespace and name of a target."""
-        classes = {each.name: each.resource for each in self.kind("GatewayClass", GATEWAY_API)}
-        foreign = {
-            ("Gateway", each.namespace, each.name)
-            for each in self.kind("Gateway", GATEWAY_API)
-            if not serves_gateway_class(each.resource, classes)
-        }
-        found: dict[tuple[str, str, str], list[str]] = {}
-        for route in (*self.kind("HTTPRoute", GATEWAY_API), *self.kind("GRPCRoute", GATEWAY_API)):
-            listed: Any = route.resource.parentRefs
-            parents = {(each.kind, each.namespace or route.namespace, each.name) for each in listed} - foreign
-            for target in (*parents, (route.kind, route.namespace, route.name)) if parents else ():
-                found.setdefault(target, []).append(str(route.key))
-        return found
+    def attachments(self) -> Attachments:
+        """The traffic of routes and listeners."""
+        return Attachments(self.kind)
