@@ -5,7 +5,7 @@ must believe the caller's sidecar, which sends HTTP/1.0 and the requests of slow
 wait until the detection ends. No filter of Envoy finds a request later, as ``proxy/downstream/dispatch.py`` does.
 
 So if a policy works only for requests, the connections of the TCP chain also get the chain for HTTP. Other protocols
-then need a declaration.
+then need a declaration. Without such a policy, the supervisor looks for forged headers (``filters/inbound.py``).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from meshd.protocol.snapshot.envoy import MANAGER, EnvoyPatch, current_name
 from meshd.protocol.snapshot.filters import AccessLists, FilterSpec, HeaderPolicies
 from meshd.protocol.snapshot.listener import FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction, HeaderOperations
-from meshd.protocol.snapshot.names import HTTP1_OFFER
+from meshd.protocol.snapshot.names import HTTP1_OFFER, INBOUND_PASSTHROUGH
 from meshd.protocol.snapshot.tracing import Tracing
 
 _REQUEST_PARTS: Final = ("HTTP_FILTER", "ROUTE_CONFIGURATION", "VIRTUAL_HOST", "HTTP_ROUTE")
@@ -36,6 +36,16 @@ def detected_chain(listener: Listener, chain: FilterChain) -> FilterChain | None
         listener, ConnectionProperties(match.destination_port, "", match.transport_protocol, protocols)
     )
     return found if found is not None and found.http is not None and found.tls == chain.tls else None
+
+
+def may_carry_requests(listener: Listener, chain: FilterChain) -> bool:
+    """Whether a TCP chain belongs to an inbound port of a service that declares no protocol."""
+    port = chain.match.destination_port
+    if listener.direction is not Direction.INBOUND or chain.tcp is None or not port:
+        return False
+    if chain.tcp.clusters == ((INBOUND_PASSTHROUGH, 1),):
+        return False
+    return any(other.http is not None and other.match.destination_port == port for other in listener.chains)
 
 
 def checks_requests(chain: FilterChain) -> bool:

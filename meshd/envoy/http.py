@@ -45,7 +45,7 @@ from meshd.protocol.snapshot.envoy import CLIENT_CERT_MODES
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
-from meshd.protocol.snapshot.names import CALLER_HEADER, CALLER_SPELLINGS
+from meshd.protocol.snapshot.names import CALLER_HEADER, EXTERNAL_ADDRESS_HEADER, OTHER_SPELLINGS
 from meshd.protocol.snapshot.route import CALLER_RETRIES_HEADER, RouteTable
 from meshd.telemetry import peers
 from meshd.text import exclusion_regex
@@ -99,9 +99,9 @@ def _copy_header(name: str, source: str) -> Json:
     return {"append": header_option(name, f"%REQ({source})%")}
 
 
-WITH_UNDERSCORES: Final = "x(_(forwarded|envoy|meshd)[-_]|-(forwarded|envoy|meshd)(_|-.*_)).*|script_name"
+WITH_UNDERSCORES: Final = f"{OTHER_SPELLINGS}|script_name"
 """Many servers treat ``x_forwarded_for`` as ``x-forwarded-for``: see ``keeps_underscored``."""
-MESH_HEADERS: Final = f"x-meshd-.*|{CALLER_SPELLINGS}|{WITH_UNDERSCORES}"
+MESH_HEADERS: Final = f"x-meshd-.*|{WITH_UNDERSCORES}"
 """Headers between meshd's own proxies."""
 MESH_HEADERS_EXCEPT_PEER: Final = MESH_HEADERS.replace(
     "x-meshd-.*", f"x-meshd-{exclusion_regex({peers.HEADER.decode().removeprefix('x-meshd-')})}", 1
@@ -115,11 +115,13 @@ UNTRUSTED_HEADERS: Final = (
 )
 
 
-def remove_untrusted_headers(manager: HttpManager) -> Json:
-    """The extension of a chain's HTTP connection manager."""
+def remove_untrusted_headers(manager: HttpManager, *, is_from_mesh: bool = False) -> Json:
+    """The extension of a chain's HTTP connection manager. ``is_from_mesh``: its clients are proxies of the mesh."""
     at_edge = RESERVED_HEADERS if manager.trusted_hops else UNTRUSTED_HEADERS
     # The supervisor reads and removes the header with the caller's workload.
     in_mesh = MESH_HEADERS_EXCEPT_PEER if reads_source_workload(manager.filters) else MESH_HEADERS
+    if not is_from_mesh:
+        in_mesh += f"|{EXTERNAL_ADDRESS_HEADER}"
     names = at_edge if manager.use_remote_address else in_mesh
     removal = {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": names}}}}
     return _early_mutation([removal])
@@ -217,6 +219,8 @@ class FilterChainContext:
     """The original address of all of them, "" if there are several."""
     identifies_callers: bool = False
     """See ``FilterChain.identifies_callers``."""
+    is_from_mesh: bool = False
+    """Whether it is inbound, and has the mesh's mutual TLS."""
 
 
 def _remove_client_port(hops: int) -> Json:
@@ -233,7 +237,7 @@ def _remove_client_port(hops: int) -> Json:
 
 
 def _early_mutations(manager: HttpManager, chain: FilterChainContext) -> list[Json]:
-    mutations = [remove_untrusted_headers(manager)]
+    mutations = [remove_untrusted_headers(manager, is_from_mesh=chain.is_from_mesh)]
     if manager.use_remote_address and manager.trusted_hops:
         mutations.append(_remove_client_port(manager.trusted_hops - 1))
     elif not manager.use_remote_address and chain.direction is not Direction.OUTBOUND:

@@ -17,12 +17,13 @@ import attrs
 
 from meshd.envoy.clusters import tunneling_config
 from meshd.envoy.context import TranslationContext
-from meshd.envoy.detection import checks_requests, detected_chain, report_only_http
+from meshd.envoy.detection import checks_requests, detected_chain, may_carry_requests, report_only_http
 from meshd.envoy.endpoints import workload_metadata_match
 from meshd.envoy.filters.admission import Admission, plan_admission
 from meshd.envoy.filters.chain import network_filters
 from meshd.envoy.filters.delegation import is_delegated
 from meshd.envoy.filters.forward_proxy import connection_filters
+from meshd.envoy.filters.inbound import forgery_filters, plaintext_filters
 from meshd.envoy.filters.rbac import ConnectionOrigin, cidr
 from meshd.envoy.filters.substitutes import resources_of
 from meshd.envoy.http import FilterChainContext, http_manager
@@ -327,6 +328,8 @@ def _chain(
     result: Json = {"name": chain.name}
     if matched is not None:
         result["filter_chain_match"] = _match(matched.match)
+        if chain.local_only is not None and chain.http is None:
+            result["filter_chain_match"]["source_type"] = "SAME_IP_OR_LOOPBACK"
         if matched.closed:
             # Envoy closes connections of a filter chain without filters.
             return result | {"filters": []}
@@ -340,16 +343,18 @@ def _chain(
         listener=spec.name,
         chain=chain.kind,
     )
+    is_mesh_tls = chain.tls is not None and chain.tls.of_the_mesh
     chain_context = FilterChainContext(
         f"{spec.direction}_{spec.name};",
         spec.direction,
         origin,
         "" if is_any_address(spec.host) else spec.host,
         identifies_callers=chain.identifies_callers,
+        is_from_mesh=is_mesh_tls and spec.direction is Direction.INBOUND,
     )
-    banned = revoked_certificate_filters(context.peers) if chain.tls is not None and chain.tls.of_the_mesh else []
     filters = [
-        *banned,
+        *(revoked_certificate_filters(context.peers) if is_mesh_tls else ()),
+        *(plaintext_filters(chain.local_only, origin) if chain.local_only and chain.http is not None else ()),
         *client_state_filters(chain, context.peers),
         *network_filters(chain.filters, context.report, origin=origin),
     ]
@@ -357,9 +362,10 @@ def _chain(
         routes = routing(spec, chain, chain.http, refuse_misdirected=context.limits.refuse_misdirected)
         filters.append(http_manager(chain.http, routes.name, chain_context, context))
     elif chain.tcp is not None:
-        filters += tcp_filters(
-            chain.tcp, chain_context, context, _admission(spec, chain, filters, origin, context.report)
-        )
+        admission = _admission(spec, chain, filters, origin, context.report)
+        if may_carry_requests(spec, chain):
+            filters += forgery_filters(origin)
+        filters += tcp_filters(chain.tcp, chain_context, context, admission)
     result["filters"] = filters
     if chain.tls is not None:
         result["transport_socket"] = downstream_socket(chain.tls, context.sockets, context.peers)

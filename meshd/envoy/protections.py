@@ -40,6 +40,7 @@ class ChainName:
 Protections = Mapping[ChainName, frozenset[Protection]]
 
 CLIENT_CERTIFICATE: Final = Protection("client certificate", ends_streams=True)
+OWN_MACHINE: Final = Protection("client certificate for other machines", ends_streams=True)
 
 
 def protections_of(listeners: Iterable[Listener]) -> Protections:
@@ -52,10 +53,12 @@ def protections_of(listeners: Iterable[Listener]) -> Protections:
             result[ChainName(listener.name, listener.direction, chain.kind)] = frozenset(parts)
             # The chains of a port share their name. STRICT removes those for clients without a certificate.
             port = ChainName(listener.name, listener.direction, chain.name)
-            if chain.tls is None or not chain.tls.require_client_certificate:
-                result[port] = frozenset()
-            else:
-                result.setdefault(port, frozenset({CLIENT_CERTIFICATE}))
+            required: frozenset[Protection] = frozenset()
+            if chain.tls is not None and chain.tls.require_client_certificate:
+                required = frozenset({CLIENT_CERTIFICATE, OWN_MACHINE})
+            elif chain.local_only is not None:
+                required = frozenset({OWN_MACHINE})
+            result[port] = required & result.get(port, required)
     return result
 
 

@@ -16,7 +16,7 @@ required.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from meshd.errors import ConnectionLost
@@ -69,8 +69,6 @@ _REQUEST_LINE: Final = re.compile(
         ),
     )
 )
-_BARE_REQUEST: Final = re.compile(_BLANK + rb"*+" + _METHOD + _TARGET + _SPACE + rb"*+(?:\n|\Z)")
-"""``GET admin`` is a request for Python's ``http.server``, but also an inline command of Redis."""
 _HTTP10_ENDINGS: Final = (b" HTTP/1.0\r\n", b" HTTP/1.0\n")
 _PARTIAL_REQUEST_LINE: Final = re.compile(
     _BLANK + rb"*+(?:" + _METHOD + rb"[^\n]*+|" + _TOKEN + rb"(?:" + _SPACE + rb"[^\x00-\x08\n\x0e-\x1b\x7f]*+)?)?"
@@ -331,15 +329,11 @@ def inspect_nowait(connection: Connection, *, tls: bool, http: bool) -> SniffRes
     return classify(data, tls=tls, http=http)
 
 
-async def relay_first_line(
-    source: Connection, sink: Connection, count_bytes: Callable[[int], None], *, strict: bool = False
-) -> None:
+async def relay_first_line(source: Connection, send: Callable[[bytes], Awaitable[None]]) -> None:
     """Forward an ``UNFINISHED`` message and the next bytes, until they can no longer become HTTP.
 
-    With ``strict``, a method and one word also count as a request.
-
     Raises:
-        ConnectionLost: they are a request, which must not get past the filters for HTTP. ``sink`` has not got its end.
+        ConnectionLost: they are a request, which must not get past the filters for HTTP. Its end has not been sent.
     """
     data = b""
     found: SniffResult | None = None
@@ -350,9 +344,4 @@ async def relay_first_line(
             raise ConnectionLost(
                 "the client paused in the middle of an unusual HTTP request line: declare the port as http"
             )
-        if strict and _BARE_REQUEST.match(data):
-            raise ConnectionLost(
-                "the first line may be an HTTP request, which a policy must check: declare the port as http or tcp"
-            )
-        count_bytes(len(piece))
-        await sink.send(piece)
+        await send(piece)

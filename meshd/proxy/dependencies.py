@@ -19,6 +19,7 @@ from meshd.net.timers import Timers
 from meshd.policy.context import run_inline
 from meshd.policy.outages import Outages
 from meshd.proxy.addresses import Bindings, OwnConnections
+from meshd.proxy.downstream.plaintext import PlaintextClients
 from meshd.proxy.downstream.server_first import ServerFirstHistory
 from meshd.proxy.limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
 from meshd.proxy.tasks import BackgroundTasks
@@ -90,6 +91,8 @@ class EngineDependencies:
     """``network`` records the connections that it opens, to detect when the kernel captures them."""
     server_first: ServerFirstHistory = attrs.field(factory=ServerFirstHistory)
     """Which destinations seem to have a server-first protocol."""
+    plaintext_clients: PlaintextClients = attrs.field(factory=PlaintextClients)
+    """Which clients count as those of this machine."""
     adapters: str = ""
     """The directory with policy code of this machine (adapters), or ""."""
     secret: Callable[[str], str] = lambda _name: ""

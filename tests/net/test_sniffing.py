@@ -386,7 +386,7 @@ async def test_a_request_without_its_line_end_is_http():
     client, server = memory_pair()
     await client.send(PREFACE[:-1])
     with pytest.raises(ConnectionLost):
-        await relay_first_line(server, server, id)
+        await relay_first_line(server, server.send)
 
 
 @pytest.mark.parametrize("method", [b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"PATCH", b"OPTIONS", b"TRACE"])

@@ -159,6 +159,8 @@ class MtlsLine:
     mode: str
     resource: str = ""
     file: str = ""
+    local_only: str = ""
+    """Why the port accepts plaintext only from the workload's own machine; "" if the mode applies to all clients."""
 
 
 @attrs.frozen
@@ -350,10 +352,13 @@ def _format_destinations(description: Description) -> Iterator[str]:
 
 def _format_mtls(lines: Sequence[MtlsLine]) -> Iterator[str]:
     """One line for each resource that sets a mode, with the ports where the modes differ."""
-    ports_by_source = grouped(((line.mode, line.resource, line.file), line.port) for line in lines)
-    for (mode, resource, file), ports in ports_by_source.items():
+    ports_by_source = grouped(((line.mode, line.resource, line.file, line.local_only), line.port) for line in lines)
+    for (mode, resource, file, local_only), ports in ports_by_source.items():
         where = f" at port {', '.join(map(str, dict.fromkeys(ports)))}" if len(ports_by_source) > 1 else ""
-        yield f"{mode}{where}, by {resource or 'default'}{_file_suffix(file)}"
+        if local_only:
+            yield f"required from other machines{where}, because {local_only}"
+        else:
+            yield f"{mode}{where}, by {resource or 'default'}{_file_suffix(file)}"
 
 
 def _format_overridden(description: Description) -> Iterator[str]:

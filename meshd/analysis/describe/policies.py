@@ -40,7 +40,8 @@ def mtls_lines(config: MeshConfiguration, subject: PolicySubject, ports: Iterabl
         effective = config.mtls_mode(subject.namespace, subject.labels, port)
         resource = str(effective.policy) if effective.policy is not None else ""
         file = config.places.of(resource, parse_path(effective.path)) if resource else ""
-        lines.append(MtlsLine(port, effective.mode.value, resource, file))
+        local_only = "" if effective.local_only is None else effective.local_only.reason
+        lines.append(MtlsLine(port, effective.mode.value, resource, file, local_only))
     return tuple(lines)
 
 

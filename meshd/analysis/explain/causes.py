@@ -176,9 +176,13 @@ def with_peer_authentication(
     config: MeshConfiguration, scope: ProxyAttributes, call: Call, decision: Decision
 ) -> Decision:
     """Adds to the decision about an incoming call the PeerAuthentication that sets the mode of the server's port."""
-    effective = config.mtls_mode(scope.namespace, scope.labels, call.port)
+    has_upstream = scope.has_upstream and call.port in scope.app_ports
+    effective = config.mtls_mode(scope.namespace, scope.labels, call.port, has_upstream=has_upstream)
     mode_text = f"port {call.port} {MODE_TEXTS.get(effective.mode, effective.mode.value)}"
-    if effective.policy is None:
+    if effective.local_only is not None:
+        reason = f"port {call.port} accepts mesh mTLS, and plaintext only from its own machine: {effective.local_only.reason}"
+        resource, file = "", ""
+    elif effective.policy is None:
         origin = f"because of the label {effective.path}" if effective.path else "Istio's default"
         reason, resource, file = f"{mode_text} (PERMISSIVE, {origin})", "", ""
     else:

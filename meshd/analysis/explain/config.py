@@ -261,10 +261,16 @@ class MeshConfiguration:
         """A cluster in the snapshot of a proxy."""
         return find_cluster(self.snapshot(scope), name)
 
-    def mtls_mode(self, namespace: str, labels: Labels, port: int) -> EffectiveMtlsMode:
+    def mtls_mode(self, namespace: str, labels: Labels, port: int, *, has_upstream: bool = False) -> EffectiveMtlsMode:
         """The mTLS mode of a workload's port, with the PeerAuthentication that sets it."""
         policies = peer_authentications_for(self.mesh.peer_authentications, namespace, self.mesh.root_namespace)
-        return effective_mtls_mode(policies, namespace, labels, port)
+        has_upstream = has_upstream or self.has_upstream(namespace, labels, port)
+        return effective_mtls_mode(policies, namespace, labels, port, has_upstream=has_upstream)
+
+    def has_upstream(self, namespace: str, labels: Labels, port: int) -> bool:
+        """Whether a workload is a running sidecar with this port in ``--upstream``. Files do not show that."""
+        sidecars = (proxy for proxy in self.proxies if proxy.has_upstream and proxy.app_ports == (port,))
+        return any(proxy.namespace == namespace and set(proxy.labels).issubset(labels) for proxy in sidecars)
 
     def server_tls(self, scope: ProxyAttributes, decision: Decision) -> list[DownstreamTls]:
         """The TLS settings of the filter chain that has accepted a call."""

@@ -34,7 +34,9 @@ def check_exposure(context: ApiContext, nodes: Sequence[Node]) -> Iterator[Line]
             # A captured workload has the ports of its application, and no other sidecar has its address.
             if registration.app_port and port != registration.inbound_port:
                 continue
-            if is_reachable and admits_anybody(_halves(context, node), registration.app_port or port, path):
+            if is_reachable and admits_anybody(
+                _halves(context, node), registration.app_port or port, path, reads=node.scope.reads
+            ):
                 sidecars.add(f"{node.full_name}: port {port} bypasses {name}")
             if node.has_open_application:
                 applications.add(f"{node.full_name}: port {registration.app_port} bypasses {name}")

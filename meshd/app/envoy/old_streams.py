@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from meshd.envoy.protections import CLIENT_CERTIFICATE, Protections, added_protections
+from meshd.envoy.protections import CLIENT_CERTIFICATE, OWN_MACHINE, Protections, added_protections
 from meshd.envoy.runtime.admin import count_activity
 from meshd.envoy.runtime.binary import DRAIN_TIME
 from meshd.protocol.snapshot.differences import Difference
@@ -60,7 +60,7 @@ class OldStreams:
             if not any(protection.ends_streams for protection in added):
                 continue
             prefix = f"http.{name.direction}_{name.listener};"
-            if CLIENT_CERTIFICATE in added:
+            if CLIENT_CERTIFICATE in added or OWN_MACHINE in added:
                 self._plaintext_statistics.add(f"{prefix}.downstream_cx_active")
             else:
                 since = self._changes[name.listener].since if name.listener in self._changes else now

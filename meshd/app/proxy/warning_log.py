@@ -10,7 +10,7 @@ import attrs
 
 from meshd.app.proxy.binds import unresolved_binds
 from meshd.app.proxy.sources.plain import VERSION
-from meshd.app.proxy.warnings import exposure_warning, loopback_warning
+from meshd.app.proxy.warnings import exposure_warning, local_only_note, loopback_warning
 from meshd.app.settings import ServiceBind, SidecarSettings
 from meshd.errors import ConfigError
 from meshd.net.address import Address
@@ -27,6 +27,7 @@ class WarningLog:
     _settings: SidecarSettings
     _inbound: Address | None
     _exposure_warning: str = attrs.field(default="", init=False)
+    _local_only_note: str = attrs.field(default="", init=False)
     _warned_of_loopback: bool = attrs.field(default=False, init=False)
     _invalid_binds: Mapping[ServiceBind, frozenset[int]] = attrs.field(factory=dict, init=False)
     """The binds without a destination, and the ports that their services have."""
@@ -45,12 +46,16 @@ class WarningLog:
                 self._log_bind_problems(adapted)
 
     def _log_exposure(self, snapshot: Snapshot, inbound: Address, upstream: Address) -> None:
-        """Clients outside of the mesh can reach the application."""
+        """Whether clients outside of the mesh can reach the application."""
         is_in_mesh = snapshot.version != VERSION and not self._settings.config
         warning = exposure_warning(snapshot, inbound, upstream, mesh=is_in_mesh)
         if warning and warning != self._exposure_warning:
             logger.warning("%s", warning)
         self._exposure_warning = warning
+        note = local_only_note(snapshot, inbound, upstream)
+        if note and note != self._local_only_note:
+            logger.info("%s", note)
+        self._local_only_note = note
 
     def _log_loopback_source(self, snapshot: Snapshot, upstream: Address) -> None:
         """Without ``--upstream-source``, the application may trust all callers as local ones."""

@@ -1,7 +1,7 @@
 """The warnings of a sidecar about callers that can reach or use its application. Pure.
 
 An application that listened on loopback was not reachable from other machines. Its sidecar listens on all interfaces,
-and mutual TLS is PERMISSIVE unless a policy changes it, as in Istio. The sidecar must therefore warn the user.
+so it says whether they can now reach the application with plaintext.
 """
 
 from __future__ import annotations
@@ -10,15 +10,10 @@ from typing import Final
 
 from meshd.net.address import Address, is_loopback
 from meshd.protocol.snapshot.chains import ConnectionProperties, select_chain
+from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.protocol.snapshot.root import Snapshot
-
-STRICT_POLICY: Final = (
-    "{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: default, namespace: istio-system}, "
-    "spec: {mtls: {mode: STRICT}}}"
-)
-"""The one line of YAML that accepts only clients of the mesh, for all services."""
 
 DATABASE_PORTS: Final = frozenset({25, 1433, 1521, 3306, 5432, 5672, 6379, 6432, 9042, 11211, 26257, 27017})
 """The default ports of databases, brokers and mail servers. Their protocol is TCP, also when nobody declares it."""
@@ -38,17 +33,28 @@ def exposure_warning(snapshot: Snapshot, inbound: Address, upstream: Address, *,
         upstream: The application.
         mesh: Whether the sidecar has an identity, and therefore supports mutual TLS.
     """
-    if is_loopback(inbound.host):
-        return ""
-    listener = next((each for each in snapshot.listeners if each.name == VIRTUAL_INBOUND), None)
-    plaintext = ConnectionProperties(upstream.port, application_protocols=("http/1.1",))
-    chain = select_chain(listener, plaintext) if listener is not None else None
-    if chain is None or chain.tls is not None:
+    chain = _plaintext_chain(snapshot, inbound, upstream)
+    if chain is None or chain.local_only is not None:
         return ""
     exposure = f"every client that can connect to port {inbound.port} of this machine can use {upstream}, even without being part of the mesh"
     if not mesh:
         return f"{exposure}: to accept only clients on this machine, start with --inbound 127.0.0.1:{inbound.port}"
-    return f"{exposure} (mutual TLS is not STRICT): to accept only clients of the mesh, set `mode: STRICT` in your PeerAuthentication; if you have none, put this line in a .yaml file in the store, or pipe it to `meshd apply -f -`: {STRICT_POLICY}"
+    return f"{exposure} (mutual TLS is not STRICT): to accept only clients of the mesh, set `mode: STRICT` in a PeerAuthentication"
+
+
+def local_only_note(snapshot: Snapshot, inbound: Address, upstream: Address) -> str:
+    """The opposite: why only this machine can use a port that listens on the network; "" otherwise."""
+    chain = _plaintext_chain(snapshot, inbound, upstream)
+    return "" if chain is None or chain.local_only is None else chain.local_only.describe(upstream.port)
+
+
+def _plaintext_chain(snapshot: Snapshot, inbound: Address, upstream: Address) -> FilterChain | None:
+    """The chain for plaintext requests; None if there is none, or other machines cannot connect to it."""
+    listener = next((each for each in snapshot.listeners if each.name == VIRTUAL_INBOUND), None)
+    if listener is None or is_loopback(inbound.host):
+        return None
+    chain = select_chain(listener, ConnectionProperties(upstream.port, application_protocols=("http/1.1",)))
+    return chain if chain is not None and chain.tls is None else None
 
 
 def loopback_warning(snapshot: Snapshot, upstream: Address, protocol: str) -> str:

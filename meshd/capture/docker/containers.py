@@ -19,6 +19,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages import builds
 from meshd.protocol.messages.docker import (
     ALL_PERMISSIVE,
+    BEHIND_PASSWORD,
     MAX_PERMISSIVE_PORTS,
     PERMISSIVE_PORTS,
     ContainerService,
@@ -253,15 +254,18 @@ class Bridge:
     id: str = ""
     is_closed: bool = False
     """Whether Docker keeps its containers apart."""
+    gateways: tuple[str, ...] = ()
+    """The addresses of the machine."""
 
     @classmethod
     def of(cls, network: Summary, outsiders: Iterable[Summary]) -> Bridge:
         """Read an item of ``GET /networks``."""
         ranges = [each for each in (network.get("IPAM") or {}).get("Config") or () if each.get("Subnet")]
         # Docker names the address of the machine only sometimes, and 20.10 may add the length of the prefix.
-        gateways = (
+        named = (
             each.get("Gateway") or str(next(iter(ip_network(each["Subnet"], strict=False).hosts()))) for each in ranges
         )
+        gateways = tuple(each.partition("/")[0] for each in named)
         inside = [(each, addresses) for each in outsiders if (addresses := networks_of(each).get(network["Name"]))]
         others = (address for _, addresses in inside for address in addresses)
         names = (name for each, _ in inside for name in (name_of(each), each["Labels"].get(COMPOSE_SERVICE)))
@@ -272,7 +276,8 @@ class Bridge:
             interface=options.get("com.docker.network.bridge.name") or f"br-{network['Id'][:12]}",
             labels=network.get("Labels") or {},
             subnets=tuple(each["Subnet"] for each in ranges),
-            outsiders=(*(each.partition("/")[0] for each in gateways), *sorted(others)),
+            gateways=gateways,
+            outsiders=(*gateways, *sorted(others)),
             outsider_names=frozenset(each.lower() for each in names if each),
         )
 
@@ -319,6 +324,14 @@ class ContainerWorkload:
     def qualified_name(self) -> str:
         """The name of its service for other projects."""
         return f"{self.service}.{self.namespace}"
+
+    def protects(self, other: ContainerWorkload) -> bool:
+        """Whether its password covers a part of a container's sites, which may be its own."""
+        if not self.password:
+            return False
+        sites = [parse_site(each) for each in self.sites]
+        password, hosts = parse_password(self.password, sites), {each.host for each in sites}
+        return any(site.host in hosts and password.paths_at(site) for site in map(parse_site, other.sites))
 
     def with_listening(self, listening: Iterable[int]) -> tuple[ServicePort, ...]:
         """All ports of the service. The first one gets the requests of ``sites``.
@@ -445,8 +458,16 @@ def workload_of(container: Container) -> ContainerWorkload:
         udp_outbound=udp_outbound,
     )
     # This checks the limits. Without one of its labels, a container could escape from a policy.
-    Registration(labels=workload.labels, sites=workload.sites, password=workload.password)
+    labels_at_most = {*workload.labels, BEHIND_PASSWORD} if workload.password else workload.labels
+    Registration(labels=tuple(labels_at_most), sites=workload.sites, password=workload.password)
     return workload
+
+
+def with_password_label(workload: ContainerWorkload, protecting: Iterable[ContainerWorkload]) -> ContainerWorkload:
+    """The workload, whose sidecar refuses plaintext from other machines if one of these passwords covers it."""
+    if not any(other.protects(workload) for other in protecting):
+        return workload
+    return attrs.evolve(workload, labels=tuple(sorted({*workload.labels, BEHIND_PASSWORD})))
 
 
 def registered_labels(container: Container, workload: ContainerWorkload, machine: str) -> tuple[tuple[str, str], ...]:

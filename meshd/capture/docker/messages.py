@@ -108,10 +108,19 @@ class Policies:
     is_strict: bool = False
     exceptions: tuple[int, ...] = ()
     """The ports for which the opposite of ``is_strict`` holds."""
+    local_ports: tuple[int, ...] = ()
+    """The ports that accept plaintext only from this machine. 0 stands for all that are not in ``open_ports``."""
+    open_ports: tuple[int, ...] = ()
 
     def requires_mtls(self, port: int) -> bool:
         """Whether a port refuses callers without a sidecar."""
         return self.is_strict != (port in self.exceptions)
+
+    def is_local_only(self, port: int) -> bool:
+        """Whether a port accepts callers without a sidecar, but not from other machines."""
+        if self.requires_mtls(port) or port in self.open_ports:
+            return False
+        return port in self.local_ports or 0 in self.local_ports
 
     def encode(self) -> bytes:
         """Further words for the message of ``InboundPorts``."""
@@ -121,19 +130,26 @@ class Policies:
             b"c": self.checks_callers,
             b"s": self.is_strict,
         }
-        return b" ".join(
-            (*(word for word, is_set in flags.items() if is_set), *(b"x%d" % each for each in self.exceptions))
-        )
+        words = [word for word, is_set in flags.items() if is_set]
+        for prefix, ports in ((b"x", self.exceptions), (b"l", self.local_ports), (b"o", self.open_ports)):
+            words += [b"%b%d" % (prefix, port) for port in ports]
+        return b" ".join(words)
 
     @classmethod
     def decode(cls, data: bytes) -> Policies:
         """Read a message."""
         words = data.split()
+
+        def ports(prefix: bytes) -> tuple[int, ...]:
+            return tuple(int(word[1:]) for word in words if word.startswith(prefix) and word[1:].isdigit())
+
         return cls(
             allows_egress=True if b"e" in words else False if b"r" in words else None,
             checks_callers=b"c" in words,
             is_strict=b"s" in words,
-            exceptions=tuple(int(each[1:]) for each in words if each.startswith(b"x") and each[1:].isdigit()),
+            exceptions=ports(b"x"),
+            local_ports=ports(b"l"),
+            open_ports=ports(b"o"),
         )
 
 
@@ -205,6 +221,8 @@ class ContainerState:
     """The address ranges of its bridge networks."""
     outsiders: tuple[str, ...] = ()
     """The addresses in these ranges that are not in the mesh. All unknown ones may belong to a new peer."""
+    relays: tuple[str, ...] = ()
+    """The addresses in these ranges from which docker-proxy connects in the place of other machines."""
     docker_names: tuple[str, ...] = ()
     """The names of services with which this container means other containers. Docker answers for them."""
     unrelated_names: tuple[str, ...] = ()

@@ -177,6 +177,8 @@ def make_plan(state: EngineState, history: NameHistory = NameHistory()) -> Plan:
             faulty.append(container)
             if container.pid:
                 refused[container.id] = str(error)
+    protecting = {workload for _, workload in accepted if workload.password}
+    accepted = [(container, containers.with_password_label(each, protecting)) for container, each in accepted]
     serving = [(container, each) for container, each in accepted if not container.is_one_off]
     services = {
         ContainerService(each.namespace, each.service, each.sites, bool(it.pid), each.password) for it, each in serving

@@ -26,8 +26,6 @@ from meshd.capture.docker.containers import (
 from meshd.capture.docker.messages import STATS_PORT, Policies, is_findable
 from meshd.capture.docker.plan import EngineState, Failure, Plan
 from meshd.capture.docker.rules import NftFeatures
-from meshd.config.documents.passwords import parse_password
-from meshd.config.documents.publish import parse_site
 from meshd.protocol.messages.docker import (
     MAX_NAME_LENGTH,
     MAX_REPORTED_PORTS,
@@ -181,6 +179,7 @@ def find_notes(
                 f"{container.name}: its published port {ports[0]} is open {UNTIL_AGENT}: {hint}", each.checks_callers
             )
     yield from _find_password_bypasses(members, plan)
+    yield from _find_closed_ports(members, plan)
     for container, each in members if machine.has_ipv6 else ():
         # docker-proxy connects in the place of these visitors.
         if container.published_ipv6 and not (container.has_ipv6 and machine.docker_filters_ipv6):
@@ -195,26 +194,27 @@ def find_notes(
 
 
 def _find_password_bypasses(members: Iterable[tuple[Container, Policies]], plan: Plan) -> Iterator[Note]:
-    """Only the gateway checks a password. The label of one container also protects the others at its host."""
+    """Only the gateway checks a password, so the sidecars of the containers that it covers refuse other machines."""
     protected = [each for each in plan.sidecars.values() if each.password]
     for container, policies in members:
         workload = plan.sidecars[container.id]
-        if not container.published or not any(_protects(each, workload) for each in protected):
+        if not container.published or not any(each.protects(workload) for each in protected):
             continue
         # The gateway calls only the first port. Others may be public on purpose, such as SSH.
-        for port in workload.with_listening(container.published)[:1]:
-            if port.number in container.published and not policies.requires_mtls(port.number):
-                text = (
-                    f"{container.name}: its published port {port.number} bypasses the gateway and {containers.PASSWORD}"
-                )
+        for port, _ in workload.with_listening(container.published)[:1]:
+            if port in container.published and not (policies.requires_mtls(port) or policies.is_local_only(port)):
+                text = f"{container.name}: its published port {port} bypasses the gateway and {containers.PASSWORD}"
                 yield Note(f"{text}: remove the port, or publish it only on 127.0.0.1", is_warning=True)
 
 
-def _protects(protected: ContainerWorkload, other: ContainerWorkload) -> bool:
-    """Whether the password of one container covers a part of another one's sites."""
-    sites = [parse_site(each) for each in protected.sites]
-    password, hosts = parse_password(protected.password, sites), {each.host for each in sites}
-    return any(site.host in hosts and password.paths_at(site) for site in map(parse_site, other.sites))
+def _find_closed_ports(members: Iterable[tuple[Container, Policies]], plan: Plan) -> Iterator[Note]:
+    """The published ports that a password closes for other machines."""
+    for container, policies in members:
+        captured = _captured_ports(container, plan.sidecars[container.id])
+        if ports := [str(port) for port in container.published if port in captured and policies.is_local_only(port)]:
+            text = f"{container.name}: its published port {first_names(ports)} refuses other machines, because of {containers.PASSWORD}"
+            hint = "remove the port, publish it only on 127.0.0.1, or set it to PERMISSIVE in portLevelMtls"
+            yield Note(f"{text}: {hint}", is_warning=True)
 
 
 def _captured_ports(container: Container, workload: ContainerWorkload) -> list[int]:

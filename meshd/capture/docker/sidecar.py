@@ -454,6 +454,7 @@ class CapturedContainer:
             peers=tuple(each.as_peer(self.container) for each in others),
             subnets=tuple(subnet for each in joined for subnet in each.subnets),
             outsiders=tuple(address for each in joined for address in each.outsiders),
+            relays=tuple(address for each in joined for address in each.gateways if self.container.published),
             docker_names=(*containers.docker_names(self.container, neighbours, joined), *sorted(shadowed)),
             unrelated_names=unrelated_names(history, self.container, self.workload.namespace),
         )

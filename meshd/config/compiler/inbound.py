@@ -22,6 +22,7 @@ import attrs
 from meshd.config.compiler.clusters import connection_limits, connection_pool, keeps_protocol, ping_settings
 from meshd.config.compiler.http import ConnectionSettings, with_grpc_web
 from meshd.config.compiler.policies.authn import Policy, effective_mtls_mode, ports_with_mode
+from meshd.config.compiler.policies.undeclared import tcp_denials
 from meshd.config.compiler.routes.http import inbound_retry_policy
 from meshd.config.compiler.tls import downstream_tls, with_cipher_suites
 from meshd.config.compiler.view import ProxyView
@@ -123,9 +124,8 @@ def _service_ports(view: ProxyView, sidecar: Sidecar | None) -> dict[int, Inboun
                 any_version=port.any_version,
             )
     for number in scope.app_ports:
-        # The first configuration can precede the workload's own service. Detection would let forged headers pass as TCP.
-        declared = protocol_of(0, dict(scope.protocols).get(number, ""))
-        protocol = declared if declared.http else Protocol.AUTO
+        # The first configuration can precede the workload's own service.
+        protocol = protocol_of(0, dict(scope.protocols).get(number, ""))
         ports.setdefault(number, InboundPort(number, protocol, scope.app_host, number, pool=pool))
     return ports
 
@@ -275,7 +275,12 @@ class ChainBuilder:
         return next(self._chains(served, port))
 
     def _chains(self, served: InboundPort, port: int) -> Iterator[FilterChain]:
-        effective = effective_mtls_mode(self.inbound_policies.policies, self.scope.namespace, self.scope.labels, port)
+        scope = self.scope
+        # Other ports get only captured connections, which continue to the address that their client has called.
+        has_upstream = scope.has_upstream and served is not PASSTHROUGH_PORT
+        effective = effective_mtls_mode(
+            self.inbound_policies.policies, scope.namespace, scope.labels, port, has_upstream=has_upstream
+        )
         mode = effective.mode
         if served.tls is not None and mode is _DISABLE:
             yield self._ingress_tls_chain(served, port)
@@ -287,7 +292,11 @@ class ChainBuilder:
         is_strict = mode is _STRICT and effective.policy is not None
         for chain_type in chain_types[mode]:
             chain = self._chain(served, port, chain_type, mesh if chain_type.mesh else None)
-            yield attrs.evolve(chain, strict=str(effective.policy)) if is_strict else chain
+            if is_strict:
+                chain = attrs.evolve(chain, strict=str(effective.policy))
+            elif effective.local_only is not None and not chain_type.mesh:
+                chain = attrs.evolve(chain, local_only=effective.local_only)
+            yield chain
 
     def _ingress_tls_chain(self, served: InboundPort, port: int) -> FilterChain:
         """TLS with the settings of a Sidecar's ingress listener: its own certificates, and no mesh mTLS."""
@@ -318,9 +327,10 @@ class ChainBuilder:
             filters = with_grpc_web(inbound_policies.http, served.protocol)
             manager = attrs.evolve(self.connection_settings.sidecar_http(), route_table=served.cluster, filters=filters)
             return FilterChain(served.http_chain, match, tls=tls, http=manager)
-        return FilterChain(
-            served.tcp_chain, match, tls=tls, filters=inbound_policies.tcp, tcp=TcpProxy.to(served.cluster)
-        )
+        filters = inbound_policies.tcp
+        if served.protocol is Protocol.AUTO:
+            filters += tcp_denials(inbound_policies.http, inbound_policies.tcp, port)
+        return FilterChain(served.tcp_chain, match, tls=tls, filters=filters, tcp=TcpProxy.to(served.cluster))
 
 
 # The inbound side of a sidecar: the application's ports, and the authorization and TLS for them.

@@ -69,6 +69,8 @@ class ProxyAttributes:
     """The protocols that it has declared for ``app_ports``."""
     listen_ports: tuple[tuple[int, int], ...] = ()
     """Ports of Gateways, each with the other port at which this gateway listens for it. The compiler ignores them."""
+    has_upstream: bool = False
+    """Whether it has ``--upstream``, and so forwards the connections to its own port to the application."""
 
     @property
     def identity(self) -> str:

@@ -177,10 +177,10 @@ function routes({ routes: found }) {
 
 function mutualTls({ mutual_tls: found }) {
   if (!found.length) return null;
-  return table("Mutual TLS", ["Port", "Accepts", "Source"], found.map(({ port, mode, resource, file }) => [
+  return table("Mutual TLS", ["Port", "Accepts", "Source"], found.map(({ port, mode, resource, file, local_only: localOnly }) => [
     port,
-    { STRICT: "mutual TLS only", PERMISSIVE: "mutual TLS and plaintext", DISABLE: "plaintext only" }[mode] ?? mode,
-    resource ? [named(resource), place(file)] : "default",
+    localOnly ? "mutual TLS, and plaintext from its own machine" : { STRICT: "mutual TLS only", PERMISSIVE: "mutual TLS and plaintext", DISABLE: "plaintext only" }[mode] ?? mode,
+    resource ? [named(resource), place(file)] : localOnly || "default",
   ]));
 }
 

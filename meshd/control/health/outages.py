@@ -51,7 +51,7 @@ OUTAGES: Final = {
     ProblemKind.REFUSED_CALLER: (
         Check.REQUESTS,
         WARNING,
-        "refuse callers without a certificate, because mutual TLS is STRICT",
+        "refuse callers without a certificate, because a port requires mutual TLS from them",
         "give these callers a sidecar, or set this port to PERMISSIVE",
     ),
     ProblemKind.NEEDED_SERVICE: (

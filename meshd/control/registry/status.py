@@ -208,6 +208,7 @@ def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None
         if registration.app_port
         else tuple(each.number for each in registration.ports),
         app_host=registration.app_host,
+        has_upstream=bool(registration.app_port),
         trust_domain=trust_domain,
         group=registration.group,
         envoy=registration.envoy,

@@ -172,8 +172,8 @@ def _remote_jwks(rule: TokenRule) -> Json:
 def _remove_forged_headers(rules: Sequence[TokenRule]) -> Iterator[Json]:
     """Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``, but Envoy only removes the configured spelling."""
     named = ((rule.payload_header, *(header for header, _ in rule.claim_headers)) for rule in rules)
-    names = sorted({name.lower() for each in named for name in each if "-" in name or "_" in name})
+    names = sorted({name.lower() for each in named for name in each if name and not name.isalnum()})
     if names:
-        spellings = "|".join(re.sub(r"\\-|_", "[-_]", re.escape(name)) for name in names)
+        spellings = "|".join(re.sub("[^a-z0-9]", "[^a-z0-9]", name) for name in names)
         removal = {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": spellings}}}}
         yield request_mutation_filter("forged claims", [removal])

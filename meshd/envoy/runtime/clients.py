@@ -82,7 +82,7 @@ def _read_client(config: CompiledSnapshot, chain: str, addresses: str, identity:
     encoded_listener, encoded_kind, port = chain.split(".")
     listener_name, kind = from_base64url(encoded_listener).decode(), from_base64url(encoded_kind).decode()
     version, tls_version, *address_texts = addresses.split(" ")
-    direct, remote, local = map(_read_address, address_texts)
+    direct, remote, local = map(read_address, address_texts)
     listener = config.listeners.get(listener_name)
     compiled = None if listener is None else listener.chains.get(kind)
     if listener is None or compiled is None:
@@ -113,7 +113,8 @@ def _principal(uris: str) -> str:
     return uris.removeprefix(SCHEME) if uris.startswith(SCHEME) and "," not in uris else ""
 
 
-def _read_address(text: str) -> Address:
+def read_address(text: str) -> Address:
+    """An address in Envoy's form. An IPv4-mapped one becomes IPv4."""
     host, _, port = text.rpartition(":")
     host = host.strip("[]")
     return Address(host.removeprefix(_MAPPED_PREFIX) if "." in host else host, int(port) if port.isdecimal() else 0)

@@ -31,6 +31,8 @@ _APPEND: Final = field(2, integer_field(1, 1))
 _KEEP_EMPTY_VALUE: Final = integer_field(4, 1)
 _UNCHANGED_REQUEST: Final = field(_FOR_REQUEST, b"")
 _PERMISSION_DENIED: Final = 7
+RESET_CONNECTION: Final = integer_field(4, 2)
+"""The other response to ``read_client_data``."""
 _NOT_FOR_FILTERS: Final = frozenset((b"content-length", b"transfer-encoding", b"connection", b"upgrade"))
 """meshd's own proxy also keeps these out of the headers."""
 
@@ -152,6 +154,12 @@ def write_reply(head: ResponseHead, body: bytes, detail: str, metadata: Metadata
 def write_check_result(*, is_allowed: bool) -> bytes:
     """The ``CheckResponse`` for a connection."""
     return field(1, integer_field(1, 0 if is_allowed else _PERMISSION_DENIED))
+
+
+def read_client_data(message: bytes) -> tuple[bytes, bytes]:
+    """A client's bytes in a message of ``envoy.service.network_ext_proc.v3``, and the response that forwards them."""
+    read_data = bytes_field(fields_of(message), 1)
+    return bytes_field(fields_of(read_data), 1), field(1, read_data)
 
 
 def _changes(before: Headers, after: Headers) -> bytes:

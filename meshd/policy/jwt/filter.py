@@ -295,8 +295,8 @@ class TokenCheck:
 
 
 def _header_pattern(names: set[bytes]) -> NameGroups | None:
-    """The headers that only the proxy may set. Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``."""
-    patterns = (b"[-_]".join(map(re.escape, re.split(b"[-_]", name))) for name in sorted(names))
+    """The headers that only the proxy may set. Many servers (CGI, WSGI) treat ``x_user`` as ``x-user``, and PHP also ``x.user``."""
+    patterns = (b"[^a-z0-9]".join(re.split(b"[^a-z0-9]", name)) for name in sorted(names))
     return NameGroups(b"|".join(patterns)) if names else None
 
 

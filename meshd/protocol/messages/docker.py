@@ -29,6 +29,8 @@ PERMISSIVE_PORTS = "meshd.dev/permissive-ports"
 """The label of a container with the ports that also accept callers without mutual TLS."""
 ALL_PERMISSIVE = f"{PERMISSIVE_PORTS}.all", "true"
 """The label of a proxy for the value ``*``."""
+BEHIND_PASSWORD = "meshd.dev/behind-password", "true"
+"""The label of a proxy whose container a ``meshd.dev/password`` protects."""
 _PERMISSIVE_RANGE = re.compile(rf"{re.escape(PERMISSIVE_PORTS)}\.([0-9]{{1,5}})-([0-9]{{1,5}})")
 
 

@@ -17,7 +17,7 @@ import attrs
 from meshd.protocol.snapshot.addresses import OUTBOUND, VIRTUAL_PREFIX, canonical_ip
 from meshd.protocol.snapshot.instances import parse_instance_name
 from meshd.protocol.snapshot.listener import FilterChain, FilterChainMatch, HttpManager, Listener
-from meshd.protocol.snapshot.matches import Direction, Recorder, Step
+from meshd.protocol.snapshot.matches import Direction, HeaderOperations, Recorder, Step
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
 
 if TYPE_CHECKING:
@@ -174,6 +174,23 @@ def protects_only_requests(http: HttpManager, port: int) -> bool:
         if isinstance(each, Adapter | InsertedFilter):
             return True
         if isinstance(each, Scoped) and (not port or each.rule.includes_port(port)):
+            return True
+    return False
+
+
+def sets_request_headers(http: HttpManager) -> bool:
+    """Whether a policy may give the application headers that a client must not choose, such as the claims of a token."""
+    if not http.filters:
+        return False
+    from meshd.protocol.snapshot.filters import ExternalAuthorization, HeaderPolicies, TokenRules
+    from meshd.protocol.snapshot.mixer_rules import MixerRules
+
+    for spec in http.filters:
+        if isinstance(spec, ExternalAuthorization | MixerRules):
+            return True
+        if isinstance(spec, TokenRules) and any(rule.payload_header or rule.claim_headers for rule in spec.rules):
+            return True
+        if isinstance(spec, HeaderPolicies) and any(rule.request != HeaderOperations() for rule in spec.rules):
             return True
     return False
 

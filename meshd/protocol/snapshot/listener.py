@@ -7,6 +7,7 @@ The names follow Istio: ``virtualInbound`` (15006), ``virtualOutbound`` (15001),
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import StrEnum
 from typing import TYPE_CHECKING, Any
 
 import attrs
@@ -200,6 +201,33 @@ class TcpProxy:
 _SERVICES = ("inbound|", "outbound|", "InboundPassthroughCluster")
 
 
+class LocalOnly(StrEnum):
+    """Why a chain without mutual TLS is only for clients on the sidecar's own machine."""
+
+    UPSTREAM = "upstream"
+    """The sidecar has ``--upstream``, and no PeerAuthentication sets a mode. The application may listen only on loopback."""
+    PASSWORD = "password"  # noqa: S105 - not a password
+    """A gateway checks a password for this container."""
+
+    @property
+    def reason(self) -> str:
+        """The cause, as a clause."""
+        if self is LocalOnly.PASSWORD:
+            return "the label meshd.dev/password protects this container"
+        return "no PeerAuthentication sets its mode"
+
+    @property
+    def hint(self) -> str:
+        """How a client on another machine gets access."""
+        if self is LocalOnly.PASSWORD:
+            return "use the gateway, or set this port to PERMISSIVE in portLevelMtls of a PeerAuthentication"
+        return "call the service through a sidecar, or add a PeerAuthentication with the mode PERMISSIVE"
+
+    def describe(self, port: int) -> str:
+        """The rule for a port, with its cause and the hint."""
+        return f"port {port} accepts plaintext only from its own machine, because {self.reason}: {self.hint}"
+
+
 @attrs.frozen
 class FilterChain:
     """One treatment of connections: with or without TLS, and then either HTTP or TCP."""
@@ -214,6 +242,8 @@ class FilterChain:
     strict: str = ""
     """The resource that makes mutual TLS mandatory for the port, such as ``PeerAuthentication default/reviews``. With it,
     the proxy explains why it refuses a plaintext connection."""
+    local_only: LocalOnly | None = None
+    """Set if the chain refuses clients on other machines."""
 
     @property
     def kind(self) -> str:
@@ -230,8 +260,8 @@ class FilterChain:
     def identifies_callers(self) -> bool:
         """Whether an inbound chain reads every connection with the mesh's mutual TLS as HTTP.
 
-        Only then does the application get ``CALLER_HEADER``. At a port with protocol detection, a caller can pass as
-        TCP with any header, so applications must not learn to rely on it there.
+        Only then does the application get ``CALLER_HEADER``. At a port with protocol detection, some requests pass
+        as TCP, and would lack it.
         """
         return self.tls is not None and self.tls.of_the_mesh and self.match.application_protocols in ((), MESH_ALPN)
 

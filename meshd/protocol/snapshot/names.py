@@ -47,8 +47,14 @@ SPECIAL: Final = {
 
 CALLER_HEADER: Final = "x-meshd-caller"
 """Tells an application the SPIFFE ID of its caller."""
-CALLER_SPELLINGS: Final = "x[^a-z0-9]meshd[^a-z0-9]caller"
-"""The names that servers read as this header. PHP, for example, also replaces dots."""
+EXTERNAL_ADDRESS_HEADER: Final = "x-envoy-external-address"
+"""Tells an application the address of a gateway's client."""
+RESERVED_SPELLINGS: Final = "x-(?:meshd-caller|envoy-external-address|forwarded-client-cert)".replace("-", "[^a-z0-9]")
+"""The names that servers read as a header in which a proxy identifies a client. PHP, for example, also replaces dots."""
+OTHER_SPELLINGS: Final = (
+    "x(?:[^a-z0-9-](?:forwarded|envoy|meshd)[^a-z0-9]|-(?:forwarded|envoy|meshd)(?:-.*)?[^a-z0-9-]).*"
+)
+"""The headers of proxies with another separator than ``-``. No proxy sends these, so all proxies remove them."""
 
 MESH_HTTP_ALPN: Final = ("istio-http/1.0", "istio-http/1.1", "istio-h2")
 MESH_TCP_ALPN: Final = ("istio", "istio-peer-exchange")

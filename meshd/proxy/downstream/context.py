@@ -8,6 +8,7 @@ import attrs
 
 from meshd.errors import Denied
 from meshd.net.abc import Connection
+from meshd.net.address import Address
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dependencies import EngineDependencies
 from meshd.proxy.downstream.admission import ConnectionAcceptor, ConnectionLimits
@@ -24,6 +25,13 @@ _log = logging.getLogger(__name__)
 _RECORDED_REASONS = frozenset(("denied", "no_filter_chain"))
 """Reasons that always create a record, as in Envoy. Scanners cause the other reasons thousands of times; these create a
 record only when the log reports them."""
+
+
+def log_refused(deps: EngineDependencies, listener: str, reason: str, peer: Address, detail: str) -> bool:
+    """Log a refused connection. Returns False if the rate limit has dropped the message."""
+    kind = {"listener": listener, "reason": reason}
+    extra = {"peer": str(peer), "detail": detail}
+    return deps.log_limit.log(_log, logging.INFO, "connection refused", kind=kind, extra=extra)
 
 
 @attrs.define(eq=False)
@@ -119,13 +127,7 @@ class DownstreamContext:
         info: ConnectionInfo | None = None,
     ) -> None:
         """Log and record a refusal, without counting it. The arguments are those of ``refuse``."""
-        logged = self.deps.log_limit.log(
-            _log,
-            logging.INFO,
-            "connection refused",
-            kind={"listener": listener, "reason": reason},
-            extra={"peer": str(connection.peer), "detail": str(detail)},
-        )
+        logged = log_refused(self.deps, listener, reason, connection.peer, str(detail))
         if logged or reason in _RECORDED_REASONS:
             info = info or unmatched_connection_info(connection, listener, self.config)
             record_connection(self.runtime, self.config, info, reason, detail)

@@ -37,7 +37,13 @@ from meshd.net.tcp import SocketConnection
 from meshd.net.tls.connection import refuse_protocols
 from meshd.policy.cidr import compile_blocks
 from meshd.protocol.snapshot.addresses import VIRTUAL_IPV6_PREFIX, from_virtual_ipv6
-from meshd.protocol.snapshot.chains import ConnectionProperties, protects_only_requests, request_filters, select_chain
+from meshd.protocol.snapshot.chains import (
+    ConnectionProperties,
+    protects_only_requests,
+    request_filters,
+    select_chain,
+    sets_request_headers,
+)
 from meshd.protocol.snapshot.instances import local_server_name
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, Listener
 from meshd.protocol.snapshot.matches import Direction
@@ -52,7 +58,8 @@ from meshd.protocol.snapshot.tracing import Tracing
 from meshd.proxy.addresses import OwnConnections
 from meshd.proxy.config import CompiledFilterChain, CompiledListener, CompiledSnapshot
 from meshd.proxy.confirmation import CONFIRMATION_ALPN, announce_confirmation
-from meshd.proxy.downstream.context import DownstreamContext
+from meshd.proxy.downstream.context import DownstreamContext, log_refused
+from meshd.proxy.downstream.forgery import ForgeryCheck
 from meshd.proxy.downstream.greetings import GreetingProbe, ServerState
 from meshd.proxy.downstream.inspector import (
     ListenerConnection,
@@ -244,13 +251,18 @@ async def _accept_on_chain(
             if await sends_request(connection):
                 chain = matched.listener.chains_by_id[id(http_chain)]
     info = _connection_info(matched, chain, connection, sniffed.server_name, accepted)
+    if found.local_only is not None and not context.deps.plaintext_clients.admits(found.local_only, info):
+        if not closed_without_data(connection):
+            context.refused_callers.add(connection.peer.host, matched.port)
+            context.refuse(connection, name, "no_filter_chain", found.local_only.describe(matched.port))
+        return None
     chosen = FilterChainConnection(connection, info, chain, config)
     if chain.filters and await _refuse_if_denied(context, name, chosen):
         return None
     if chain.tcp is not None:
         tcp = chosen.create_tcp(context.runtime)
         tcp.checks_first_line = may_become_http
-        tcp.is_protected = _has_http_only_policy(matched, connection, sniffed)
+        tcp.forgery_check = _forgery_check(context, matched, connection, sniffed)
         tcp.carries_requests = _is_passthrough_http(info, sniffed)
         chosen.tcp = tcp
     return chosen
@@ -298,9 +310,7 @@ def _allows_reuse(
         return False
     # On these ports, the first bytes of a stream may still make it HTTP.
     connection = accepted.connection
-    return _http_chain_with_filters(matched, connection, sniffed) is None and not _has_http_only_policy(
-        matched, connection, sniffed
-    )
+    return _http_chain_with_filters(matched, connection, sniffed) is None
 
 
 async def _accept_stream(
@@ -330,6 +340,8 @@ async def _accept_stream(
     chosen = FilterChainConnection(stream, info, chain, config)
     if await _refuse_if_denied(context, accepted.listener, chosen):
         return None
+    chosen.tcp = chosen.create_tcp(context.runtime)
+    chosen.tcp.forgery_check = _forgery_check(context, matched, stream, session.sniffed)
     return chosen
 
 
@@ -345,6 +357,12 @@ async def _choose_for_silent_client(
     """The client has sent nothing yet. It may be slow, or wait for the greeting of a server-first protocol."""
     connection = accepted.connection
     found = _select_chain(matched, connection.local.host, OPAQUE)
+    if found is not None and found.local_only is not None:
+        info = _connection_info(matched, matched.listener.chains_by_id[id(found)], connection, "", accepted)
+        if not context.deps.plaintext_clients.admits(found.local_only, info):
+            # As with STRICT, the server is not called, and a slow sidecar has time for its handshake.
+            sniffed = await inspect_until(connection, matched, matched.sniff_deadline)
+            return await _accept_on_chain(context, accepted, config, matched, sniffed)
     if matched.port in matched.listener.server_first:
         # The configuration already says so for this port.
         context.deps.server_first.record(call_path(connection, matched), FirstSender.SERVER, context.runtime.now())
@@ -376,7 +394,7 @@ async def _probe_server_first(
     config = on_tcp_chain.config
     history = context.deps.server_first
     tcp = on_tcp_chain.create_tcp(context.runtime)
-    tcp.is_protected = _has_http_only_policy(matched, connection, OPAQUE)
+    tcp.forgery_check = _forgery_check(context, matched, connection, OPAQUE)
     probe = GreetingProbe(connection, tcp)
     path = call_path(connection, matched)
     deadline = matched.sniff_deadline
@@ -500,13 +518,20 @@ def _http_chain_with_filters(
     return None if all(isinstance(spec, Tracing) for spec in request_filters(found.http)) else found
 
 
-def _has_http_only_policy(matched: ListenerConnection, connection: Connection, sniffed: SniffResult) -> bool:
-    """Whether the HTTP chain beside the TCP chain of a connection has a protection that only works for requests."""
+def _forgery_check(
+    context: DownstreamContext, matched: ListenerConnection, connection: Connection, sniffed: SniffResult
+) -> ForgeryCheck | None:
+    """The check for a connection of a TCP chain. None unless it is inbound, and its port also has a chain for HTTP."""
     if matched.listener.listener.direction is not Direction.INBOUND or matched.port in matched.listener.server_first:
-        return False
-    as_http = HTTP11 if sniffed.hello is None else SniffResult(sniffed.hello, HTTP1_OFFER)
+        return None
+    # A server without TLS may also read a ClientHello as the beginning of a request.
+    as_http = HTTP11 if connection.tls is None else SniffResult(sniffed.hello, HTTP1_OFFER)
     found = _select_chain(matched, connection.local.host, as_http)
-    return found is not None and found.http is not None and protects_only_requests(found.http, matched.port)
+    if found is None or found.http is None:
+        return None
+    log = partial(log_refused, context.deps, matched.listener.listener.name, "forgery", connection.peer)
+    is_strict = protects_only_requests(found.http, matched.port) or sets_request_headers(found.http)
+    return ForgeryCheck(log, is_strict=is_strict)
 
 
 async def _handshake(

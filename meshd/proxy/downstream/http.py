@@ -224,7 +224,12 @@ class HttpConnection:
         identifies = self.info.direction is Direction.INBOUND and manager.chain.identifies_callers
         request_id = self._context.runtime.request_ids.take
         return ForwardingHeaders(
-            http, connection.peer, connection.tls, request_id=request_id, identifies_caller=identifies
+            http,
+            connection.peer,
+            connection.tls,
+            request_id=request_id,
+            identifies_caller=identifies,
+            is_from_mesh=self._peer_trusted,
         )
 
     async def _exchange_with_upload(self, exchange: ProxyExchange) -> None:
@@ -343,9 +348,12 @@ class HttpConnection:
         allowed = exchange.manager.http.allows_upgrade(head.upgrade.lower().decode() or "connect", route)
         if allowed is not None:
             return allowed
+        if not head.upgrade and head.version != "HTTP/2" and self.info.direction is Direction.INBOUND:
+            # Many servers respond to CONNECT with 200, and would read the bytes of the tunnel as further requests.
+            return False
         if head.upgrade in (b"", WEBSOCKET) or head.version == "HTTP/2":
             return not self._needs_http(exchange)
-        if route is None or not route.any_upgrade:
+        if (route is None or not route.any_upgrade) and self._needs_http(exchange):
             head.dropped_upgrade = head.upgrade
             head.upgrade = b""
         return True

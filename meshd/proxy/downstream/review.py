@@ -4,7 +4,8 @@ Connection filters decide when a connection begins. When they change, they decid
 change in several steps can finish first. Only the connections that they deny end. The same holds for new content of an
 access list, and for the policies of requests (``streams.py``).
 
-A connection also ends if its filter chain still serves other ports, while its own port now requires mutual TLS.
+A connection also ends if its filter chain still serves other ports, while its own port now requires mutual TLS from
+this client.
 """
 
 from __future__ import annotations
@@ -71,10 +72,10 @@ class ConnectionReview:
         self._timer = self._context.deps.timers.at(deadline, self._begin)
 
     def _is_needed(self, changed_lists: Collection[str] = ()) -> bool:
-        config = self._context.config
+        context = self._context
         # Most connections are alike, and a comparison of policies takes long.
-        kinds = {_kind_of(each): each for each in self._context.admitted.values()}
-        if any(_is_affected(each, config, changed_lists) for each in kinds.values()):
+        kinds = {_kind_of(each): each for each in context.admitted.values()}
+        if any(_is_affected(context, each, changed_lists) for each in kinds.values()):
             return True
         return StreamReview(self._context, changed_lists).is_needed(self._requests())
 
@@ -130,17 +131,20 @@ def _group_of(info: ConnectionInfo) -> tuple[str, str, int]:
 def _kind_of(admitted: AdmittedConnection) -> tuple[object, ...]:
     """All that ``_is_affected`` reads."""
     info = admitted.info
-    return id(admitted.filters), info.listener, info.chain, info.destination_port, info.server_name, info.local.host
+    # The address of a client decides whether it may send plaintext.
+    client = "" if info.tls or info.direction is not Direction.INBOUND else info.peer.host
+    destination = info.destination_port, info.server_name, info.local.host, info.captured
+    return id(admitted.filters), info.listener, info.chain, destination, client
 
 
-def _is_affected(admitted: AdmittedConnection, config: CompiledSnapshot, changed_lists: Collection[str]) -> bool:
+def _is_affected(context: DownstreamContext, admitted: AdmittedConnection, changed_lists: Collection[str]) -> bool:
     info = admitted.info
-    listener = config.listeners.get(info.listener)
+    listener = context.config.listeners.get(info.listener)
     if listener is None or (chain := listener.chains.get(info.chain)) is None:
         return False
     if admitted.filters != chain.chain.filters or _list_filters(chain, changed_lists):
         return True
-    return _lacks_tls(listener.listener, info)
+    return bool(_plaintext_problem(context, listener.listener, info))
 
 
 def _list_filters(chain: CompiledFilterChain, sources: Collection[str]) -> tuple[AnyConnectionFilter, ...]:
@@ -167,8 +171,8 @@ async def review_connection(
     if listener is None or chain is None:
         # The drain of its chain ends it.
         return True
-    if _lacks_tls(listener.listener, info):
-        context.refuse(admitted.connection, info.listener, "no_filter_chain", REMOVED_REASON)
+    if problem := _plaintext_problem(context, listener.listener, info):
+        context.refuse(admitted.connection, info.listener, "no_filter_chain", problem)
         return False
     before = admitted.filters
     admitted.filters = chain.chain.filters
@@ -180,15 +184,18 @@ async def review_connection(
     return denial is None
 
 
-def _lacks_tls(listener: Listener, info: ConnectionInfo) -> bool:
-    """Whether it is plaintext, while the sidecar terminates TLS on every new connection to the same destination."""
+def _plaintext_problem(context: DownstreamContext, listener: Listener, info: ConnectionInfo) -> str:
+    """Why a new connection like this one would need TLS; "" if it has TLS, or needs none."""
     if info.direction is not Direction.INBOUND or info.tls:
-        return False
+        return ""
     for transport, protocols in (("raw_buffer", ("http/1.1",)), ("raw_buffer", ()), ("tls", ())):
         properties = ConnectionProperties(
             info.destination_port, info.server_name, transport, protocols, info.local.host
         )
         chain = select_chain(listener, properties)
-        if chain is not None and chain.tls is None:
-            return False
-    return True
+        if chain is None or chain.tls is not None:
+            continue
+        if chain.local_only is None or context.deps.plaintext_clients.admits(chain.local_only, info):
+            return ""
+        return chain.local_only.describe(info.destination_port)
+    return REMOVED_REASON

@@ -20,10 +20,11 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
     UNREAD_HTTP_OFFER,
 )
-from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext
+from meshd.proxy.downstream.context import AdmittedConnection, DownstreamContext, log_refused
 from meshd.proxy.downstream.detection import find_tcp_chain
 from meshd.proxy.downstream.dispatch import find_denial
 from meshd.proxy.downstream.draining import FilterChainConnections
+from meshd.proxy.downstream.forgery import ForgeryCheck, has_reserved_header
 from meshd.proxy.downstream.http import HttpConnection
 from meshd.proxy.downstream.refusals import read_request_line, record_request
 from meshd.proxy.downstream.tcp import TcpConnection
@@ -57,6 +58,9 @@ async def _continue_as_tcp(
     chain = find_tcp_chain(config, info, authority)
     if chain is None or chain_connections.drain.expired or not context.deps.http_limits.underscores:
         return False
+    if has_reserved_header(data):
+        # As HTTP, the request loses a forged header, and keeps that of a gateway.
+        return False
     info = attrs.evolve(info, chain=chain.chain.kind)
     # With HTTP, a client that is denied gets a response.
     if await find_denial(context, chain, info, config) is not None:
@@ -74,6 +78,9 @@ async def _continue_as_tcp(
         return False
     http.connection.unread(data)
     tcp.alpn = UNREAD_HTTP_OFFER
+    tcp.forgery_check = ForgeryCheck(
+        partial(log_refused, context.deps, info.listener, "forgery", info.peer), is_request=True
+    )
     chain_connections.on_change.add(check)
     context.admitted[http.connection] = AdmittedConnection(http.connection, info, chain.chain.filters, tcp)
     try:

@@ -1,4 +1,4 @@
-"""Reports the callers that STRICT refuses again and again, for ``meshd check``. They send no request that could fail."""
+"""Reports the callers that are refused again and again for lack of mutual TLS. They send no request that could fail."""
 
 from __future__ import annotations
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 from typing import Final
 
 import trio
@@ -36,6 +35,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import BLACK_HOLE, PASSTHROUGH, REUSE_OFFER, TCP_OFFER
 from meshd.proxy.config import CompiledFilterChain, CompiledSnapshot
 from meshd.proxy.downstream.attempts import ConnectAttempts
+from meshd.proxy.downstream.forgery import ForgeryCheck
 from meshd.proxy.passthrough import application_host, host_for_connection, host_for_server_name
 from meshd.proxy.reasons import bound_host, closed_connection_reason
 from meshd.proxy.runtime import Runtime
@@ -122,8 +122,8 @@ class TcpConnection:
         self._early_result: _ServerConnection | MeshdError | None = None
         self.checks_first_line = False
         """Whether the first bytes of the client can still become HTTP."""
-        self.is_protected = False
-        """Whether the port has a protection that a request would bypass on this connection."""
+        self.forgery_check: ForgeryCheck | None = None
+        """Set if the server may be a web server that trusts the headers of its sidecar."""
         self.carries_requests = False
         """Whether the client is a proxy that retries its requests once it knows that the server is gone."""
         self.alpn: tuple[str, ...] = REUSE_OFFER if config.snapshot.reuses_tcp else TCP_OFFER
@@ -261,14 +261,37 @@ class TcpConnection:
         try:
             relay = _Relay((self._connection, connection), exchange, self._runtime, (series, waits), self.idle_timeout)
             relay.carries_requests = self.carries_requests
-            relay_start = None
-            if self.checks_first_line or self.is_protected:
-                relay_start = partial(relay_first_line, strict=self.is_protected)
+            relay_start = self._relay_checked if self._needs_check() else None
             await relay.run(server.upstream.cluster.limits.max_connection_duration, relay_start)
         finally:
             server.close()
             series.closed.inc()
             config.observers.running.pop(exchange, None)
+
+    def _needs_check(self) -> bool:
+        """Most protocols show in their first message that they are not HTTP, and then get the faster relay at once."""
+        if self.checks_first_line or self.forgery_check is None:
+            return self.checks_first_line
+        data = self._connection.receive_nowait()
+        if not data:
+            return True
+        self._connection.unread(data)
+        return not self.forgery_check.is_other_protocol(data)
+
+    async def _relay_checked(self, source: Connection, sink: Connection, count_bytes: Callable[[int], None]) -> None:
+        """A ``RelayStart``."""
+        forgery_check = self.forgery_check
+
+        async def send(piece: bytes) -> None:
+            if forgery_check is not None:
+                forgery_check.check(piece, has_response=self._exchange.bytes_sent > 0)
+            count_bytes(len(piece))
+            await sink.send(piece)
+
+        if self.checks_first_line:
+            await relay_first_line(source, send)
+        while forgery_check is not None and not forgery_check.is_done and (piece := await source.receive()):
+            await send(piece)
 
     async def _connect(self, upstream: Upstream, instance: Host | None, tried: list[Host]) -> _ServerConnection:
         """A connection to the instance that the client has called, or else to one of the hosts."""

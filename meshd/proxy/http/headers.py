@@ -4,7 +4,8 @@
 removes all of these headers and sets those that it knows itself. With a higher number, the peer is a trusted proxy,
 and the gateway keeps its headers. In both cases the gateway appends the peer to x-forwarded-for, and trusts as many
 entries as there are trusted proxies. The certificate of a client has a setting of its own, as in Istio. Inside the
-mesh all headers are kept, except those that only the connection can prove.
+mesh all headers are kept, except those that only the connection can prove. x-envoy-external-address stays only if it
+comes from another proxy of the mesh, so it is always that of a gateway.
 
 Source: Envoy's HTTP connection manager as Istio configures it (measured with 1.40).
 """
@@ -23,14 +24,14 @@ from meshd.net.http.headers import Headers, NameGroups
 from meshd.protocol.snapshot.listener import HttpManager
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import LOGIN_SCHEMES
-from meshd.protocol.snapshot.names import CALLER_HEADER, CALLER_SPELLINGS
+from meshd.protocol.snapshot.names import CALLER_HEADER, EXTERNAL_ADDRESS_HEADER, OTHER_SPELLINGS
 from meshd.request.exchange import Exchange
 
 REQUEST_ID: Final = b"x-request-id"
 FORWARDED_FOR: Final = b"x-forwarded-for"
 FORWARDED_PROTO: Final = b"x-forwarded-proto"
 CLIENT_CERT: Final = b"x-forwarded-client-cert"
-EXTERNAL_ADDRESS: Final = b"x-envoy-external-address"
+EXTERNAL_ADDRESS: Final = EXTERNAL_ADDRESS_HEADER.encode()
 """The client's address; set at gateways (Envoy; all clients are external unless MeshNetworks says otherwise)."""
 
 ATTEMPT_COUNT: Final = b"x-envoy-attempt-count"
@@ -64,29 +65,34 @@ _PROTO: Final = 7
 _METADATA: Final = 8
 _OVERRIDES: Final = 9
 _WAIT: Final = 10
-_CALLER: Final = 11
+_FORGED: Final = 11
 _SENDER: Final = rb"(x-forwarded-for)|(x-meshd-login)|(x-envoy-attempt-count)"
 _ORIGIN: Final = _SENDER + rb"|(x[-_]real[-_]ip|forwarded)"
 
 # Headers that untrusted clients must not set, and those that even a trusted proxy must not set. The second value of each
 # pair keeps the client's certificate (``always_forward``).
-_UNTRUSTED: Final = NameGroups(_ORIGIN + rb"|x-(envoy-.*|meshd-.*|request-id|forwarded-.*)")
-_UNTRUSTED_BUT_CERTIFICATE: Final = NameGroups(
-    _ORIGIN + rb"|x-(envoy-.*|meshd-.*|request-id|forwarded-(?!client-cert\Z).*)"
-)
-_RESERVED: Final = NameGroups(_SENDER + rb"|x-(envoy-.*|meshd-.*|request-id|forwarded-client-cert)")
-_RESERVED_BUT_CERTIFICATE: Final = NameGroups(_SENDER + rb"|x-(envoy-.*|meshd-.*|request-id)")
+_OF_PROXIES: Final = rb"x-(?:envoy-.*|meshd-.*|request-id)|" + OTHER_SPELLINGS.encode()
+_UNTRUSTED: Final = NameGroups(_ORIGIN + rb"|(%b|x-forwarded-.*)" % _OF_PROXIES)
+_UNTRUSTED_BUT_CERTIFICATE: Final = NameGroups(_ORIGIN + rb"|(%b|x-forwarded-(?!client-cert\Z).*)" % _OF_PROXIES)
+_RESERVED: Final = NameGroups(_SENDER + rb"|(%b|x-forwarded-client-cert)" % _OF_PROXIES)
+_RESERVED_BUT_CERTIFICATE: Final = NameGroups(_SENDER + rb"|(%b)" % _OF_PROXIES)
 
 # Headers of a workload that the proxy reads or never forwards.
 _PEER_METADATA: Final = b"x-meshd-peer-metadata"
-_INSPECTED: Final = NameGroups(
+_INSPECTED: Final = (
     _ORIGIN + rb"|x-(?:(forwarded-client-cert)|(request-id)|(forwarded-proto)"
     rb"|(meshd-peer-metadata)|(envoy-(?:upstream-rq-|retry-|retriable-|max-retries|hedge-).*)|(meshd-wait))"
-    + b"|(%b)"
-    % CALLER_SPELLINGS.encode()
 )
 _CALLER_HEADER: Final = CALLER_HEADER.encode()
-_CALLER_NAMES: Final = NameGroups(CALLER_SPELLINGS.encode())
+
+
+def _inspected_and_forged(*forged: str) -> tuple[NameGroups, NameGroups]:
+    pattern = "|".join(forged).encode()
+    return NameGroups(b"%b|(%b)" % (_INSPECTED, pattern)), NameGroups(pattern)
+
+
+_FROM_MESH: Final = _inspected_and_forged(CALLER_HEADER, OTHER_SPELLINGS)
+_FROM_OTHERS: Final = _inspected_and_forged(CALLER_HEADER, OTHER_SPELLINGS, EXTERNAL_ADDRESS_HEADER)
 
 
 def has_login(headers: Headers, name: bytes) -> bool:
@@ -150,7 +156,9 @@ class ForwardingHeaders:
         "_caller_line",
         "_cert_entry",
         "_cert_line",
+        "_forged",
         "_forwards_certificate",
+        "_inspected",
         "_keeps_id",
         "_new_request_id",
         "_peer",
@@ -171,7 +179,9 @@ class ForwardingHeaders:
         *,
         request_id: Callable[[], bytes],
         identifies_caller: bool = False,
+        is_from_mesh: bool = False,
     ) -> None:
+        self._inspected, self._forged = _FROM_MESH if is_from_mesh else _FROM_OTHERS
         caller = tls.peer_uri if identifies_caller and tls is not None else ""
         self._caller_line = b"%b: %b" % (_CALLER_HEADER, caller.encode()) if caller else b""
         self.has_seen_proxy = False
@@ -215,7 +225,7 @@ class ForwardingHeaders:
         """Inside the mesh, most headers are kept."""
         head = exchange.request
         headers = head.headers
-        values = headers.sort(_INSPECTED)
+        values = headers.sort(self._inspected)
         client_id = _client_id(values) if values else b""
         if _LOGIN in values:
             headers.remove(LOGIN_HEADER)
@@ -229,8 +239,8 @@ class ForwardingHeaders:
         if certificates is not None and not self._forwards_certificate:
             headers.remove(CLIENT_CERT)
         self._add_certificate(headers, certificates)
-        if _CALLER in values:
-            headers.cut(_CALLER_NAMES)
+        if _FORGED in values:
+            headers.cut(self._forged)
         if self._caller_line:
             headers.put(_CALLER_HEADER, self._caller_line)
         forwarded_for = values.get(_XFF)

@@ -48,6 +48,9 @@ def password(operation):
     return at_gateway("Password", f"{USERS}, to: [{{operation: {{{operation}}}}}]", api=MESHD)
 
 
+PERMISSIVE = STRICT.replace("STRICT", "PERMISSIVE")
+
+
 def halves(text, scope):
     return [compile_snapshot(Mesh.of((*documents(SITE + text), *workloads.documents([SHOP, API]))), scope)]
 
@@ -110,7 +113,13 @@ def test_the_endpoints_behind_a_protection(name):
     ],
 )
 def test_whether_a_sidecar_admits_anybody(text, expected):
-    assert admits_anybody(halves(text, scope_of(SHOP, "cluster.local")), 81, "/admin/") == expected
+    permissive = "" if text == STRICT else PERMISSIVE
+    assert admits_anybody(halves(text + permissive, scope_of(SHOP, "cluster.local")), 81, "/admin/") == expected
+
+
+def test_by_default_only_a_sidecar_of_the_last_release_admits_other_machines():
+    compiled = halves("", scope_of(SHOP, "cluster.local"))
+    assert [admits_anybody(compiled, 81, "/admin/", reads=reads) for reads in (13, 14)] == [True, False]
 
 
 @pytest.mark.slow
@@ -126,6 +135,8 @@ async def test_the_warning_ends_with_strict(mesh):
     await mesh.service("api")
     mesh.gateway()
     await mesh.apply(SITE + password("paths: [/admin/*]"))
+    assert await details() == []
+    await mesh.apply(PERMISSIVE)
     assert await details() == ["port 15006 bypasses Password istio-system/a"]
     await mesh.apply(STRICT)
     assert await details() == []
@@ -139,4 +150,4 @@ def test_the_sidecar_is_asked_about_the_rewritten_path():
 
 def test_an_open_path_below_a_protected_prefix():
     text = resource("AuthorizationPolicy", "a", f"{{rules: [{NAMED}, {{to: [{{operation: {{paths: [/admin/a]}}}}]}}]}}")
-    assert admits_anybody(halves(text, scope_of(SHOP, "cluster.local")), 81, "/admin/any-name")
+    assert admits_anybody(halves(text + PERMISSIVE, scope_of(SHOP, "cluster.local")), 81, "/admin/any-name")

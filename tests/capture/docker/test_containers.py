@@ -67,6 +67,7 @@ def test_the_outsiders_of_a_bridge_are_the_machine_and_the_containers_without_a_
         interface="br-0123456789ab",
         labels={},
         subnets=("172.18.0.0/16", "fd00::/64"),
+        gateways=("172.18.0.1", "fd00::9"),
         outsiders=("172.18.0.1", "fd00::9", "172.18.0.5"),
         outsider_names=frozenset({"cache-1", "web_app"}),
     )

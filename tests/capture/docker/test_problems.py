@@ -20,6 +20,7 @@ from meshd.capture.docker.messages import Policies
 from meshd.capture.docker.plan import Failure, Plan, make_plan
 from meshd.capture.docker.problems import MachineState
 from meshd.capture.docker.rules import NftFeatures
+from meshd.protocol.messages.docker import BEHIND_PASSWORD
 from tests.support.builders.containers import LABELLED, container, state_of
 from tests.support.builders.scopes import HASH
 
@@ -176,6 +177,9 @@ def test_the_hint_for_an_open_network_fits_its_creator(labels, expected):
         ("a.test", 80, Policies(), "web: its published port 80 bypasses the gateway"),
         ("a.test", 22, Policies(), ""),
         ("a.test", 80, Policies(is_strict=True), ""),
+        ("a.test", 80, Policies(local_ports=(0,), open_ports=(80,)), "web: its published port 80 bypasses the gateway"),
+        ("a.test", 80, Policies(local_ports=(0,)), "web: its published port 80 refuses other machines"),
+        ("a.test", 22, Policies(is_strict=True, exceptions=(22,), local_ports=(22,)), "port 22 refuses other machines"),
         ("a.test/public", 80, Policies(), ""),
         ("b.test", 80, Policies(), ""),
     ],
@@ -183,7 +187,11 @@ def test_the_hint_for_an_open_network_fits_its_creator(labels, expected):
 def test_a_published_port_bypasses_a_password(site, published, policies, expected):
     labels = {INJECT: "true", "meshd.dev/ports": "80/http"}
     protected = container("old", labels | {"meshd.dev/host": "a.test", "meshd.dev/password": f"/admin ann:{HASH}"})
-    web = container("web", labels | {"meshd.dev/host": site}, published=(published,))
+    web = container("web", labels | {"meshd.dev/host": site}, published=(published,), bound=(f"{published}/tcp",))
     state = state_of(protected, web, project=None)
+    assert Policies.decode(policies.encode()) == policies
+    sidecars = make_plan(state).sidecars
+    assert BEHIND_PASSWORD in sidecars["old"].labels
+    assert (BEHIND_PASSWORD in sidecars["web"].labels) is (site == "a.test")
     notes = problems.find_notes(state, make_plan(state), MACHINE, {"web": policies})
     assert says((each.text for each in notes if each.is_warning), expected)

@@ -348,9 +348,9 @@ def test_no_token_stays_in_the_query(query: str, rest: bytes) -> None:
 
 
 def test_a_header_with_an_underscore_cannot_be_forged_with_a_hyphen() -> None:
-    request = exchange(headers=(("x_user", "root"), ("x-user", "root"), ("x.user", "a")))
+    request = exchange(headers=(("x_user", "root"), ("x-user", "root"), ("x.user", "root"), ("xauser", "a")))
     assert check(rule(claim_headers=(("x_user", "sub"),))).request(request) is None
-    assert dict(request.request.headers.items()) == {b"x.user": b"a"}
+    assert dict(request.request.headers.items()) == {b"xauser": b"a"}
 
 
 def test_an_explanation_loads_no_keys_and_ignores_the_token_of_a_preflight() -> None:

@@ -187,7 +187,8 @@ OLD = b"GET / HTTP/1.0\r\nHost: web.test\r\nx-forwarded-client-cert: URI=forged\
 @pytest.mark.parametrize("destination", [SERVICE, SERVER], ids=["two sidecars", "one sidecar"])
 async def test_http_10_bypasses_no_filter_of_the_receiver(nursery, autojump_clock, destination):
     sidecars = await Sidecars().start(nursery, service())
-    assert await sidecars.send(OLD, await sidecars.connect(destination)) == OLD
+    honest = OLD.replace(b"x-forwarded-client-cert", b"x-other")
+    assert await sidecars.send(honest, await sidecars.connect(destination)) == honest
     sidecars.load(
         service()
         + NEEDS_HTTP["tokens"].replace('"jwtRules"', '"selector": {"matchLabels": {"app": "web"}}, "jwtRules"')

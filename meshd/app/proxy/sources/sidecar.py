@@ -96,6 +96,7 @@ class SidecarSources:
             labels=tuple(_labels(workload).items()),
             app_ports=(settings.upstream.port,) if settings.upstream else (),
             app_host=_application_host(settings),
+            has_upstream=settings.upstream is not None,
             group=workload.group,
             envoy=bool(settings.envoy),
             dns=settings.dns is not None,

@@ -22,8 +22,9 @@ from meshd.config.kinds.security import MutualTLSMode, PeerAuthentication
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.model.settings import ROOT_NAMESPACE
-from meshd.protocol.messages.docker import ALL_PERMISSIVE, PERMISSIVE_PORTS, permissive_ports
+from meshd.protocol.messages.docker import ALL_PERMISSIVE, BEHIND_PASSWORD, PERMISSIVE_PORTS, permissive_ports
 from meshd.protocol.snapshot.filters import TokenRule, TokenRules
+from meshd.protocol.snapshot.listener import LocalOnly
 from meshd.text import json_object
 
 Policy = NamedResource[PeerAuthentication]
@@ -31,7 +32,7 @@ Policy = NamedResource[PeerAuthentication]
 
 @attrs.frozen
 class EffectiveMtlsMode:
-    """The mode of a port. ``policy`` is None if no policy sets it, so that Istio's default applies.
+    """The mode of a port. ``policy`` is None if no policy sets it, so that the default applies.
 
     ``path`` is the field that decides, ``spec.mtls.mode`` or ``spec.portLevelMtls["9090"].mode``. Without a policy, it
     is the label that decides, or "".
@@ -40,6 +41,8 @@ class EffectiveMtlsMode:
     mode: MutualTLSMode = MutualTLSMode.PERMISSIVE
     policy: Policy | None = None
     path: str = ""
+    local_only: LocalOnly | None = None
+    """Set if PERMISSIVE applies only to clients on the workload's machine, and all others need mutual TLS."""
 
 
 def peer_authentications_for(
@@ -105,7 +108,12 @@ def mode_at(
 
 
 def effective_mtls_mode(
-    policies: tuple[Policy, ...], namespace: str, labels: tuple[tuple[str, str], ...], port: int
+    policies: tuple[Policy, ...],
+    namespace: str,
+    labels: tuple[tuple[str, str], ...],
+    port: int,
+    *,
+    has_upstream: bool = False,
 ) -> EffectiveMtlsMode:
     """The mode of a workload's port, and the policy that sets it.
 
@@ -114,10 +122,12 @@ def effective_mtls_mode(
         namespace: The namespace of the workload.
         labels: The labels of the workload.
         port: The application's port.
+        has_upstream: Whether a sidecar with ``--upstream`` forwards this port. Its default is only for its own machine.
 
     The oldest policy of each scope counts: that of the mesh, that of the namespace, and that of the workload (with a
     matching selector). UNSET inherits the mode of the scope above, and the default is PERMISSIVE.
-    A container's label for its published ports replaces STRICT, unless the policy names the port.
+    A container's label for its published ports replaces STRICT, and a password restricts PERMISSIVE, unless the policy
+    names the port.
     """
     mode = EffectiveMtlsMode()
     of_root = (each for each in policies if each.namespace != namespace)
@@ -131,7 +141,11 @@ def effective_mtls_mode(
         if port_mtls is not None and port_mtls.mode is not MutualTLSMode.UNSET:
             return EffectiveMtlsMode(port_mtls.mode, workload, f'spec.portLevelMtls["{port}"].mode')
     if mode.mode is MutualTLSMode.STRICT and (ALL_PERMISSIVE in labels or port in permissive_ports(labels)):
-        return EffectiveMtlsMode(path=PERMISSIVE_PORTS)
+        mode = EffectiveMtlsMode(path=PERMISSIVE_PORTS)
+    if mode.mode is MutualTLSMode.PERMISSIVE and BEHIND_PASSWORD in labels:
+        return EffectiveMtlsMode(local_only=LocalOnly.PASSWORD)
+    if has_upstream and not mode.path:
+        return EffectiveMtlsMode(local_only=LocalOnly.UPSTREAM)
     return mode
 
 
