@@ -10,7 +10,9 @@ from tests.support.fakes.backends import answer
 from tests.support.mesh.nginx import SETTING, config_map, ingress
 from tests.support.mesh.proxies import GATEWAY, start_proxy
 
-FORGED = dict.fromkeys(("x-user", "x_user", "x-key", "x_key", "x-auth-email", "x_auth_email", "a-role"), "forged")
+FORGED = dict.fromkeys(
+    ("x-user", "x_user", "x.user", "x-key", "x_key", "x-auth-email", "x_auth_email", "a-role"), "forged"
+)
 KEPT = dict.fromkeys(("authorization", "cookie", "x-users", "x-authentic", "content-type"), "kept")
 RETURNED = "[X-User, x-key, 'x-auth-*', '*-role', 'auth*', '*-type', cookie]"
 

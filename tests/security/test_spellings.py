@@ -9,7 +9,7 @@ from meshd.policy.authz.rules import compile_scope
 from meshd.protocol.snapshot.rules import AuthorizationRule, Operation
 from meshd.request.exchange import Exchange
 from tests.support.builders.ambient import to
-from tests.support.builders.denials import BY_PATH
+from tests.support.builders.denials import ADMIN, BY_PATH
 from tests.support.builders.exchanges import connection
 from tests.support.builders.resources import http_gateway, mesh_config, resource
 from tests.support.builders.snapshots import exact
@@ -37,6 +37,17 @@ async def test_paths(nursery, autojump_clock, action, operation, denied, forward
     proxy.login.default = answer(403)
     assert [path for path in denied.split() if await proxy.status(path) != 403] == []
     assert [path for path in forwarded.split() if await proxy.status(f"{path}?next=/../admin") != 200] == []
+
+
+@pytest.mark.parametrize(
+    ("action", "values"),
+    [("DENY", {"values": ["/admin/*"]}), ("ALLOW", {"notValues": ["/admin/*"]}), ("DENY", {"notValues": ["/p/*"]})],
+)
+async def test_a_condition_on_the_path_with_its_query(nursery, autojump_clock, action, values):
+    rule = {"when": [{"key": "request.headers[:path]", **values}]}
+    proxy = await start_proxy(nursery, resource("AuthorizationPolicy", "a", {"action": action, "rules": [rule]}))
+    assert [path for path in ADMIN.split() if await proxy.status(f"{path}?a") != 403] == []
+    assert await proxy.status("/p/a%20b.css?next=/../admin/") == 200
 
 
 @pytest.mark.parametrize(("action", "field"), [("DENY", "paths"), ("CUSTOM", "paths"), ("ALLOW", "notPaths")])

@@ -60,7 +60,7 @@ def checked_headers(specification: ExternalAuthorization) -> list[str]:
 def forged_pattern(specification: ExternalAuthorization) -> str:
     """An expression for the headers that are removed before the check; "" if there are none.
 
-    Many servers read ``x_user`` as ``x-user``, so it includes such spellings.
+    Many servers read ``x_user`` or ``x.user`` as ``x-user``, so it includes such spellings.
     """
     names = _exact_names(specification.upstream_headers)
     patterns = [underscored_pattern(names)]
@@ -79,7 +79,7 @@ def _exact_names(matches: Iterable[StringMatch]) -> list[str]:
 
 
 def _any_separator(text: str) -> str:
-    return "[-_]".join(map(re.escape, re.split("[-_]", text)))
+    return "[^a-z0-9]".join(map(re.escape, re.split("[-_]", text)))
 
 
 def _wildcard_pattern(match: StringMatch, kept: set[str]) -> str:

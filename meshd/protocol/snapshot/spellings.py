@@ -18,7 +18,7 @@ from typing import Final
 import attrs
 
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from meshd.protocol.snapshot.rules import AuthorizationRule, Operation
+from meshd.protocol.snapshot.rules import AuthorizationRule, Condition, Operation
 
 MAX_DECODED_PATH_SIZE: Final = 4096
 """The readings of an ambiguous path of this size can take 5 ms. gunicorn accepts no longer request line."""
@@ -150,6 +150,8 @@ _SEVERAL_READINGS: Final = StringMatch(MatchKind.REGEX, r"(?i).*(?:[;\\]|%(?:2e|
 _ONE_READING: Final = StringMatch(MatchKind.REGEX, rf"(?i)(?:/\.*{_CHARACTER}(?:{_CHARACTER}|\.)*)*/?")
 _BEGINNING: Final = r"(?i)(?:[/\\]{2,}[^/\\]*)?"
 _ENDING: Final = f"(?:{_SEPARATOR}{_DOT}?)?{_PARAMETER}{_SPACES}"
+_QUERY: Final = r"(?:\?.*)?"
+_SINGLE_DOTS: Final = f"(?i:(?:{_DOT}?(?:[^.%?]|%(?:[013-9a-f][0-9a-f]|2[0-9a-df])))*{_DOT}?)"
 _DESCRIPTIONS: Final = {_ANY_PATH: "with '..'", _SEVERAL_READINGS: "ambiguous", _ONE_READING: "unambiguous"}
 
 
@@ -185,6 +187,33 @@ def with_path_expressions(operation: Operation, *, denies: bool) -> list[Operati
     if denies:
         return [*_with_ambiguous_paths(attrs.evolve(operation, paths=expressions))]
     return [attrs.evolve(operation, not_paths=expressions)]
+
+
+def with_target_expressions(condition: Condition, *, denies: bool) -> Condition:
+    """A condition on ``:path`` in which the values without a query are compared as ``paths`` and ``notPaths`` are."""
+    denied = condition.values if denies else condition.not_values
+    if pages := [match for match in denied if _is_page(match)]:
+        for expression in (*map(_path_expression, pages), _ANY_PATH):
+            before_query = expression.value.replace(".*", "[^?]*").replace("[^/", "[^?/")
+            denied += (StringMatch(MatchKind.REGEX, f"{before_query}{_QUERY}"),)
+    if not denies:
+        return attrs.evolve(condition, not_values=denied)
+    exempt = [
+        StringMatch(MatchKind.REGEX, f"{re.escape(match.value)}{_SINGLE_DOTS}{_QUERY}")
+        if match.kind is MatchKind.PREFIX and _is_page(match)
+        else match
+        for match in condition.not_values
+    ]
+    return Condition(condition.key, denied, tuple(exempt))
+
+
+def _is_page(match: StringMatch) -> bool:
+    return (
+        match.kind is not MatchKind.SUFFIX
+        and match.value.startswith("/")
+        and "?" not in match.value
+        and not names_spelling(match)
+    )
 
 
 def _allowed_operation(operation: Operation) -> Operation:

@@ -110,7 +110,6 @@ def _forward_authentication(column: int) -> str:
     fields = ("includeRequestHeadersInCheck", "includeAdditionalHeadersInCheck", "headersToUpstreamOnAllow")
     mesh["extensionProviders"][0]["envoyExtAuthzHttp"] |= {each: cell(LOGIN, each, column) for each in fields}
     documents["ConfigMap"]["data"]["mesh"] = json.dumps(mesh)
-    documents["HeaderPolicy"]["spec"]["rules"][0]["headers"]["request"]["remove"] = cell(LOGIN, "remove", column)
     return yaml.safe_dump_all(documents.values(), explicit_start=True)
 
 

@@ -38,7 +38,7 @@ from meshd.protocol.snapshot.filters import (
     WatchedPolicy,
 )
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from meshd.protocol.snapshot.spellings import with_all_spellings, without_other_spellings
+from meshd.protocol.snapshot.spellings import with_all_spellings, with_target_expressions, without_other_spellings
 
 MESH_DOMAIN_ALIAS: Final = "cluster.local"
 """This trust domain in a policy always means that of the mesh, whatever its name is (Istio)."""
@@ -290,11 +290,19 @@ class _RuleCompiler:
         annotation = policy.annotations.get(api.ALL_SPELLINGS)
         if annotation in FALSE:
             return rules
+        rules = tuple(map(self._cover_targets, rules))
         if annotation in TRUE:
             return tuple(map(without_other_spellings if self.allow else with_all_spellings, rules))
         return tuple(
             attrs.evolve(rule, operations=tuple(map(self._cover_spellings, rule.operations))) for rule in rules
         )
+
+    def _cover_targets(self, rule: AuthorizationRule) -> AuthorizationRule:
+        conditions = (
+            with_target_expressions(condition, denies=not self.allow) if condition.key == ":path" else condition
+            for condition in rule.pseudo_headers
+        )
+        return attrs.evolve(rule, pseudo_headers=tuple(conditions))
 
     def _cover_spellings(self, operation: Operation) -> Operation:
         denies_paths = operation.not_paths or (operation.paths and not self.allow)

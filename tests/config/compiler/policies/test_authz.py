@@ -335,9 +335,9 @@ def test_numbers_of_rules_stay_as_written() -> None:
 
 
 def test_pseudo_headers_are_conditions_of_their_own() -> None:
-    part = "{when: [{key: 'request.headers[:path]', values: ['/a*'], notValues: [/ab]}]}"
+    part = "{when: [{key: 'request.headers[:path]', values: ['/a*'], notValues: ['/a?b']}]}"
     assert rule(part) == AuthorizationRule(
-        pseudo_headers=(Condition(":path", (StringMatch(MatchKind.PREFIX, "/a"),), (exact("/ab"),)),)
+        pseudo_headers=(Condition(":path", (StringMatch(MatchKind.PREFIX, "/a"),), (exact("/a?b"),)),)
     )
     assert rule(part, tcp=True) == NEVER_MATCHING_RULE
     assert rule(part, tcp=True, deny=True) == AuthorizationRule()
