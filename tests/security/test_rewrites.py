@@ -252,7 +252,7 @@ async def test_a_bare_request_does_not_pass_as_tcp(nursery, autojump_clock, tmp_
     for pieces in ([line], [b"", line], [b"GET admin"], [b" GET\xa0admin \n"], [b"GET ad", b"min\n"], [b"\x1c", line]):
         assert not await arrives(*pieces), pieces
     for command in (b"*2\r\n$3\r\nGET\r\n$5\r\nadmin\r\n", b"get admin\r\n", b"PING\r\n" + line, b"\0\0\0\x08admin"):
-        assert await arrives(command), command
+        assert not await arrives(command), command
     proxy.load(protected_port(spec="secret: a, " + to("ports: ['80']")))
     assert await arrives(line)
 

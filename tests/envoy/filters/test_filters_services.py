@@ -53,7 +53,8 @@ def test_nobody_but_the_proxy_speaks_by_its_headers() -> None:
     )
     first, *_ = http_filters((TokenRules((rule,)),), (), fail_on_difference)
     [removal] = first["typed_config"]["mutations"]["request_mutations"]
-    assert removal == {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": "x[-_]user|x[-_]payload"}}}}
+    regex = "x[^a-z0-9]user|x[^a-z0-9]payload"
+    assert removal == {"remove_on_match": {"key_matcher": {"safe_regex": {"regex": regex}}}}
 
 
 def test_who_is_asked_by_grpc_is_spoken_to_by_http2() -> None:
