@@ -59,12 +59,10 @@ class LocalSitesFilter:
         return Denial(_DETAIL, REASON)
 
     def explain(self, traffic: Exchange | ConnectionInfo, record: Recorder) -> Reply | Denial | None:
-        if isinstance(traffic, ConnectionInfo):
-            host, client, refusal = traffic.server_name.encode(), traffic.peer.host, self.accept(traffic)
-        else:
-            host, client, refusal = traffic.request.authority, traffic.connection.peer.host, self.request(traffic)  # type: ignore[assignment]
-        if self._covers(host):
-            record(
-                filter_step(NAME, f"only for clients of the gateway's machine; this client is {client or 'unknown'}")
-            )
-        return refusal
+        host = traffic.server_name.encode() if isinstance(traffic, ConnectionInfo) else traffic.request.authority
+        if not self._covers(host):
+            return None
+        record(
+            filter_step(NAME, "this site responds only to clients of the gateway's machine; try another with --client")
+        )
+        return self.accept(traffic) if isinstance(traffic, ConnectionInfo) else self.request(traffic)

@@ -114,7 +114,8 @@ def test_from_an_empty_server(home: Path) -> None:
         make_blog_reachable()
         code, output = finished(home, "cert", "retry", BLOG)
         assert code == 0, output
-        assert until(lambda: status("/admin", BLOG), ignoring=OSError) == 200
+        assert until(lambda: status("/", BLOG), ignoring=OSError) == 200
+        assert status("/admin", BLOG) == 401
         assert finished(home, "unpublish", BLOG)[0] == 0
         until(lambda: status("/", BLOG, 80) == 404)
         assert status("/admin") == 401

@@ -9,6 +9,9 @@ import attrs
 import pytest
 import trio
 
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.hops import explain
+from meshd.analysis.explain.request import ExplainRequest, RequestOptions
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.passwords import SitePassword
 from meshd.config.documents.publish import Destination, Site, parse_site, resources_text, route_resources
@@ -277,3 +280,19 @@ async def test_the_redirect_to_https_precedes_a_login_page(nursery, autojump_clo
     proxy = await start_proxy(nursery, routes + LOGIN_PAGE, GATEWAY)
     assert await proxy.status("/page") == 301
     assert not [request for request in proxy.login.requests if b"/page" in request.target]
+
+
+@pytest.mark.parametrize(
+    ("text", "url", "client", "status"),
+    [
+        (published("shop.localhost"), "http://shop.localhost/", "", 0),
+        (published("shop.localhost"), "http://shop.localhost/", CLIENT, 403),
+        (sites(("a.test", ["/admin"], {})) + CATCH_ALL, "http://c.test/admin", "", 401),
+        *((routes + LOGIN_PAGE, "http://a.test/", "", 301) for routes in REDIRECTS.values()),
+    ],
+    ids=["own machine", "other machine", "other route", *REDIRECTS],
+)
+def test_explanations_agree(text, url, client, status):
+    config = MeshConfiguration.of((*SERVICES, *documents(text)))
+    request = ExplainRequest("GET", url, through="istio-ingressgateway", options=RequestOptions(client=client))
+    assert explain(config, request).status == status

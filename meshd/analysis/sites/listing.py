@@ -55,6 +55,8 @@ def listed_sites(
             route = SiteRoute(row, site, destination or Destination("", 0))
             if route.is_exempt:
                 options.append("--no-password")
+            if row.is_held:
+                options.append("(held back: see `meshd check`)")
             fields = {
                 "url": site_url(site, listen_ports),
                 "host": site.host,

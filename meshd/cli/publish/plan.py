@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from meshd.analysis.sites.coverage import Coverage, place_name, rule_hosts
+from meshd.analysis.sites.coverage import Coverage, SiteRoute, place_name, rule_hosts
 from meshd.analysis.sites.stored import (
     ROUTING_KINDS,
     Routes,
@@ -183,11 +183,7 @@ class Planner:
         routes = self._routes(site)
         self._check_not_redirected(site)
         is_first = not routes
-        old = next((each for each in routes if location(each) == location(site)), None)
-        if old is not None:
-            if (present := routes.pop(old)).host != destination.host and not self.force:
-                raise MeshdError(f"{location(site)} already routes to {present.host}: replace it with --force")
-            site = old if site.https is None else site
+        site = self._take_stored(site, destination, routes)
         if options.files is not None:
             site = attrs.evolve(site, https=True)
         schemes = {each.https for each in (*routes, site) if each.host == site.host} - {None}
@@ -200,13 +196,11 @@ class Planner:
         self._check_others(resolved, route_host(site))
         if is_first:
             self._check_wildcards(resolved)
-        passwords = [self._password(password, resolved, explicit=site.https is False)] if password else []
-        dropped = self._own_passwords(site) if options.drops_password else []
-        notes = tuple(self._password_notes(site, passwords, dropped))
         service = ProtectedService(destination, site.path if resolved.rewrite.strip_prefix else "")
-        if not passwords and not dropped:
-            stale = (row for row in self._own_passwords(site) if annotation_of(row, SERVICE_ANNOTATION) != str(service))
-            passwords = list(map(resource_of, stale))
+        new = [self._password(password, resolved, explicit=site.https is False)] if password else []
+        dropped = self._own_passwords(site) if options.drops_password else []
+        passwords = [] if dropped else new or self._outdated_passwords(site, service)
+        notes = tuple(self._password_notes(site, new, dropped))
         notes += tuple(self._moved_sites(resolved, routes, is_requested=bool(options.port)))
         alias = self._choose_alias(resolved, options.redirect_www)
         if alias:
@@ -224,6 +218,15 @@ class Planner:
             notes=notes,
         )
         return attrs.evolve(plan, notes=(*notes, *_coverage_notes(self._coverage_after(plan), site, service)))
+
+    def _take_stored(self, site: Site, destination: Destination, routes: Routes) -> Site:
+        """Remove the earlier version of a site from ``routes``. The result has its scheme, unless it has its own."""
+        old = next((each for each in routes if location(each) == location(site)), None)
+        if old is None:
+            return site
+        if (present := routes.pop(old)).host != destination.host and not self.force:
+            raise MeshdError(f"{location(site)} already routes to {present.host}: replace it with --force")
+        return old if site.https is None else site
 
     def check_protection(self, plan: Plan) -> Plan:
         """The plan with a note for what it makes public.
@@ -248,6 +251,11 @@ class Planner:
 
     def _own_passwords(self, site: Site) -> list[ObjectRow]:
         return [row for row, owner in self.stored.passwords(site.host) if owner.path == site.path]
+
+    def _outdated_passwords(self, site: Site, service: ProtectedService) -> list[Resource]:
+        """Those of a site that name another service or prefix, or none."""
+        rows = self._own_passwords(site)
+        return [resource_of(row) for row in rows if annotation_of(row, SERVICE_ANNOTATION) != str(service)]
 
     def _exempt_sites(self, site: Site, routes: Routes) -> set[str]:
         """Those of the routes that were published with ``--no-password``."""
@@ -471,6 +479,12 @@ def _coverage_notes(coverage: Coverage, site: Site, service: ProtectedService) -
                 places = first_names([place_name(route) + path for path in paths])
                 hint = "; `meshd publish` with --no-password --force ends this" if published_routes(route.row) else ""
                 yield f"the password for {annotation_of(row) or row.name} also covers {places}, which has the same service{hint}"
+    yield from _uncovered_routes(coverage, site, routes, service.destination)
+
+
+def _uncovered_routes(
+    coverage: Coverage, site: Site, routes: Sequence[SiteRoute], destination: Destination
+) -> Iterator[str]:
     protected = {route.site.host for route in routes if coverage.paths(route)}
     if site.host not in protected:
         return
@@ -478,7 +492,7 @@ def _coverage_notes(coverage: Coverage, site: Site, service: ProtectedService) -
         yield f"this password does not cover {first_names(exempt)}, which was published with --no-password"
     covered = {route.row for route in routes}
     for row in coverage.stored.rows:
-        if row not in covered and (hosts := _hosts_leading_to(row, service.destination) - protected):
+        if row not in covered and (hosts := _hosts_leading_to(row, destination) - protected):
             yield (
                 f"{title(row)} also leads to this service at {', '.join(sorted(hosts))}, without this password: "
                 "replace this route with `meshd publish`, or write a Password for it"

@@ -19,6 +19,7 @@ from meshd.errors import ConfigError
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.messages.builds import BUILD_CREATED
 from meshd.protocol.messages.docker import ContainerService
+from meshd.protocol.snapshot.filters import Scoped
 from meshd.request.exchange import Exchange
 from tests.support.builders.compiled import GATEWAY, compiled
 from tests.support.builders.scopes import HASH
@@ -34,6 +35,8 @@ def protected(site, password=ENTRY, service="shop"):
 
 def closed_urls(entries, urls):
     filters = compiled(tuple(each.document for each in entries), GATEWAY).listeners[0].chains[0].http.filters
+
+    filters = [each for each in filters if isinstance(each, Scoped)]
 
     def is_closed(url):
         host, _, path = url.encode().partition(b"/")
