@@ -156,6 +156,7 @@ class ContainerProxy:
         engine.deps.server_first.forget({address for each in state.peers for address in each.addresses})
         if self.plan.is_gateway:
             return
+        engine.deps.plaintext_clients.set_bridges(state.subnets, state.relays)
         instance = proxy.parts.status.instance
         container = Container(state.registered_host, state.ports, state.sites, state.password, state.long_polls)
         instance.set_container(container)
@@ -222,6 +223,7 @@ def policies_of(snapshot: Snapshot) -> messages.Policies:
     chains = _inbound_chains(snapshot)
     strict = {each.match.destination_port for each in chains if each.strict}
     others = {each.match.destination_port for each in chains} - strict
+    local_ports = {each.match.destination_port for each in chains if each.local_only}
     used = (spec for each in chains for spec in (*each.filters, *(each.http.filters if each.http else ())))
     fallbacks = (each.default_chain for each in snapshot.listeners if each.name == VIRTUAL_OUTBOUND)
     return messages.Policies(
@@ -229,6 +231,8 @@ def policies_of(snapshot: Snapshot) -> messages.Policies:
         checks_callers=any(isinstance(each, ACCESS_FILTERS) for each in used),
         is_strict=0 in strict,
         exceptions=tuple(sorted(others if 0 in strict else strict)),
+        local_ports=(0,) if 0 in local_ports else tuple(sorted(local_ports)),
+        open_ports=tuple(sorted(others - local_ports)) if 0 in local_ports else (),
     )
 
 

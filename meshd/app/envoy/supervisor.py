@@ -13,6 +13,7 @@ decisions of this process meanwhile.
     ├ EnvoyPatcher     applies EnvoyFilters, and loads Wasm modules (patches.py)
     ├ KeyServer        loads the keys of token issuers (keys.py)
     ├ PolicyServer     decides about the requests that Envoy asks about (policies.py)
+    ├ InboundServer    decides about the connections that Envoy asks about (inbound.py)
     └ _watch_identity  translates again when certificates change without a new configuration
 """
 
@@ -26,7 +27,7 @@ import socket
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -58,7 +59,7 @@ from meshd.envoy.ecds import FilterSeparator, disabled_filters
 from meshd.envoy.filters.jwt import KEYS_PATH
 from meshd.envoy.listeners import addressed_listeners
 from meshd.envoy.resources import FILTERS, KINDS, Resources
-from meshd.envoy.runtime import policies
+from meshd.envoy.runtime import inbound, policies
 from meshd.envoy.runtime.admin import TRAFFIC_STATISTICS, EjectionReporter, EnvoyAdmin, wait_idle
 from meshd.envoy.runtime.binary import ENVOY_LEVELS, command, find
 from meshd.envoy.runtime.modules import load
@@ -445,8 +446,14 @@ class EnvoyDataPlane:
             self._admin.close()
             shutil.rmtree(folder, ignore_errors=True)
 
+    @cached_property
+    def _inbound(self) -> inbound.InboundServer:
+        return inbound.InboundServer(self._engine.deps)
+
     async def _handle(self, stream: ServerStream) -> None:
-        if stream.request.target in policies.METHODS:
+        if inbound.HEADER in stream.request.headers:
+            await self._inbound.handle(stream)
+        elif stream.request.target in policies.METHODS:
             await self._policies.handle(stream)
         elif stream.request.path == KEYS_PATH.encode():
             await self._keys.handle(stream)
