@@ -49,7 +49,7 @@ from meshd.config.model.secrets import automatic_hosts
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.control.kubernetes.rollouts import RolloutReporter
-from meshd.control.registry.proxies import ProxySource
+from meshd.control.registry.proxies import REGISTRATIONS, ProxySource
 from meshd.control.registry.status import deviation_findings, duplicate_name_findings, named_problems, problem_findings
 from meshd.control.releases.rollouts import Rollouts
 from meshd.control.sources.files import wait_until
@@ -193,6 +193,10 @@ class ConfigPipeline:
         if incoming.name == self.store.source.name:
             self._read_version.update(self._merger.changed_documents(incoming.name))
             self._stale_reason = incoming.stale
+            if incoming.hold != self._components.nodes.sites.hold:
+                self._components.nodes.set_hold(incoming.hold)
+                # A start must not publish the hosts of containers from before the hold was known.
+                self._merger.expect(REGISTRATIONS)
 
     async def _catch_up(self) -> None:
         """Wait until all that the store holds now is published."""
