@@ -6,6 +6,7 @@ import pytest
 
 from meshd.app.proxy.ports import reserve_sidecar_ports
 from meshd.app.settings import ListenAddress, SidecarSettings
+from meshd.net.access import PortAccess, TrustedUsers
 from meshd.net.address import Address, is_loopback
 from meshd.proxy.admin.server import AllowedHosts, allowed_hosts
 from tests.support.fakes.process import memory_dependencies
@@ -38,16 +39,17 @@ async def test_an_inbound_side_is_for_others(caplog: pytest.LogCaptureFixture) -
 
 
 def test_names_of_the_admin_interface(caplog: pytest.LogCaptureFixture) -> None:
-    names = allowed_hosts(Address("127.0.0.1", 15000), "box")
+    names = allowed_hosts(Address("127.0.0.1", 15000), "box", PortAccess())
     assert names == AllowedHosts()
     assert names.accepts("localhost")
     assert not names.accepts("box")
     assert not names.accepts("10.0.0.1")
+    allowed_hosts(Address("0.0.0.0", 15000), "box", PortAccess(TrustedUsers(1000, 1000)))
     assert WARNED not in caplog.text
-    names = allowed_hosts(Address("0.0.0.0", 15000), "Box")
+    names = allowed_hosts(Address("0.0.0.0", 15000), "Box", PortAccess())
     assert all(names.accepts(host) for host in ("localhost", "box", "10.0.0.1", "fe80::1"))
     assert not names.accepts("evil.example")
     assert not names.accepts("")
     assert WARNED in caplog.text
-    assert allowed_hosts(Address("Admin.test", 15000), "box").accepts("admin.test")
-    assert allowed_hosts(None, "box") == AllowedHosts()
+    assert allowed_hosts(Address("Admin.test", 15000), "box", PortAccess()).accepts("admin.test")
+    assert allowed_hosts(None, "box", PortAccess()) == AllowedHosts()

@@ -120,7 +120,10 @@ def test_a_registry_and_a_store_that_cannot_be_read(machines: JoinedMachines) ->
         expect(home, "error", "the configuration store cannot be read", "--store")
 
 
-def test_an_open_console(machines: JoinedMachines) -> None:
+def test_an_open_console(machines: JoinedMachines, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Outside containers, clients of other machines need a credential.
+    for name in ("KUBERNETES_SERVICE_HOST", "POD_IP"):
+        monkeypatch.setenv(name, "10.0.0.1")
     port = free_port()
     control, _ = machines.start("--console", f":{port}")
     control.wait_for("WARNING the console at .* is open to the network")

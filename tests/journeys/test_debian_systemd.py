@@ -223,6 +223,24 @@ meshd analyze >&2
 journalctl --sync
 journalctl --unit meshd-control | grep 'a policy was removed' | grep -o '/p-.'
 """
+USERS = """
+cd /run/test
+dpkg --force-unsafe-io --install first.deb >&2
+mkdir /etc/systemd/system/meshd-.service.d
+printf '[Service]\\nTimeoutStartSec=infinity\\n' >/etc/systemd/system/meshd-.service.d/slow.conf
+systemctl daemon-reload
+echo MESHD_SIDECAR_PORT_OFFSET=1000 >/etc/meshd/sidecar-hello.env
+systemctl start meshd-control meshd-sidecar@hello meshd-gateway
+useradd anna
+statuses() {
+    for page in 15014/debug/nodes 15000/listeners 16000/listeners 16090/stats/prometheus; do
+        setpriv --reuid $1 curl --silent --output /dev/null --write-out '%{http_code} ' http://127.0.0.1:$page
+    done | xargs echo $1
+}
+for user in root meshd anna; do statuses $user; done
+usermod -aG meshd anna
+statuses anna
+"""
 HELLO = "Hello, spiffe://cluster.local/ns/istio-system/sa/istio-ingressgateway!"
 
 
@@ -258,6 +276,12 @@ def test_a_canary_release_continues_through_an_upgrade_and_a_rollback(tmp_path: 
     save = f"cat >/run/test/canary.py <<'END'\n{Path(canary_scenario.__file__).read_text()}END"
     output, logs = boot_with_last_release(tmp_path, save + CANARY)
     assert output == ["0 0 0 0 0"], logs
+
+
+def test_the_units_trust_only_root_and_their_own_user_and_group(tmp_path: Path) -> None:
+    output, logs = boot(tmp_path, USERS, first=__version__)
+    expected = ["root 200 200 200 200", "meshd 200 200 200 200", "anna 401 403 403 200", "anna 200 200 200 200"]
+    assert output == expected, logs
 
 
 def test_the_everyday_jobs(tmp_path: Path) -> None:

@@ -33,6 +33,7 @@ from meshd.cli.check.machine import (
 )
 from meshd.cli.check.state import LIMITS, inspect_machine, problem_kind_of
 from meshd.cli.clients.control import (
+    ConsoleRefused,
     ControlPlaneNotFound,
     default_state,
     find_local_control_plane,
@@ -148,6 +149,8 @@ def _outage_lines(error: StartError, now: float, *, is_local: bool) -> Iterator[
         problem, _, hint = str(error).partition(": ")
     elif isinstance(error, ReleaseTooOldError):
         problem, hint = error.problem, UPGRADE_HINT
+    elif isinstance(error, ConsoleRefused):
+        problem, _, hint = str(error).partition("; ")
     else:
         problem, hint = str(error), hint_for(problem_kind_of(error))
     yield Line(CONTROL, ERROR, problem, hint=hint)

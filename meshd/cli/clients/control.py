@@ -49,6 +49,10 @@ class ControlPlaneNotFound(StartError):
     """This user has no control plane that a request could go to. The message has the form ``problem: hint``."""
 
 
+class ConsoleRefused(StartError):
+    """A console needs a credential. The message has the form ``problem; hint``."""
+
+
 def belongs_to_systemd() -> bool:
     """Whether systemd runs the control plane of this machine, and this command does not run as its user."""
     return not os.environ.get("MESHD_RUNTIME_DIR") and ENABLED_UNIT.is_symlink()
@@ -287,7 +291,8 @@ def request_error(
             text = f"{service.name} is older than this command and does not support {missing}: update it"
             text = f"{text}, or {fallback_hint}" if fallback_hint else text
         elif error.status == 401 and service.url.endswith("/debug/"):
-            text = f"{text}; commands send no credential to a console, so use `meshd login`, and omit --control"
+            hint = "commands send no credential to a console, so use `meshd login`, and omit --control"
+            return ConsoleRefused(f"{text}; {hint}", exit_code=UNREACHABLE)
         elif error.status == 404:
             text = f"{service.name} is not a control plane: another server responds there"
     return StartError(text, exit_code=UNREACHABLE)

@@ -114,7 +114,7 @@ async def watch(
 ) -> None:
     """Poll the proxies, and show their new records. ``find_new`` finds new proxies; it raises StartError when there is none at all."""
     started = searched_at = trio.current_time()
-    overflow_reported = False
+    is_first, overflow_reported = True, False
     while True:
         now = trio.current_time()
         if find_new is not None and now >= searched_at + RETRY_INTERVAL:
@@ -124,8 +124,9 @@ async def watch(
         records = await _poll(proxies, options, now - started + options.since, notify)
         for proxy, record in records:
             show(proxy, record)
-        if now == started and all(tapped.problem for tapped in proxies):
+        if is_first and all(tapped.problem for tapped in proxies):
             raise StartError("no proxy responds", exit_code=UNREACHABLE)
+        is_first = False
         if not options.follow:
             if not records:
                 notify("the proxies have no record of such a request")

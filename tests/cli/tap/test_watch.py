@@ -101,8 +101,11 @@ async def test_a_proxy_that_begins_later_is_seen_and_a_silent_one_told_of_once(
         def show(proxy: AdminEndpoint, record: Mapping[str, Any]) -> None:
             seen.append(f"{proxy.name} {record['path']}")
 
+        # With a real clock, no two readings are equal.
+        autojump_clock.rate = 1
         with pytest.raises(StartError, match="no proxy responds"):
-            await watch([TappedProxy(gone, client)], TapOptions(()), show, told.append)
+            await watch([TappedProxy(gone, client)], TapOptions((), follow=False), show, told.append)
+        autojump_clock.rate = 0
         told.clear()
         silent = TappedProxy(gone, client)
         silent.due = trio.current_time() + 1

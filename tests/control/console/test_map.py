@@ -247,6 +247,15 @@ def test_a_private_console_asks_for_a_credential_and_keeps_it_in_the_tab(look: O
     page.get_by_role("link", name="reviews, service").wait_for()
 
 
+def test_another_user_learns_how_to_get_access(look: Open, control: FakeControl) -> None:
+    refusal = {"code": "untrusted_user", "message": "the user anna is not in the group", "mend": "run `sudo usermod`"}
+    control.answers["/debug/graph"] = (401, refusal)
+    page = look()
+    page.get_by_text("the user anna is not in the group").wait_for()
+    page.get_by_text("sudo usermod").wait_for()
+    page.get_by_label("Operator credential").wait_for()
+
+
 def test_a_control_plane_that_goes_is_told_and_what_was_known_stays(look: Open, control: FakeControl) -> None:
     page = look()
     page.get_by_role("link", name="reviews, service").wait_for()
