@@ -15,8 +15,8 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64encode
-from collections.abc import Callable, Collection, Mapping
-from functools import lru_cache
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import lru_cache, partial
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
@@ -48,8 +48,8 @@ NAME_ENDINGS: Final = ("key", "keys", "code", "pass", "pw", "sig", "otp", "sid",
 """These are also parts of ordinary words, such as ``keyword`` and ``design``, so they count only at the end of a name."""
 _SECRET_NAME: Final = re.compile(rf"{'|'.join(NAME_PARTS)}|(?:{'|'.join(NAME_ENDINGS)})[0-9\]\[]*$")
 _LOOKALIKES: Final = re.compile(
-    r"""(?x) author(?!i[sz]) | authority | bypass | compass | (?:www|proxy)-authenticate | allow.?credentials
-    | (?:idempotency|websocket|public|sort|cache|topology).?key
+    r"""(?x) author(?!i[sz]) | authority | request\.auth\. | bypass | compass | (?:www|proxy)-authenticate | allow.?credentials
+    | (?:idempotency|websocket|public|sort|cache|topology|descriptor).?key
     | (?:zip|post|postal|country|lang|language|currency|status|error|exit|response|http|bar|uni|en|de).?code"""
 )
 _DESCRIBES_SECRET: Final = re.compile(
@@ -93,7 +93,10 @@ def compared_header(attribute: object) -> str:
 # URLs and other texts.
 
 _USERINFO: Final = re.compile(r"(?<=//)[^/?#\s\"']+(?=@)")
-_PARAMETER: Final = re.compile(r"(?<=[?&;#])([^?&;#=\s\"']++)=([^&#\s\"']++)")
+_PARAMETER: Final = re.compile(
+    r"""(?<=[?&;#])([^?&;#=\s"']++)=((?>[^&#\s"',:]++|[,:](?!\s)|'(?![\s,;:)]|$)|"(?![\s,:}\]]|$))++)"""
+)
+"""A value may have quotes and punctuation, but not those that follow a URL in a sentence or in JSON."""
 _JWT: Final = re.compile(r"eyJ[\w.-]{8,}+")
 """JSON in base64, above all tokens (RFC 7519)."""
 _MAY_HAVE_SECRET: Final = re.compile(r"[=:@$\s{]|eyJ|meshd(?:op)?1\.|local\.")
@@ -110,20 +113,18 @@ _FORMS: Final = (
 )
 """The group of each is the secret."""
 _QUOTED: Final = r""""(?>[^"\\\n]|\\.)*+"|'(?>[^'\\\n]|\\.)*+'"""
-_WORD: Final = rf"""{_QUOTED}|[^\s,;&"'}}\])]++"""
+_VALUE: Final = re.compile(rf"""{_QUOTED}|[^\s,;&"'}}\])]++""")
 _ASSIGNMENTS: Final = (
     # password: x, token=x, "api-key": "x", headers["x-token"] == "x". A failed match masks its values itself.
-    re.compile(
-        rf"""(?<![\w./|?&#-])(?<!header )(?<!parameter )([\w.-]++)["'\])]{{0,3}} ?(?:[=!]=|=|:(?=[\s"'])) *+(?=({_WORD}))"""
-    ),
+    re.compile(r"""(?<![\w./|?&#-])(?<!header )(?<!parameter )([\w.-]++)["'\])]{0,3} ?(?:[=!~]=|=|:(?=[\s"'])) *+"""),
     # add("x-api-key", "x") in a script
-    re.compile(rf"""\(["']([\w-]++)["'], *+(?=({_QUOTED}))"""),
+    re.compile(r"""\(["']([\w-]++)["'], *+(?=["'])"""),
     # --password x
-    re.compile(rf"""(?<![\w-])(--[\w-]++) ++(?!-)(?=({_WORD}))"""),
+    re.compile(r"(?<![\w-])(--[\w-]++) ++(?!-)"),
     # proxy_set_header X-Api-Key x; in a snippet for nginx
-    re.compile(rf"""\b(?:\w+_header|set) ++\$?([\w-]++) ++(?=({_QUOTED}|[^\s;]++))"""),
+    re.compile(r"\b(?:\w+_header|set) ++\$?([\w-]++) ++"),
 )
-"""The groups are a name and its value. The value is not consumed, because it may contain the next name."""
+"""The group of each is a name, and its value follows the match."""
 _PLACEHOLDERS: Final = re.compile(
     r"(?i:bearer|basic)? *(?:%[A-Z_]+(?:\([^)]*\))?%|\$[a-z_]\w*|\$\{\w+\}|\*+|\(hidden(?:-value|, changed)?\)?)?"
 )
@@ -168,16 +169,27 @@ def mask_text(text: str, names: Collection[str] = (), hide: Hide = _stars) -> st
     text = mask_url(text, names, hide)
     spans = [match.span(1) for form in _FORMS for match in form.finditer(text)]
     for assignment in _ASSIGNMENTS:
-        for match in assignment.finditer(text):
-            if is_secret_name(match[1]) and match[1].lower() not in _AMBIGUOUS_WORDS:
-                start, end = match.span(2)
-                spans.append((start + 1, end - 1) if text[start] in "\"'" else (start, end))
+        spans += _assigned_secrets(assignment, text)
     pieces, position = list[str](), 0
     for start, end in sorted(spans, key=lambda span: (span[0], -span[1])):
         if end > position and not _PLACEHOLDERS.fullmatch(text, start, end):
             pieces += (text[position:start], hide(text[start:end]))
             position = end
     return "".join(pieces) + text[position:]
+
+
+def _assigned_secrets(assignment: re.Pattern[str], text: str) -> Iterator[tuple[int, int]]:
+    """The positions of the values that follow a secret name, without their quotes."""
+    position = 0
+    while match := assignment.search(text, position):
+        position = match.end()
+        if (
+            is_secret_name(match[1])
+            and match[1].lower() not in _AMBIGUOUS_WORDS
+            and (value := _VALUE.match(text, position))
+        ):
+            start, position = value.span()
+            yield (start + 1, position - 1) if text[start] in "\"'" else (start, position)
 
 
 _AMBIGUOUS_WORDS: Final = frozenset({"key", "keys", "code", "auth", "session", "tokens", "secrets", "signature"})
@@ -234,6 +246,19 @@ def mask_quotes(message: str, secrets: Collection[str]) -> str:
     return re.sub(r"""(?<!\w)(["'])((?:(?!\1).){79}(?= )|(?:(?!\1).)+(?=\1))\1?""", mask_quoted, message)
 
 
+def mask_error(message: str, arguments: Iterable[str] = ()) -> str:
+    """An error of a command. It may quote a URL from the arguments, or only a part of one."""
+    secrets: set[str] = set()
+    for text in (message, *arguments):
+        mask_url(text, hide=partial(_note, secrets))
+    return mask_url(mask_quotes(message, secrets))
+
+
+def _note(secrets: set[str], secret: str) -> str:
+    secrets.add(secret)
+    return MASK
+
+
 def mask_output(output: str, environment: Mapping[str, str]) -> str:
     """The output of a program without any part of the secrets in its variables, also if they are encoded."""
     values = [value for name, value in environment.items() if value and is_secret_name(name)]
@@ -270,10 +295,11 @@ _SETTINGS_FIELDS: Final = frozenset({"settings", "params", "pluginConfig", "conf
 """Fields with the settings of a user's own program."""
 _REFERENCE_FIELDS: Final = frozenset(
     {"secret", "secrets", "key", "keys", "privateKey", "private_key", "passwords", "cookie", "cookies", "fromCookies"}
-    | {"hash_key", "metadata_key", "key_hashes", "credential", "code", "inline_code", "inlineCode", "status_code"}
+    | {"hash_key", "metadata_key", "key_hashes", "credential", "inline_code", "inlineCode", "status_code"}
     | {"sessionAffinity", "imagePullSecret", "payload_in_metadata", "from_cookies", "shadow_rules_stat_prefix"}
 )
 """Outside of the fields above, these have the name of a Secret, a file or a cookie, or a script."""
+_LABEL_FIELDS: Final = frozenset({"labels", "matchLabels", "sourceLabels", "selector"})
 _NAME_FIELDS: Final = ("name", "key", "subject", "source", "header_name")
 _VALUE_FIELDS: Final = frozenset(
     {"value", "values", "notValues", "not_values", "default", "defaultValue", "default_value", "operand", "texts"}
@@ -295,6 +321,8 @@ _STRUCTURE_FIELDS: Final = frozenset({"kind", "type", "@type", "name", "envName"
 _PRIVATE_JWK_FIELDS: Final = frozenset({"k", "d", "p", "q", "dp", "dq", "qi"})
 _POLICY_FIELDS: Final = frozenset({"permissions", "principals"})
 """The rules of Envoy's RBAC filter."""
+_HEADER_STATE: Final = f"meshd.by.{b'request.headers['.hex()}"
+"""The beginning of the key under which Envoy keeps a header for an access list (``envoy/filters/attributes.py``)."""
 _COLLECTOR_FIELDS: Final = frozenset(
     {"collector", "extensionProviders", "initial_metadata", "collector_service", "http_service"}
 )
@@ -313,9 +341,10 @@ class _Place:
     in_collector: bool = False
     is_login: bool = False
     in_password: bool = False
+    has_labels: bool = False
 
     def enter(self, field: str) -> _Place:
-        if field not in _PLACE_FIELDS and not self.has_headers:
+        if field not in _PLACE_FIELDS and not (self.has_headers or self.has_labels):
             return self
         in_collector = self.in_collector or field in _COLLECTOR_FIELDS
         return _Place(
@@ -325,10 +354,13 @@ class _Place:
             in_collector,
             self.is_login or (in_collector and field in _LOGIN_FIELDS),
             self.in_password,
+            field in _LABEL_FIELDS,
         )
 
 
-_PLACE_FIELDS: Final = _HEADER_FIELDS | _SETTINGS_FIELDS | _POLICY_FIELDS | _COLLECTOR_FIELDS | _LOGIN_FIELDS
+_PLACE_FIELDS: Final = (
+    _LABEL_FIELDS | _HEADER_FIELDS | _SETTINGS_FIELDS | _POLICY_FIELDS | _COLLECTOR_FIELDS | _LOGIN_FIELDS
+)
 
 
 @attrs.define
@@ -410,12 +442,12 @@ class _Masker:
         if header := compared_header(fields.get("key")):
             self.found_names.add(header)
             return _VALUE_FIELDS
+        if str(fields.get("key")).startswith(_HEADER_STATE):
+            return _VALUE_FIELDS
         if fields.get("kind") == "Secret":
             return ("data", "stringData")
         if "kty" in fields:
             return _PRIVATE_JWK_FIELDS
-        if "issuer" in fields or "keys" in fields or "keys_url" in fields:
-            self._note_token_places(fields)
         if _is_mixer_list(fields):
             return ("overrides", "entries")
         if "operand" in fields and is_secret_name(str(fields.get("value"))):
@@ -432,16 +464,11 @@ class _Masker:
             return {*_VALUE_FIELDS, "match"} if place.has_headers else _VALUE_FIELDS - {"prefix", "regex"}
         return ()
 
-    def _note_token_places(self, rule: Mapping[Any, Any]) -> None:
-        for field in ("headers", "parameters", "fromHeaders", "fromParams"):
-            places = rule.get(field)
-            for place in places if isinstance(places, tuple) else ():
-                name = place[0] if isinstance(place, tuple) else getattr(place, "name", place)
-                self.found_names.add(str(name).lower())
-
     def _mask_field(self, field: str, value: Any, place: _Place) -> Any:
         if field in _STRUCTURE_FIELDS and isinstance(value, str):
             return mask_text(value, (), self.hide)
+        if (field == "code" and not place.has_headers) or (place.has_labels and "/" not in field):
+            return self.mask(value, place.enter(field))
         is_chosen = place.has_headers or place.has_settings
         if is_chosen and field not in _NAME_FIELDS and field not in _VALUE_FIELDS and isinstance(value, str):
             return (
@@ -510,12 +537,7 @@ def mask_data(value: Any, names: Collection[str] = (), hide: Hide = _stars) -> A
 def secrets_in(value: Any) -> set[str]:
     """The secret values in plain data, or in the objects of a resource."""
     found: set[str] = set()
-
-    def note(secret: str) -> str:
-        found.add(secret)
-        return MASK
-
-    mask_data(value, hide=note)
+    mask_data(value, hide=partial(_note, found))
     return found
 
 
@@ -533,7 +555,7 @@ def has_hidden_secrets(value: Any) -> bool:
 
 
 def secret_names_in(value: Any) -> frozenset[str]:
-    """The headers and parameters that the objects of resources or snapshots compare, or use for tokens."""
+    """The headers and parameters that the objects of resources or snapshots compare, or set to a token."""
     masker = _Masker(_stars)
     masker.mask(value)
     return frozenset(masker.found_names)

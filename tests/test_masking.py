@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
+import time
 
 import pytest
 
-from meshd.masking import mask_data, mask_file
+from meshd.masking import is_secret_name, mask_data, mask_file, mask_header, mask_quotes, mask_set_header, mask_url
 
 PEM = "-----BEGIN {0}PRIVATE KEY-----\nhush\nhush\n-----END {0}PRIVATE KEY-----"
 
@@ -74,3 +75,83 @@ def test_a_configuration_stays_legible() -> None:
     listener = {"name": "0.0.0.0_80", "headers": [{"name": "end-user", "match": {"value": "jason"}}], "port": 80}
     assert mask_data(listener) == listener
     assert mask_data({"name": "x-api-key", "n": 3}) == {"name": "x-api-key", "n": 3}
+
+
+@pytest.mark.parametrize(
+    "name", ["PHPSESSID", "authCode", "x-goog-api-key", "password2", "SECRET_KEY_BASE", "--notify", "user[password]"]
+)
+def test_secret_names(name: str) -> None:
+    assert is_secret_name(name)
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["author", "keyword", "design", "zip_code", "token_type", "--token-file", "x-auth-request-user", "idempotency-key"],
+)
+def test_names_that_only_look_secret(name: str) -> None:
+    assert not is_secret_name(name)
+
+
+@pytest.mark.parametrize(
+    ("url", "shown"),
+    [
+        ("/a?q=a+b&token=x&page=2", "/a?q=a+b&token=***&page=2"),
+        ("/a?token=&page", "/a?token=&page"),
+        ("/a?next=%2Fb%3Fpage%3D2", "/a?next=%2Fb%3Fpage%3D2"),
+        ("/a?mail=ann@shop.test", "/a?mail=ann@shop.test"),
+        ("https://shop.test/@ann", "https://shop.test/@ann"),
+        ("redis://ann:p@ss@db/0", "redis://***@db/0"),
+        ("/a?password=it's;x&b=1", "/a?password=***&b=1"),
+        ('/a?token="x"&b=1', "/a?token=***&b=1"),
+    ],
+)
+def test_a_url_loses_only_its_secrets(url: str, shown: str) -> None:
+    assert mask_header(":path", url) == shown
+
+
+@pytest.mark.parametrize("value", ["west", "%REQ(authorization)%", "max-age=31536000; includeSubDomains", "v1.2.3-rc1"])
+def test_an_ordinary_value_of_a_header_stays(value: str) -> None:
+    assert mask_set_header("x-a", value) == value
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        'handle:headers():add("x-api-key", "hush")',
+        'if handle:headers():get("x-api-key") ~= "hush" then',
+        'request.headers["x-token"] == "hush"',
+        "proxy_set_header X-Api-Key hush;",
+        'if ($http_x_api_key != "hush") { return 403; }',
+        "curl --password hush",
+    ],
+)
+def test_a_script_loses_the_values_of_secret_names(script: str) -> None:
+    assert mask_data({"code": script}) == {"code": script.replace("hush", "***")}
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        {"key": "request.auth.claims[group]", "values": ["admin"]},
+        {"key": "request.headers[user-agent]", "values": ["curl*"]},
+        {"by": "remote.ip", "entries": ["192.0.2.1"]},
+        {"selector": {"matchLabels": {"auth": "on"}}},
+        {"name": "auth", "match": {"path": {"kind": "prefix", "value": "/login"}}},
+        {"credentialName": "web", "secret": "keys", "privateKey": "/etc/web.key"},
+    ],
+)
+def test_references_and_public_conditions_stay(value: object) -> None:
+    assert mask_data(value) == value
+
+
+def test_a_short_secret_is_masked_only_in_quotes() -> None:
+    assert mask_quotes("the admin wrote 'admin' and \"other\"", ["admin"]) == "the admin wrote '***' and \"other\""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", ["a=", "token=", 'token="', "?a=", "//a", "--a ", "' ", "cookie: ", "a_", "%253F"])
+def test_a_long_text_of_a_client_takes_little_time(part: str) -> None:
+    text = part * (60_000 // len(part))
+    started = time.process_time()
+    mask_quotes(mask_url(mask_header("x-a", text)), ["a-long-secret"])
+    assert time.process_time() - started < 1.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from typer import BadParameter
 from typer.core import TyperCommand, TyperGroup
 
 from meshd.cli.options.sections import SECTIONS, group_options
@@ -30,6 +31,18 @@ class Command(TyperCommand):
 
 class Group(TyperGroup):
     """A group of commands. Its help shows the complete first sentence of each description."""
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run a command. The error about an invalid value quotes it, and it may be a URL with a password."""
+        arguments = list(ctx.args)
+        try:
+            return super().invoke(ctx)
+        except BadParameter as error:
+            # Only a command that fails needs this module.
+            from meshd.masking import mask_error
+
+            error.message = mask_error(error.message, arguments)
+            raise
 
     def format_commands(self, _ctx: Any, formatter: Any) -> None:
         """The list of the commands."""

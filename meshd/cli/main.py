@@ -203,7 +203,7 @@ def discard_output() -> None:
 def fail(error: MeshdError) -> NoReturn:
     """Print one line that says what is wrong, and exit."""
     # Only a command that fails needs this module.
-    from meshd.masking import mask_url
+    from meshd.masking import mask_error
 
-    journal.report(f"meshd: {mask_url(str(error))}", journal.ERROR)
+    journal.report(f"meshd: {mask_error(str(error), sys.argv)}", journal.ERROR)
     sys.exit(error.exit_code if isinstance(error, (StartError, ConfigError)) else 1)

@@ -35,7 +35,7 @@ def _alternatives(words: Sequence[str]) -> Iterator[str]:
 # A percent sign would end the operator. In a URL inside of a parameter, "=" and "@" are escaped.
 _EQUALS: Final = r"(?:=|\x253d)"
 _SECRET_QUERIES: Final = (
-    *(rf"(?i)\?\C*(?:{words})[\w.\x25-]*{_EQUALS}" for words in _alternatives(NAME_PARTS)),
+    *(rf"(?i)\?\C*(?:{words})[\w.\x25\]\[-]*{_EQUALS}" for words in _alternatives(NAME_PARTS)),
     *(rf"(?i)(?:{words})[\d\]\[]*{_EQUALS}" for words in _alternatives(NAME_ENDINGS)),
     r"eyJ|(?i://|\x252f\x252f)[^/&]*(?:@|\x2540)",
 )

@@ -21,7 +21,7 @@ def masked_explanation(explanation: Explanation, mesh: Mesh) -> Explanation:
     names: Collection[str] = ()
     if any(hop.call.headers or hop.decision.headers for hop in hops):
         namespaces = {mesh.root_namespace, *(hop.view.scope.namespace for hop in hops)}
-        policies = (*mesh.authorization_policies, *mesh.request_authentications, *mesh.extensions)
+        policies = (*mesh.authorization_policies, *mesh.extensions)
         names = secret_names_in([policy.resource for policy in policies if policy.namespace in namespaces])
     secrets = {
         value

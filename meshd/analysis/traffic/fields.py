@@ -77,7 +77,7 @@ def comparing_rules(mesh: Mesh) -> tuple[NamedResource[Any], ...]:
 
 
 def secret_names_of(*rules: NamedResource[Any]) -> frozenset[str]:
-    """The headers and parameters that are secret only because these rules compare them, or use them for tokens."""
+    """The headers and parameters that are secret only because these rules compare them, or set them to a token."""
     # Most routes set no header, and a large mesh has thousands of them.
     resources = [rule.resource for rule in rules if rule.kind != "VirtualService" or _sets_headers(rule.resource)]
     return frozenset(name for name in secret_names_in(resources) if not is_secret_name(name))

@@ -18,6 +18,7 @@ import trio
 from meshd.caches import put_newest
 from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError
+from meshd.masking import mask_url
 from meshd.net.address import Address
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Service, ServiceError, origin_of
@@ -94,7 +95,7 @@ class AdapterServices:
             raise ConfigError("requests to servers are not possible here")
         scheme, host, port = origin
         url = f"{scheme}://{Address(host, port)}"
-        return ServiceClient(Service(f"the server at {url}", url, external=True), client_context(deps))
+        return ServiceClient(Service(f"the server at {mask_url(url)}", url, external=True), client_context(deps))
 
 
 log = logging.getLogger(__name__)

@@ -22,6 +22,7 @@ import trio
 from meshd.certs.jwt.keys import Key, read_keys
 from meshd.certs.tls.clients import client_context
 from meshd.errors import ConfigError, MeshdError
+from meshd.masking import mask_url
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import MAX_REDIRECTS, ServiceClient
 from meshd.net.clients.service import REDIRECTS, Limits, Service, next_url
@@ -189,7 +190,7 @@ class KeySource:
                 self.keys = ()
                 message = "cannot load the keys of an issuer; the known keys are too old, so its tokens are rejected"
             _log.warning(message, extra={"issuer": self._issuer, "url": self._url, "reason": str(error)})
-            return str(error)
+            return mask_url(str(error))
         self._failures = 0
         self._succeeded.inc()
         self.keys, self._confirmed_at = keys, trio.current_time()
