@@ -549,7 +549,8 @@ def _is_attached(value: dict[str, Any]) -> bool:
         return False
     listed = spec.get("targetRefs")
     targets = (*(listed if isinstance(listed, list) else ()), spec.get("targetRef"))
-    return any(isinstance(each, dict) and each.get("kind") in ("Gateway", "HTTPRoute", "GRPCRoute") for each in targets)
+    kinds = ("Gateway", "ListenerSet", "HTTPRoute", "GRPCRoute")
+    return any(isinstance(each, dict) and each.get("kind") in kinds for each in targets)
 
 
 def _no_effect(name: str) -> Problem:
