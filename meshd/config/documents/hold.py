@@ -181,25 +181,31 @@ def _find_unreadable(
 ) -> Iterator[_Unreadable]:
     """Rule 1."""
     for entry in invalid:
-        errors = [finding for finding in entry.findings if finding.level is Level.ERROR]
-        if not (entry.may_protect and errors):
-            continue
-        last = None if entry.key is None else _winner(running.get(entry.key, ()))
-        has_valid_version = last is not None and not last.stands_in
-        # A mistake in the metadata can move the substitute to another namespace.
-        is_misplaced = any(error.path.startswith(("metadata", "namespace")) for error in errors)
-        if entry.stand_in is not None and not has_valid_version and not is_misplaced:
-            continue
-        unreadable = _Unreadable(attrs.evolve(errors[0].origin, column=0))
-        if sources.cluster is not None and entry.key is not None:
-            unreadable = attrs.evolve(unreadable, namespace=entry.key.namespace)
-            if entry.invalid is not None and not has_valid_version:
-                unreadable = attrs.evolve(unreadable, since=entry.invalid.creation_timestamp or "~")
-        yield unreadable
+        if entry.may_protect and (found := _unreadable_entry(entry, running, in_cluster=sources.cluster is not None)):
+            yield found
     if sources.cluster is None:
         paths = {finding.origin.file for finding in sources.findings if finding.level is Level.ERROR}
         paths.update(path for (key, _), path in (sources.kept or {}).items() if path and key.kind in PROTECTION_KINDS)
         yield from (_Unreadable(Origin(path or sources.name)) for path in paths if PurePath(path).name != "lost+found")
+
+
+def _unreadable_entry(entry: Entry, running: Mapping[Key, Sequence[Entry]], *, in_cluster: bool) -> _Unreadable | None:
+    """None if it has no error, or if its substitute refuses all that it may cover."""
+    errors = [finding for finding in entry.findings if finding.level is Level.ERROR]
+    if not errors:
+        return None
+    last = None if entry.key is None else _winner(running.get(entry.key, ()))
+    has_valid_version = last is not None and not last.stands_in
+    # A mistake in the metadata can move the substitute to another namespace.
+    is_misplaced = any(error.path.startswith(("metadata", "namespace")) for error in errors)
+    if entry.stand_in is not None and not has_valid_version and not is_misplaced:
+        return None
+    origin = attrs.evolve(errors[0].origin, column=0)
+    if not in_cluster or entry.key is None:
+        return _Unreadable(origin)
+    if entry.invalid is None or has_valid_version:
+        return _Unreadable(origin, entry.key.namespace)
+    return _Unreadable(origin, entry.key.namespace, entry.invalid.creation_timestamp or "~")
 
 
 def _find_held(
@@ -210,21 +216,15 @@ def _find_held(
 ) -> dict[Key, str]:
     """Rules 2 to 4: the message for each resource that must stay as it is."""
     stored = grouped((entry.key, entry) for entry in entries if entry.key is not None)
-    removed = {
-        key: document
-        for key in running.keys() - stored.keys()
-        if (document := _winner(running[key])) and not any(sources.keeps((key, each.file)) for each in running[key])
-    }
+    removed = _find_removed(sources, running, running.keys() - stored.keys())
     shared = _shared_namespaces(sources.entries) if sources.cluster is not None else ()
     reasons: dict[Key, str] = {}
     causes_by_host: dict[str, str] = {}
     outdated = ""
     for key, definitions in stored.items():
         old = _winner(running.get(key, ()))
-        new = _winner(definitions)
-        if new is None and (old is None or old.stands_in):
-            new = definitions[0].stand_in
-        if new is None or not _is_route(new) or (old is not None and _serves_no_more(new, old)):
+        new = _widened_route(definitions, old)
+        if new is None:
             continue
         cause = next((each.cause for each in unreadable if _may_belong(each, new, shared)), "")
         if not cause:
@@ -243,6 +243,28 @@ def _find_held(
         for key in _changed_protections(stored, removed, running):
             reasons[key] = f"this change of a protection is held back, because {outdated}"
     return reasons
+
+
+def _find_removed(
+    sources: SourceSet, running: Mapping[Key, Sequence[Entry]], missing: Iterable[Key]
+) -> dict[Key, Document]:
+    """The running versions of those missing resources that the store does not keep."""
+    removed = {}
+    for key in missing:
+        document = _winner(running[key])
+        if document is not None and not any(sources.keeps((key, entry.file)) for entry in running[key]):
+            removed[key] = document
+    return removed
+
+
+def _widened_route(definitions: Sequence[Entry], old: Document | None) -> Document | None:
+    """The next version of a resource, if it is a route that may serve more than the running one."""
+    new = _winner(definitions)
+    if new is None and (old is None or old.stands_in):
+        new = definitions[0].stand_in
+    if new is None or not _is_route(new) or (old is not None and _serves_no_more(new, old)):
+        return None
+    return new
 
 
 def _changed_protections(

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from meshd.config.documents.files import is_config_name
+from meshd.config.model.discovery.endpoints import ENDPOINT_KINDS
 from meshd.config.yaml.parser import read_values
 from meshd.disk import files
 from meshd.errors import ConfigError
@@ -89,7 +90,11 @@ def make_directories(directory: Path) -> None:
 def close_files(directory: Path, root: Path) -> None:
     """Close the files with secrets in meshd's own directory of a store, if all users can read them."""
     for parent, _, names in os.walk(directory):
-        for file in (Path(parent, name) for name in names if is_config_name(name)):
+        for name in names:
+            # Most files of a large store are instances, and each start would parse them twice.
+            if not is_config_name(name) or name.partition("-")[0] in ENDPOINT_KINDS:
+                continue
+            file = Path(parent, name)
             # A read-only mount, or a file of another user, is not meshd's to change.
             with suppress(OSError):
                 status = file.lstat()
