@@ -63,7 +63,7 @@ PARTS = {
     "config.model": f"{MODEL} {LANGUAGES} certs.acme.snapshot net.http net.protobuf",
     "config.validation": f"{MODEL} {LANGUAGES} certs.local.names net.http",
     "config.documents": f"{MODEL} certs.local.names",
-    "config.compiler": f"{MODEL} policy certs.acme.snapshot",
+    "config.compiler": f"{MODEL} policy certs.acme.snapshot certs.local.names",
     "config.migration": f"{MODEL} {LANGUAGES} net.grpc",
     "agent": f"{PROTOCOL} certs certs.workload_api net net.http net.grpc net.protobuf",
     "capture": "net protocol.snapshot",
