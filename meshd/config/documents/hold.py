@@ -183,7 +183,9 @@ def _find_unreadable(
     for entry in invalid:
         if entry.may_protect and (found := _unreadable_entry(entry, running, in_cluster=sources.cluster is not None)):
             yield found
-    if sources.cluster is None:
+    if sources.cluster is not None:
+        yield from (_Unreadable(Origin(address)) for address in sources.uncertain)
+    else:
         paths = {finding.origin.file for finding in sources.findings if finding.level is Level.ERROR}
         paths.update(path for (key, _), path in (sources.kept or {}).items() if path and key.kind in PROTECTION_KINDS)
         yield from (_Unreadable(Origin(path or sources.name)) for path in paths if PurePath(path).name != "lost+found")

@@ -473,8 +473,7 @@ class Loader:
         known_kinds = self._kinds_in(group)
         if group in (GATEWAY_API, INGRESS, DISCOVERY) and _is_misspelt_kind(name, known_kinds):
             return error(("kind",), f"unknown kind {name} in {group}{suggestion(name, known_kinds)}")
-        # A protection that was copied from another resource must not count as the kind of another tool.
-        has_copied_group = name in PROTECTION_KINDS and any(group == owner for owner, _ in self._kinds)
+        has_copied_group = _has_copied_group(group, name)
         if group in UNSUPPORTED_GROUPS and not has_copied_group:
             return _no_effect(name)
         groups = _api_versions_of(name)
@@ -485,12 +484,21 @@ class Loader:
         )
         if is_known_group and known_kinds and name not in known_kinds:
             return error(("kind",), f"unknown kind {name} in {group or 'v1'}{suggestion(name, known_kinds)}")
-        meant = similar_names(group or version, _MESH_GROUPS, cutoff=0.9)
-        if similar_names(name, [kind for _, kind in ACCESS_KINDS], cutoff=0.85):
-            meant += similar_names(group or version, [MESHD])
-        if group not in _MESH_GROUPS and meant:
-            return error(("apiVersion",), f"unknown apiVersion; write {meant[0]}/VERSION, and check the kind")
-        return _skipped_kind_problem(group, name)
+        return _misspelt_group_problem(group, version, name) or _skipped_kind_problem(group, name)
+
+
+def _has_copied_group(group: str, name: str) -> bool:
+    """Whether a protection has the ``apiVersion`` of another resource. It must not count as the kind of another tool."""
+    return name in PROTECTION_KINDS and any(group == kind.group for kind in (*KINDS, *FOREIGN_KINDS))
+
+
+def _misspelt_group_problem(group: str, version: str, name: str) -> Problem | None:
+    meant = similar_names(group or version, _MESH_GROUPS, cutoff=0.9)
+    if similar_names(name, [kind for _, kind in ACCESS_KINDS], cutoff=0.85):
+        meant += similar_names(group or version, [MESHD])
+    if group in _MESH_GROUPS or not meant:
+        return None
+    return error(("apiVersion",), f"unknown apiVersion; write {meant[0]}/VERSION, and check the kind")
 
 
 def _skipped_kind_problem(group: str, name: str) -> Problem:

@@ -344,7 +344,9 @@ async def test_commands_learn_that_a_route_is_held_back(mesh: Mesh, open_shop: O
     (row,) = (await shop.ask("objects", ObjectsRequest("vs")))["objects"]
     assert row["is_held"]
     assert await shop.said() == ""
+    assert mesh.control.components.nodes.sites.hold is not None
 
     (shop.store / "login.yaml").unlink()
     assert not (await shop.ask("wait", WaitRequest("", 10))).get("held")
     assert await shop.said() == "hello"
+    assert mesh.control.components.nodes.sites.hold is None

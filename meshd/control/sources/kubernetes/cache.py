@@ -155,6 +155,9 @@ class Objects:
     _published: SortedMap[tuple[Family, str], ObjectVersion] = attrs.field(factory=SortedMap, init=False)
     _texts: SortedMap[str, tuple[str, bytes]] = attrs.field(factory=SortedMap, init=False)
     _hold: RouteHold = attrs.field(factory=RouteHold, init=False)
+    _is_holding: bool = attrs.field(default=False, init=False)
+    _unread_policies: dict[Family, str] = attrs.field(factory=dict, init=False)
+    """The addresses of the types of policies whose changes do not arrive."""
     _are_kept: bool = attrs.field(default=False, init=False)
     _entries: ChunkCache[ObjectVersion, Entry] = attrs.field(
         factory=lambda: ChunkCache[ObjectVersion, Entry](lambda some: [one for each in some for one in each.entries]),
@@ -187,13 +190,15 @@ class Objects:
         changed: Mapping[tuple[Family, str], ObjectVersion | None],
     ) -> SourceSet:
         """Store the user-written content if it has changed. Most changes affect only endpoints."""
+        source_set = attrs.evolve(source_set, uncertain=tuple(sorted(self._unread_policies.values())))
         source_set = self._hold.apply(source_set, partial(last_good.recall_entries, loader=self._loader))
+        was_holding, self._is_holding = self._is_holding, source_set.as_written is not None
         texts = {
             location: (each.digest, each.written) if each and each.digest else None
             for (_, location), each in changed.items()
         }
         texts = {location: text for location, text in texts.items() if text != self._texts.get(location)}
-        if self._are_kept and not texts:
+        if self._are_kept and not texts and was_holding == self._is_holding:
             return source_set
         self._texts, self._are_kept = self._texts.updated(texts), True
         written = SourceSet(self.name, self._written(self._published.values()))
@@ -357,7 +362,7 @@ class Objects:
     def forget(self, family: Family) -> None:
         """Remove a type that the server no longer has in any version."""
         self._changed.update((family, location) for location in self._objects.get(family, ()))
-        for table in (self._objects, self._problems, self.resources):
+        for table in (self._objects, self._problems, self._unread_policies, self.resources):
             table.pop(family, None)
 
     def set_problem(self, resource: Resource, problem: str) -> bool:
@@ -367,8 +372,11 @@ class Objects:
             Whether this has changed.
         """
         before = self._problems.pop(resource.family, None)
+        self._unread_policies.pop(resource.family, None)
         if not problem:
             return before is not None
         origin = Origin(f"kubernetes://{resource}{self._suffix}")
+        if resource.denies_callers:
+            self._unread_policies[resource.family] = origin.file
         latest = self._problems[resource.family] = Finding(CANNOT_BE_READ, Level.ERROR, problem, origin=origin)
         return latest != before
