@@ -168,6 +168,8 @@ class Hop:
 def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> Hop:
     """The decision of one proxy."""
     scope = proxy.scope
+    if proxy.mode is Direction.INBOUND and config.has_upstream(scope.namespace, scope.labels, call.port):
+        scope = attrs.evolve(scope, has_upstream=True, app_ports=scope.app_ports or (call.port,))
     decision = decide(config.snapshot(scope), proxy.mode, call, lambda cluster: config.endpoints_known(cluster, scope))
     decision = with_excluded_localities(config, scope, with_unusable_certificates(config, scope, decision))
     decision = with_endpoint_networks(config, decision)

@@ -70,6 +70,7 @@ from meshd.protocol.snapshot.matching import (
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, service_listener
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.protocol.snapshot.route import DirectResponse, Forward, Route, RouteTable, VirtualHost, WeightedCluster
+from meshd.proxy.downstream.plaintext import PlaintextClients
 from meshd.proxy.http.headers import ForwardingHeaders
 from meshd.proxy.http.router import CompiledVirtualHost, RouteEntry, Target, misdirected_reply
 from meshd.request.exchange import (
@@ -166,6 +167,12 @@ def accept_connection(
         record(Step("tls" if chain.tls is not None else "chain", -1, matched=False, because=problem, name=chain.name))
         return end_decision(decision, Verdict.RESET, problem), None
     info = _connection_info(direction, listener, chain, call)
+    if chain.local_only is not None and not PlaintextClients().admits(chain.local_only, info):
+        problem = chain.local_only.describe(call.port)
+        if not call.client:
+            problem += "; for a client on that machine, add --client 127.0.0.1"
+        record(Step("chain", -1, matched=False, because=problem, name=chain.name))
+        return end_decision(decision, Verdict.RESET, problem), None
     for item in build_connection_filters(chain.filters, FILTER_CONTEXT):
         explain = getattr(item, "explain", None)
         denial: Denial | None = explain(info, record) if explain is not None else item.accept(info)  # type: ignore[union-attr]
@@ -405,7 +412,10 @@ def _create_exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> 
         peer = call.peer if call.tls is Tls.MTLS else ""
         tls = TlsInfo("TLSv1.3", "", ",".join(call.alpn[:1]), call.sni, peer)
     received = headers.copy()
-    ForwardingHeaders(manager, info.peer, tls, request_id=lambda: NEW_REQUEST_ID).apply(exchange)
+    is_from_mesh = info.mtls and info.direction is Direction.INBOUND
+    ForwardingHeaders(manager, info.peer, tls, request_id=lambda: NEW_REQUEST_ID, is_from_mesh=is_from_mesh).apply(
+        exchange
+    )
     if manager.records_headers:
         record_removed_headers(exchange, received)
     return exchange

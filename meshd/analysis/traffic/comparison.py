@@ -187,7 +187,7 @@ def _compare_calls(
     by_effect: dict[Effect, list[str]] = {}
     requests = possible_requests(calls.kind, parts)
     for request in requests:
-        before, after = (side.outcome(calls.kind, request) for side in sides)
+        before, after = (side.outcome(calls.kind, request, sides[0]) for side in sides)
         served, reason = served or before.served or after.served, before.reason
         for effect in _effects(before, after, calls, changed):
             by_effect.setdefault(effect, []).append(request.assumed)

@@ -139,8 +139,10 @@ class CallConfiguration:
         """
         return self.config.with_mesh(attrs.evolve(self.config.mesh, virtual_services=(), destination_rules=()))
 
-    def outcome(self, kind: CallKind, request: PossibleRequest) -> CallOutcome:
-        """What happens to one request of a kind.
+    def outcome(
+        self, kind: CallKind, request: PossibleRequest, recorded: CallConfiguration | None = None
+    ) -> CallOutcome:
+        """What happens to one request of a kind. ``recorded``: the configuration of the real calls, if it is another one.
 
         Raises:
             ConfigError: The configuration does not have enough data for this call.
@@ -161,6 +163,10 @@ class CallConfiguration:
         arrived = next((each for each in hops if each.view.mode is Direction.INBOUND), None)
         if arrived is not None and not kind.caller:
             anonymous = attrs.evolve(arrived.call, tls=Tls.PLAINTEXT, alpn=(), sni="", peer="", caller=None)
+            server = arrived.view.scope
+            if (recorded or self).config.mtls_mode(server.namespace, server.labels, anonymous.port).local_only:
+                # The record has no address, but the sidecar has refused all other machines.
+                anonymous = attrs.evolve(anonymous, client="127.0.0.1")
             arrived = decide_hop(self.without_routes, arrived.view, anonymous)
         # Without a known workload with a sidecar, nothing decides about the call.
         return CallOutcome() if arrived is None else _outcome((arrived,))
