@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from meshd.config.model.discovery.split import Split
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.naming import MAX_GONE_BUILDS, follow_builds
 from meshd.control.releases.progress import Progress
@@ -171,6 +172,19 @@ async def test_an_abort_covers_only_the_same_template_and_image(tmp_path, autoju
     cluster.rollouts.set_intents(KEY, [Intent("shop", ("", "c"), 1, restart_of=restart_of)], {})
     cluster.add("c", "1.0", restarted="now", digest=digest)
     assert (await cluster.run()).phase == phase
+
+
+@pytest.mark.parametrize(
+    ("block", "labels", "is_reached"),
+    [("held", "{version: v2}", True), ("held", "{app: shop}", False), ("aborted", "{version: v2}", False)],
+)
+def test_only_the_subset_of_a_held_version_reaches_it(block, labels, is_reached):
+    entry = resource("WorkloadEntry", "v2", "{address: 10.0.1.2, labels: {app: shop, version: v2}}")
+    rule = resource("DestinationRule", "shop", f"{{host: shop, subsets: [{{name: some, labels: {labels}}}]}}")
+    (rollout,) = documents(resource("Rollout", "shop", "{}"))
+    rollout = attrs.evolve(rollout, status=Split("v1", **{block: ("v2",)}).to_status())
+    snapshot = compiled((*documents(app_service("shop", "{name: http, port: 80}") + entry + rule), rollout), SIDECAR)
+    assert bool(endpoints(snapshot, f"outbound|80|some|{KEY[0]}")) == is_reached
 
 
 # Whole meshes.
