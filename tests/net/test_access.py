@@ -5,15 +5,20 @@ from __future__ import annotations
 import os
 import socket
 from contextlib import ExitStack, closing
+from unittest.mock import Mock
 
 import pytest
 
+from meshd.app.process import runtime
 from meshd.app.process.runtime import open_dependencies
+from meshd.envoy.bootstrap import bootstrap
+from meshd.envoy.context import EnvoyLimits, EnvoySockets
 from meshd.net import linux
 from meshd.net.access import Client, PortAccess, find_groups
 from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.net.network import to_address
+from meshd.protocol.snapshot.cluster import Peer
 from tests.support.system.programs import needs_linux
 
 pytestmark = needs_linux
@@ -70,6 +75,25 @@ async def test_a_connection_of_a_proxy_has_no_owner(sockets, host, forwards):
     async with open_dependencies(forwards=forwards) as deps:
         with closing(await deps.network.connect(to_address(listener.getsockname()))):
             assert linux.find_owner(*accept(sockets, listener)) == (None if forwards else os.geteuid())
+
+
+async def test_a_server_marks_its_connections_and_checks_users(sockets, monkeypatch):
+    for name in (*CLUSTER, *IMAGE):
+        monkeypatch.delenv(name, raising=False)
+    listener, seen = listen(sockets), []
+
+    async def run(deps):
+        with closing(await deps.network.connect(to_address(listener.getsockname()))):
+            seen.extend((linux.find_owner(*accept(sockets, listener)), deps.port_access.users.user))
+
+    await runtime._main(Mock(run=run))
+    assert seen == [None, os.geteuid()]
+
+
+def test_envoy_sets_the_same_mark():
+    config = bootstrap("a", Peer(), EnvoySockets("/run"), EnvoyLimits(), marks_sockets=True)
+    [option] = config["cluster_manager"]["upstream_bind_config"]["socket_options"]
+    assert (option["level"], option["name"], option["int_value"]) == (socket.SOL_IP, linux.BIND_ADDRESS_NO_PORT, 1)
 
 
 def test_the_groups_of_a_user():

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from meshd.app.agent.admin import admin_server
+from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.proxy.start import open_proxy
 from meshd.app.settings import ListenAddress, Logging, SidecarSettings
@@ -21,6 +22,8 @@ from meshd.net.log_limit import LogLimit
 from meshd.net.memory import MemoryNetwork
 from meshd.net.timers import Timers
 from meshd.protocol.messages.admin import SCRAPE_QUERY
+from meshd.testing import open_mesh
+from meshd.testing.processes import CONSOLE
 from tests.support.fakes.backends import FakeClient
 from tests.support.fakes.process import memory_dependencies
 from tests.support.mesh.control import OPERATORS
@@ -172,6 +175,16 @@ async def test_who_can_use_the_console(tmp_path, nursery, owner, is_trusted):
     for path in ("/", "/ready", "/metrics", "/debug/prometheus"):
         assert (await get(path)).status == 200
     assert (await get("/debug/nodes", headers=bearer(control.operators.add("anna", Role.VIEWER)[1]))).status == 200
+
+
+async def test_a_whole_control_plane_checks_each_connection_once(monkeypatch, autojump_clock):
+    access = access_of(None)
+    monkeypatch.setattr("meshd.testing.machines.ProcessDependencies", partial(ProcessDependencies, port_access=access))
+    async with open_mesh() as mesh:
+        client = FakeClient(mesh.network)
+        for _ in range(2):
+            assert (await client.get(CONSOLE, "/debug/nodes", host="localhost")).status == 401
+    assert access.users.find_owner.call_count == 1
 
 
 @pytest.mark.parametrize(("client", "metrics_status"), [("10.1.2.3", 200), (PUBLIC_CLIENT, 401)])
