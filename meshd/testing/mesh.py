@@ -27,10 +27,12 @@ from typing import Any
 import attrs
 import trio
 
+from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.settings import Workload as Account
 from meshd.config.model.findings import Finding
 from meshd.net import clock_jumps
 from meshd.net.memory import Wire
+from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import topology
 from meshd.testing.apps import DEFAULT_RESPONSE, Script
 from meshd.testing.client import CALL_TIMEOUT, Call, UnknownWorkload
@@ -77,6 +79,14 @@ class Settings:
     certificate_ttl: float = 24 * HOURS
     beside: Path | None = None
     """An additional directory for relative paths: the test's own."""
+
+
+class _PodSidecarRole(SidecarRole):
+    """A sidecar that accepts plaintext as one with traffic capture does."""
+
+    def adapt(self, snapshot: Snapshot) -> Snapshot:
+        listeners = (each.map_chains(lambda chain: attrs.evolve(chain, local_only=None)) for each in snapshot.listeners)
+        return super().adapt(attrs.evolve(snapshot, listeners=tuple(listeners)))
 
 
 class Mesh:
@@ -334,6 +344,10 @@ class Mesh:
         self._joining.append(gateway.proxy)
         self._unsettled = True
         return gateway
+
+    def accept_plaintext(self) -> None:
+        """Let the sidecars that start from now on accept plaintext from all machines by default, as those of pods do."""
+        self._machines.sidecar_role = _PodSidecarRole
 
     def outsider(self) -> Outsider:
         """Add a machine outside of the mesh, with its own address."""

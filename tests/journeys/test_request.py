@@ -254,8 +254,11 @@ async def test_only_whom_the_policy_names(mesh: Mesh) -> None:
 async def test_strict_refuses_plaintext(mesh: Mesh) -> None:
     reviews = await shop(mesh, v1=respond())
     stranger = mesh.outsider()
+    with pytest.raises(MeshdError, match="reset"):
+        await stranger.call("GET", REVIEWS, to=reviews.workload.inbound)
+    await mesh.apply(STRICT.replace("STRICT", "PERMISSIVE"))
     plain = await stranger.call("GET", REVIEWS, to=reviews.workload.inbound)
-    assert (plain.status, plain.body) == (200, b"reviews-v1"), "PERMISSIVE is the default"
+    assert (plain.status, plain.body) == (200, b"reviews-v1")
     await mesh.apply(STRICT)
     with pytest.raises(MeshdError, match="reset"):
         await mesh.outsider().call("GET", REVIEWS, to=reviews.workload.inbound)

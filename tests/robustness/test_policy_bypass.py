@@ -15,7 +15,7 @@ import trio
 from meshd.errors import MeshdError
 from meshd.net.address import Address
 from meshd.testing import Mesh
-from tests.support.builders.resources import resource
+from tests.support.builders.resources import ACCEPT_PLAINTEXT, resource
 
 pytestmark = pytest.mark.slow
 
@@ -146,7 +146,8 @@ def request(target: bytes, host: bytes = b"a.example", method: bytes = b"GET", *
 async def test_other_words_for_a_path(mesh: Mesh, place: str) -> None:
     app = await mesh.service("app")
     gateway = await mesh.gateway()
-    await mesh.apply(GATEWAY, DENY.replace("NAMESPACE", "istio-system" if place == "gateway" else "default"))
+    denial = DENY.replace("NAMESPACE", "istio-system" if place == "gateway" else "default")
+    await mesh.apply(GATEWAY, ACCEPT_PLAINTEXT, denial)
     door = Address(gateway.ip, 80) if place == "gateway" else app.workload.inbound
     assert status(await raw(mesh, door, request(b"/public"))) == 200
     for target in ADMIN:

@@ -12,9 +12,9 @@ import trio
 from meshd.errors import ConnectionLost
 from meshd.net.sniffing import PREFACE
 from meshd.proxy.downstream.forgery import MAX_BINARY_LINE_SIZE, ForgeryCheck
-from tests.proxy.downstream.test_detection import SERVER, SERVICE, Sidecars, service
 from tests.support.builders.disguises import DISGUISES, HEADERS, OTHER_PROTOCOLS, disguised
 from tests.support.builders.resources import app_policy
+from tests.support.mesh.undeclared import SERVER, SERVICE, Sidecars, service
 
 DESTINATIONS = pytest.mark.parametrize("destination", [SERVICE, SERVER], ids=["two sidecars", "one sidecar"])
 

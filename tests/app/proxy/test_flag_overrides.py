@@ -19,7 +19,7 @@ from meshd.errors import MeshdError
 from meshd.protocol.snapshot.listener import HttpOverrides
 from meshd.testing import Mesh, respond
 from tests.support.builders.documents import documents
-from tests.support.builders.resources import mesh_config
+from tests.support.builders.resources import ACCEPT_PLAINTEXT, mesh_config
 
 
 def settings(**fields: Any) -> str:
@@ -29,7 +29,7 @@ def settings(**fields: Any) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize(("fields", "finishes"), [({}, False), ({"terminationDrainDuration": "30s"}, True)])
 async def test_a_stopping_proxy_waits(mesh: Mesh, fields: dict[str, str], finishes: bool) -> None:
-    mesh.apply(settings(**fields))
+    mesh.apply(settings(**fields), ACCEPT_PLAINTEXT)
     reviews = await mesh.service("reviews", respond(200, delay=20.0))
     statuses = []
 

@@ -131,6 +131,7 @@ async def test_connections(mesh: Mesh, change: Any, *, refused: bool) -> None:
     ids=["invalid mode", "misspelt field", "Istio 1.4"],
 )
 async def test_only_plaintext_is_refused(mesh: Mesh, text: str) -> None:
+    mesh.accept_plaintext()
     mesh.put(text)
     mesh.service("frontend")
     reviews = await mesh.service("reviews")

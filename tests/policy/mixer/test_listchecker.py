@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.testing import Mesh, Service, respond
+from tests.support.builders.resources import ACCEPT_PLAINTEXT
 
 POLICY = """
 apiVersion: config.istio.io/v1alpha2
@@ -32,7 +33,7 @@ async def start(mesh: Mesh, params: str, answer: bytes) -> Service:
     lists = mesh.service("lists", respond(200, answer))
     mesh.service("ratings")
     mesh.service("reviews")
-    mesh.apply(POLICY % (lists.workload.ip, params))
+    mesh.apply(POLICY % (lists.workload.ip, params), ACCEPT_PLAINTEXT)
     return lists
 
 

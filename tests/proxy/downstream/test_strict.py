@@ -1,4 +1,4 @@
-"""``meshd check`` names the callers that STRICT refuses."""
+"""``meshd check`` names the callers that a sidecar refuses for lack of mutual TLS."""
 
 from __future__ import annotations
 
@@ -12,14 +12,15 @@ from tests.support.builders.resources import document, peer_authentication
 
 
 @pytest.mark.slow
-async def test_check_names_a_caller_while_it_keeps_trying(mesh):
+@pytest.mark.parametrize("mode", ["STRICT", "UNSET"])
+async def test_check_names_a_caller_while_it_keeps_trying(mesh, mode):
     async def refused_callers():
         await mesh.sleep(20)
         lines = (await mesh.control.components.api_context.health.answer("")).lines
-        return [detail for line in lines if "STRICT" in line.text for detail in line.details]
+        return [detail for line in lines if "without a certificate" in line.text for detail in line.details]
 
     outsider = mesh.outsider()
-    mesh.put(peer_authentication("{mtls: {mode: STRICT}}"))
+    mesh.put(peer_authentication(f"{{mtls: {{mode: {mode}}}}}"))
     mesh.put(document("Pod", {"containers": [{"name": "a"}]}, name="legacy", status={"podIP": outsider.ip}))
     await mesh.service("web", port=8080)
     for _ in range(MIN_REFUSALS):

@@ -196,6 +196,10 @@ def peer_authentication(spec: str, namespace: str = "default") -> str:
     return resource("PeerAuthentication", "p", spec, namespace=namespace)
 
 
+ACCEPT_PLAINTEXT = resource("PeerAuthentication", "plaintext", "{mtls: {mode: PERMISSIVE}}", namespace="istio-system")
+"""Lets other machines call a sidecar with ``--upstream`` without a certificate."""
+
+
 def static_service(
     host: str, address: str = "127.0.0.1", *, number: int = 80, protocol: str = "HTTP", target: int = 0
 ) -> str:

@@ -125,7 +125,7 @@ def _outcomes(kind: CallKind, before: CallConfiguration, after: CallConfiguratio
             # The route has changed, or depends on a header that is not recorded. The service is known.
             kind = attrs.evolve(kind, host="") if not before.callers.is_gateway(kind.caller) else kind
             present = before.outcome(kind, request)
-        return _Outcomes(present, after.outcome(kind, request))
+        return _Outcomes(present, after.outcome(kind, request, before))
     except ConfigError:
         return None
 

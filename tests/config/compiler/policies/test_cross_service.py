@@ -6,6 +6,7 @@ import pytest
 
 from meshd.testing import Mesh
 from tests.support.builders.ambient import SETTING, USES, policy, principal, route, service, source, to, waypoint
+from tests.support.builders.resources import ACCEPT_PLAINTEXT
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +21,7 @@ async def statuses(mesh: Mesh, *urls: str, **more) -> list[int]:
 
 async def test_a_canary_sees_the_waypoint_only_for_routed_requests(mesh: Mesh) -> None:
     mesh.apply(SETTING, waypoint(), service("reviews", USES), service("canary", {}), route("reviews", "canary"))
-    mesh.apply(policy("Service/reviews", ADMIN, action="DENY"))
+    mesh.apply(policy("Service/reviews", ADMIN, action="DENY"), ACCEPT_PLAINTEXT)
     for name in ("reviews", "canary", "web"):
         mesh.service(name)
     others = source(notPrincipals=principal("waypoint"))

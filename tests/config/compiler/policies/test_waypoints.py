@@ -21,7 +21,7 @@ from tests.support.builders.ambient import (
     to,
     waypoint,
 )
-from tests.support.builders.resources import kubernetes_gateway, resource
+from tests.support.builders.resources import ACCEPT_PLAINTEXT, kubernetes_gateway, resource
 
 pytestmark = pytest.mark.slow
 
@@ -41,7 +41,7 @@ async def allowed_calls(mesh: Mesh) -> str:
 
 
 async def test_allowed_calls(mesh: Mesh) -> None:
-    mesh.apply(SETTING)
+    mesh.apply(SETTING, ACCEPT_PLAINTEXT)
     mesh.put(USUAL, "case")
     mesh.service("reviews")
     mesh.service("web")
