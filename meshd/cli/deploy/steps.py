@@ -157,16 +157,8 @@ def decide(observation: Observation, attempt: Attempt) -> Step:
     if row is None or version is None:
         return starting if unready else Wait("waiting for the Rollout")
     inactive = next((each for each in row.inactive if each.version == version), None)
-    if inactive is not None and inactive.aborted:
-        command = f"meshd rollout retry {row.name} -n {row.namespace} --version {version}"
-        reason = (
-            f"{version_name(version)} was rolled back: {inactive.reason}; to deploy it again, first run `{command}`"
-        )
-        return Failure(reason, is_verdict=True)
-    if inactive is not None and _is_verdict(inactive, row, attempt):
-        return Failure(
-            f"{version_name(version)} was rolled back: {inactive.reason}", is_verdict=version not in row.unready
-        )
+    if inactive is not None and (failure := _find_rollback(inactive, row, attempt)):
+        return failure
     if unready:
         return starting
     if (row.stable, row.phase, row.cause) == (version, UNJUDGED, ERRORS):
@@ -245,6 +237,16 @@ def find_failed_dependency(service: Service, before: Sequence[Replica], after: S
             return Failure(f"its dependency {replica.name} has exited with code {replica.exit_code}", replica)
         if must_be_healthy and replica.container.health == "unhealthy":
             return Failure(f"its dependency {replica.name} fails its health check", replica)
+    return None
+
+
+def _find_rollback(inactive: InactiveVersion, row: RolloutRow, attempt: Attempt) -> Failure | None:
+    reason = f"{version_name(inactive.version)} was rolled back: {inactive.reason}"
+    if inactive.aborted:
+        command = f"meshd rollout retry {row.name} -n {row.namespace} --version {inactive.version}"
+        return Failure(f"{reason}; to deploy it again, first run `{command}`", is_verdict=True)
+    if _is_verdict(inactive, row, attempt):
+        return Failure(reason, is_verdict=inactive.version not in row.unready)
     return None
 
 

@@ -26,14 +26,7 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
     # The last verdict must not be taken for that of pods which are still starting.
     starting = _starting_version(row)
     is_starting = starting is not None
-    is_late = any(each.version == starting for each in row.inactive)
-    has_failed = row.phase == FAILED or (row.phase == UNJUDGED and (row.cause == ERRORS or bool(row.failing)))
-    values = {
-        "Progressing": not is_late if is_starting else row.phase in (HELD, PROGRESSING),
-        "Promoted": row.phase == PROMOTED and not is_starting,
-        "Failed": is_late if is_starting else has_failed,
-        "Error": bool(row.errors),
-    }
+    values = _conditions(row, starting)
     phase = _STARTING if is_starting else row.phase.capitalize()
     message = "; ".join((*(f"error: {error}" for error in row.errors), _message(row, starting, warnings)))
     if row.errors and not (values["Progressing"] or values["Promoted"] or values["Failed"]):
@@ -62,6 +55,18 @@ def status_of(row: RolloutRow, warnings: Sequence[str], existing: Mapping[str, A
         "warnings": list(warnings),
         "errors": list(row.errors),
         "conditions": conditions,
+    }
+
+
+def _conditions(row: RolloutRow, starting: str | None) -> dict[str, bool]:
+    is_starting = starting is not None
+    is_late = any(each.version == starting for each in row.inactive)
+    has_failed = row.phase == FAILED or (row.phase == UNJUDGED and (row.cause == ERRORS or bool(row.failing)))
+    return {
+        "Progressing": not is_late if is_starting else row.phase in (HELD, PROGRESSING),
+        "Promoted": row.phase == PROMOTED and not is_starting,
+        "Failed": is_late if is_starting else has_failed,
+        "Error": bool(row.errors),
     }
 
 

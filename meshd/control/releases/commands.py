@@ -51,29 +51,14 @@ def apply_request(
     """
     if request.action == DEPLOY:
         return _deploy(progress, request, now)
-    is_other_version = request.version not in (None, progress.canary)
-    subject = "no release" if request.version is None else f"no release of {version_name(request.version)}"
     if request.action == ABORT:
-        # After meshd's own rollback, a version still serves while the stable one is down. An operator can forbid that.
-        version = progress.candidate if request.is_automatic else progress.canary
-        if is_other_version or version is None or version in progress.aborted_versions:
-            raise ConfigError(f"{subject} is in progress, because {progress.summary}")
-        reason = f"{operator} {ABORT_REASON}" + (f": {request.reason}" if request.reason else "")
-        return progress.fail(BY_OPERATOR, reason, now) if request.is_automatic else progress.abort(version, reason, now)
+        return _abort(progress, request, operator, now)
     if request.action == ACCEPT:
-        if is_other_version or progress.candidate is None or not unjudgeable:
-            raise ConfigError(f"{subject} has stopped waiting for requests: {progress.summary}")
+        if request.version not in (None, progress.canary) or progress.candidate is None or not unjudgeable:
+            raise ConfigError(f"{_no_release(request)} has stopped waiting for requests: {progress.summary}")
         return accept_unjudged(progress, unjudgeable, now)
     if request.action == START:
-        version = request.version
-        if version is None and progress.candidate is None:
-            version = next((each for each in reversed(progress.held_versions) if each in ready), None)
-        if version != progress.candidate and version in progress.held_versions:
-            # Another version has replaced it while it was held.
-            return _retry(progress, attrs.evolve(request, version=version), ready, now)
-        if is_other_version or not isinstance(progress.state, Held):
-            raise ConfigError(f"{subject} is held, because {progress.summary}")
-        return progress.begin(progress.state.version, now)
+        return _start(progress, request, ready, now)
     if request.action == PROMOTE:
         version = _version_to_promote(progress, ready) if request.version is None else request.version
         _check_ready(version, ready)
@@ -81,6 +66,35 @@ def apply_request(
             progress = progress.without_traffic(other, f"{operator} has promoted {version_name(version)}")
         return progress.promote(version, operator, now)
     return _retry(progress, request, ready, now)
+
+
+def _no_release(request: RolloutRequest) -> str:
+    return "no release" if request.version is None else f"no release of {version_name(request.version)}"
+
+
+def _abort(progress: Progress, request: RolloutRequest, operator: str, now: float) -> Progress:
+    # After meshd's own rollback, a version still serves while the stable one is down. An operator can forbid that.
+    version = progress.candidate if request.is_automatic else progress.canary
+    if version is None or request.version not in (None, version) or version in progress.aborted_versions:
+        raise ConfigError(f"{_no_release(request)} is in progress, because {progress.summary}")
+    reason = f"{operator} {ABORT_REASON}"
+    if request.reason:
+        reason += f": {request.reason}"
+    if request.is_automatic:
+        return progress.fail(BY_OPERATOR, reason, now)
+    return progress.abort(version, reason, now)
+
+
+def _start(progress: Progress, request: RolloutRequest, ready: Collection[str], now: float) -> Progress:
+    version = request.version
+    if version is None and progress.candidate is None:
+        version = next((each for each in reversed(progress.held_versions) if each in ready), None)
+    if version != progress.candidate and version in progress.held_versions:
+        # Another version has replaced it while it was held.
+        return _retry(progress, attrs.evolve(request, version=version), ready, now)
+    if version not in (None, progress.candidate) or not isinstance(progress.state, Held):
+        raise ConfigError(f"{_no_release(request)} is held, because {progress.summary}")
+    return progress.begin(progress.state.version, now)
 
 
 def _deploy(progress: Progress, request: RolloutRequest, now: float) -> Progress:

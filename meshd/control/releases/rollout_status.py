@@ -58,8 +58,37 @@ def rollout_row(
     """Return the row of a Rollout. ``problem``: why its state cannot be stored. ``exists``: whether its service does."""
     progress = decision.progress
     share = _share_in_force(progress, ready)
-    is_confirming = isinstance(progress.state, Confirming)
     name = document.resource.service if document.derived else document.name
+    warning, hint = _warning(document, name, progress, ready, problem=problem, exists=exists)
+    message = progress.describe(share)
+    if any(each.version == progress.canary and progress.is_wanted(each.version) for each in progress.rejected):
+        message += f"; undo the update, or release it again with `meshd rollout retry {name} -n {document.namespace}`"
+    if decision.waiting:
+        message += f"; {decision.waiting}"
+    return RolloutRow(
+        name,
+        document.namespace,
+        progress.host,
+        progress.phase,
+        message,
+        progress.stable,
+        progress.canary,
+        0 if isinstance(progress.state, Replacing) else share,
+        progress.cause,
+        progress.since,
+        warning,
+        hint,
+        progress.inactive,
+        needs_probes=decision.needs_probes,
+        unjudgeable=decision.unjudgeable,
+    )
+
+
+def _warning(
+    document: Document, name: str, progress: Progress, ready: Collection[str], *, problem: str, exists: bool
+) -> tuple[str, str]:
+    """Return the warning of a row and its hint."""
+    is_confirming = isinstance(progress.state, Confirming)
     promote = f"`meshd rollout promote {name} -n {document.namespace} --version VERSION`"
     stable, warning, hint = version_name(progress.stable), "", ""
     if problem:
@@ -83,28 +112,7 @@ def rollout_row(
     elif document.derived and LABEL_PROBLEM in document.annotations:
         warning = f"{document.annotations[LABEL_PROBLEM]}, so the defaults apply"
         hint = 'write "true", "false", or the duration of a step, such as 30s'
-    message = progress.describe(share)
-    if any(each.version == progress.canary and progress.is_wanted(each.version) for each in progress.rejected):
-        message += f"; undo the update, or release it again with `meshd rollout retry {name} -n {document.namespace}`"
-    if decision.waiting:
-        message += f"; {decision.waiting}"
-    return RolloutRow(
-        name,
-        document.namespace,
-        progress.host,
-        progress.phase,
-        message,
-        progress.stable,
-        progress.canary,
-        0 if isinstance(progress.state, Replacing) else share,
-        progress.cause,
-        progress.since,
-        warning,
-        hint,
-        progress.inactive,
-        needs_probes=decision.needs_probes,
-        unjudgeable=decision.unjudgeable,
-    )
+    return warning, hint
 
 
 def with_calls(row: RolloutRow, recent: Sample, direct: Sample) -> RolloutRow:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Final
@@ -256,11 +256,10 @@ class Rollouts:
         if not (found or self._watches or self._stored):
             return documents
         before, self._watches, now = self._watches, {}, trio.current_time()
-        deleted = self._deleted | {key: now for key, watch in before.items() if not watch.document.derived}
-        self._deleted = {key: at for key, at in deleted.items() if key in self._stored and key not in found}
+        self._note_deletions(before, found, now)
         for key, progress in self._stored.items():
-            if progress.aborted_versions and key not in found and key not in self._deleted:
-                found[key] = [_implied_rollout(*key)]
+            if progress.aborted_versions and key not in self._deleted:
+                found.setdefault(key, [_implied_rollout(*key)])
         self._documents = documents if found else ()
         if found.keys() - before.keys():
             self._instances_due = now
@@ -275,6 +274,10 @@ class Rollouts:
         self._wake.set()
         rollouts = tuple(replaced.get(id(each), each) for candidates in found.values() for each in candidates)
         return concatenate(self._others(documents), rollouts)
+
+    def _note_deletions(self, before: Mapping[ServiceKey, _Watch], found: Container[ServiceKey], now: float) -> None:
+        deleted = self._deleted | {key: now for key, watch in before.items() if not watch.document.derived}
+        self._deleted = {key: at for key, at in deleted.items() if key in self._stored and key not in found}
 
     def set_intents(self, key: ServiceKey, intents: Sequence[Intent], owners: Mapping[str, str]) -> None:
         """Note what all Deployments of a service should run, and which ReplicaSets they own."""

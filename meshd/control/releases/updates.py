@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import attrs
 
 from meshd.config.model.discovery.split import Split
-from meshd.control.releases.builds import Instance
+from meshd.control.releases.builds import Build, Instance
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Returning
@@ -66,14 +66,10 @@ def split_with_holds(
         return None
     if is_manual:
         split = attrs.evolve(split, started=progress.started_versions)
-    serving = [build for build in progress.builds if build.version in (progress.stable, split.stable)]
-    updating = [intent for intent in progress.intents if intent.can_hold and any(map(intent.owns, serving))]
-    if absence >= MAX_START_TIME:
-        serving = []
-    elif instances is not None:
-        existing = {instance.build for instance in instances}
-        serving = [build for build in serving if any(map(build.is_same, existing))]
-    holding = [intent for intent in updating if any(map(intent.owns, serving))]
+    stable = [build for build in progress.builds if build.version in (progress.stable, split.stable)]
+    updating = _holding_intents(progress, stable)
+    serving = [] if absence >= MAX_START_TIME else _with_instances(stable, instances)
+    holding = _holding_intents(progress, serving)
     withheld = set()
     for build in progress.builds:
         if not build.is_of_deployment or build.version in (progress.stable, split.stable):
@@ -92,3 +88,14 @@ def split_with_holds(
             withheld.add(build.version)
     withholds_unnamed = bool(updating if is_manual else holding)
     return attrs.evolve(split, withheld=tuple(sorted(withheld)), withholds_unnamed=withholds_unnamed)
+
+
+def _holding_intents(progress: Progress, builds: Sequence[Build]) -> list[Intent]:
+    return [intent for intent in progress.intents if intent.can_hold and any(map(intent.owns, builds))]
+
+
+def _with_instances(builds: list[Build], instances: Sequence[Instance] | None) -> list[Build]:
+    if instances is None:
+        return builds
+    existing = {instance.build for instance in instances}
+    return [build for build in builds if any(map(build.is_same, existing))]
