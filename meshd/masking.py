@@ -203,14 +203,14 @@ def mask_header(name: str, value: str, names: Collection[str] = ()) -> str:
     return mask_text(value, names)
 
 
-def mask_set_header(name: str, value: str, names: Collection[str] = (), hide: Hide = _stars) -> str:
+def mask_set_header(name: str, value: str, hide: Hide = _stars) -> str:
     """The value that the configuration gives to a header or variable. Under any name, a random text is a token."""
     if _PLACEHOLDERS.fullmatch(value):
         return value
-    if is_secret_name(name) or name.lower() in names:
+    if is_secret_name(name):
         return hide(value)
     is_token = len(value) <= MAX_TOKEN_LENGTH and _RANDOM.match(value) and is_secret_if_compared(name)
-    return hide(value) if is_token else mask_text(value, names, hide)
+    return hide(value) if is_token else mask_text(value, hide=hide)
 
 
 # Texts that may quote secrets whose values are known.
@@ -275,27 +275,17 @@ def mask_output(output: str, environment: Mapping[str, str]) -> str:
 # Plain data: resources, snapshots and Envoy's configuration. They have the same few shapes.
 
 _HEADER_FIELDS: Final = frozenset(
-    {
-        "set",
-        "add",
-        "set_if_present",
-        "add_if_absent",
-        "headers",
-        "withoutHeaders",
-        "httpHeaders",
-        "queryParams",
-        "query",
-    }
+    {"set", "add", "set_if_present", "add_if_absent", "header", "headers", "withoutHeaders", "httpHeaders"}
     | {"request", "response", "request_headers", "response_headers", "added_headers", "input_headers", "cors_headers"}
-    | {"refusal_headers", "unenforced_headers", "includeAdditionalHeadersInCheck", "environmentVariables", "env"}
-    | {"proxyMetadata", "environment", "context", "context_extensions", "variables", "header"}
+    | {"refusal_headers", "unenforced_headers", "includeAdditionalHeadersInCheck", "query", "queryParams"}
+    | {"env", "environment", "environmentVariables", "proxyMetadata", "context", "context_extensions", "variables"}
 )
 """Fields in which users choose the names, and give a value to each."""
 _SETTINGS_FIELDS: Final = frozenset({"settings", "params", "pluginConfig", "configuration", "data", "filter_context"})
 """Fields with the settings of a user's own program."""
 _REFERENCE_FIELDS: Final = frozenset(
     {"secret", "secrets", "key", "keys", "privateKey", "private_key", "passwords", "cookie", "cookies", "fromCookies"}
-    | {"hash_key", "metadata_key", "key_hashes", "credential", "inline_code", "inlineCode", "status_code"}
+    | {"hash_key", "metadata_key", "key_hashes", "credential", "code", "inline_code", "inlineCode", "status_code"}
     | {"sessionAffinity", "imagePullSecret", "payload_in_metadata", "from_cookies", "shadow_rules_stat_prefix"}
 )
 """Outside of the fields above, these have the name of a Secret, a file or a cookie, or a script."""
@@ -304,17 +294,8 @@ _NAME_FIELDS: Final = ("name", "key", "subject", "source", "header_name")
 _VALUE_FIELDS: Final = frozenset(
     {"value", "values", "notValues", "not_values", "default", "defaultValue", "default_value", "operand", "texts"}
     | {"patterns", "string_match", "stringMatch", "exact_match", "prefix_match", "suffix_match", "contains_match"}
-    | {
-        "safe_regex_match",
-        "value_match",
-        "exact",
-        "prefix",
-        "suffix",
-        "regex",
-        "inline_string",
-        "inlineString",
-        "inline_bytes",
-    }
+    | {"safe_regex_match", "value_match", "exact", "prefix", "suffix", "regex"}
+    | {"inline_string", "inlineString", "inline_bytes"}
 )
 """The fields with the value that belongs to a name."""
 _STRUCTURE_FIELDS: Final = frozenset({"kind", "type", "@type", "name", "envName", "action"})
@@ -366,7 +347,6 @@ _PLACE_FIELDS: Final = (
 @attrs.define
 class _Masker:
     hide: Hide
-    names: Collection[str] = ()
     found_names: set[str] = attrs.field(factory=set)
     """The headers and parameters that the data makes secret."""
 
@@ -401,10 +381,10 @@ class _Masker:
                 pass
             else:
                 return text if masked == value else json.dumps(masked)
-        return mask_text(text, self.names, self.hide)
+        return mask_text(text, hide=self.hide)
 
     def _mask_header(self, name: str, value: str, place: _Place) -> str:
-        masked = self._hide_all(value) if place.is_login else mask_set_header(name, value, self.names, self.hide)
+        masked = self._hide_all(value) if place.is_login else mask_set_header(name, value, self.hide)
         if masked != value and masked != mask_url(value, hide=self.hide):
             self.found_names.add(name.lower())
         return str(masked)
@@ -415,17 +395,12 @@ class _Masker:
         elif "Password" in (fields.get("kind"), fields.get("type")):
             place = attrs.evolve(place, in_password=True)
         secret_fields = self._secret_fields(fields, place)
-        name = next((fields[each] for each in _NAME_FIELDS if isinstance(fields.get(each), str)), None)
+        name = _name_of(fields) if place.has_headers or place.is_login else ""
         masked = {}
         for field, value in fields.items():
             if field in secret_fields:
                 masked[field] = self._hide_all(value)
-            elif (
-                field == "value"
-                and name is not None
-                and isinstance(value, str)
-                and (place.has_headers or place.is_login)
-            ):
+            elif name and field == "value" and isinstance(value, str):
                 masked[field] = self._mask_header(name, value, place)
             elif field == "users" and place.in_password:
                 masked[field] = self._mask_users(value)
@@ -436,56 +411,34 @@ class _Masker:
     def _secret_fields(self, fields: Mapping[Any, Any], place: _Place) -> Collection[str]:
         """The fields of an object that are secret because of its other fields."""
         if header := compared_header(fields.get("by")):
+            # Rate limits also have this field, but they compare no values.
             if "entries" in fields or "resource" in fields:
                 self.found_names.add(header)
             return ("entries", "content")
-        if header := compared_header(fields.get("key")):
+        if fixed := _fixed_secret_fields(fields):
+            return fixed
+        name = _name_of(fields)
+        if not name:
+            return ()
+        header = compared_header(name)
+        if place.in_policy and place.has_headers and is_secret_if_compared(name):
+            header = name.lower()
+        if header:
             self.found_names.add(header)
-            return _VALUE_FIELDS
-        if str(fields.get("key")).startswith(_HEADER_STATE):
-            return _VALUE_FIELDS
-        if fields.get("kind") == "Secret":
-            return ("data", "stringData")
-        if "kty" in fields:
-            return _PRIVATE_JWK_FIELDS
-        if _is_mixer_list(fields):
-            return ("overrides", "entries")
-        if "operand" in fields and is_secret_name(str(fields.get("value"))):
-            return ("operand",)
-        name = next((fields[each] for each in _NAME_FIELDS if isinstance(fields.get(each), str)), "")
-        if "value_match" in fields and isinstance(source := fields.get("input"), Mapping):
-            # A predicate of Envoy's matching API.
-            name = next((str(text) for key, text in source.get("typed_config", {}).items() if key != "@type"), "")
-        is_compared = bool(name) and place.in_policy and place.has_headers and is_secret_if_compared(name)
-        if is_compared:
-            self.found_names.add(name.lower())
-        if is_compared or (name and (is_secret_name(name) or name.lower() in self.names)):
-            # A route also has a name and a match.
-            return {*_VALUE_FIELDS, "match"} if place.has_headers else _VALUE_FIELDS - {"prefix", "regex"}
-        return ()
+        elif not (is_secret_name(name) or name.startswith(_HEADER_STATE)):
+            return ()
+        # A route also has a name and a match.
+        return {*_VALUE_FIELDS, "match"} if place.has_headers else _VALUE_FIELDS - {"prefix", "regex"}
 
     def _mask_field(self, field: str, value: Any, place: _Place) -> Any:
         if field in _STRUCTURE_FIELDS and isinstance(value, str):
-            return mask_text(value, (), self.hide)
-        if (field == "code" and not place.has_headers) or (place.has_labels and "/" not in field):
-            return self.mask(value, place.enter(field))
-        is_chosen = place.has_headers or place.has_settings
-        if is_chosen and field not in _NAME_FIELDS and field not in _VALUE_FIELDS and isinstance(value, str):
-            return (
-                self._mask_header(field, value, place) if place.has_headers else self._mask_setting(field, value, place)
-            )
-        if "/" in field:
-            is_secret = _SECRET_ANNOTATION.search(field) is not None
-        elif is_chosen:
-            is_secret = (is_secret_name(field) or field.lower() in self.names) and (
-                field != "key" or place.has_settings
-            )
-        else:
-            is_secret = field not in _REFERENCE_FIELDS and is_secret_name(field) and _is_one_value(value)
-        return self._hide_all(value) if is_secret else self.mask(value, place.enter(field))
-
-    def _mask_setting(self, field: str, value: str, place: _Place) -> Any:
-        return self._hide_all(value) if is_secret_name(field) else self._mask_string(value, place)
+            return mask_text(value, hide=self.hide)
+        is_header = place.has_headers and field not in _NAME_FIELDS and field not in _VALUE_FIELDS
+        if is_header and isinstance(value, str):
+            return self._mask_header(field, value, place)
+        if _is_secret_field(field, value, place):
+            return self._hide_all(value)
+        return self.mask(value, place.enter(field))
 
     def _mask_users(self, users: Any) -> Any:
         """Entries ``USER:HASH``. An invalid one may have the password itself."""
@@ -508,6 +461,41 @@ class _Masker:
         return self.hide(str(value))
 
 
+def _name_of(fields: Mapping[Any, Any]) -> str:
+    """The header, parameter or variable that an object is about."""
+    source = fields.get("input")
+    if isinstance(source, Mapping) and isinstance(settings := source.get("typed_config"), Mapping):
+        # A predicate of Envoy's matching API.
+        return next((str(name) for field, name in settings.items() if field != "@type"), "")
+    return next((fields[field] for field in _NAME_FIELDS if isinstance(fields.get(field), str)), "")
+
+
+def _fixed_secret_fields(fields: Mapping[Any, Any]) -> Collection[str]:
+    """The secret fields of a Secret, a JSON Web Key, a list of Mixer, and a condition of nginx."""
+    if fields.get("kind") == "Secret":
+        return ("data", "stringData")
+    if "kty" in fields:
+        return _PRIVATE_JWK_FIELDS
+    if _is_mixer_list(fields):
+        return ("overrides", "entries")
+    if "operand" in fields and is_secret_name(str(fields.get("value"))):
+        return ("operand",)
+    return ()
+
+
+def _is_secret_field(field: str, value: Any, place: _Place) -> bool:
+    """Whether the name of a field makes its whole value secret."""
+    if "/" in field:
+        return _SECRET_ANNOTATION.search(field) is not None
+    if place.has_labels or not is_secret_name(field):
+        return False
+    if place.has_headers:
+        return field != "key"
+    if place.has_settings:
+        return field != "code"
+    return field not in _REFERENCE_FIELDS and _is_one_value(value)
+
+
 def _is_mixer_list(fields: Mapping[Any, Any]) -> bool:
     """Whether these are the settings of Mixer's ``listchecker``, with other entries than addresses."""
     entries = fields.get("overrides") or (fields.get("entries") if "adapter" in fields else None)
@@ -523,15 +511,9 @@ def _is_one_value(value: Any) -> bool:
     return isinstance(value, str)
 
 
-def mask_data(value: Any, names: Collection[str] = (), hide: Hide = _stars) -> Any:
-    """A copy of a resource, a snapshot or other JSON without its secrets.
-
-    Args:
-        value: Plain data.
-        names: Further secret headers and parameters, in lower case.
-        hide: Returns the replacement of each secret.
-    """
-    return _Masker(hide, names).mask(value)
+def mask_data(value: Any, hide: Hide = _stars) -> Any:
+    """A copy of a resource, a snapshot or other JSON without its secrets."""
+    return _Masker(hide).mask(value)
 
 
 def secrets_in(value: Any) -> set[str]:

@@ -6,6 +6,8 @@ import json
 import time
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from meshd.masking import is_secret_name, mask_data, mask_file, mask_header, mask_quotes, mask_set_header, mask_url
 
@@ -155,3 +157,30 @@ def test_a_long_text_of_a_client_takes_little_time(part: str) -> None:
     started = time.process_time()
     mask_quotes(mask_url(mask_header("x-a", text)), ["a-long-secret"])
     assert time.process_time() - started < 1.0
+
+
+FIELDS = st.sampled_from(
+    [
+        "by",
+        "key",
+        "name",
+        "kind",
+        "type",
+        "value",
+        "input",
+        "typed_config",
+        "users",
+        "overrides",
+        "set",
+        "data",
+        "token",
+    ]
+)
+LEAVES = st.sampled_from([None, 1, True, "", "Password", "Secret", "--token", "request.headers[a]", "[1", '{"k": 1}'])
+
+
+@given(st.recursive(LEAVES, lambda inner: st.lists(inner, max_size=3) | st.dictionaries(FIELDS | st.just(1), inner)))
+def test_invalid_resources_can_be_masked_and_keep_their_shape(value: object) -> None:
+    masked = mask_data(value)
+    if isinstance(value, dict | list):
+        assert (type(masked), len(masked)) == (type(value), len(value))

@@ -15,14 +15,15 @@ from meshd.protocol.snapshot.matches import HeaderOperations
 Pairs = tuple[tuple[str, str], ...]
 
 
-def masked_explanation(explanation: Explanation, mesh: Mesh) -> Explanation:
-    """The same decisions, without the secrets of the request and of the configuration."""
+def secret_headers(mesh: Mesh) -> frozenset[str]:
+    """The headers that only the policies of a mesh make secret."""
+    conditions = [rule.when for policy in mesh.authorization_policies for rule in policy.resource.rules if rule.when]
+    return secret_names_in((conditions, [policy.resource for policy in mesh.extensions]))
+
+
+def masked_explanation(explanation: Explanation, names: Collection[str]) -> Explanation:
+    """The same decisions, without the secrets of the request and of the configuration. See ``secret_headers``."""
     hops = explanation.hops
-    names: Collection[str] = ()
-    if any(hop.call.headers or hop.decision.headers for hop in hops):
-        namespaces = {mesh.root_namespace, *(hop.view.scope.namespace for hop in hops)}
-        policies = (*mesh.authorization_policies, *mesh.extensions)
-        names = secret_names_in([policy.resource for policy in policies if policy.namespace in namespaces])
     secrets = {
         value
         for hop in hops

@@ -21,7 +21,7 @@ from meshd.analysis.describe.service import service_view
 from meshd.analysis.describe.subject import describe
 from meshd.analysis.explain.config import MeshConfiguration, RunningProxy
 from meshd.analysis.explain.hops import explain
-from meshd.analysis.explain.masks import masked_explanation
+from meshd.analysis.explain.masks import masked_explanation, secret_headers
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_rows, explanation_text
 from meshd.app.control.components import Components
@@ -169,11 +169,12 @@ class Explainer:
         results: list[bytes] = []
         async with self._configuration() as config:
             deadline = trio.current_time() + self.budget
+            secrets = await self.work(partial(secret_headers, config.mesh))
             for explain_request in request.calls:
                 if results and trio.current_time() > deadline:
                     answered = f"{len(results)} of {len(request.calls)} calls were explained within {self.budget:g} s"
                     raise Refusal(503, "too_expensive", answered, hint="send fewer calls at a time")
-                results.append(await self.work(partial(_explain_call, config, explain_request, request)))
+                results.append(await self.work(partial(_explain_call, config, explain_request, request, secrets)))
         return b"[" + b", ".join(results) + b"]"
 
 
@@ -232,8 +233,10 @@ def _envoy_findings(clock: Callable[[], float], config: MeshConfiguration) -> by
     return json.dumps([finding.to_json() for finding in findings]).encode()
 
 
-def _explain_call(config: MeshConfiguration, explain_request: ExplainRequest, request: ExplainApiRequest) -> bytes:
-    explanation = masked_explanation(explain(config, explain_request), config.mesh)
+def _explain_call(
+    config: MeshConfiguration, explain_request: ExplainRequest, request: ExplainApiRequest, secrets: frozenset[str]
+) -> bytes:
+    explanation = masked_explanation(explain(config, explain_request), secrets)
     answer = {
         "served": explanation.served,
         "explanation": explanation.to_json(),

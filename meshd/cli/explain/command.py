@@ -238,7 +238,7 @@ def explain_from_files(
 ) -> Iterator[dict[str, Any]]:
     """Explain the requests with files. Resources that are not valid are listed on stderr."""
     from meshd.analysis.explain.hops import explain as explain_call
-    from meshd.analysis.explain.masks import masked_explanation
+    from meshd.analysis.explain.masks import masked_explanation, secret_headers
     from meshd.cli.explain.local import load_mesh_configuration, relevant_findings
     from meshd.config.kinds.problems import Level
 
@@ -249,8 +249,9 @@ def explain_from_files(
             print_message(f"ignored: {finding}")
     if not configuration.documents:
         print_message(f"there is no configuration in {', '.join(map(str, paths))}: the mesh is empty")
+    secrets = secret_headers(configuration.mesh)
     for request in requests:
-        explanation = masked_explanation(explain_call(configuration, request), configuration.mesh)
+        explanation = masked_explanation(explain_call(configuration, request), secrets)
         for finding in relevant_findings(findings, explanation, configuration):
             if str(finding) not in printed:
                 print_message(str(finding))

@@ -101,9 +101,11 @@ def _hash(value: bytes) -> str:
 
 
 def hashed_name(name: str) -> str:
-    """A name of ``value_name`` that has no part of its value."""
-    is_hashed = name[-21:-20] == "~"
-    return name[-21:] if is_hashed else name and f"~{_hash(name.encode())}"
+    """The name of a consumer without any part of its values. It keeps the hash that a long value already has."""
+    prefix, tilde, digest = name.rpartition("~")
+    if tilde and len(prefix) <= 4 and len(digest) > MAX_PLAIN_LENGTH:
+        return f"~{digest}"
+    return f"~{_hash(name.encode())}" if name else ""
 
 
 def consumer_name(by: Iterable[str], values: Iterable[bytes]) -> str:

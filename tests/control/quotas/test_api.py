@@ -111,7 +111,9 @@ async def reported(
 
 
 async def plans_row(control: RunningControl, **fields: object) -> dict[str, Any]:
-    (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", **fields})).json["quotas"]
+    (row,) = (await reported(control, "POST", "/v1/quotas", {"name": "default/plans", **fields}, Role.EDITOR)).json[
+        "quotas"
+    ]
     return row
 
 
@@ -121,6 +123,9 @@ async def test_operators_see_who_has_used_how_much(control: RunningControl, auto
     for key, used in (("alice", 7), ("bob", 9), (name, 8)):
         await lease(client, key=key, used=used)
     (row,) = (await reported(control, "GET", "/v1/quotas")).json["quotas"]
+    # A short key is its own name, and a viewer must not learn it.
+    assert [(each["consumer"][0], len(each["consumer"])) for each in row["used"]] == [("~", 21)] * 3
+    (row,) = (await reported(control, "GET", "/v1/quotas", role=Role.EDITOR)).json["quotas"]
     assert (row["name"], row["amount"], row["per"], row["consumers"]) == ("default/plans", 100, "day", 3)
     assert row["begun"] <= control.clock() < row["ends"]
     assert [(each["consumer"], each["used"]) for each in row["used"]] == [("bob", 9), (name, 8), ("alice", 7)]

@@ -21,7 +21,7 @@ from meshd.config.kinds.fields import StringMatch
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.writer import to_yaml
-from tests.security.secrets.markers import configuration, markers_in
+from tests.support.builders.secrets import configuration, markers_in
 
 HEADER = {"name": "x-api-key"}
 SECRET_FIELDS: Mapping[str, Mapping[str, str]] = {

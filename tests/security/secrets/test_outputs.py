@@ -6,28 +6,15 @@ import inspect
 import json
 import logging
 import re
+from collections.abc import Iterator
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import attrs
 import pytest
 
-from tests.support.mesh.shop import Open, open_shop
-from pathlib import Path
-from tests.support.builders.documents import documents
-from tests.support.servers.envoy import translated
-from tests.support.mesh.proxies import GATEWAY, SERVICES, SIDECAR
 from meshd.app.control.components import NAME_SEARCH_INTERVAL
-from meshd.config.compiler.snapshot import compile_snapshot
-from meshd.config.model.mesh import Mesh as CompiledMesh
-from meshd.masking import mask_data
-from meshd.protocol.snapshot.root import LogCollector, LogForm
-from meshd.protocol.snapshot.cluster import Peer
-from meshd.protocol.snapshot.tracing import Collector, Form, Tag, TagKind, Tracing
-from meshd.telemetry.collectors.logs import entry_of, record_of
-from meshd.telemetry.tracing.spans import Tags
-from meshd.request.exchange import Exchange
-from collections.abc import Iterator
 from meshd.app.control.console import console_handlers
 from meshd.app.process.logs import JsonFormatter, TextFormatter
 from meshd.config.compiler.snapshot import compile_snapshot
@@ -37,11 +24,18 @@ from meshd.control.api.operator.roles import Role
 from meshd.masking import mask_data
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.admin import PAGES
-from meshd.protocol.snapshot.root import AccessLog
+from meshd.protocol.snapshot.cluster import Peer
+from meshd.protocol.snapshot.root import AccessLog, LogCollector, LogForm
+from meshd.protocol.snapshot.tracing import Collector, Form, Tag, TagKind, Tracing
+from meshd.request.exchange import Exchange
+from meshd.telemetry.collectors.logs import entry_of, record_of
 from meshd.telemetry.logs.formatter import compile_format
+from meshd.telemetry.tracing.spans import Tags
 from meshd.testing import Mesh
 from meshd.testing.processes import API, CONSOLE
-from tests.security.secrets.markers import (
+from tests.support.builders.documents import documents
+from tests.support.builders.exchanges import finished
+from tests.support.builders.secrets import (
     HEADERS,
     LOG_FORMAT,
     REQUESTS,
@@ -49,17 +43,19 @@ from tests.security.secrets.markers import (
     markers_in,
     open_files_with_markers,
 )
-from tests.security.test_control_api import documented_permissions
-from tests.support.builders.documents import documents
-from tests.support.builders.exchanges import finished
 from tests.support.fakes.backends import FakeClient
 from tests.support.mesh.control_client import Client
 from tests.support.mesh.proxies import GATEWAY, SERVICES, SIDECAR, start_proxy
+from tests.support.mesh.shop import Open, open_shop
+from tests.support.servers.envoy import translated
 
 __all__ = ["open_shop"]
 
 SAMPLE = (REQUESTS[0], *REQUESTS[-12:])
-CHANGED = {"name": "changed.yaml", "text": configuration().replace("hushentries", "hushnew").replace("hushhash", "hushnewh")}
+CHANGED = {
+    "name": "changed.yaml",
+    "text": configuration().replace("hushentries", "hushnew").replace("hushhash", "hushnewh"),
+}
 CALLS = [
     {"method": "GET", "url": f"http://shop.test:8080{target}", "headers": [f"{name}: {value}" for name, value in headers.items()], "through": "istio-ingressgateway"}
     for target, headers in (SAMPLE[2], SAMPLE[4], *SAMPLE[-3:-1])
@@ -88,6 +84,8 @@ ONLY_CHANGES = {
     *("tokens", "tokens/revoke", "bans", "bans/lift"),
 }
 """Their responses have nothing of resources or of requests."""
+OF_CREDENTIALS = {"certificates", "node/challenge", "node/join"}
+NOT_ALLOWED = {"not_admin", "certificate_required", "no_workload", "no_node", "no_docker_node", "unregistered"}
 
 
 async def run_mesh(mesh: Mesh, open_shop: Open) -> None:
@@ -121,18 +119,18 @@ def bodies(mesh: Mesh, name: str) -> list[bytes]:
 
 async def api_outputs(mesh: Mesh, role: Role) -> dict[str, bytes]:
     ask, outputs = operator(mesh, role), {}
-    # Another test compares the manual's table with the routes of the server.
-    for request, permission in documented_permissions().items():
-        method, path = request.split()
-        name = path.removeprefix("/v1/")
-        if not re.match("viewer|editor|admin", permission) or (method == "POST" and name in ONLY_CHANGES):
+    for raw_method, path in mesh.control.components.api._by_path:
+        method, name = raw_method.decode(), path.removeprefix("/v1/")
+        request = f"{method} {path}"
+        if method == "POST" and name in ONLY_CHANGES | OF_CREDENTIALS:
             continue
         if role is Role.ADMIN and name in ("objects", "quotas"):
             # Editors need the keys, to change them and to bill their customers.
             continue
-        for index, body in enumerate(bodies(mesh, name) if method == "POST" else [b""]):
+        for index, body in enumerate(bodies(mesh, name) if method == "POST" and name in BODIES else [b""]):
             answer = await ask(method, path, body)
-            assert answer.status == 200 or (role is Role.VIEWER and answer.code == "not_admin"), (request, answer.body)
+            # A new route for operators fails here until it has a body.
+            assert answer.status == 200 or answer.code in NOT_ALLOWED, (request, answer.body)
             outputs[f"{role.word} {request} {index}"] = answer.body
     return outputs
 
@@ -140,7 +138,10 @@ async def api_outputs(mesh: Mesh, role: Role) -> dict[str, bytes]:
 async def console_outputs(mesh: Mesh) -> dict[str, bytes]:
     components, client, outputs = mesh.control.components, FakeClient(mesh.network), {}
     source = inspect.getsource(console)
-    paths = {*re.findall(r'(?:==|case) "(/debug/\w+)"', source), *console_handlers(components.api_context, components.api, None)}
+    paths = {
+        *re.findall(r'(?:==|case) "(/debug/\w+)"', source),
+        *console_handlers(components.api_context, components.api, None),
+    }
     for path in sorted({*paths, "/metrics"}):
         query = "?host=web.default.svc.cluster.local" * (path == "/debug/service")
         answer = await client.get(CONSOLE, path + query, host="localhost:15014")
@@ -167,7 +168,9 @@ async def admin_outputs(mesh: Mesh) -> dict[str, bytes]:
     return outputs
 
 
-async def test_no_output_of_a_mesh_has_a_secret(mesh: Mesh, open_shop: Open, caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+async def test_no_output_of_a_mesh_has_a_secret(
+    mesh: Mesh, open_shop: Open, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
     caplog.set_level(logging.DEBUG, "meshd")
     await run_mesh(mesh, open_shop)
     outputs = await admin_outputs(mesh) | await console_outputs(mesh)
@@ -187,7 +190,9 @@ async def test_only_an_editor_gets_a_text_that_can_be_applied(mesh: Mesh, open_s
     editor, viewer = operator(mesh, Role.EDITOR), operator(mesh, Role.VIEWER)
 
     async def text(ask: Any, kind: str, name: str) -> str:
-        return (await ask("POST", "/v1/objects", {"kind": kind, "name": name, "texts": True})).json["objects"][0]["text"]
+        return (await ask("POST", "/v1/objects", {"kind": kind, "name": name, "texts": True})).json["objects"][0][
+            "text"
+        ]
 
     async def apply(edited: str) -> Any:
         return await editor("POST", "/v1/apply", {"texts": [{"name": "a.yaml", "text": edited}], "force": True})
@@ -257,7 +262,11 @@ def test_no_collector_gets_a_secret() -> None:
 
 def test_envoy_s_configuration_has_no_secret(tmp_path: Path) -> None:
     # Only a supervisor can translate the other kinds, so the test with real processes has them.
-    known = (each for each in documents(configuration(logs=tmp_path)) if each.kind not in ("EnvoyFilter", "Password", "Quota"))
+    known = (
+        each
+        for each in documents(configuration(logs=tmp_path))
+        if each.kind not in ("EnvoyFilter", "Password", "Quota")
+    )
     mesh = CompiledMesh.of((*SERVICES, *known))
     for scope in (SIDECAR, GATEWAY):
         translation = translated(compile_snapshot(mesh, scope), "/run")
@@ -268,6 +277,8 @@ def test_envoy_s_configuration_has_no_secret(tmp_path: Path) -> None:
 
 async def test_a_header_still_gets_the_true_value(nursery: Any, autojump_clock: Any) -> None:
     rules = '[{headers: {request: {set: {x-a: "%REQ(authorization)%", x-b: "%REQ(:path)%"}}}}]'
-    proxy = await start_proxy(nursery, f"{{apiVersion: meshd.dev/v1, kind: HeaderPolicy, metadata: {{name: a}}, spec: {{rules: {rules}}}}}")
+    proxy = await start_proxy(
+        nursery, f"{{apiVersion: meshd.dev/v1, kind: HeaderPolicy, metadata: {{name: a}}, spec: {{rules: {rules}}}}}"
+    )
     assert await proxy.status("/?token=hush", HEADERS) == 200
     assert (proxy.received("x-a"), proxy.received("x-b")) == ("Bearer hushbearer", "/?token=hush")

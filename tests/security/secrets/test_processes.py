@@ -15,7 +15,7 @@ import pytest
 import typer.main
 
 from meshd.cli.commands import COMMANDS, build_application
-from tests.security.secrets.markers import REQUESTS, configuration, markers_in, open_files_with_markers
+from tests.support.builders.secrets import REQUESTS, configuration, markers_in, open_files_with_markers
 from tests.support.servers.envoy import envoy_path
 from tests.support.system.http import Handler, ThreadedServer, get
 from tests.support.system.programs import FREE_PORTS, ONLY_ADMIN, Program, finished, running, running_control, until
@@ -43,7 +43,7 @@ ARGUMENTS = {
     "propose status": [""],
     "proxy-config": [f"{page} {proxy}" for page in PROXY_PAGES for proxy in ("web", "istio-ingressgateway")],
     "proxy-status": [""],
-    "publish": ["", "web http://other.test --dry-run"],
+    "publish": ["", "-o json", "web http://other.test --dry-run"],
     "quota": ["--control CONSOLE"],
     "rollback": ["--dry-run --force", "--force"],
     "tap": ["--since 10m", "--since 10m --mesh"],
@@ -131,7 +131,11 @@ def command_outputs(home: Path, console: str, request_id: str, *, is_complete: b
     for name, variants in ARGUMENTS.items():
         if not is_complete and name not in ("bug-report", "proxy-config", "check", "tap", "why"):
             continue
-        has_json = any(each.name == "output" for each in known[name].params) and name not in ("bug-report", "diff")
+        has_json = any(each.name == "output" for each in known[name].params) and name not in (
+            "bug-report",
+            "diff",
+            "publish",
+        )
         for variant in variants:
             line = f"{name} {variant}".replace("CONSOLE", console).replace("REQUEST", request_id)
             if "VERSION" in line:
@@ -163,11 +167,12 @@ def test_no_output_of_real_processes_has_a_secret(tmp_path: Path, mode: str) -> 
             (tmp_path / name).write_text(content)
         control = stack.enter_context(running_control(tmp_path))
         console = control.wait_for(r"console=(http://[^/\s]+)")[1]
+        # Proxies that run already would learn the headers of the others' policies only after half a minute.
+        code, applied = finished(tmp_path, "apply", "-f", "mesh.yaml", "--force")
+        assert code == 0, applied
         service = ("--service", "web", "--upstream", f":{port}", *FREE_PORTS)
         sidecar = stack.enter_context(running(tmp_path, "sidecar", *service, *ONLY_ADMIN, *flags, forked=True))
         sidecar.wait_for("INFO ready")
-        code, applied = finished(tmp_path, "apply", "-f", "mesh.yaml", "--force", "--wait")
-        assert code == 0, applied
         listener = ("--port", "8080=127.0.0.1:0")
         gateway = stack.enter_context(running(tmp_path, "gateway", *listener, *ONLY_ADMIN, *flags, forked=True))
         address = gateway.wait_for(r"0\.0\.0\.0_8080=(127\.0\.0\.1:\d+)")[1]

@@ -115,7 +115,8 @@ spec:
       from: {header: {name: referer, defaultValue: nowhere}}
       path: {formatter: {value: "%REQ(:PATH)%"}}
 """
-_RESOURCES = f"""
+_RESOURCES = (
+    f"""
 ---
 apiVersion: networking.istio.io/v1
 kind: Gateway
@@ -136,7 +137,8 @@ spec:
   selector: {{matchLabels: {{app: web}}}}
   to: [{{operation: {{paths: [/admin]}}}}]
   users: ["admin:{HASH}"]
-""" + """
+"""
+    + """
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -267,3 +269,4 @@ spec:
   template: {}
   probe: {httpGet: {port: 80, path: "/health?token=hushprobepath", httpHeaders: [{name: authorization, value: hushprobe}]}}
 """
+)
