@@ -100,6 +100,8 @@ def run_suite(suite: Suite, chosen: Sequence[Case], options: Options) -> SuiteRe
         documents = with_test_issuer(documents)
 
     async def run_cases(mesh: Mesh) -> tuple[Outcome, ...]:
+        # The files may be for a cluster, where only a policy keeps clients without a sidecar out.
+        mesh.accept_plaintext()
         runner = _CaseRunner(suite, mesh, documents)
         return tuple([await runner.run(case) for case in chosen])
 
@@ -256,6 +258,7 @@ class _CaseRunner:
         scope = next((node.scope for node in components.nodes if node.key.name == proxy.status.node), None)
         if published is None or scope is None:
             raise RuntimeError(f"the control plane does not know {proxy.name}")
+        scope = attrs.evolve(scope, has_upstream=False)
         config = MeshConfiguration(self._documents, published, complete=True)
         address = _destination_address(config.snapshot(scope), call.url) if mode is Direction.OUTBOUND else ""
         options = RequestOptions(headers=tuple(_headers(case).items()), address=address)
