@@ -131,7 +131,7 @@ def test_each_text_field_is_known_as_secret_or_public() -> None:
     names = {name for name, _ in all_fields()}
     assert len(names) > 400
     assert names - PUBLIC_FIELDS == set(SECRET_FIELDS), "add a new field to SECRET_FIELDS or to public_fields.txt"
-    assert PUBLIC_FIELDS <= names
+    assert names >= PUBLIC_FIELDS
 
 
 def test_a_secret_field_is_hidden_and_cannot_be_stored_so() -> None:
@@ -166,12 +166,12 @@ def test_a_public_field_is_shown_but_not_the_credentials_of_a_url_in_it() -> Non
 )
 def test_no_finding_quotes_a_secret(value: str) -> None:
     loader = Loader()
-    leaks = {}
+    leaks = []
     for name, text in all_fields():
         if name in SECRET_FIELDS or value == URL:
             for wrong in (text.replace(VALUE, value), text.replace(f'["{VALUE}"]', f'"{value}"')):
                 for loaded in loader.load(wrong, "a.yaml"):
-                    leaks |= {name: each for each in findings_of(loader, loaded) if markers_in(each)}
+                    leaks += [f"{name}: {each}" for each in findings_of(loader, loaded) if markers_in(each)]
     assert not leaks, json.dumps(leaks, indent=1)
 
 

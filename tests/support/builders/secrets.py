@@ -65,7 +65,7 @@ def open_files_with_markers(directory: Path) -> dict[str, set[str]]:
 
 def configuration(*, collector: int = 4318, logs: Path | None = None) -> str:
     """For a gateway in front of the service ``web``. ``logs``: a directory for access logs in each encoding."""
-    text = (_SETTINGS + _RESOURCES + (_LOGS if logs else "")).replace("COLLECTOR", str(collector))
+    text = (_SETTINGS + _RESOURCES + (_LOGS if logs else "")).replace("COLLECTOR", str(collector)).replace("HASH", HASH)
     return text.replace("FORMAT", LOG_FORMAT).replace("LOGS", str(logs or "/unused"))
 
 
@@ -115,30 +115,27 @@ spec:
       from: {header: {name: referer, defaultValue: nowhere}}
       path: {formatter: {value: "%REQ(:PATH)%"}}
 """
-_RESOURCES = (
-    f"""
+_RESOURCES = """
 ---
 apiVersion: networking.istio.io/v1
 kind: Gateway
-metadata: {{name: door}}
+metadata: {name: door}
 spec:
-  selector: {{istio: ingressgateway}}
-  servers: [{{port: {{number: 8080, name: http, protocol: HTTP}}, hosts: ["*"]}}]
+  selector: {istio: ingressgateway}
+  servers: [{port: {number: 8080, name: http, protocol: HTTP}, hosts: ["*"]}]
 ---
 apiVersion: v1
 kind: Secret
-metadata: {{name: keys}}
-stringData: {{entries: hushsecret}}
+metadata: {name: keys}
+stringData: {entries: hushsecret}
 ---
 apiVersion: meshd.dev/v1
 kind: Password
-metadata: {{name: admin}}
+metadata: {name: admin}
 spec:
-  selector: {{matchLabels: {{app: web}}}}
-  to: [{{operation: {{paths: [/admin]}}}}]
-  users: ["admin:{HASH}"]
-"""
-    + """
+  selector: {matchLabels: {app: web}}
+  to: [{operation: {paths: [/admin]}}]
+  users: ["admin:HASH"]
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -269,4 +266,3 @@ spec:
   template: {}
   probe: {httpGet: {port: 80, path: "/health?token=hushprobepath", httpHeaders: [{name: authorization, value: hushprobe}]}}
 """
-)
