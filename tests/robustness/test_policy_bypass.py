@@ -43,7 +43,7 @@ spec:
 DENY = """
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
-metadata: {name: deny, namespace: NAMESPACE}
+metadata: {name: deny, namespace: NAMESPACE, annotations: {meshd.dev/all-spellings: "false"}}
 spec:
   action: DENY
   rules:
@@ -98,7 +98,7 @@ AS_ISTIO = {
     b"/%2561dmin": "decoded once",
     b"/x%2f..%2fadmin": "an encoded slash is no slash under BASE",
 }
-"""Let through under Istio's default normalisation (BASE), as its documentation says; forwarded as they were judged."""
+"""With the annotation, let through under Istio's default normalisation (BASE), as its documentation says; forwarded as they were judged."""
 
 
 def obliging(target: str) -> str:
