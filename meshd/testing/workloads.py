@@ -371,6 +371,7 @@ class Machines:
         self.journal = Journal()
         self.web_authority = WebAuthority()
         self.adapters = adapters
+        self.sidecar_role: type[SidecarRole] = SidecarRole
         self._nursery = nursery
         self._directory = directory
         self._seed = seed
@@ -427,7 +428,7 @@ class Machines:
         def program(observer: Observer) -> ProxyProgram[Role]:
             # Every start needs a new join token.
             proxy_settings = attrs.evolve(settings, control=control.access(spec.account, spec.namespace))
-            return ProxyProgram(proxy_settings, partial(SidecarRole, proxy_settings), (observer,))
+            return ProxyProgram(proxy_settings, partial(self.sidecar_role, proxy_settings), (observer,))
 
         note = partial(self._note_record, workload.name)
         return ProxyProcess(name, program, self.host(workload.ip, workload.name), note)
