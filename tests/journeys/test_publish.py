@@ -83,7 +83,7 @@ def arguments_of(unit: str, settings: list[str]) -> list[str]:
     file = f"/{unit.removeprefix('meshd-').replace('@', '-')}.env"
     command = next((each for each in settings if file in each), "")
     variables = re.findall(r"MESHD_[A-Z]+_(\w+)=(\S+)", command)
-    flags = [f"--{flag.lower()}={value}" for flag, value in variables]
+    flags = [f"--{flag.lower().replace('_', '-')}={value}" for flag, value in variables]
     return [*words, *flags, *([f"--service={instance}"] if instance else ()), *(PEBBLE if "control" in words else ())]
 
 

@@ -69,7 +69,7 @@ class Coverage:
     @cached_property
     def routes(self) -> list[SiteRoute]:
         """The routes that the password of their service covers, unless they are exempt."""
-        routes = []
+        routes: list[SiteRoute] = []
         for row in self.stored.rows:
             if not (is_generated(row) or (gateway_names(row) and "*" in gateway_hosts(row))):
                 continue
