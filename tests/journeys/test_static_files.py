@@ -54,7 +54,7 @@ def expect_files_beside_the_application(port: int) -> None:
 
 
 def test_with_a_sidecar(files_port: int, tmp_path: Path) -> None:
-    text = SECTION.replace(":8081", f":{files_port}").replace(":16006 --port-offset 1000", ":0")
+    text = SECTION.replace(":8081", f":{files_port}").replace(":17006 --port-offset 2000", ":0")
     sidecar, *publish = map(shlex.split, re.findall(r"^meshd ((?:sidecar|publish) .*)", text, re.MULTILINE))
     shop_sidecar = ("sidecar", "--service=shop", "--inbound=127.0.0.1:0", *OTHER_PORTS)
     port = free_port()

@@ -12,6 +12,7 @@ import trio
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest, RequestOptions
+from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.passwords import SitePassword
 from meshd.config.documents.publish import Destination, Site, parse_site, resources_text, route_resources
@@ -142,6 +143,19 @@ async def test_tls_for_a_local_name_is_not_passed_through(nursery, autojump_cloc
         await trio.sleep(1)
         assert any(wire.client.peer == Address(HOST, 9080) for wire in wires) == is_forwarded, (client, name)
         connection.close()
+
+
+def test_an_updated_gateway_has_the_same_protections_as_a_new_one():
+    def site(name, host):
+        return documents(route_to(name, host, "web", gateway="a"))
+
+    password = documents(sites(("p.test", [""], {})))
+    base = (*SERVICES, *documents(http_gateway("a")), *site("public", "a.test"))
+    local, catch_all = site("local", "a.localhost"), site("all", "*")
+    flow = MeshDataflow()
+    for added in ((), local, (), password, (*password, *catch_all), password):
+        mesh = Mesh.of((*base, *added))
+        assert compile_snapshot(mesh, GATEWAY, flow) == compile_snapshot(mesh, GATEWAY)
 
 
 def client_hello(name):

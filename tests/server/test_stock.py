@@ -63,8 +63,9 @@ def assert_only_the_unit_has_its_identity(machine):
 
 def assert_the_mesh_works_and_is_closed(machine):
     for address in ("192.0.2.1", "[2001:db8::1]"):
-        request = f"curl --silent --max-time 120 --header 'Host: shop.localhost' 'http://{address}/'"
-        machine.until(f"ip netns exec outside {request}", "Hello from the shop")
+        request = f"curl --silent --max-time 120 'http://{address}/'"
+        machine.until(f"ip netns exec outside {request} --header 'Host: shop.test'", "Hello from the shop")
+        machine.until(f"ip netns exec outside {request} --header 'Host: shop.localhost'", "only to clients")
     machine.until("curl --silent --max-time 120 http://127.0.0.1:8080/", "Hello from the blog")
     machine.until("docker exec shop-web-1 timeout 120 wget -qO- http://web/", "Hello from the shop")
     assert set(machine.run(OPEN_PORTS).split()) - {"443"} == {"80"}
@@ -104,6 +105,7 @@ def test_meshd_finds_the_limits_of_its_unit(machine):
 def test_the_compose_page_works_behind_ufw(machine):
     follow(machine, "install/compose.md")
     machine.run("cat >shop/compose.override.yaml", example("install/docker-gaps.md", "enable_icc"))
+    machine.run("sed -i s/shop.localhost/shop.localhost,shop.test/ shop/compose.yaml")
     machine.run("cd shop; docker compose down; docker compose up --detach")
     machine.run(f"docker run --detach --name intruder --network shop_default --init busybox sh -c '{INTRUDER}'")
     machine.run(f"docker update --restart unless-stopped shop-web-1 blog-web-1 intruder; ufw reload\n{OUTSIDE}")
