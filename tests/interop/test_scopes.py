@@ -50,8 +50,8 @@ def test_scopes(tmp_path, envoy):
 
 
 @needs_curl
-@pytest.mark.parametrize("envoy", [False, True])
-def test_the_spellings_of_paths_and_methods(tmp_path, envoy):
+@pytest.mark.parametrize(("envoy", "normalization"), [(False, "BASE"), (True, "BASE"), (True, "NONE")])
+def test_the_spellings_of_paths_and_methods(tmp_path, envoy, normalization):
     """Each case has its own host."""
     cases = {name.replace(" ", "-"): case for name, case in BY_PATH.items()}
     rules = {"DENY": [{"methods": ["PUT"]}], "ALLOW": [{"hosts": ["methods"], "notMethods": ["PATCH"]}]}
@@ -59,7 +59,8 @@ def test_the_spellings_of_paths_and_methods(tmp_path, envoy):
         rules[action].append({"hosts": [host], **operation})
         if action == "DENY":
             rules["ALLOW"].append({"hosts": [host]})
-    config = f"{answering(8080, 'hello')}\n"
+    config = f"{answering(8080, 'hello')}\n---\n"
+    config += resources.mesh_config(f"pathNormalization: {{normalization: {normalization}}}")
     for action, operations in rules.items():
         spec = {"action": action, "rules": [{"to": [{"operation": operation}]} for operation in operations]}
         config += "---\n" + resources.resource("AuthorizationPolicy", action.lower(), spec, namespace="istio-system")
@@ -77,7 +78,8 @@ def test_the_spellings_of_paths_and_methods(tmp_path, envoy):
             assert [path for path in denied.split() if is_served(host, path)] == [], host
             assert [path for path in forwarded.split() if not is_served(host, path)] == [], host
         for host in ("denied-paths", "exempt-paths", "excluded-paths"):
-            assert not is_served(host, b"/p/\xff/..%2f..%2fadmin/a"), host
+            # RE2 must not stop at a byte that is not UTF-8.
+            assert not any(is_served(host, path) for path in (b"/admin/\xff", b"/p/\xff/..%2f..%2fadmin/a")), host
         assert [each for each in ("GET", "put", "patch", "post", "Delete") if is_served("methods", "/", each)] == [
             "GET"
         ]
