@@ -10,7 +10,7 @@ import pytest
 from meshd.errors import MeshdError
 from meshd.testing import Answer, Mesh, respond
 from tests.journeys.bookinfo import add_reviews
-from tests.support.builders.resources import app_policy
+from tests.support.builders.resources import ACCEPT_PLAINTEXT, app_policy
 from tests.support.system.pages import example
 
 pytestmark = pytest.mark.slow
@@ -137,7 +137,9 @@ async def test_a_url_is_asked_by_the_proxies(mesh: Mesh) -> None:
     lists = mesh.service("lists", respond(200, b"192.0.2.1\n"))
     reviews = mesh.service("reviews")
     address = mesh.service("productpage").workload.ip
-    mesh.apply(access_list("blocked", f"url: 'http://{lists.workload.ip}:15006/blocked?key=1', refresh: 1m"))
+    mesh.apply(
+        access_list("blocked", f"url: 'http://{lists.workload.ip}:15006/blocked?key=1', refresh: 1m"), ACCEPT_PLAINTEXT
+    )
     (await mesh.call("productpage", "GET http://reviews/")).expect(status=200)
     lists.behave(respond(200, f"192.0.2.1\n{address}\n".encode()))
     await mesh.sleep(70)
