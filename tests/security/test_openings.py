@@ -104,7 +104,7 @@ OTHERS = {
     ),
     "connect-your-app": Guide(("start/connect-your-app.md#Start a sidecar",)),
     "local-https": Guide(
-        (*INIT, "start/connect-your-app.md#Start a sidecar", "gateway/local-https.md#HTTPS for localhost"),
+        ("gateway/publish.md#From an empty server", "gateway/local-https.md#HTTPS for localhost"),
         Site(443, "shop.localhost", {USER}),
     ),
     "demo": Guide(("troubleshoot/slow-requests.md#",)),
