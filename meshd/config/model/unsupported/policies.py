@@ -60,7 +60,7 @@ def unsupported_targets(document: Document, targets: Targets) -> Iterator[Unsupp
         if not is_supported(reference):
             if selections := targets.possible_traffic(document.namespace, reference, tcp=_covers_tcp(document)):
                 what = f"a policy for {reference.kind} {reference.name}"
-                alternative = "a whole Gateway as the target, or a selector,"
+                alternative = "a selector or a whole Gateway"
                 yield UnsupportedPart(path, what, selections=tuple(selections), alternative=alternative)
         elif targets.is_for_waypoint(document.namespace, reference) and not targets.config.ambientOnSidecars:
             yield UnsupportedPart(
