@@ -14,6 +14,7 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.first_hop import DecidingProxy
 from meshd.analysis.explain.hops import decide_hop
 from meshd.analysis.explain.request import Call
+from meshd.app.docker.program import policies_of
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh
 from meshd.control.registry.status import scope_of
@@ -177,3 +178,10 @@ def test_explain_and_describe_know_the_rule(text, is_open):
     assert (
         "required from other machines" in "".join(description_text(describe(config, "web", "default"), 200, 0))
     ) is not is_open
+
+
+def test_the_sidecar_of_a_container_tells_its_agent_which_ports_are_closed():
+    mesh = Mesh.of(documents(port_mode(22, "PERMISSIVE")))
+    policies = policies_of(compile_snapshot(mesh, CONTAINER))
+    assert [policies.is_local_only(port) for port in (9080, 8443, 22)] == [True, True, False]
+    assert not policies_of(compile_snapshot(mesh, SIDECAR)).is_local_only(9080)

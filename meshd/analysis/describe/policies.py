@@ -82,7 +82,9 @@ def _refusal_lines(config: MeshConfiguration, workloads: tuple[PolicySubject, ..
     affected: dict[str, dict[str, None]] = {}
     for refusal in config.mesh.refusals:
         selected, match = refusal.selection.workloads, REFUSAL_NAME.fullmatch(refusal.name)
-        if match is None or refusal.translated or selected.gateway or not isinstance(refusal.selection.traffic, Chains):
+        traffic = refusal.selection.traffic
+        is_for_workloads = isinstance(traffic, Chains) and not traffic.origin and not selected.gateway
+        if match is None or refusal.translated or not is_for_workloads:
             continue
         for subject in workloads:
             if _is_selected(subject, selected):
