@@ -24,10 +24,11 @@ spec:
             description: 'Requires a user and a password (HTTP basic authentication). Other requests get 401. Exactly one
               field has the entries, each `USER:HASH` from `meshd password` or `htpasswd`: `users`, the key `auth` of the
               `secret` in this namespace, or a `file` in the directory that the proxies got with `--lists`. Browsers keep
-              one password for each `realm`. The application gets the header `authorization` only with `forwardHeader`. `from`,
-              `to` and `when` are those of an AuthorizationPolicy''s rule. Only requests that match them need the password,
-              in any spelling of their host and path. It applies to the workloads of its namespace that `selector` selects.
-              In the root namespace it applies to workloads of all namespaces, but these need a `file`.'
+              one password for each `realm`. Without `forwardHeader`, no application gets the credentials of these users,
+              at any path of the same hosts. `from`, `to` and `when` are those of an AuthorizationPolicy''s rule. Only requests
+              that match them need the password, in any spelling of their host and path. It applies to the workloads of its
+              namespace that `selector` selects. In the root namespace it applies to workloads of all namespaces, but these
+              need a `file`.'
             type: object
             x-kubernetes-preserve-unknown-fields: true
             properties:
