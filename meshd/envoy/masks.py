@@ -44,7 +44,7 @@ _CREDENTIAL_FORMS: Final = r"eyJ|//[^/]*@|(?i:bearer|basic) |#\C*="
 
 def masked_expression(operator: str, argument: str) -> str:
     """The expression for the value of a format's operator without secrets; "" if the value has none."""
-    if operator == "QUERY_PARAM":
+    if operator in ("QUERY_PARAM", "ENVIRONMENT"):
         return f"'{MASK}'" if is_secret_name(argument) else ""
     if operator == "PATH" and not argument.startswith("NQ"):
         operator, argument = "REQ", _PATH_SOURCES.get(argument.partition(":")[2], "x-envoy-original-path?:path")

@@ -11,6 +11,7 @@ from meshd.envoy.grpc import grpc_service
 from meshd.envoy.masks import masked_expression
 from meshd.envoy.values import Json, duration, extension, header_option, non_empty
 from meshd.errors import ConfigError
+from meshd.masking import MASK, is_secret_name
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.differences import Difference, ReportDifference
 from meshd.protocol.snapshot.filters import FilterSpec
@@ -124,6 +125,8 @@ def _tag(tag: Tag) -> Json:
     match tag.kind:
         case TagKind.LITERAL:
             return {"tag": tag.name, "literal": {"value": tag.value}}
+        case TagKind.ENVIRONMENT if is_secret_name(tag.value):
+            return {"tag": tag.name, "literal": {"value": MASK}}
         case TagKind.ENVIRONMENT:
             return {"tag": tag.name, "environment": {"name": tag.value, **default}}
         case TagKind.HEADER if masked := masked_expression("REQ", tag.value):

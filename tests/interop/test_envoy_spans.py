@@ -26,6 +26,9 @@ def comparable(ours: dict[str, str], theirs: dict[str, str]) -> tuple[dict[str, 
         # The server has sent no gRPC status.
         assert ours["grpc.status_code"] != "0"
         ignored |= {"grpc.status_code", "error", "@failed"}
+    if "http.url" not in ours:
+        # The masked URL is a custom tag in Envoy, so the spans of attempts have it too.
+        ignored.add("http.url")
     if theirs.get("error"):
         theirs["@failed"] = "True"
     if "upstream_address" not in ours:

@@ -147,7 +147,7 @@ def _long_flags(exchange: Exchange) -> str:
 def _environment(name: str) -> Value:
     if not name:
         raise ConfigError("%ENVIRONMENT% needs the name of a variable, such as %ENVIRONMENT(POD_NAMESPACE)%")
-    value = os.environ.get(name) or "-"
+    value = mask_header(name, os.environ.get(name, "")) or "-"
     return lambda _exchange, _now, _wall: value
 
 

@@ -15,6 +15,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from meshd.errors import ResponseFlag
+from meshd.masking import mask_header
 from meshd.net.grpc.wire import Code
 from meshd.protocol.snapshot.cluster import Peer
 from meshd.protocol.snapshot.matches import Direction
@@ -171,7 +172,9 @@ def _constant_value(tag: Tag, environment: Mapping[str, str]) -> str | None:
     """The value of a tag that is the same for all requests; None for others."""
     if tag.kind is TagKind.LITERAL:
         return tag.value
-    return environment.get(tag.value, tag.default) if tag.kind is TagKind.ENVIRONMENT else None
+    if tag.kind is TagKind.ENVIRONMENT:
+        return mask_header(tag.value, environment.get(tag.value, tag.default))
+    return None
 
 
 def _reader(tag: Tag) -> ReadTag:

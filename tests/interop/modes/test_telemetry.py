@@ -153,7 +153,7 @@ LOGS = [
     Case("access log service", NAMED_ROUTE + CLIENT_LOG + outside("collector"), [
         Outbound("http://shop/als", {"body": "shop"}, headers={"x-tenant": "anna"}),
         Eventually(partial(collected, entries, "/als"), {"headers": {"x-tenant": "anna"}}),
-    ], provider(f"envoyHttpAls: {{{COLLECTOR}, additionalRequestHeadersToLog: [x-tenant]}}"), differences=("lack the workloads",)),
+    ], provider(f"envoyHttpAls: {{{COLLECTOR}, additionalRequestHeadersToLog: [x-tenant]}}"), differences=("lack the workloads", "cannot mask secrets")),
 ]  # fmt: skip
 
 TAGS = "customTags: {tenant: {header: {name: x-tenant, defaultValue: none}}, key: {environment: {name: API_KEY}}, team: {literal: {value: a}}}"
@@ -171,7 +171,7 @@ def traces(name, fields, expect):
     calls = [
         Outbound(f"http://shop{path}", {"body": "shop"}, ignore=EMPTY_STATE),
         Request(f"{SITE}/", {"body": "shop"}, ignore=EMPTY_STATE),
-        Eventually(span, {"tenant": "none", **expect}, ignore=VARIABLE_TAGS),
+        Eventually(span, {"tenant": "none", "key": "***", **expect}, ignore=VARIABLE_TAGS),
     ]
     return Case(name, NAMED_ROUTE + rule + outside("collector"), calls, provider(fields, "tracing"))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import logging
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -86,6 +87,11 @@ ONLY_CHANGES = {
 """Their responses have nothing of resources or of requests."""
 OF_CREDENTIALS = {"certificates", "node/challenge", "node/join"}
 NOT_ALLOWED = {"not_admin", "certificate_required", "no_workload", "no_node", "no_docker_node", "unregistered"}
+
+
+@pytest.fixture(autouse=True)
+def secret_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHOP_TOKEN", "hushvariable")
 
 
 async def run_mesh(mesh: Mesh, open_shop: Open) -> None:
@@ -215,6 +221,7 @@ def exchanges(detail: str = "via_upstream") -> Iterator[Exchange]:
         exchange.detail, exchange.request.target, exchange.original_path = detail, target.encode(), target.encode()
         exchange.request.headers = Headers.of((name.encode(), value.encode()) for name, value in headers.items())
         exchange.response_headers = Headers.of([(b"location", target.encode()), (b"set-cookie", b"a=hushresponse")])
+        exchange.request_id = b"id-1"
         yield exchange
 
 
@@ -249,7 +256,8 @@ def test_no_collector_gets_a_secret() -> None:
     collector = LogCollector("p", LogForm.OTLP, "log", "c", "host")
     collector = attrs.evolve(collector, labels=(("all", LOG_FORMAT),), request_headers=names, response_headers=names)
     tags = (*(Tag(name, TagKind.HEADER, name) for name in names), Tag("all", TagKind.FORMAT, LOG_FORMAT))
-    span = Tags(Tracing("p", Collector(Form.OTLP_HTTP, "c", "host"), tags=tags), Peer(), {})
+    tags += (Tag("variable", TagKind.ENVIRONMENT, "SHOP_TOKEN"),)
+    span = Tags(Tracing("p", Collector(Form.OTLP_HTTP, "c", "host"), tags=tags), Peer(), os.environ)
     for encode in (
         record_of(collector, compile_format(AccessLog()), line_feed=False),
         entry_of(attrs.evolve(collector, form=LogForm.ENVOY_HTTP), Peer()),

@@ -150,7 +150,8 @@ def command_outputs(home: Path, console: str, request_id: str, *, is_complete: b
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["meshd", "envoy", pytest.param("workers", marks=pytest.mark.long)])
-def test_no_output_of_real_processes_has_a_secret(tmp_path: Path, mode: str) -> None:
+def test_no_output_of_real_processes_has_a_secret(tmp_path: Path, mode: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHOP_TOKEN", "hushvariable")
     flags = ["--envoy", envoy_path()] if mode == "envoy" else ["--workers", "2"] * (mode == "workers")
     Backend.spans.clear()
     with ExitStack() as stack:

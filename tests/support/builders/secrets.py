@@ -49,7 +49,7 @@ REQUESTS = (
 """The targets and headers. The last request shows that an output is complete, and keeps what is no secret."""
 LOG_FORMAT = (
     "%REQ(:PATH)% %PATH% %PATH(WQ:ORIG_OR_PATH)% %REQ(REFERER)% %REQ(AUTHORIZATION)% %REQUEST_HEADER(COOKIE)% "
-    "%REQ(X-NONE?X-API-KEY)% %REQ(X-API-KEY):6% %QUERY_PARAM(token)% %RESP(LOCATION)% %RESP(SET-COOKIE)%"
+    "%REQ(X-NONE?X-API-KEY)% %REQ(X-API-KEY):6% %QUERY_PARAM(token)% %ENVIRONMENT(SHOP_TOKEN)% %RESP(LOCATION)% %RESP(SET-COOKIE)%"
 )
 
 
@@ -112,6 +112,7 @@ spec:
     randomSamplingPercentage: 100
     customTags:
       key: {header: {name: x-api-key}}
+      variable: {environment: {name: SHOP_TOKEN}}
       from: {header: {name: referer, defaultValue: nowhere}}
       path: {formatter: {value: "%REQ(:PATH)%"}}
 """
