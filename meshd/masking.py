@@ -162,6 +162,30 @@ def mask_url(text: str, names: Collection[str] = (), hide: Hide = _stars, depth:
     return _JWT.sub(lambda match: hide(match[0]), text) if "eyJ" in text else text
 
 
+_NAMES_OR_SIGNS: Final = re.compile(rb"[?&;#]([\w.\[\]-]{1,40}+)=|[=@]|eyJ|%3[dD]|%40")
+"""Finds the names of ordinary parameters, and an empty name for everything else that ``mask_url`` might change."""
+_PUBLIC_PARAMETERS: Final[set[bytes]] = set()
+MAX_PUBLIC_PARAMETERS: Final = 512
+
+
+def mask_target(target: bytes) -> bytes:
+    """The same as ``mask_url``, for each logged request with a query. Most have the same few parameters."""
+    names = _NAMES_OR_SIGNS.findall(target)
+    if _PUBLIC_PARAMETERS.issuperset(names):
+        return target
+    text = target.decode("latin-1")
+    masked = mask_url(text)
+    if masked != text:
+        return masked.encode("latin-1")
+    if len(_PUBLIC_PARAMETERS) > MAX_PUBLIC_PARAMETERS:
+        _PUBLIC_PARAMETERS.clear()
+    for name in filter(None, names[:MAX_PUBLIC_PARAMETERS]):
+        # This request may have had no value for it.
+        if MASK not in mask_url(f"?{name.decode()}=x"):
+            _PUBLIC_PARAMETERS.add(name)
+    return target
+
+
 def mask_text(text: str, names: Collection[str] = (), hide: Hide = _stars) -> str:
     """Any text without the parts that look like a secret, or that follow the name of one."""
     if not _MAY_HAVE_SECRET.search(text):

@@ -6,10 +6,19 @@ import json
 import time
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
-from meshd.masking import is_secret_name, mask_data, mask_file, mask_header, mask_quotes, mask_set_header, mask_url
+from meshd.masking import (
+    is_secret_name,
+    mask_data,
+    mask_file,
+    mask_header,
+    mask_quotes,
+    mask_set_header,
+    mask_target,
+    mask_url,
+)
 
 PEM = "-----BEGIN {0}PRIVATE KEY-----\nhush\nhush\n-----END {0}PRIVATE KEY-----"
 
@@ -184,3 +193,14 @@ def test_invalid_resources_can_be_masked_and_keep_their_shape(value: object) -> 
     masked = mask_data(value)
     if isinstance(value, dict | list):
         assert (type(masked), len(masked)) == (type(value), len(value))
+
+
+PARTS = ["?", "&", ";", "#", "=", "a", "page", "token", "key", "@", "//", "eyJ", "abcdefgh", "%3d", "%3F", "%40", "'"]
+
+
+@given(st.lists(st.lists(st.sampled_from(PARTS), max_size=9).map("".join), max_size=5))
+@example(["token=", "token=a"])
+@example(["a=a", "a=%3Ftoken%3da", "a=//a@a", "a=eyJabcdefgh"])
+def test_the_fast_path_for_targets_masks_the_same(queries: list[str]) -> None:
+    for query in queries:
+        assert mask_target(f"/?{query}".encode()).decode() == mask_url(f"/?{query}")

@@ -28,7 +28,7 @@ from meshd.telemetry.logs.operators import (
     Scalar,
     Value,
     compile_format_parts,
-    mask_value,
+    load_masking,
     parse_format,
 )
 from meshd.text import parse_json
@@ -87,10 +87,8 @@ class IstioLine:
             if unusual == expected:
                 lines += unchecked
             elif unusual.replace(b"?", b"") == expected:
-                lines += [
-                    _mask_query(exchange, line) if _QUESTION_MARK in line else line
-                    for exchange, line in zip(rendered, unchecked, strict=True)
-                ]
+                _mask_queries(rendered, unchecked)
+                lines += unchecked
             else:
                 self._add_checked(rendered, unchecked, epoch, lines)
 
@@ -127,10 +125,12 @@ class IstioLine:
         )  # fmt: skip
 
 
-def _mask_query(exchange: Exchange, line: bytes) -> bytes:
-    target = exchange.original_path or exchange.request.target
-    masked = mask_value(":path", target)
-    return line if masked == target else line.replace(b" %b " % target, b" %b " % masked, 1)
+def _mask_queries(exchanges: list[Exchange], lines: list[bytes]) -> None:
+    mask_target = load_masking().mask_target
+    for index, exchange in enumerate(exchanges):
+        target = exchange.original_path or exchange.request.target
+        if _QUESTION_MARK in target and (masked := mask_target(target)) is not target:
+            lines[index] = lines[index].replace(b" %b " % target, b" %b " % masked, 1)
 
 
 def _addresses(exchange: Exchange) -> bytes:

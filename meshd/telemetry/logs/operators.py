@@ -244,14 +244,11 @@ PUBLIC_HEADERS = frozenset(
 def mask_value(name: str, value: bytes) -> bytes:
     """The value of a header, or a path, for a log or a trace. ``name`` is in lower case."""
     if name in PATH_HEADERS:
-        if b"?" not in value:
-            return value
-        masked: str = load_masking().mask_url(value.decode("latin-1"))
-    elif name in PUBLIC_HEADERS:
+        masked: bytes = load_masking().mask_target(value) if _QUESTION_MARK in value else value
+        return masked
+    if name in PUBLIC_HEADERS:
         return value
-    else:
-        masked = load_masking().mask_header(name, value.decode("latin-1"))
-    return masked.encode("latin-1")
+    return str(load_masking().mask_header(name, value.decode("latin-1"))).encode("latin-1")
 
 
 def _masked(read: Callable[[str], Bytes], name: str) -> Bytes:
@@ -287,7 +284,7 @@ def _header(read: Callable[[str], Bytes], *, masks_query: bool = False) -> Facto
         def value(exchange: Exchange, _now: float, _wall: float) -> Scalar:
             found = main(exchange) or other(exchange)
             if masks_query and found and _QUESTION_MARK in found:
-                found = mask_value(":path", found)
+                found = load_masking().mask_target(found)
             return found.decode("utf-8", "surrogateescape") if found else None
 
         return value
