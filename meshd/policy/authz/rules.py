@@ -121,6 +121,12 @@ def operation_fields(operation: Operation, *, http: bool, denies: bool) -> Itera
         yield from _hosts(operation.hosts, operation.not_hosts, denies=denies)
         yield from _methods(operation.methods, operation.not_methods, denies=denies)
         yield from _paths(operation, denies=denies)
+        if operation.confines_paths:
+            yield Field("path", "without '..'", _has_known_page, attributes.path)
+
+
+def _has_known_page(subject: Subject) -> bool:
+    return page_names(subject.request.target) is not None
 
 
 def _paths(operation: Operation, *, denies: bool) -> Iterable[Field]:
@@ -599,7 +605,7 @@ class Rule:
     is_impossible: bool = False
     """The compiler has found that no request can match."""
     literal: Callable[[], Rule] | None = None
-    """Returns the same rule without ``Operation.all_spellings``, if it has this flag."""
+    """Returns the same rule without the flags for paths in ``Operation``, if it has one."""
 
     def spelling_note(self, subject: Subject) -> str:
         """The end of a denial's reason, if a literal comparison of the path would have had another result."""
@@ -669,13 +675,13 @@ def compile_rule(rule: AuthorizationRule, policy: str, index: int, *, http: bool
     tests = [_any_of(part) for part in parts]
     is_impossible = rule.operations == _IMPOSSIBLE
     literal = None
-    if http and any(each.all_spellings for each in rule.operations):
+    if http and any(each.all_spellings or each.confines_paths for each in rule.operations):
         literal = cache(partial(_compile_literal_rule, rule, denies=denies))
     return Rule(f"{policy}-rule[{index}]", policy, index, _all(tests), tuple(parts), is_impossible, literal)
 
 
 def _compile_literal_rule(rule: AuthorizationRule, *, denies: bool) -> Rule:
-    operations = tuple([attrs.evolve(each, all_spellings=False) for each in rule.operations])
+    operations = tuple([attrs.evolve(each, all_spellings=False, confines_paths=False) for each in rule.operations])
     return compile_rule(attrs.evolve(rule, operations=operations), "", 0, http=True, denies=denies)
 
 

@@ -60,7 +60,9 @@ class Feature:
 
 FEATURES: Final[tuple[Feature, ...]] = (
     Feature("the default that refuses plaintext from other machines", 14, "FilterChain.local_only", protects=False),
-    Feature("other spellings of denied paths", 14, "Operation.all_spellings", protects=False),
+    Feature(
+        "other spellings of denied paths", 14, "Operation.all_spellings", "Operation.confines_paths", protects=False
+    ),
     Feature("passwords on other routes of a service", 14, "RoutePasswords", protects=False),
     Feature("the removal of a password from other paths", 14, "CredentialRemoval", protects=False),
     Feature("redirects to HTTPS before a login page", 14, "HttpsRedirect", protects=False),

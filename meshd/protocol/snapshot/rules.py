@@ -51,6 +51,8 @@ class Operation:
     """For policies: a denied path includes its other spellings (``spellings.py``) and the rewrites of routes.
 
     Scopes always cover them, and do not set this."""
+    confines_paths: bool = False
+    """For ALLOW policies: ``paths`` excludes a path that leaves its directory, such as ``/public/..%2fadmin``."""
 
 
 @attrs.frozen

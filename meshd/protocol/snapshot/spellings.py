@@ -177,12 +177,12 @@ def has_all_spellings(rule: AuthorizationRule) -> bool:
 
 
 def with_path_expressions(operation: Operation, *, denies: bool) -> list[Operation]:
-    """The alternatives that replace an operation with ``all_spellings`` for a proxy that compares paths literally."""
+    """The alternatives that replace the flags of an operation for a proxy that compares paths literally."""
     if not operation.all_spellings:
-        return [operation]
+        return [attrs.evolve(operation, not_paths=(_ANY_PATH,)) if operation.confines_paths else operation]
     denied = operation.paths if denies else operation.not_paths
     expressions = tuple(match if names_spelling(match) else _path_expression(match) for match in denied)
-    if not all(map(names_spelling, denied)):
+    if operation.confines_paths or not all(map(names_spelling, denied)):
         expressions += (_ANY_PATH,)
     if denies:
         return [*_with_ambiguous_paths(attrs.evolve(operation, paths=expressions))]

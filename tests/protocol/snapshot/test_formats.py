@@ -26,7 +26,7 @@ GUARDS = {
 }
 """Whatever these gain decides who gets through, or which rule counts."""
 
-STRICTER_DEFAULTS = {"Operation.all_spellings"}
+STRICTER_DEFAULTS = {"Operation.confines_paths", "Operation.all_spellings"}
 """A proxy of the last release gets these without a setting, so it goes on with its own default and takes changes."""
 
 

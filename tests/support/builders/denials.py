@@ -17,6 +17,9 @@ BY_PATH: Final = {
         "/admin/p/a;x /p",
     ),
     "excluded paths": ("ALLOW", {"notPaths": ["/admin/*"]}, ADMIN, ORDINARY),
+    "allowed prefix": ("ALLOW", {"paths": ["/p/*"]}, ADMIN, ORDINARY),
+    "allowed template": ("ALLOW", {"paths": ["/p/{*}/a"]}, "/p/..;/a /p/..%2fadmin/a", "/p/b/a /p/b%2Fc/a"),
+    "allowed with exceptions": ("ALLOW", {"paths": ["/p/*"], "notPaths": ["/p//*"]}, f"{ADMIN} /p//a", "/p/a"),
     "denied slashes": ("DENY", {"paths": ["//*", "*/", "/b"]}, "//a /a/ /B", "/a /a/b"),
     "excluded slashes": ("ALLOW", {"notPaths": ["/a//*"]}, "/a//b", "/a/b /a"),
 }

@@ -306,7 +306,8 @@ class _RuleCompiler:
 
     def _cover_spellings(self, operation: Operation) -> Operation:
         denies_paths = operation.not_paths or (operation.paths and not self.allow)
-        return attrs.evolve(operation, all_spellings=True) if denies_paths else operation
+        allows_patterns = self.allow and any(map(_is_pattern, operation.paths))
+        return attrs.evolve(operation, all_spellings=bool(denies_paths), confines_paths=allows_patterns)
 
     def rule(self, rule: api.Rule) -> AuthorizationRule:
         try:
@@ -505,3 +506,8 @@ def _trust_domain_match(text: str) -> StringMatch:
 def _ports(texts: Iterable[str]) -> tuple[int, ...]:
     """Port numbers. A value that is not a number never matches."""
     return tuple(int(text) if text.isascii() and text.isdigit() else 0 for text in texts)
+
+
+def _is_pattern(path: StringMatch) -> bool:
+    """Whether a value matches several paths, but not all."""
+    return path.kind in (MatchKind.PREFIX, MatchKind.SUFFIX, MatchKind.REGEX) and path.value != "/"
