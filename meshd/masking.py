@@ -162,21 +162,24 @@ def mask_url(text: str, names: Collection[str] = (), hide: Hide = _stars, depth:
     return _JWT.sub(lambda match: hide(match[0]), text) if "eyJ" in text else text
 
 
-_NAMES_OR_SIGNS: Final = re.compile(rb"[?&;#]([\w.\[\]-]{1,40}+)=|[=@]|eyJ|%3[dD]|%40")
-"""Finds the names of ordinary parameters, and an empty name for everything else that ``mask_url`` might change."""
+_PLAIN_PARAMETERS: Final = re.compile(
+    rb"([\w.\[\]-]{1,40}+)=(?>[^&;#=@%J]++|(?<!ey)J|%(?!3[dD]|40))*+(?:&|\Z)|(?s:.+)"
+)
+"""Finds the names in a query, and an empty name if it has anything else that ``mask_url`` might change."""
 _PUBLIC_PARAMETERS: Final[set[bytes]] = set()
 MAX_PUBLIC_PARAMETERS: Final = 512
+_QUESTION_MARK: Final = ord("?")
 
 
 def mask_target(target: bytes) -> bytes:
-    """The same as ``mask_url``, for each logged request with a query. Most have the same few parameters."""
-    names = _NAMES_OR_SIGNS.findall(target)
+    """``mask_url`` for the query of each logged request that has one. Most have the same few parameters."""
+    names = _PLAIN_PARAMETERS.findall(target, target.find(_QUESTION_MARK) + 1)
     if _PUBLIC_PARAMETERS.issuperset(names):
         return target
-    text = target.decode("latin-1")
-    masked = mask_url(text)
-    if masked != text:
-        return masked.encode("latin-1")
+    path, _, query = target.decode("latin-1").partition("?")
+    masked = mask_url(f"?{query}")
+    if masked[1:] != query:
+        return f"{path}{masked}".encode("latin-1")
     if len(_PUBLIC_PARAMETERS) > MAX_PUBLIC_PARAMETERS:
         _PUBLIC_PARAMETERS.clear()
     for name in filter(None, names[:MAX_PUBLIC_PARAMETERS]):
