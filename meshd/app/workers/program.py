@@ -139,7 +139,6 @@ class Worker:
         ](math.inf)
         self._pool = SupervisorPool(self._send)
         self._call_counter = OnDemandCallCounter(deps.wall_clock)
-        self._count_calls(start.counted)
         self._engine = make_engine(
             deps,
             ReservedNetwork(InheritedNetwork(deps.network, self._unused_addresses), {}, OwnConnections()),
@@ -158,6 +157,7 @@ class Worker:
             lists=start.lists,
             copies=start.copies,
         )
+        self._count_calls(start.counted)
         self._admin = Admin(
             engine=self._engine,
             identity=None,
@@ -286,7 +286,7 @@ class Worker:
 
         compared = read(ComparedNames, names.encode())
         self._call_counter.want(compared)
-        self._admin.engine.deps.recorder.secret_names |= frozenset(compared.secrets)
+        self._engine.deps.recorder.secret_names |= frozenset(compared.secrets)
 
     def _open_spool(self, directory: str = "") -> Spool:
         if self._spool is None:
