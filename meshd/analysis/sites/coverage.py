@@ -109,12 +109,24 @@ class Coverage:
 
     def inherited_paths(self, route: SiteRoute) -> dict[str, ObjectRow]:
         """The further paths that the passwords of its service protect, each with its Password."""
-        own, paths = self.own_paths(route), {}
+        own = self.own_paths(route)
+        return {url: row for url, row in self._service_paths(route) if not _is_below_any(url, own)}
+
+    def overridden_paths(self, route: SiteRoute) -> dict[str, ObjectRow]:
+        """The paths at which its own password admits other users than another host's, each with that Password."""
+        own, same_host = self.own_paths(route), self._by_host.get(route.site.host, ())
+        users = {name for row in same_host for name in _user_names(row)}
+        return {
+            url: row
+            for url, row in self._service_paths(route)
+            if _is_below_any(url, own) and row not in same_host and not users <= _user_names(row)
+        }
+
+    def _service_paths(self, route: SiteRoute) -> Iterator[tuple[str, ObjectRow]]:
         for row, service in () if route.is_exempt else self._by_service.get(route.destination.host, ()):
             if service.is_behind(route.destination) and not (is_from_label(row) and is_from_label(route.row)):
-                urls = (url for path in protected_paths(row) for url in route.urls_of(service.forwarded(path)))
-                paths.update({url: row for url in urls if not _is_below_any(url, own)})
-        return paths
+                for path in protected_paths(row):
+                    yield from ((url, row) for url in route.urls_of(service.forwarded(path)))
 
     def paths(self, route: SiteRoute) -> set[str]:
         """All protected paths of a route, without those below another one."""
@@ -170,6 +182,10 @@ def _shortest(paths: set[str]) -> set[str]:
 
 def _is_below_any(path: str, protected: Collection[str]) -> bool:
     return any(includes_path(each.lower(), path.lower()) for each in protected)
+
+
+def _user_names(password: ObjectRow) -> set[str]:
+    return {str(user).partition(":")[0] for user in spec_of(password).get("users") or ()}
 
 
 def _scope(password: ObjectRow, field: str) -> list[str]:

@@ -473,13 +473,19 @@ def _coverage_notes(coverage: Coverage, site: Site, service: ProtectedService) -
     """What the passwords of a service cover besides their own sites, and the routes that they do not cover."""
     routes = [route for route in coverage.routes if service.is_behind(route.destination)]
     for route in routes:
-        inherited = coverage.inherited_paths(route)
-        for row, paths in grouped((row, path or "/") for path, row in sorted(inherited.items())).items():
-            if location(site) in {location(route.site), annotation_of(row)}:
-                places = first_names([place_name(route) + path for path in paths])
-                hint = "; `meshd publish` with --no-password --force ends this" if published_routes(route.row) else ""
-                yield f"the password for {annotation_of(row) or row.name} also covers {places}, which has the same service{hint}"
+        hint = "; `meshd publish` with --no-password --force ends this" if published_routes(route.row) else ""
+        for owner, places in _places_by_password(coverage.inherited_paths(route), route, site):
+            yield f"the password for {owner} also covers {places}, which has the same service{hint}"
+        for owner, places in _places_by_password(coverage.overridden_paths(route), route, site):
+            yield f"the password for {owner} does not cover {places}, where that site's own users get the same pages"
     yield from _uncovered_routes(coverage, site, routes, service.destination)
+
+
+def _places_by_password(paths: Mapping[str, ObjectRow], route: SiteRoute, site: Site) -> Iterator[tuple[str, str]]:
+    """The site of each Password with its paths at a route, if either of the two is ``site``."""
+    for row, its_paths in grouped((row, path or "/") for path, row in sorted(paths.items())).items():
+        if location(site) in {location(route.site), annotation_of(row)}:
+            yield annotation_of(row) or row.name, first_names([place_name(route) + path for path in its_paths])
 
 
 def _uncovered_routes(

@@ -189,6 +189,13 @@ def test_the_other_sites_of_a_service_are_named() -> None:
     assert "password for c.com also covers b.com/" in store.publish("blog", "c.com", "").notes[0]
 
 
+def test_other_users_of_the_same_pages_are_named() -> None:
+    store = Store()
+    store.publish("shop", "a.com", "/admin")
+    notes = store.publish("shop", "b.com", "", users=("guest:hash",)).notes
+    assert any(note.startswith("the password for a.com does not cover b.com/admin") for note in notes)
+
+
 def run(store: Store, command: str, *, force: bool = False) -> Plan:
     """``SERVICE SITE``, with the paths of a password and flags; or only the site, to unpublish it."""
     words = [word for word in command.split() if not word.startswith("--")]

@@ -46,8 +46,10 @@ class Store:
             [row_of(each) for each in self.resources.values()], self.has_acme, force, listen_ports=self.listen_ports
         )
 
-    def publish(self, service: str, site: str, *paths: str, force: bool = False, **options: Any) -> Plan:
-        password = SitePassword(USERS, paths) if paths else None
+    def publish(
+        self, service: str, site: str, *paths: str, force: bool = False, users: Any = USERS, **options: Any
+    ) -> Plan:
+        password = SitePassword(users, paths) if paths else None
         name, _, number = service.partition(":")
         destination = Destination(f"{name}.default.svc.cluster.local", int(number or 80))
         parsed, port = parse_site_url(site)
