@@ -79,6 +79,11 @@ def _is_secret_name(name: str) -> bool:
     return not _DESCRIBES_SECRET.search(lower) and _SECRET_NAME.search(_LOOKALIKES.sub("-", lower)) is not None
 
 
+def is_secret_attribute(attribute: str) -> bool:
+    """The same for an attribute in a resource, such as ``request.headers[x-api-key]``."""
+    return is_secret_name(attribute.partition("[")[2].rstrip("]"))
+
+
 def is_secret_if_compared(header: str) -> bool:
     """Whether a header is secret once a policy compares it: whoever knows the value gets the access."""
     return _STANDARD_HEADER.fullmatch(header.lower()) is None
@@ -151,6 +156,9 @@ def mask_url(text: str, names: Collection[str] = (), hide: Hide = _stars, depth:
             return f"{name}={hide(value)}"
         if "=" in value or "%" in value:
             inner = unquote(value)
+            # JSON, such as the variables of GraphQL.
+            if '":' in inner and any(_assigned_secrets(_ASSIGNMENTS[0], inner.replace('":', '": '))):
+                return f"{name}={hide(value)}"
             is_nested = "=" in inner or "@" in inner
             if is_nested and (depth == MAX_URL_DEPTH or mask_url(inner, names, depth=depth + 1) != inner):
                 return f"{name}={hide(value)}"
@@ -163,7 +171,7 @@ def mask_url(text: str, names: Collection[str] = (), hide: Hide = _stars, depth:
 
 
 _PLAIN_PARAMETERS: Final = re.compile(
-    rb"([\w.\[\]-]{1,40}+)=(?>[^&;#=@%J]++|(?<!ey)J|%(?!3[dD]|40))*+(?:&|\Z)|(?s:.+)"
+    rb"([\w.\[\]-]{1,40}+)=(?>[^&;#=@%J\x22]++|(?<!ey)J|%(?!3[dD]|40|22))*+(?:&|\Z)|(?s:.+)"
 )
 """Finds the names in a query, and an empty name if it has anything else that ``mask_url`` might change."""
 _PUBLIC_PARAMETERS: Final[set[bytes]] = set()
@@ -177,6 +185,8 @@ def mask_target(target: bytes) -> bytes:
     if _PUBLIC_PARAMETERS.issuperset(names):
         return target
     path, _, query = target.decode("latin-1").partition("?")
+    # Here, a quote does not end the URL.
+    query = query.replace('"', "%22")
     masked = mask_url(f"?{query}")
     if masked[1:] != query:
         return f"{path}{masked}".encode("latin-1")

@@ -196,6 +196,7 @@ def test_invalid_resources_can_be_masked_and_keep_their_shape(value: object) -> 
 
 
 PARTS = ["?", "&", ";", "#", "=", "a", "page", "token", "key", "@", "//", "eyJ", "abcdefgh", "%3d", "%3F", "%40", "'"]
+PARTS += ["%22token%22%3A1"]
 
 
 @given(st.lists(st.lists(st.sampled_from(PARTS), max_size=9).map("".join), max_size=5))

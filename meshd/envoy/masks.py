@@ -12,7 +12,7 @@ from typing import Final
 from meshd.masking import MASK, NAME_ENDINGS, NAME_PARTS, is_secret_name
 from meshd.telemetry.logs.operators import PATH_HEADERS, PUBLIC_HEADERS
 
-MAX_PATTERN_LENGTH: Final = 45
+MAX_PATTERN_LENGTH: Final = 36
 """Characters of the words in one expression. Envoy's CEL accepts a program of RE2 with at most 100 instructions."""
 _MAPS: Final = {
     **dict.fromkeys(("REQ", "REQUEST_HEADER"), "request.headers"),
@@ -33,10 +33,13 @@ def _alternatives(words: Sequence[str]) -> Iterator[str]:
 
 
 # A percent sign would end the operator. In a URL inside of a parameter, "=" and "@" are escaped.
-_EQUALS: Final = r"(?:=|\x253d)"
+# A quote ends a name in JSON.
+_EQUALS: Final = r"(?:=|\x22|\x25(?:3d|22))"
 _SECRET_QUERIES: Final = (
     *(rf"(?i)\?\C*(?:{words})[\w.\x25\]\[-]*{_EQUALS}" for words in _alternatives(NAME_PARTS)),
-    *(rf"(?i)(?:{words})[\d\]\[]*{_EQUALS}" for words in _alternatives(NAME_ENDINGS)),
+    *(rf"(?i)(?:{words})(?:[\d\]\[]|\x255[bd])*{_EQUALS}" for words in _alternatives(NAME_ENDINGS)),
+    # A name with an escaped letter may be any name.
+    r"(?i)webhook.?url=|[?&][\w.-]*\x25(?:[46][1-9a-f]|[57][0-9a])",
     r"eyJ|(?i://|\x252f\x252f)[^/&]*(?:@|\x2540)",
 )
 _CREDENTIAL_FORMS: Final = r"eyJ|//[^/]*@|(?i:bearer|basic) |#\C*="

@@ -39,7 +39,7 @@ async def test_four_proxies_give_a_consumer_exactly_its_amount(mesh: Mesh) -> No
     refused.expect(status=429, body="quota_exceeded", headers={"x-quota-limit": "10", "x-quota-remaining": "0"})
     assert refused.headers["retry-after"] == refused.headers["x-quota-reset"]
     assert 3590 < int(refused.headers["retry-after"]) <= 3600
-    assert refused.reason.startswith("RL; Quota default/plans allows 10 per hour for 'alice', and the quota is used up")
+    assert refused.reason.startswith("RL; Quota default/plans allows 10 per hour for '***', and the quota is used up")
     (record,) = [each.sidecar.log[-1] for each in mesh.services["reviews"] if each.name == refused.served_by]
     assert (record.flags, record.detail) == (("RL",), "quota_exceeded")
     assert await statuses(mesh, 2, BOB) == [200, 200]

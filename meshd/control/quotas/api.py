@@ -22,7 +22,7 @@ from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
-from meshd.masking import is_secret_name
+from meshd.masking import is_secret_attribute
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.quota import (
     SEPARATOR,
@@ -156,8 +156,7 @@ def mask_consumers(response: Response, quotas: Iterable[Quota]) -> Response:
 
 
 def _masked_key(quota: Quota, key: str) -> str:
-    has_secret = any(is_secret_name(attribute.partition("[")[2].rstrip("]")) for attribute in quota.by)
-    return hashed_name(key) if has_secret else key
+    return hashed_name(key) if any(map(is_secret_attribute, quota.by)) else key
 
 
 def _format_key(key: str) -> str:

@@ -12,6 +12,7 @@ from typing import Final
 import trio
 
 from meshd.errors import ResponseFlag
+from meshd.masking import MASK, is_secret_attribute
 from meshd.policy.context import FilterContext, filter_step
 from meshd.policy.limits.attributes import reader_of
 from meshd.policy.limits.filter import NO_RETRY_HEADER, RESOURCE_EXHAUSTED
@@ -84,7 +85,7 @@ class CompiledQuota:
     def _refuse(self, share: HeldLease, now: float) -> Reply:
         quota = self.quota
         retry_after = max(1, math.ceil(share.expires - now))
-        consumer = share.key.replace(SEPARATOR, ", ")
+        consumer = MASK if any(map(is_secret_attribute, quota.by)) else share.key.replace(SEPARATOR, ", ")
         consumer_text = f" for {consumer!r}" if quota.by else ""
         return Reply(
             429,
