@@ -5,7 +5,8 @@ force and survives a restart, and all commands that report errors report it.
 
 1. A protection is unreadable if it has an error that no substitute covers, or if its file cannot be opened.
 2. Meanwhile, a route is held back if it is new, or if it may serve a request that its running version does not.
-3. A removed route stays if a held one has one of its hosts, because it may only have been renamed.
+3. A removed route stays if a held one has one of its hosts, because it may only have been renamed. It also stays if
+   another route of its host would take its requests.
 4. While a route runs that the store no longer has in this form, the running protections stay as they are.
 """
 
@@ -14,6 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from http import HTTPStatus
+from itertools import product
 from pathlib import PurePath
 from typing import Any, Final
 
@@ -46,7 +48,11 @@ ROUTE_KINDS: Final = frozenset(
 """The kinds that can open a way to a service."""
 
 _RULE_LISTS: Final = frozenset({"http", "tcp", "tls", "rules", "paths"})
+_ORDERED_LISTS: Final = frozenset({"http", "tcp", "tls"})
 _DESTINATION_LISTS: Final = frozenset({"route", "backendRefs"})
+_FORWARDING_FIELDS: Final = frozenset({*_DESTINATION_LISTS, "delegate", "backend", "http"})
+_CONDITION_FIELDS: Final = frozenset({"match", "matches", "host", "path", "pathType"})
+_LITERAL: Final = re.compile(r"[\w/.-]+")
 _HOST_FIELDS: Final = frozenset({"host", "hosts", "hostname", "hostnames"})
 _ALTERNATIVES: Final = frozenset(
     {"hosts", "hostnames", "gateways", "parentRefs", "servers", "listeners", "match", "matches", *_DESTINATION_LISTS}
@@ -228,7 +234,7 @@ def _find_held(
         new = _widened_route(definitions, old)
         if new is None:
             continue
-        cause = next((each.cause for each in unreadable if _may_belong(each, new, shared)), "")
+        cause = _cause_for(new, unreadable, shared)
         if not cause:
             continue
         subject = "this new route" if old is None else "this change of a running route"
@@ -241,10 +247,33 @@ def _find_held(
             cause = causes_by_host[min(hosts)]
             reasons[key] = f"its removal is held back together with a new route for {min(hosts)}, because {cause}"
             outdated = f"{key} still runs. {cause}"
+        elif _is_route(old) and (cause := _cause_for(old, unreadable, shared)) and (heir := _successor(old, stored)):
+            reasons[key] = f"its removal is held back, because {heir} would serve its requests, and {cause}"
+            outdated = f"{key} still runs. {cause}"
     if outdated:
         for key in _changed_protections(stored, removed, running):
             reasons[key] = f"this change of a protection is held back, because {outdated}"
     return reasons
+
+
+def _cause_for(route: Document, unreadable: Iterable[_Unreadable], shared_namespaces: Container[str]) -> str:
+    return next((each.cause for each in unreadable if _may_belong(each, route, shared_namespaces)), "")
+
+
+def _successor(removed: Document, stored: Mapping[Key, Sequence[Entry]]) -> Key | None:
+    """Another route of the same kind and host that would treat the requests of a removed one differently."""
+    hosts, lost_rules = _hosts_of(removed), _rules_of(removed)
+    for key, definitions in stored.items():
+        other = _winner(definitions) if (key.group, key.kind) == (removed.key.group, removed.kind) else None
+        if other is not None and hosts & _hosts_of(other):
+            if any(_takes_over(rule, lost) for rule, lost in product(_rules_of(other), lost_rules)):
+                return key
+    return None
+
+
+def _rules_of(route: Document) -> list[Any]:
+    spec = as_object(route).get("spec")
+    return [rule for field in _RULE_LISTS for rule in look_up_json(spec, field) or ()]
 
 
 def _find_removed(
@@ -343,16 +372,49 @@ def _is_narrower(field: str, new: Any, old: Any) -> bool:
 
 
 def _has_fewer_rules(field: str, new: list[Any], old: list[Any]) -> bool:
-    """The order counts. A rule that refuses requests may be added, but later rules would serve those of a removed one."""
-    if any(_is_refusal(rule) and rule not in new for rule in old):
-        return False
-    earlier = iter(old)
+    """Whether the new rules are old ones in the same order, or refusals, and none gets the requests of another."""
+    kept: dict[int, Any] = {}
+    earlier = enumerate(old)
     for rule in new:
         if _is_refusal(rule) and rule not in old:
             continue
-        if not any(_is_narrower(field, rule, before) for before in earlier):
+        position = next((index for index, before in earlier if _is_narrower(field, rule, before)), None)
+        if position is None:
+            return False
+        kept[position] = rule
+    for position, lost in enumerate(old):
+        if position in kept and _conditions(kept[position]) == _conditions(lost):
+            continue
+        # In Istio's lists the first match wins, and in the others the most specific one.
+        successors = (rule for index, rule in kept.items() if index > position or field not in _ORDERED_LISTS)
+        if any(rule is not kept.get(position) and _takes_over(rule, lost) for rule in successors):
             return False
     return True
+
+
+def _takes_over(rule: Any, lost: Any) -> bool:
+    """Whether a rule may forward the requests that another one no longer matches, and not as that one did."""
+    if not (isinstance(rule, dict) and isinstance(lost, dict)) or rule.keys().isdisjoint(_FORWARDING_FIELDS):
+        return False
+    actions = {*rule, *lost} - _CONDITION_FIELDS - _SETTINGS - {"name"}
+    if all(rule.get(name) == lost.get(name) for name in actions):
+        return False
+    pairs = product(_prefixes(rule), _prefixes(lost))
+    return any(first.startswith(second) or second.startswith(first) for first, second in pairs)
+
+
+def _conditions(rule: Any) -> list[Any]:
+    return [look_up_json(rule, name) for name in _CONDITION_FIELDS]
+
+
+def _prefixes(rule: Mapping[str, Any]) -> Iterator[str]:
+    """The beginning of the paths that each condition matches, or the host of an Ingress rule; "" if it is unknown."""
+    for match in rule.get("match") or rule.get("matches") or [rule]:
+        path = match.get("path")
+        if isinstance(path, dict):
+            path = None if path.get("type") == "RegularExpression" else path.get("value")
+        text = path or look_up_json(match, "uri", "prefix") or look_up_json(match, "uri", "exact") or match.get("host")
+        yield text.lower() if isinstance(text, str) and _LITERAL.fullmatch(text) else ""
 
 
 def _is_refusal(rule: Any) -> bool:

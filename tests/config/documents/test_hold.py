@@ -44,6 +44,7 @@ def deny(name="deny", path="/admin", **metadata):
 
 BROKEN = deny("new")[:-3] + "\n"
 REFUSAL = {"match": [{"uri": {"prefix": "/admin"}}], "directResponse": {"status": 403}}
+REDIRECT = {"match": REFUSAL["match"], "redirect": {"uri": "/"}}
 NEW = route("blog", hosts=["blog.example.com"])
 
 
@@ -220,6 +221,17 @@ def version(*rules, **others):
         (version(), version().replace('"public"', '"public", "other"'), True),
         (version(REFUSAL, rule("/")), version(rule("/")), True),
         (version(REFUSAL, rule("/")), version(rule("/"), REFUSAL), True),
+        (version(REDIRECT, rule("/")), version(rule("/")), True),
+        (version(rule("/admin", "login"), rule("/")), version(rule("/")), True),
+        (version(rule("/admin", rewrite={"uri": "/login"}), rule("/")), version(rule("/")), True),
+        (
+            version(REDIRECT | {"match": rule("/x")["match"] + REDIRECT["match"]}, rule("/")),
+            version(REDIRECT, rule("/")),
+            True,
+        ),
+        (version(rule("/a"), rule("/")), version(rule("/")), False),
+        (version(rule("/a", "db"), rule("/b")), version(rule("/b")), False),
+        (version(rule("/a", "db"), rule("/")), version(rule("/a", "db")), False),
         (version(split(100, 0)), version(split(90, 10)), True),
         (version(split(90, 10)), version(split(50, 50)), False),
         (version(rule("/a"), rule("/b")), version(rule("/b")), False),
@@ -237,6 +249,22 @@ def test_a_running_route_changes_only_if_it_serves_no_more(process, step, before
     process.restart()
     assert (process.specs["shop"] == running) == is_held
     assert ("shop" in process.held) == is_held
+
+
+@with_restart
+@pytest.mark.parametrize(("host", "is_held"), [("shop.example.com", True), ("blog.example.com", False)])
+def test_a_removed_route_stays_if_another_one_would_serve_its_requests(process, step, host, is_held):
+    process.change(shop=version(rule("/")), closed=route("closed", REDIRECT, hosts=[host]))
+    process.write(closed=deny("other"), login=BROKEN)
+    step(process)
+    assert ("closed" in process.specs) == is_held
+
+
+def test_the_most_specific_rule_of_an_http_route_stays(process):
+    admin = {"matches": [{"path": {"value": "/admin"}}], "backendRefs": [{"name": "login", "port": 80}]}
+    process.change(site=resource(API, "HTTPRoute", "site", {**PARENT, "rules": [BACKEND, admin]}))
+    process.change(site=resource(API, "HTTPRoute", "site", {**PARENT, "rules": [BACKEND]}), login=BROKEN)
+    assert "site" in process.held
 
 
 PARENT = {"parentRefs": [{"name": "public"}]}
