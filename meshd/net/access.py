@@ -25,7 +25,7 @@ import trio
 
 from meshd.net import linux
 from meshd.net.abc import Connection
-from meshd.net.address import Address, is_loopback, is_private_address
+from meshd.net.address import Address, is_local_client, is_private_address
 from meshd.net.log_limit import LogLimit
 
 log = logging.getLogger(__name__)
@@ -161,9 +161,8 @@ class Client:
 
     @property
     def is_local(self) -> bool:
-        """Whether it runs on this machine. Such a client connects from the address that it calls."""
-        host = self.connection.peer.host
-        return is_loopback(host) or host == self.connection.local.host
+        """Whether it runs on this machine."""
+        return is_local_client(self.connection.peer, self.connection.local)
 
     @cached_property
     def is_private(self) -> bool:

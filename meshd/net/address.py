@@ -77,6 +77,11 @@ def is_loopback(host: str) -> bool:
     return host.startswith("127.") or host in ("::1", "localhost", "localhost.")
 
 
+def is_local_client(peer: Address, local: Address) -> bool:
+    """Whether a client runs on this machine. Such a client connects from loopback, or from the address that it calls."""
+    return is_loopback(peer.host) or peer.host == local.host != ""
+
+
 def is_private_address(host: str, own_networks: Iterable[str] = ()) -> bool:
     """Whether an IP address is in a private network, or in one of these."""
     address = ipaddress.ip_address(host)

@@ -675,9 +675,13 @@ def compile_rule(rule: AuthorizationRule, policy: str, index: int, *, http: bool
     tests = [_any_of(part) for part in parts]
     is_impossible = rule.operations == _IMPOSSIBLE
     literal = None
-    if http and any(each.all_spellings or each.confines_paths for each in rule.operations):
+    if http and any(map(_has_path_flags, rule.operations)):
         literal = cache(partial(_compile_literal_rule, rule, denies=denies))
     return Rule(f"{policy}-rule[{index}]", policy, index, _all(tests), tuple(parts), is_impossible, literal)
+
+
+def _has_path_flags(operation: Operation) -> bool:
+    return operation.all_spellings or operation.confines_paths
 
 
 def _compile_literal_rule(rule: AuthorizationRule, *, denies: bool) -> Rule:

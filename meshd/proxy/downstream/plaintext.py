@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 
 import attrs
 
-from meshd.net.address import Address, is_loopback
+from meshd.net.address import Address, is_local_client, is_loopback
 from meshd.net.linux import find_listener
 from meshd.policy.cidr import compile_blocks
 from meshd.protocol.snapshot.listener import LocalOnly
@@ -40,11 +40,9 @@ class PlaintextClients:
         if info.direct is not None and not is_loopback(info.direct.host):
             # The sender of a PROXY protocol header can name any address.
             return False
-        host = info.peer.host
-        # A program that calls an address of its own machine gets the same one as its source.
-        if is_loopback(host) or host == info.local.host != "":
+        if is_local_client(info.peer, info.local):
             return True
         if local_only is LocalOnly.PASSWORD:
-            return self._is_on_bridge(host) and host not in self._relays
+            return self._is_on_bridge(info.peer.host) and info.peer.host not in self._relays
         # This client would also reach the application without a sidecar.
         return info.captured and self._is_listening(info.local)

@@ -13,10 +13,11 @@ import pytest
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.proxy.start import open_proxy
 from meshd.app.settings import Logging, ServiceBind, SidecarSettings
-from meshd.errors import ConfigError
+from meshd.errors import ConfigError, StartError
 from meshd.net.address import Address
 from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.root import ProcessSettings
+from tests.support.builders.resources import resource
 from tests.support.fakes.process import memory_dependencies
 from tests.support.system.http import get
 from tests.support.system.programs import finished, running_control, until
@@ -109,3 +110,19 @@ async def test_a_rejected_snapshot_changes_nothing(settings, caplog):
         proxy.parts.applier.apply(accepted)
         assert proxy.readiness.withheld_reason() == "its Rollout holds it"
         assert "the mesh has no service db" in caplog.text
+
+
+async def test_the_error_at_the_start_names_only_the_unreadable_file(settings, tmp_path, caplog):
+    config = tmp_path / "mesh"
+    config.mkdir()
+    (config / "login.yaml").write_text("kind: Password\nspec: {users: [\n")
+    route = "{hosts: [a.test], http: [{route: [{destination: {host: a.test}}]}]}"
+    (config / "route.yaml").write_text(resource("VirtualService", "a", route))
+    settings = attrs.evolve(settings, config=(config,))
+    with (
+        pytest.raises(StartError) as caught,
+        open_proxy(settings, memory_dependencies(), partial(SidecarRole, settings)),
+    ):
+        pass
+    assert "login.yaml" in str(caught.value)
+    assert "held back" not in str(caught.value) + caplog.text

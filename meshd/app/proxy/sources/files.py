@@ -6,7 +6,7 @@ import json
 import logging
 import os
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING
@@ -25,7 +25,7 @@ from meshd.config.documents.merge import MergeResult, apply_source_set, combine_
 from meshd.config.documents.source import Entry, SourceSet, read_entries
 from meshd.config.documents.version import Change
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import Finding
+from meshd.config.model.findings import HELD_BACK, Finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import PUBLISH_FLAG_FILE
 from meshd.config.yaml.loader import Loader
@@ -123,8 +123,10 @@ class StaticSource:
         settled = {sources.name: apply_source_set({}, sources)}
         first = combine_sources(settled.values())
         findings = FindingLog()
-        findings.update(first.findings)
-        errors = _start_errors(first, self._reader)
+        # An unreadable file stops the start, so the routes that it holds back would only hide the cause.
+        causes = tuple(finding for finding in first.findings if finding.code != HELD_BACK)
+        findings.update(causes)
+        errors = _start_errors(causes, self._reader)
         if errors or not first.documents:
             raise start_error(config.paths, sources, errors, is_gateway=scope.kind == "gateway")
 
@@ -227,8 +229,8 @@ class StaticSource:
         """There is nothing to close."""
 
 
-def _start_errors(first: MergeResult, reader: FileReader) -> list[Finding]:
-    errors = [finding for finding in first.findings if finding.level is Level.ERROR]
+def _start_errors(findings: Iterable[Finding], reader: FileReader) -> list[Finding]:
+    errors = [finding for finding in findings if finding.level is Level.ERROR]
     # The policies of a linked directory must not be left out because its volume is not mounted yet.
     errors += [unreadable_finding(link, MISSING_TARGET) for link in reader.dangling_links if not Path(link).suffix]
     return errors
