@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
+from urllib.parse import unquote
 
 from meshd.errors import ResponseFlag
 from meshd.masking import mask_header
@@ -414,8 +415,6 @@ def resource_of(
         attributes |= {name: value for name, value in conventional.items() if value}
     if specification.environment:
         # Source: OpenTelemetry's "Resource SDK", "Specifying resource information via an environment variable".
-        from urllib.parse import unquote
-
         for pair in environment.get("OTEL_RESOURCE_ATTRIBUTES", "").split(","):
             name, equals, value = pair.partition("=")
             if equals and name.strip():
