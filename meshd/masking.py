@@ -336,6 +336,8 @@ _VALUE_FIELDS: Final = frozenset(
 )
 """The fields with the value that belongs to a name."""
 _STRUCTURE_FIELDS: Final = frozenset({"kind", "type", "@type", "name", "envName", "action"})
+_LITERAL_FIELDS: Final = frozenset({"data", "stringData", "entries"})
+"""Their values have no settings and no variables, so `$name` is a secret too."""
 _PRIVATE_JWK_FIELDS: Final = frozenset({"k", "d", "p", "q", "dp", "dq", "qi"})
 _POLICY_FIELDS: Final = frozenset({"permissions", "principals"})
 """The rules of Envoy's RBAC filter."""
@@ -435,7 +437,9 @@ class _Masker:
         name = _name_of(fields) if place.has_headers or place.is_login else ""
         masked = {}
         for field, value in fields.items():
-            if field in secret_fields:
+            if field in secret_fields and field in _LITERAL_FIELDS:
+                masked[field] = self._hide_literals(value)
+            elif field in secret_fields:
                 masked[field] = self._hide_all(value)
             elif name and field == "value" and isinstance(value, str):
                 masked[field] = self._mask_header(name, value, place)
@@ -483,6 +487,13 @@ class _Masker:
             return [self._mask_users(entry) for entry in users]
         user, colon, hashed = users.partition(":") if isinstance(users, str) else ("", "", "")
         return f"{user}:{self.hide(hashed)}" if colon else self._hide_all(users)
+
+    def _hide_literals(self, value: Any) -> Any:
+        if isinstance(value, Mapping):
+            return {field: self._hide_literals(each) for field, each in value.items()}
+        if isinstance(value, list | tuple):
+            return [self._hide_literals(each) for each in value]
+        return value if value in (None, "") else self.hide(str(value))
 
     def _hide_all(self, value: Any) -> Any:
         if attrs.has(type(value)):

@@ -18,6 +18,7 @@ from meshd.masking import (
     mask_set_header,
     mask_target,
     mask_url,
+    secrets_in,
 )
 
 PEM = "-----BEGIN {0}PRIVATE KEY-----\nhush\nhush\n-----END {0}PRIVATE KEY-----"
@@ -205,3 +206,9 @@ PARTS += ["%22token%22%3A1"]
 def test_the_fast_path_for_targets_masks_the_same(queries: list[str]) -> None:
     for query in queries:
         assert mask_target(f"/?{query}".encode()).decode() == mask_url(f"/?{query}")
+
+
+@pytest.mark.parametrize("data", [{"password": "$uperSecret1"}, {"name": "one", "type": "two", "value": "${THREE}"}])
+def test_no_value_of_a_secret_or_of_a_list_of_keys_is_a_variable_or_a_setting(data):
+    assert secrets_in({"kind": "Secret", "stringData": data}) == set(data.values())
+    assert secrets_in({"by": "request.headers[x-key]", "entries": [*data.values()]}) == set(data.values())
