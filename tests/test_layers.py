@@ -313,13 +313,12 @@ def imported_modules(nodes, names) -> set[str]:
     return {prefix for prefix in prefixes if prefix in names or not prefix.startswith("meshd.")}
 
 
-def min_saved_modules(importer: str, late_import: ast.Import | ast.ImportFrom) -> int:
+def min_saved_modules(importer: str, saved: frozenset[str]) -> int:
     if importer.startswith(OUTSIDE_THE_START):
         return MIN_SAVED_MODULES
     # The admin server loads each page for its first request, and is not on the path of other requests.
     if importer.startswith("meshd.proxy.") and importer != "meshd.proxy.admin.server":
-        is_costly = isinstance(late_import, ast.ImportFrom) and late_import.module in COSTLY_IN_PROXY
-        return 1 if is_costly else MIN_SAVED_MODULES
+        return MIN_SAVED_MODULES if saved.isdisjoint(COSTLY_IN_PROXY) else 1
     return 1
 
 
@@ -338,7 +337,7 @@ def needless_late_imports(trees: dict[Path, ast.Module]) -> Iterator[tuple[Path,
             if isinstance(node, ast.Import | ast.ImportFrom) and any(node.lineno in span for span in spans):
                 saved = frozenset().union(*map(loaded_with, imported_modules([node], modules))) - loaded_with(name)
                 saves_library = any(each.split(".")[0] not in {"meshd", *sys.stdlib_module_names} for each in saved)
-                if not saves_library and len(saved) < min_saved_modules(name, node):
+                if not saves_library and len(saved) < min_saved_modules(name, saved):
                     yield path, node
 
 

@@ -188,3 +188,26 @@ async def test_the_supported_targets_keep_the_policy(nursery, autojump_clock):
     proxy = await start(nursery, text, attrs.evolve(GATEWAY, namespace="default", labels=labels))
     assert [await proxy.status(path) for path in ("/one", "/two")] == [403, 200]
     assert await proxy.status(host="t.test") == 403
+
+
+@pytest.mark.parametrize(
+    ("hosts", "exported", "statuses"),
+    [
+        ("hosts: [b.test]", "*", [200, 403]),
+        ("hosts: ['*']", "*", [200, 403]),
+        ("hosts: [a.test], exportTo: ['.']", "*", [200, 404]),
+        ("hosts: [a.test]", ".", [200, 404]),
+    ],
+)
+async def test_a_shared_delegate_is_closed_only_at_the_target(nursery, autojump_clock, hosts, exported, statuses):
+    def root(hosts, namespace):
+        spec = f"{{{hosts}, gateways: [default/a], http: [{{delegate: {{name: web, namespace: default}}}}]}}"
+        return resource("VirtualService", "root", spec, namespace=namespace)
+
+    delegate = f"{{exportTo: ['{exported}'], http: [{{route: [{{destination: {{host: web}}}}]}}]}}"
+    text = http_gateway("a") + resource("VirtualService", "web", delegate)
+    text += root("hosts: [a.test]", "default") + root(hosts, "other")
+    text += policy("group: networking.istio.io, kind: VirtualService, name: root", namespace="other")
+    proxy = await start_proxy(nursery, "", GATEWAY)
+    proxy.running.apply(compile_snapshot(Mesh.of((*SERVICES, *merged(text).documents)), GATEWAY))
+    assert [await proxy.status(host=host) for host in ("a.test", "b.test")] == statuses

@@ -13,7 +13,7 @@ import attrs
 
 from meshd.config.kinds.registry import GATEWAY_API, NETWORKING
 from meshd.config.model.gateway_api.listeners import gateway_of_listener_set, serves_gateway_class
-from meshd.config.model.hosts import gateway_name
+from meshd.config.model.hosts import gateway_name, is_visible, is_wildcard, resolve
 from meshd.config.model.unsupported.parts import ALL_DIRECTIONS, Chains, Routes, Selection, Workloads
 from meshd.config.yaml.document import Document
 
@@ -49,13 +49,14 @@ class Attachments:
         gateway = self.find("Gateway", NETWORKING, namespace, name)
         if gateway is None:
             return
-        workloads = Workloads(labels=tuple(sorted(gateway.resource.selector.items())))
+        labels = tuple(sorted(gateway.resource.selector.items()))
         for document in self.kind("VirtualService", NETWORKING):
             if any(
                 gateway_name(each, document.namespace) == f"{namespace}/{name}" for each in document.resource.gateways
             ):
                 selections = self._origin_traffic(document.kind, document.namespace, document.name)
-                yield from (attrs.evolve(selection, workloads=workloads) for selection in selections)
+                for selection in selections:
+                    yield attrs.evolve(selection, workloads=attrs.evolve(selection.workloads, labels=labels))
 
     def gateways_of_class(self, name: str) -> list[Document]:
         """The Gateways of a GatewayClass."""
@@ -69,8 +70,30 @@ class Attachments:
             return
         yield Selection(Workloads(), ALL_DIRECTIONS, Chains(http=False, origin=origin))
         for delegate in filter(None, (rule.delegate for rule in document.resource.http)):
-            routes = Routes(origin=f"{kind} {delegate.namespace or namespace}/{delegate.name}")
+            yield from self._delegate_traffic(document, delegate.namespace or namespace, delegate.name)
+
+    def _delegate_traffic(self, root: Document, namespace: str, name: str) -> Iterator[Selection]:
+        """The routes of a delegate. Any namespace can name one, and must not close the other hosts that use it."""
+        routes = Routes(origin=f"{root.kind} {namespace}/{name}")
+        delegate = self.find(root.kind, NETWORKING, namespace, name)
+        if delegate is None or not is_visible(delegate.resource.exportTo, namespace, root.namespace):
+            return
+        other_hosts = [
+            resolve(host, other.namespace)
+            for other in self.kind(root.kind, NETWORKING)
+            if other is not root and _delegates_to(other, delegate)
+            for host in other.resource.hosts
+        ]
+        if not other_hosts:
             yield Selection(Workloads(), ALL_DIRECTIONS, routes)
+            return
+        workloads = Workloads(root.namespace if root.resource.exportTo == (".",) else "")
+        for host in (resolve(each, root.namespace) for each in root.resource.hosts):
+            if is_wildcard(host):
+                traffic = attrs.evolve(routes, listener_host=host, port_hosts=(host, *other_hosts))
+            else:
+                traffic = attrs.evolve(routes, domain=host)
+            yield Selection(workloads, ALL_DIRECTIONS, traffic)
 
     def _listener_traffic(self, kind: str, namespace: str, name: str, section: str) -> Iterator[Selection]:
         owner = self.find(kind, GATEWAY_API, namespace, name)
@@ -117,6 +140,13 @@ class Attachments:
                 for target in (*parents, (route.kind, route.namespace, route.name)) if parents else ():
                     found.setdefault(target, []).append(str(route.key))
         return found
+
+
+def _delegates_to(root: Document, delegate: Document) -> bool:
+    references = filter(None, (rule.delegate for rule in root.resource.http))
+    return any(
+        (each.namespace or root.namespace, each.name) == (delegate.namespace, delegate.name) for each in references
+    )
 
 
 def _route_traffic(route: str) -> Routes | Chains:
