@@ -258,7 +258,7 @@ class Rollouts:
         before, self._watches, now = self._watches, {}, trio.current_time()
         self._note_deletions(before, found, now)
         for key, progress in self._stored.items():
-            if progress.aborted_versions and key not in self._deleted:
+            if progress.aborted_versions:
                 found.setdefault(key, [_implied_rollout(*key)])
         self._documents = documents if found else ()
         if found.keys() - before.keys():
@@ -454,6 +454,8 @@ class Rollouts:
 
     def _is_unused(self, progress: Progress, mesh: Mesh) -> bool:
         key = progress.host, progress.namespace
+        if key in self._deleted:
+            return True
         if (watch := self._watches.get(key)) is not None:
             # The stable version runs without the label. A running aborted version would get its share again.
             is_aborted_running = not watch.facts.existing.isdisjoint(progress.aborted_versions)
@@ -461,7 +463,7 @@ class Rollouts:
         # The removal of the label makes a new build, so the label `version` tells whether the stable one runs.
         labels = {progress.stable, *(each.label for each in progress.builds_of(progress.stable))}
         is_running = not labels.isdisjoint(self._ready(key, Progress(*key)))
-        return key in self._deleted or key not in mesh.backends or is_running
+        return key not in mesh.backends or is_running
 
     def rows(self) -> tuple[RolloutRow, ...]:
         """Return the state of each Rollout."""

@@ -279,3 +279,14 @@ async def test_an_abort_needs_no_instance_with_the_label_until_the_stable_versio
     with pytest.raises(IndexError):
         await restarted.run()
     assert restarted.files.read_all() == {}
+
+
+async def test_an_abort_holds_while_the_file_of_its_rollout_is_replaced(tmp_path, autojump_clock):
+    cluster = await blocked_cluster(tmp_path, "aborted")
+    cluster.written, cluster.pods = cluster.written[:1], {"b": cluster.pods["b"]}
+    await cluster.run(0)
+    assert served_pods(cluster) == set()
+    autojump_clock.jump(300)
+    with pytest.raises(IndexError):
+        await cluster.run()
+    assert cluster.files.read_all() == {}
