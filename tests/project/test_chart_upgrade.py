@@ -110,6 +110,9 @@ def test_an_upgrade_is_refused_while_a_proxy_would_lose_its_key(cluster, tmp_pat
     cluster.create(f"{rbac}/roles", "list", rules=[{"apiGroups": [""], "resources": ["secrets"], "verbs": ["list"]}])
     subjects = [{"kind": "ServiceAccount", "name": name} for name in ("admin", "client")]
     cluster.create(f"{rbac}/rolebindings", "list", roleRef={"kind": "Role", "name": "list"}, subjects=subjects)
+    cluster.create(f"{rbac}/roles", "apps", rules=[{"apiGroups": ["apps"], "resources": ["*"], "verbs": ["list"]}])
+    edge = [{"kind": "ServiceAccount", "name": "edge"}]
+    cluster.create(f"{rbac}/rolebindings", "apps", roleRef={"kind": "Role", "name": "apps"}, subjects=edge)
     upgrade(cluster, chart.CHART, "Secrets: default/edge. ")
 
     upgrade(cluster, chart.CHART, "", "--set=control.secretReaders={default/edge}")

@@ -201,7 +201,8 @@ capabilities:
 {{- $role := $binding.roleRef }}
 {{- range (lookup "rbac.authorization.k8s.io/v1" $role.kind (eq $role.kind "Role" | ternary $namespace "") $role.name).rules }}
 {{- $hasSecrets := or (has "secrets" .resources) (has "*" .resources) }}
-{{- if and $hasSecrets (or (has "list" .verbs) (has "*" .verbs)) (not .resourceNames) }}true{{ end }}
+{{- $hasCoreGroup := or (has "" .apiGroups) (has "*" .apiGroups) }}
+{{- if and $hasSecrets $hasCoreGroup (or (has "list" .verbs) (has "*" .verbs)) (not .resourceNames) }}true{{ end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -57,7 +57,7 @@
 {{- end }}
 
 {{- with $missing | uniq | sortAlpha }}
-{{- fail (printf "control.secretRbac is now on, so the proxies of these service accounts would lose their keys from Secrets: %s. Give each a Role to list Secrets, or allow them with --set 'control.secretReaders={%s}', or set control.secretRbac=false" (join ", " .) (join "," (concat ($.Values.control.secretReaders | default list) .))) }}
+{{- fail (printf "control.secretRbac is now on, so the proxies of these service accounts would lose their keys from Secrets: %s. Allow them with --set 'control.secretReaders={%s}', or give those outside %s a Role to list Secrets, or set control.secretRbac=false" (join ", " .) (join "," (concat ($.Values.control.secretReaders | default list) .)) $.Release.Namespace) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -136,7 +136,7 @@ class SecretAccess:
                 exists = secret_at(mesh.secrets, name, scope.namespace) is not None
                 if exists and self._needs_role(mesh, scope, name):
                     problems.setdefault(account, f"{name}: {self._missing_role(*account)}")
-        hint = "give their service accounts a Role, or turn control.secretRbac off"
+        hint = "give each service account the access that its line names, or turn control.secretRbac off"
         yield from report(
             PROXIES, ERROR, "some proxies do not get the keys in Secrets", sorted(problems.values()), hint
         )
