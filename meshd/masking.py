@@ -48,9 +48,9 @@ NAME_ENDINGS: Final = ("key", "keys", "code", "pass", "pw", "sig", "otp", "sid",
 """These are also parts of ordinary words, such as ``keyword`` and ``design``, so they count only at the end of a name."""
 _SECRET_NAME: Final = re.compile(rf"{'|'.join(NAME_PARTS)}|(?:{'|'.join(NAME_ENDINGS)})[0-9\]\[]*$")
 _LOOKALIKES: Final = re.compile(
-    r"""(?x) author(?!i[sz]) | authority | request\.auth\. | bypass | compass | (?:www|proxy)-authenticate | allow.?credentials
-    | (?:idempotency|websocket|public|sort|cache|topology|descriptor).?key
-    | (?:zip|post|postal|country|lang|language|currency|status|error|exit|response|http|bar|uni|en|de).?code"""
+    r"""(?x) author(?!i[sz]) | authority | request\.auth\.(?:claims.*)? | bypass | compass | (?:www|proxy)-authenticate | allow.?credentials
+    | (?:idempotency|websocket|public|sort|cache|topology|descriptor|generic).?key | max.?tokens | tokens.?per
+    | (?:zip|post|postal|country|lang|language|currency|status|error|exit|response|http|source|inline|bar|uni|en|de).?code"""
 )
 _DESCRIBES_SECRET: Final = re.compile(
     r"(?:name|names|user|email|groups|type|file|path|dir|url|uri|endpoint|redirect|header|headers|ttl|timeout|mode)$"
@@ -79,9 +79,10 @@ def _is_secret_name(name: str) -> bool:
     return not _DESCRIBES_SECRET.search(lower) and _SECRET_NAME.search(_LOOKALIKES.sub("-", lower)) is not None
 
 
-def is_secret_attribute(attribute: str) -> bool:
-    """The same for an attribute in a resource, such as ``request.headers[x-api-key]``."""
-    return is_secret_name(attribute.partition("[")[2].rstrip("]"))
+def is_secret_attribute(attribute: str, names: Collection[str] = ()) -> bool:
+    """The same for an attribute in a resource, such as ``request.headers[x-api-key]``. ``names``: further secret ones."""
+    name = attribute.partition("[")[2].rstrip("]")
+    return is_secret_name(name) or name.lower() in names
 
 
 def is_secret_if_compared(header: str) -> bool:
@@ -258,8 +259,11 @@ MIN_UNQUOTED_LENGTH: Final = 8
 """A shorter value may be an ordinary word, so it counts only in quotes."""
 
 
-def mask_quotes(message: str, secrets: Collection[str]) -> str:
-    """A message without these secrets, also if it quotes only a part of one."""
+def mask_quotes(message: str, secrets: Collection[str], *, within_names: bool = True) -> str:
+    """A message without these secrets, also if it quotes only a part of one.
+
+    Without ``within_names``, a path, host or other name stays whole if only a part of it equals a secret.
+    """
     if not secrets:
         return message
     # Of ``USER:PASSWORD``, a message may have only the password.
@@ -277,8 +281,12 @@ def mask_quotes(message: str, secrets: Collection[str]) -> str:
         return match[0]
 
     for secret in sorted(escaped, key=len, reverse=True):
-        if len(secret) >= MIN_UNQUOTED_LENGTH:
+        if len(secret) < MIN_UNQUOTED_LENGTH or secret not in message:
+            continue
+        if within_names:
             message = message.replace(secret, MASK)
+        else:
+            message = re.sub(rf"(?:(?<![\w./-])|(?<=\\n)){re.escape(secret)}(?![\w/-]|\.\w)", MASK, message)
     # A message may cut off a long value together with its closing quote.
     return re.sub(r"""(?<!\w)(["'])((?:(?!\1).){79}(?= )|(?:(?!\1).)+(?=\1))\1?""", mask_quoted, message)
 
@@ -322,7 +330,7 @@ _SETTINGS_FIELDS: Final = frozenset({"settings", "params", "pluginConfig", "conf
 """Fields with the settings of a user's own program."""
 _REFERENCE_FIELDS: Final = frozenset(
     {"secret", "secrets", "key", "keys", "privateKey", "private_key", "passwords", "cookie", "cookies", "fromCookies"}
-    | {"hash_key", "metadata_key", "key_hashes", "credential", "code", "inline_code", "inlineCode", "status_code"}
+    | {"hash_key", "metadata_key", "key_hashes", "credential", "code"}
     | {"sessionAffinity", "imagePullSecret", "payload_in_metadata", "from_cookies", "shadow_rules_stat_prefix"}
 )
 """Outside of the fields above, these have the name of a Secret, a file or a cookie, or a script."""

@@ -57,6 +57,7 @@ def test_a_text_loses_its_secrets(text: str) -> None:
     "value",
     [
         {"token": "hush"},
+        {"default_source_code": {"inline_string": 'local token = "hush"'}},
         {"password": {"value": "hush"}},
         {"set": [["x-api-key", "hush"], ["authorization", "hush"]]},
         {"headers": [{"name": "x-api-key", "match": {"kind": "EXACT", "value": "hush"}}]},
@@ -145,6 +146,10 @@ def test_a_script_loses_the_values_of_secret_names(script: str) -> None:
     "value",
     [
         {"key": "request.auth.claims[group]", "values": ["admin"]},
+        {"key": "request.auth.claims[token_use]", "values": ["access"]},
+        {"key": "generic_key", "value": "reports"},
+        {"settings": {"max_tokens": 4096, "tokensPerFill": 10}},
+        {"default_source_code": {"inline_string": "return 1"}, "sourceCode": {"inlineString": "return 1"}},
         {"key": "request.headers[user-agent]", "values": ["curl*"]},
         {"by": "remote.ip", "entries": ["192.0.2.1"]},
         {"selector": {"matchLabels": {"auth": "on"}}},
@@ -154,6 +159,12 @@ def test_a_script_loses_the_values_of_secret_names(script: str) -> None:
 )
 def test_references_and_public_conditions_stay(value: object) -> None:
     assert mask_data(value) == value
+
+
+def test_a_secret_may_stay_within_a_name() -> None:
+    message = "default/{0} {0}.test (here 'a, {1}', 'a\\n{1}') sets a={1}."
+    masked = mask_quotes(message.format("frontend", "frontend"), ["frontend"], within_names=False)
+    assert masked == message.format("frontend", "***")
 
 
 def test_a_short_secret_is_masked_only_in_quotes() -> None:

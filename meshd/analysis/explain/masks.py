@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
+from typing import Final
 
 import attrs
 
@@ -13,6 +15,8 @@ from meshd.masking import mask_header, mask_quotes, mask_set_header, mask_text, 
 from meshd.protocol.snapshot.matches import HeaderOperations
 
 Pairs = tuple[tuple[str, str], ...]
+_STEPS_WITHOUT_SECRETS: Final = frozenset({"authorization", "virtual_host"})
+"""Policies mask the headers that they compare. The rest of these steps are names, even if a header has the same value."""
 
 
 def secret_headers(mesh: Mesh) -> frozenset[str]:
@@ -28,7 +32,7 @@ def masked_explanation(explanation: Explanation, names: Collection[str]) -> Expl
         value
         for hop in hops
         for name, value in (*hop.call.headers, *hop.decision.headers)
-        if _mask_value(name, value, names) != value
+        if mask_value(name, value, names) != value
     }
     return attrs.evolve(explanation, hops=tuple(_masked_hop(hop, names, secrets) for hop in hops))
 
@@ -39,8 +43,14 @@ def _masked_hop(hop: Hop, names: Collection[str], secrets: Collection[str]) -> H
 
 
 def _masked_decision(decision: Decision, names: Collection[str], secrets: Collection[str]) -> Decision:
+    public = {step.because for step in decision.steps if step.at in _STEPS_WITHOUT_SECRETS and step.because}
+    # The reason of a decision repeats those of its steps.
+    public_parts = "|".join(map(re.escape, sorted(public, key=len, reverse=True)))
+
     def mask(text: str) -> str:
-        return mask_url(mask_quotes(text, secrets), names)
+        parts = re.split(f"({public_parts})", text) if public and secrets else [text]
+        masked = (part if part in public else mask_quotes(part, secrets, within_names=False) for part in parts)
+        return mask_url("".join(masked), names)
 
     response = decision.response_headers
     changes = (response.set, response.add, response.set_if_present, response.add_if_absent)
@@ -57,8 +67,9 @@ def _masked_decision(decision: Decision, names: Collection[str], secrets: Collec
 
 
 def _masked(headers: Pairs, names: Collection[str]) -> Pairs:
-    return tuple((name, _mask_value(name, value, names)) for name, value in headers)
+    return tuple((name, mask_value(name, value, names)) for name, value in headers)
 
 
-def _mask_value(name: str, value: str, names: Collection[str]) -> str:
+def mask_value(name: str, value: str, names: Collection[str]) -> str:
+    """The value of a header that a client or the configuration has set."""
     return mask_header(name, mask_set_header(name, value), names)

@@ -20,6 +20,7 @@ from meshd.analysis.traffic.variants import MAX_VARIANTS, possible_requests
 from meshd.config.model.hosts import resolve
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
+from meshd.masking import mask_url
 from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
 from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.request.exchange import namespace_of
@@ -237,8 +238,11 @@ def _effects(
         yield _timeout_effect(after.timeout, before.timeout, calls, rule)
     old_settings = dict(before.settings)
     for name, value in after.settings:
-        if value != old_settings.get(name, ""):
-            yield Effect(f"would have {name}: {value or 'none'} (now: {old_settings.get(name) or 'none'})", rule=rule)
+        old_value = old_settings.get(name, "")
+        if value != old_value:
+            new, old = mask_url(value) or "none", mask_url(old_value) or "none"
+            present = "only hidden values differ" if new == old else f"now: {old}"
+            yield Effect(f"would have {name}: {new} ({present})", rule=rule)
 
 
 def _has_succeeded(kind: CallKind) -> bool:

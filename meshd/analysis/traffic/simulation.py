@@ -31,7 +31,6 @@ from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.model.routing.rules import destination_hosts, gateways_of
 from meshd.errors import ConfigError
-from meshd.masking import mask_url
 from meshd.protocol.messages.calls import CallKind
 from meshd.protocol.snapshot.matches import Direction
 from meshd.request.exchange import namespace_of
@@ -326,7 +325,7 @@ def _decision_settings(decision: Decision) -> Iterator[tuple[str, str]]:
         "retries",
         f"{retry.attempts} on {', '.join(retry.conditions)}" if retry is not None and retry.attempts else "none",
     )
-    yield "redirect", mask_url(decision.location)
+    yield "redirect", decision.location
     yield "path", decision.rewritten.path.partition("?")[0]
     yield "host", decision.rewritten.host
     yield "TLS", decision.mtls.mode

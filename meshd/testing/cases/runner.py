@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ import attrs
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses
 from meshd.analysis.explain.hops import Explanation, trace_hops
+from meshd.analysis.explain.masks import mask_value, masked_explanation, secret_headers
 from meshd.analysis.explain.request import ExplainRequest, RequestOptions
 from meshd.analysis.explain.text import explanation_text
 from meshd.config.documents.offline import load as load_config
@@ -22,6 +24,7 @@ from meshd.config.kinds.conversion import suggestion
 from meshd.config.yaml.document import Document
 from meshd.errors import MeshdError
 from meshd.grouping import grouped
+from meshd.masking import mask_text
 from meshd.net.address import is_ip_literal
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.matching import tables_with_host
@@ -53,6 +56,8 @@ from meshd.testing.workloads import Workload
 
 FIELD_NAMES = {"served_by": "servedBy", "grpc_status": "grpcStatus"}
 """Fields of a response that have another name in a file."""
+_QUOTED_VALUE = re.compile(r"""(["'])((?>\\.|(?!\1).)*+)(\1?)""")
+"""A long value is cut off together with its closing quote."""
 
 
 def _destination_address(snapshot: Snapshot, url: str) -> str:
@@ -147,10 +152,15 @@ class _CaseRunner:
                 error = str(failure)
             mismatches += _compare_error(case.expect, error) if error else _compare_responses(case.expect, answers)
             mismatches += self._compare_received(case.expect, before)
-        explained = None
+        decisions: tuple[str, ...] = ()
         if fields_with_values(case.expect, DECISION_FIELDS) or mismatches:
             explained = await self._explain(case)
             mismatches += compare(case.expect, explained)
+            if mismatches:
+                published = self._mesh.control.components.publisher.mesh
+                names = () if published is None else secret_headers(published)
+                mismatches = [_mask_mismatch(mismatch, names) for mismatch in mismatches]
+                decisions = _decision_lines(masked_explanation(explained, names))
         failures = tuple(
             Failure(each.field, each.expected, each.got, self._suite.place(*path, "expect", *each.field.split(".", 1)))
             for each in mismatches
@@ -159,7 +169,7 @@ class _CaseRunner:
             outcome,
             failures=failures,
             description=_describe_responses(answers) or (f"no response: {error}" if error else ""),
-            decisions=_decision_lines(explained) if failures and explained is not None else (),
+            decisions=decisions,
         )
 
     # Workloads and gateways.
@@ -328,6 +338,18 @@ def _compare_responses(expect: Expect, answers: Sequence[Answer]) -> Iterator[Mi
     if served.shares:
         names = [(each.served_by, each.service) for each in answers]
         yield from compare_shares("servedBy", served.shares, names, expect.within)
+
+
+def _mask_mismatch(mismatch: Mismatch, names: Collection[str]) -> Mismatch:
+    """A difference without secrets, because the output often ends up in the log of a CI job."""
+    section, _, header = mismatch.field.partition(".")
+
+    def mask(text: str) -> str:
+        if section in ("headers", "received"):
+            return _QUOTED_VALUE.sub(lambda match: match[1] + mask_value(header, match[2], names) + match[3], text)
+        return mask_text(text, names)
+
+    return Mismatch(mismatch.field, mask(mismatch.expected), mask(mismatch.got))
 
 
 def _describe_responses(answers: Sequence[Answer]) -> str:
