@@ -6,7 +6,7 @@ contains its identity.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from hashlib import blake2b
 from heapq import nlargest
 from typing import Final
@@ -56,6 +56,8 @@ class QuotaUsageApi:
     counters: SharedQuotas
     record: Callable[..., None]
     """Writes a line of the audit log."""
+    secret_names: Callable[[], Collection[str]] = tuple
+    """The headers that only the policies of the mesh make secret."""
 
     def handlers(self, allow: RoleGuard) -> Routes:
         show = allow(Role.VIEWER, "see quota usage", self.show)
@@ -69,7 +71,9 @@ class QuotaUsageApi:
         """The use of the quotas that a POST selects, otherwise of all."""
         message = read(QuotaRequest, request.body) if request.method == b"POST" else QuotaRequest()
         response = self.answer(message)
-        return response if operator.role >= Role.EDITOR else mask_consumers(response, self.counters.quotas())
+        if operator.role >= Role.EDITOR:
+            return response
+        return mask_consumers(response, self.counters.quotas(), self.secret_names())
 
     async def _reset(self, request: Request, operator: Operator) -> Response:
         message = read(QuotaRequest, request.body)
@@ -83,7 +87,8 @@ class QuotaUsageApi:
                     400, "elsewhere", f"Redis counts {quota.allowance.name}, at {quota.redis}: reset it there"
                 )
             consumer = self._consumer(quota, message.consumer)
-            self.record("quota_reset", by=operator.name, quota=message.name, consumer=_masked_key(quota, consumer))
+            masked = _masked_key(quota, consumer, self.secret_names())
+            self.record("quota_reset", by=operator.name, quota=message.name, consumer=masked)
             if not self.counters.reset(quota.allowance, consumer):
                 raise Refusal(
                     400, "no_consumer", f"{_format_key(consumer)!r} has not used {message.name} in this period"
@@ -144,19 +149,20 @@ def _quota_name(quota: Quota) -> str:
     return quota.allowance.name.partition(" ")[2]
 
 
-def mask_consumers(response: Response, quotas: Iterable[Quota]) -> Response:
+def mask_consumers(response: Response, quotas: Iterable[Quota], secret_names: Collection[str] = ()) -> Response:
     """A ``QuotasResponse`` for viewers. A short API key is its own name, and only editors may see keys."""
     by_name = {_quota_name(quota): quota for quota in quotas}
     rows = []
     for row in read(QuotasResponse, response.body, limit=len(response.body), lenient=True).quotas:
         if quota := by_name.get(row.name):
-            used = (attrs.evolve(each, consumer=_masked_key(quota, each.consumer)) for each in row.used)
+            used = (attrs.evolve(each, consumer=_masked_key(quota, each.consumer, secret_names)) for each in row.used)
             rows.append(attrs.evolve(row, used=tuple(used)))
     return uncached_response(write(QuotasResponse(tuple(rows))))
 
 
-def _masked_key(quota: Quota, key: str) -> str:
-    return hashed_name(key) if any(map(is_secret_attribute, quota.by)) else key
+def _masked_key(quota: Quota, key: str, secret_names: Collection[str]) -> str:
+    is_secret = any(is_secret_attribute(attribute, secret_names) for attribute in quota.by)
+    return hashed_name(key) if is_secret else key
 
 
 def _format_key(key: str) -> str:

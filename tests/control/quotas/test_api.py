@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -12,6 +13,8 @@ import trio
 from trio.testing import MockClock
 
 from meshd.control.api.operator.roles import Role
+from meshd.control.quotas.api import QuotaUsageApi
+from meshd.control.quotas.counters import SharedQuotas
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, write
 from meshd.protocol.messages.quota import AllowanceRequest, LeaseRequest, consumer_name
 from meshd.protocol.snapshot.limits import MAX_LEASE_KEYS, LeaseReport
@@ -179,3 +182,13 @@ async def test_what_is_asked_wrongly_is_told(control: RunningControl, body: dict
     answer = await reported(control, "POST", "/v1/quotas", body)
     assert answer.status == 400
     assert message in answer.json["message"]
+
+
+async def test_a_header_that_a_policy_compares_is_a_key_too() -> None:
+    quota = attrs.evolve(PLANS, by=("request.headers[X-Customer]",))
+    counters = SharedQuotas(None, lambda: 0.0, lambda: (quota,))
+    counters.lend(quota.allowance, [LeaseReport(key="alice", holder="1", used=1)])
+    request: Any = SimpleNamespace(method=b"GET")
+    viewer: Any = SimpleNamespace(role=Role.VIEWER)
+    assert b"alice" in (await QuotaUsageApi(counters, print).show(request, viewer)).body
+    assert b"alice" not in (await QuotaUsageApi(counters, print, lambda: ("x-customer",)).show(request, viewer)).body
