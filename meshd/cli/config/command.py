@@ -329,7 +329,7 @@ def diff(
     The control plane checks the files as for `meshd apply`, and the output says whether it would reject them.
 
     Exit code 0: there are no differences; 1: there are some; more than 1: the comparison failed, for example because
-    the files have errors (65) or the control plane is unreachable (69).
+    a resource cannot be compared (2), the files have errors (65) or the control plane is unreachable (69).
 
     With --traffic, the output shows instead which recorded calls would have a different result. Exit code 3: calls that
     succeed now would fail, or the evaluation timed out.
@@ -364,6 +364,9 @@ def diff(
     if different:
         print_message(f"compared with version {response.version}")
         raise typer.Exit(DIFF_FOUND)
+    if left_out:
+        # These resources may have changed.
+        raise typer.Exit(DIFF_FAILED)
 
 
 MIN_LINE_WIDTH = 80
@@ -394,7 +397,9 @@ def history(
         (change,) = changes
         row = _change_row(change)
         print(f"{row['version']} {row['time']} {printable(_change_author(change))}", file=sys.stderr)
-        if not show_difference(change.objects):
+        if any(each.before or each.after for each in change.objects):
+            show_difference(change.objects)
+        else:
             for each in change.objects:
                 print(f"{printable(each.object)} {each.action}")
 

@@ -186,20 +186,22 @@ def _check_parts_accepted(changes: Sequence[ObjectChange], response: WaitRespons
 def show_difference(changes: Sequence[ObjectChange]) -> bool:
     """Print the resources that differ, line by line. Returns whether there are any."""
     colour = use_colour(sys.stdout)
-    differ = False
-    for change in changes:
+    different = [change for change in changes if change.action != "unchanged"]
+    for change in different:
         for line in _diff_lines(change):
-            differ = True
             code = COLOURS.get(line[:1], "") if colour else ""
             print(f"\x1b[{code}m{line}\x1b[0m" if code else line)
-    return differ
+    return bool(different)
 
 
 def _diff_lines(change: ObjectChange) -> Iterator[str]:
     names = (f"{change.object} (before)", f"{change.object} ({change.action})")
     before, after = change.before.splitlines(), change.after.splitlines()
-    for line in difflib.unified_diff(before, after, *names, lineterm=""):
-        yield printable(line)
+    lines = list(difflib.unified_diff(before, after, *names, lineterm=""))
+    if not lines:
+        note = "only hidden values differ" if before else "the control plane sent no texts"
+        lines = [f"--- {names[0]}", f"+++ {names[1]}", f" ({note})"]
+    return map(printable, lines)
 
 
 def show_findings(findings: Sequence[Finding]) -> None:

@@ -11,9 +11,9 @@ import json
 import re
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from enum import Enum
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from itertools import chain, repeat
 from typing import Any, Final, cast
 
@@ -306,14 +306,52 @@ def _mark_changes(masked: Any, value: Any, before: Any) -> Any:
     """Say where a hidden value is not the previous one. Otherwise, a diff would show nothing."""
     if value in (masked, before):
         return masked
-    if isinstance(masked, dict):
+    if isinstance(masked, dict) and isinstance(value, dict):
         old = before if isinstance(before, dict) else {}
-        return {name: _mark_changes(each, value[name], old.get(name)) for name, each in masked.items()}
-    if isinstance(masked, list):
+        return {name: _mark_changes(each, value.get(name), old.get(name)) for name, each in masked.items()}
+    if isinstance(masked, list) and isinstance(value, list | tuple):
         items = before if isinstance(before, list) else []
-        pairs = zip(masked, value, chain(items, repeat(None)), strict=False)
-        return [shown if item in items else _mark_changes(shown, item, old) for shown, item, old in pairs]
-    return masked if before is None else masked.replace(HIDDEN, CHANGED).replace(HIDDEN_DATA, CHANGED)
+        return _mark_items(masked, value, items)
+    return _mark_text(masked, value, before) if isinstance(masked, str) and before is not None else masked
+
+
+def _mark_items(masked: list[Any], items: Sequence[Any], before: Sequence[Any]) -> list[Any]:
+    """An item that has only moved is unchanged, but a second copy of it is new."""
+    displaced = [old for old, item in zip(before, chain(items, repeat(None)), strict=False) if old != item]
+    marked = []
+    for shown, item, old in zip(masked, items, chain(before, repeat(None)), strict=False):
+        if item != old and item in displaced:
+            displaced.remove(item)
+            marked.append(shown)
+        else:
+            marked.append(_mark_changes(shown, item, old))
+    return marked
+
+
+def _mark_text(masked: str, value: Any, before: Any) -> str:
+    """A text may have public parts too, and a change of those is no change of its secrets."""
+    if masked not in (HIDDEN, HIDDEN_DATA) and isinstance(value, str) and isinstance(before, str):
+        shown, new, old = map(_value_of, (masked, value, before))
+        if isinstance(shown, dict | list) and type(shown) is type(new) is type(old):
+            write: Callable[[Any], str] = partial(json.dumps, default=str) if masked[0] in "{[" else to_yaml
+            # A script may also be valid YAML, but it would not keep its form.
+            if write(shown) == masked:
+                return write(_mark_changes(shown, new, old))
+        secrets = _secrets_of_text(value)
+        if secrets == _secrets_of_text(before) and mask_text(value, hide=lambda _: HIDDEN) == masked:
+            return masked
+    return masked.replace(HIDDEN, CHANGED).replace(HIDDEN_DATA, CHANGED)
+
+
+def _secrets_of_text(text: str) -> list[str]:
+    secrets: list[str] = []
+
+    def hide(secret: str) -> str:
+        secrets.append(secret)
+        return HIDDEN
+
+    mask_text(text, hide=hide)
+    return secrets
 
 
 def is_hidden(value: Mapping[str, Any]) -> bool:

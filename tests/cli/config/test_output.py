@@ -9,7 +9,7 @@ import pytest
 import typer
 import yaml
 
-from meshd.cli.config.output import finish_change, parse_selection, wait_for_proxies
+from meshd.cli.config.output import finish_change, parse_selection, show_difference, wait_for_proxies
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import HELD_BACK, Finding
 from meshd.protocol.messages.operator import ChangeResponse, FindingRow, ObjectChange, WaitResponse
@@ -148,3 +148,37 @@ def test_a_held_route_fails_its_change_and_a_wait_for_the_store(monkeypatch, cap
     finding = FindingRow(**Finding(HELD_BACK, Level.ERROR, "held", "VirtualService default/b").to_json())
     with pytest.raises(typer.Exit):
         finish_change(ChangeResponse("1", changes, (finding,)), "", dry_run=False, wait=False, timeout=1)
+
+
+@pytest.mark.parametrize(("text", "note"), [("a: (hidden)\n", "only hidden values differ"), ("", "no texts")])
+def test_a_change_without_different_lines_is_a_difference(
+    text: str, note: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert not show_difference([ObjectChange("unchanged", "Secret default/a")])
+    assert not capsys.readouterr().out
+    assert show_difference([ObjectChange("configured", "Secret default/a", before=text, after=text)])
+    output = capsys.readouterr().out
+    assert "+++ Secret default/a (configured)" in output
+    assert note in output
+
+
+@pytest.mark.slow
+def test_diff_never_succeeds_for_a_change_with_hidden_values(tmp_path: Path) -> None:
+    (tmp_path / "store").mkdir()
+    file = tmp_path / "keys.yaml"
+    policy = (
+        "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: keys}\n"
+        'spec: {rules: [{when: [{key: "request.headers[x-api-key]", values: [KEYS]}]}]}\n'
+    )
+    with running_control(tmp_path, "--console", "off"):
+        file.write_text(policy.replace("KEYS", "hushA, hushB"))
+        assert finished(tmp_path, "apply", "-f", file.name, "--force")[0] == 0
+        for keys, expected_code, expected_text in (
+            ("hushA, hushB", 0, ""),
+            ("hushA, hushA", 1, "(hidden, changed)"),
+            ("hushB, hushA", 1, "only hidden values differ"),
+            ("(hidden-value)", 2, "not compared"),
+        ):
+            file.write_text(policy.replace("KEYS", keys))
+            code, text = finished(tmp_path, "diff", "-f", file.name)
+            assert (code, expected_text in text, "hush" in text) == (expected_code, True, False), text

@@ -122,3 +122,32 @@ def test_every_example_is_the_same_when_it_is_read_again() -> None:
         assert again.document is not None, (str(document), again.problems)
         assert again.document.resource == document.resource
         assert (again.document.key, again.document.labels) == (document.key, document.labels)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "changed"), [("AB", "AA", [1]), ("BA", "AA", [0]), ("AB", "BA", []), ("AB", "CAB", [0])]
+)
+def test_a_repeated_key_is_a_change(old: str, new: str, changed: list[int]) -> None:
+    before, after = ({"key": "request.headers[x-api-key]", "values": list(keys)} for keys in (old, new))
+    shown = without_secrets(after, before)["values"]
+    assert [index for index, mask in enumerate(shown) if mask == "(hidden, changed)"] == changed
+
+
+@pytest.mark.parametrize(
+    ("kind", "text"),
+    [
+        ("ConfigMap", "file: FILE\nextensionProviders:\n- headers: [{name: a, value: KEY}, {name: b, value: same}]\n"),
+        ("Adapter", '{"file": "FILE", "token": "KEY", "password": "same"}'),
+        ("Adapter", "https://shop.test/FILE?token=KEY"),
+        ("Adapter", 'open("FILE")\nlocal token = "KEY"\n'),
+    ],
+)
+def test_only_a_changed_secret_within_a_text_is_marked(kind: str, text: str) -> None:
+    def resource(file: str, key: str) -> dict[str, object]:
+        return {"kind": kind, "data": {"mesh": text.replace("FILE", file).replace("KEY", key)}}
+
+    before = resource("one", "hushold")
+    for key, expected in (("hushold", 0), ("hushnew", 1)):
+        shown = str(without_secrets(resource("two", key), before))
+        assert "hush" not in shown
+        assert shown.count("(hidden, changed)") == expected
