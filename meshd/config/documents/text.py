@@ -273,11 +273,10 @@ def without_secrets(value: Mapping[str, Any], before: Mapping[str, Any] | None =
         before: Its previous data, to show whether a secret value changed.
     """
     found: list[str] = []
-    mask = HIDDEN_DATA if value.get("kind") == "Secret" else HIDDEN
 
     def hide(secret: str) -> str:
         found.append(secret)
-        return mask
+        return HIDDEN
 
     masked = _mask_resource(value, hide)
     if not found:
@@ -292,6 +291,9 @@ def without_secrets(value: Mapping[str, Any], before: Mapping[str, Any] | None =
 
 def _mask_resource(value: Mapping[str, Any], hide: Hide) -> dict[str, Any]:
     masked: dict[str, Any] = mask_data(value, hide=hide)
+    if value.get("kind") == "Secret":
+        for field in masked.keys() & {"data", "stringData"}:
+            masked[field] = _with_data_masks(masked[field])
     data = value.get("data")
     if value.get("kind") == "ConfigMap" and isinstance(data, dict):
         # MeshConfig is YAML inside of a text.
@@ -300,6 +302,12 @@ def _mask_resource(value: Mapping[str, Any], hide: Hide) -> dict[str, Any]:
             if isinstance(settings, dict) and (shown := mask_data(settings, hide=hide)) != settings:
                 masked["data"][name] = mask_text(to_yaml(shown), hide=hide)
     return masked
+
+
+def _with_data_masks(data: Any) -> Any:
+    if isinstance(data, dict):
+        return {name: HIDDEN_DATA if value == HIDDEN else value for name, value in data.items()}
+    return HIDDEN_DATA if data == HIDDEN else data
 
 
 def _mark_changes(masked: Any, value: Any, before: Any) -> Any:

@@ -151,3 +151,8 @@ def test_only_a_changed_secret_within_a_text_is_marked(kind: str, text: str) -> 
         shown = str(without_secrets(resource("two", key), before))
         assert "hush" not in shown
         assert shown.count("(hidden, changed)") == expected
+
+
+def test_a_mask_in_the_annotations_of_a_secret_is_recognized() -> None:
+    secret = {**SECRET, "metadata": {"name": "web", "annotations": {"example.com/token": "hush"}}}
+    assert is_hidden({**secret, "metadata": without_secrets(secret)["metadata"]})
