@@ -186,3 +186,7 @@ class ApiContext:
     notifications: Notifications = attrs.field(factory=Notifications)
     peers: Peers = attrs.field(factory=Peers)
     """The other control planes."""
+
+    def secret_names(self) -> tuple[str, ...]:
+        """The headers that only the rules of the mesh make secret."""
+        return () if self.calls is None else self.calls.secret_names()

@@ -92,6 +92,10 @@ class RecordedCallsApi:
         mesh = self._mesh()
         return () if mesh is None else mesh.by_host.get(host, ())
 
+    def secret_names(self) -> tuple[str, ...]:
+        """The headers that only the rules of the mesh make secret."""
+        return self._names().secrets
+
     def header(self) -> bytes:
         """The value of ``CALLS_HEADER``."""
         return write(self._names())

@@ -7,6 +7,7 @@ The rules for messages are those of ``proxy.py``.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache
@@ -102,9 +103,8 @@ def _hash(value: bytes) -> str:
 
 def hashed_name(name: str) -> str:
     """The name of a consumer without any part of its values. It keeps the hash that a long value already has."""
-    prefix, tilde, digest = name.rpartition("~")
-    if tilde and len(prefix) <= 4 and len(digest) > MAX_PLAIN_LENGTH:
-        return f"~{digest}"
+    if match := re.fullmatch(r".{0,4}(~[0-9a-f]{20})", name):
+        return match[1]
     return f"~{_hash(name.encode())}" if name else ""
 
 

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from meshd.errors import ConfigError
-from meshd.protocol.messages.quota import consumer_name, period_at, value_name
+from meshd.protocol.messages.quota import consumer_name, hashed_name, period_at, value_name
 from meshd.protocol.snapshot.limits import MAX_KEY_LENGTH, LeaseReport
 
 
@@ -95,3 +95,10 @@ def test_any_number_of_values_fits_into_a_question() -> None:
     assert len(name) <= MAX_KEY_LENGTH
     assert LeaseReport(name, "one").key == name
     assert consumer_name([KEY, KEY], [b"a", b"b, c"]) != consumer_name([KEY, KEY], [b"a, b", b"c"])
+
+
+@pytest.mark.parametrize("separator", ["\n", ", "])
+def test_a_hashed_name_has_no_short_value_that_follows_a_hash(separator: str) -> None:
+    long_name = value_name("request.headers[x-client-key]", b"a" * 32)
+    assert hashed_name(long_name) == long_name[4:]
+    assert "hush" not in hashed_name(f"{long_name}{separator}hush")

@@ -215,6 +215,15 @@ async def test_only_an_editor_gets_a_text_that_can_be_applied(mesh: Mesh, open_s
     assert markers_in(await text(editor, "AccessList", "former")) == {"hushdenied"}
 
 
+async def test_a_viewer_gets_no_consumer_that_a_policy_compares(mesh: Mesh, open_shop: Open) -> None:
+    text = configuration().replace('by: ["request.headers[x-api-key]"]', 'by: ["request.headers[x-customer]"]')
+    await (await open_shop(mesh)).apply(text, force=True)
+    await mesh.sleep(2 * NAME_SEARCH_INTERVAL)
+    query = {"name": "default/plans", "consumer": ["hushshort"]}
+    answer = await operator(mesh, Role.VIEWER)("POST", "/v1/quotas", query)
+    assert answer.json["quotas"][0]["used"][0]["consumer"].startswith("~")
+
+
 def exchanges(detail: str = "via_upstream") -> Iterator[Exchange]:
     for target, headers in REQUESTS:
         exchange = finished()

@@ -155,7 +155,7 @@ class OperatorApiHandlers:
         self._context = context
         self._version_of = version_of
         self._judge = CertificateJudge()
-        self.quotas = QuotaUsageApi(context.counters, context.record)
+        self.quotas = QuotaUsageApi(context.counters, context.record, context.secret_names)
         self.changes = _change_api(context, version_of)
         explain = partial(handle_explain_request, context)
 
