@@ -84,7 +84,8 @@ def test_local_sites_and_passwords(tmp_path, envoy):
 def test_the_redirect_to_https_precedes_a_login_page(tmp_path, envoy):
     provider = "{service: api.default.svc.cluster.local, port: 80, pathPrefix: /login}"
     config = mesh_config(f"extensionProviders: [{{name: a, envoyExtAuthzHttp: {provider}}}]")
-    config += ingress_policy("AuthorizationPolicy", "a", "action: CUSTOM, provider: {name: a}, rules: [{}]")
+    checked = "[{to: [{operation: {paths: [/a]}}]}, {to: [{operation: {paths: [/old]}}]}]"
+    config += ingress_policy("AuthorizationPolicy", "a", f"action: CUSTOM, provider: {{name: a}}, rules: {checked}")
     config += ingress_policy("AuthorizationPolicy", "b", "rules: [{from: [{source: {requestPrincipals: ['*']}}]}]")
     config += http_gateway("a", "a.test").replace('"]}', '"], tls: {httpsRedirect: true}}') + http_gateway("b", port=81)
     rules = "{match: [{uri: {prefix: /old}}], redirect: {scheme: https}}, {route: [{destination: {host: app}}]}"
@@ -92,5 +93,6 @@ def test_the_redirect_to_https_precedes_a_login_page(tmp_path, envoy):
     with gateway(tmp_path, config, envoy=envoy):
         request = "-o /dev/null -H host:a.test -w '%{http_code} %{redirect_url}' 127.0.0.1"
         assert curl(f"{request}/a?b") == "301 https://a.test/a?b"
+        assert curl(f"{request}/A") == "301 https://a.test/A"
         assert curl(f"{request}:81/old").startswith("301 https://a.test")
         assert curl(f"{request}:81/a") == "418"

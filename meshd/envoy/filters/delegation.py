@@ -243,16 +243,18 @@ def _route_scopes(delegated: Delegated, writer: rbac.RuleWriter) -> Iterator[Jso
     """The RBAC policies for the filters that ``scopes_of`` leaves out, because they depend on the route."""
 
     def on_routes(rule: AuthorizationRule, key: str, values: Iterable[Json]) -> Json:
-        policy = writer.policy(with_all_spellings(rule))
+        policy = writer.policy(rule)
         is_route = PERMISSIONS.any_of([_route_metadata(key, value) for value in values])
         return policy | {"permissions": [PERMISSIONS.all_of([is_route, *policy["permissions"]])]}
 
-    if delegated.of_type(HttpsRedirect):
-        yield on_routes(AuthorizationRule(), HTTPS_REDIRECT, [{"bool_match": True}])
+    for redirect in delegated.of_type(HttpsRedirect):
+        for custom in redirect.policies:
+            yield from (on_routes(rule, HTTPS_REDIRECT, [{"bool_match": True}]) for rule in custom.rules)
     for spec in delegated.of_type(RoutePasswords):
         for each in spec.passwords:
             resources = dict.fromkeys(resource for resource, _ in each.routes)
-            yield on_routes(each.rule, "resource", [{"string_match": {"exact": name}} for name in resources])
+            names = [{"string_match": {"exact": name}} for name in resources]
+            yield on_routes(with_all_spellings(each.rule), "resource", names)
 
 
 def _route_metadata(key: str, value: Json) -> Json:
