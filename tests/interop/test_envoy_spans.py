@@ -26,7 +26,7 @@ def comparable(ours: dict[str, str], theirs: dict[str, str]) -> tuple[dict[str, 
         # The server has sent no gRPC status.
         assert ours["grpc.status_code"] != "0"
         ignored |= {"grpc.status_code", "error", "@failed"}
-    if "http.url" not in ours:
+    if ours["@name"].startswith("router ") and "http.url" not in ours:
         # The masked URL is a custom tag in Envoy, so the spans of attempts have it too.
         ignored.add("http.url")
     if theirs.get("error"):

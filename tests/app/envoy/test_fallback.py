@@ -18,6 +18,9 @@ TO_SHOP = "route: [{destination: {host: shop.example}}]"
 SITE = {"host": "site.example"}
 GOLD = SITE | {"authorization": f"Bearer {SIGNER.token(plan='gold')}"}
 IS_GOLD = "headers: {'@request.auth.claims.plan': {exact: gold}}"
+EXEMPT = {"x-exempt": "1"}
+UNLESS_EXEMPT = "when: [{key: 'request.headers[x-exempt]', notValues: ['1']}]"
+LONG_PATH = "/old/" + "a" * 9000
 RULES = [
     f"{{match: [{{uri: {{prefix: /plan}}, {IS_GOLD}}}], {TO_SHOP}}}",
     f"{{match: [{{uri: {{prefix: /gold/}}, {IS_GOLD}}}], rewrite: {{uri: /account/}}, {TO_SHOP}}}",
@@ -28,7 +31,7 @@ CONFIGURATION = "".join(
     (
         resource("VirtualService", "site", f"{{hosts: [site.example], gateways: [door], http: [{', '.join(RULES)}]}}"),
         policy("RequestAuthentication", "tokens", f"jwtRules: [{{issuer: me, jwks: {json.dumps(SIGNER.jwks)}}}]"),
-        policy("AuthorizationPolicy", "closed", f"action: DENY, rules: [{{{paths('/closed')}}}]"),
+        policy("AuthorizationPolicy", "closed", f"action: DENY, rules: [{{{paths('/closed')}, {UNLESS_EXEMPT}}}]"),
         policy("Password", "path", paths("/account/*"), f'users: ["{ADMIN}"]'),
         policy("Password", "host", "to: [{operation: {hosts: [inner.example]}}]", f'users: ["{ADMIN}"]'),
     )
@@ -56,14 +59,21 @@ def gateways(tmp_path_factory):
         ("/plan", GOLD, 200),
         ("/gold/a", GOLD, 401),
         ("/old/a", SITE, 401),
-        ("/old/" + "a" * 9000, SITE, 401),
-        ("/old/" + "a" * 9000, SITE | LOGIN, 200),
+        (LONG_PATH, SITE | EXEMPT, 401),
+        (LONG_PATH, SITE | EXEMPT | LOGIN, 200),
         ("/inner", SITE, 401),
     ],
     ids=lambda value: value[:12] if isinstance(value, str) else "",
 )
 def test_policies_decide_as_without_envoy(gateways, target, headers, status):
     assert [gateway.request(target, headers).status for gateway in gateways] == [status, status]
+
+
+def test_for_envoy_a_rewritten_path_of_8_kib_matches_every_denied_path(gateways):
+    """Envoy cannot store the new path, so it cannot tell whether that is denied."""
+    assert [gateway.request(LONG_PATH, SITE | LOGIN).status for gateway in gateways] == [200, 403]
+    assert [gateway.request(LONG_PATH[:8000], SITE | LOGIN).status for gateway in gateways] == [200, 200]
+    assert [gateway.request(f"/old/a?{'b' * 9000}", SITE | LOGIN).status for gateway in gateways] == [200, 200]
 
 
 def test_connect_is_refused(gateways):

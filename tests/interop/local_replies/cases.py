@@ -153,7 +153,8 @@ def cases(tokens: Mapping[str, str]) -> tuple[Case, ...]:
         _by_policy("no token", Request("/token"), attrs.evolve(DENIED, detail=NO_TOKEN), grpc=7),
         *(
             _by_policy(
-                f"token: {text}",
+                # The name is in a logged header, where "token:" would mark a secret.
+                f"invalid token ({text})",
                 with_token(token),
                 Answered(401, text, INVALID_TOKEN, detail=f"jwt_authn_access_denied{{{text.replace(' ', '_')}}}"),
                 grpc=16,
