@@ -434,10 +434,6 @@ a key's host fails, and is asked again:
   input: 630ac13aefa26696
   lines: ['1 x 0: 500 [URX] via_upstream tries=3 b#1 b#2 b#3; 1 x 10: 200 [-] via_upstream tries=1 a#1; 1 x 11: 500 [URX] via_upstream tries=3 c#1 c#2 c#3; 1 x 12: 500 [URX] via_upstream tries=3 b#1 b#2 b#3; 1 x 13: 200 [-] via_upstream tries=1 e#1; 1 x 14: 500 [URX] via_upstream tries=3 c#1 c#2 c#3; 1 x 15: 500 [URX] via_upstream tries=3 c#1 c#2 c#3; 1 x 16: 500 [URX] via_upstream tries=3 b#1 b#2 b#3; 1 x 17: 500 [URX] via_upstream tries=3 b#1 b#2 b#3; 1 x 18: 200 [-] via_upstream tries=1 a#1; 1 x 19: 200 [-] via_upstream tries=1 d#1; 1 x 1: 500 [URX] via_upstream tries=3 c#1 c#2 c#3; 1 x 20: 200 [-] via_upstream tries=1 d#1; 1 x 21: 200 [-] via_upstream tries=1 a#1; 1 x 22: 200 [-] via_upstream tries=1 a#1; 1 x 23: 200 [-] via_upstream tries=1 e#1; 1 x 2: 200 [-] via_upstream tries=1 e#1; 1 x 3: 500 [URX] via_upstream tries=3 b#1 b#2 b#3; 1 x 4: 200 [-] via_upstream tries=1 e#1; 1 x 5: 200 [-] via_upstream tries=1 d#1; 1 x 6: 500 [URX] via_upstream tries=3 c#1 c#2 c#3; 1 x 7: 500 [URX] via_upstream tries=3 c#1 c#2 c#3; 1 x 8: 500 [URX] via_upstream tries=3 b#1 b#2 b#3; 1 x 9: 200 [-] via_upstream tries=1 a#1']
   places: {a: '127.0.0.1:39795', b: '127.0.0.1:33607', c: '127.0.0.1:38161', d: '127.0.0.1:34363', e: '127.0.0.1:43907'}
-a key's host has gone:
-  input: d8f10e8d86afed3d
-  lines: ['1 x 0: 200 [-] via_upstream tries=1 e#1; 1 x 10: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 11: 200 [-] via_upstream tries=1 a#1; 1 x 12: 200 [-] via_upstream tries=1 e#1; 1 x 13: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 14: 200 [-] via_upstream tries=1 d#1; 1 x 15: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 16: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 17: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 18: 200 [-] via_upstream tries=1 d#1; 1 x 19: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 1: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 20: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 21: 200 [-] via_upstream tries=1 d#1; 1 x 22: 200 [-] via_upstream tries=1 d#1; 1 x 23: 200 [-] via_upstream tries=1 e#1; 1 x 2: 200 [-] via_upstream tries=1 e#1; 1 x 3: 200 [-] via_upstream tries=1 a#1; 1 x 4: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 5: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 6: 200 [-] via_upstream tries=1 d#1; 1 x 7: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 8: 503 ''upstream connect error or disconnect/reset before headers. retried and the latest reset reason: remote connection failure'' [UF,URX] upstream_reset_before_response_started{remote_connection_failure tries=3; 1 x 9: 200 [-] via_upstream tries=1 a#1']
-  places: {a: '127.0.0.1:36769', b: '127.0.0.1:46681', c: '127.0.0.1:41091', d: '127.0.0.1:46679', e: '127.0.0.1:43033'}
 a key's host has no room:
   input: 4eb7074ae0cf456b
   lines: ['1 x 200 [-] via_upstream tries=1 a#1; 3 x 503 ''upstream connect error or disconnect/reset before headers. reset reason: overflow'' [UO] upstream_reset_before_response_started{overflow tries=1']
@@ -690,17 +686,17 @@ by default a 503 is an answer:
   lines: ['1 x 503 [-] via_upstream tries=1 a#1']
   places: {a: '127.0.0.1:35789'}
 by default a gRPC call that is CANCELLED:
-  input: 453a70260429c816
+  input: 157d4da64ac4d9d3
   lines: ['1 x 200/0 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:39363'}
+  places: {a: '127.0.0.1:45367'}
 by default a gRPC call that is INTERNAL:
   input: adac0565d7eab31b
   lines: ['1 x 200/13 [-] via_upstream tries=1 a#1']
   places: {a: '127.0.0.1:45297'}
 by default a gRPC call that is UNAVAILABLE:
-  input: b9caf121c6905e3d
+  input: d4611e366d1ec740
   lines: ['1 x 200/0 [-] via_upstream tries=2 a#1 a#2']
-  places: {a: '127.0.0.1:44179'}
+  places: {a: '127.0.0.1:45401'}
 by default a gRPC call that is UNAVAILABLE at its end:
   input: 0517d5ff944d01c3
   lines: ['1 x 200/14 [-] via_upstream tries=1 a#1']
@@ -1319,6 +1315,10 @@ two streams a connection:
   input: 2c48f3189f990ab6
   lines: ['4 x 200 [-] via_upstream tries=1 a#1', 2 connections to a]
   places: {a: '127.0.0.1:41453'}
+unavailable and cancelled:
+  input: 857bb3c4fe47abba
+  lines: ['1 x 200/0 [-] via_upstream tries=3 a#1 a#2 a#3']
+  places: {a: '127.0.0.1:41863'}
 weights by chance:
   input: 4fe3a6d4f31ab83f
   lines: ['some x 200 [-] via_upstream tries=1 any#1']
