@@ -177,6 +177,16 @@ class Meshd(Group):
 class CheckedCommand(Command):
     """A command that warns about unknown variables before it runs."""
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """A required flag may be missing because its variable has a removed name."""
+        try:
+            return super().parse_args(ctx, args)
+        except typer.BadParameter as error:
+            unset = {} if error.param is None else {str(error.param.name): None}
+            if problem := removed_variable_problem(os.environ, ctx.auto_envvar_prefix, unset):
+                ctx.fail(problem)
+            raise
+
     def invoke(self, ctx: Any) -> Any:
         """Run the command."""
         if problem := removed_variable_problem(os.environ, ctx.auto_envvar_prefix, ctx.params):

@@ -80,7 +80,7 @@ def removed_variable_problem(environ: Mapping[str, str], prefix: str, flags: Map
         flags: The values of the command's flags.
     """
     for name, flag in REMOVED_NAMES.items():
-        if name.rpartition("_")[0] == prefix and environ.get(name) and not flags[flag]:
+        if name.rpartition("_")[0] == prefix and environ.get(name) and flag in flags and not flags[flag]:
             return f"the variable {name} is no longer supported: use {prefix}_{flag.upper()} or --{flag}"
     return ""
 
