@@ -253,6 +253,7 @@ CLIENT_IPV6, SERVERS_IPV6 = "fd77::1", "fd77::2"
 SERVICE = app_service(
     "app", "{name: tcp, port: 5432}, {name: tcp-a, port: 6001}, {name: tcp-b, port: 6002}, {name: http, port: 6003}"
 )
+PERMISSIVE = "\n---\n" + resource("PeerAuthentication", "default", "{mtls: {mode: PERMISSIVE}}")
 SIDECAR = """
 apiVersion: networking.istio.io/v1
 kind: Sidecar
@@ -391,7 +392,7 @@ def test_a_default_endpoint_reaches_loopback(machines: Machines, data_plane: tup
 @pytest.mark.sample(1)
 def test_upstream_source(machines: Machines, data_plane: tuple[str, ...]) -> None:
     machines.start(machines.servers, sys.executable, "-c", APPLICATION, until="up")
-    start_sidecar(machines, SERVICE, "--upstream", ":6002", "--upstream-source", "127.0.0.6", *data_plane)
+    start_sidecar(machines, SERVICE + PERMISSIVE, "--upstream", ":6002", "--upstream-source", "127.0.0.6", *data_plane)
 
     assert call(machines, SERVERS, 15006) == ["127.0.0.6 to 127.0.0.1"]
 
@@ -426,7 +427,7 @@ def test_postgresql_asks_callers_for_the_password(machines: Machines, captured: 
     start_postgresql(machines)
     machines.servers.meshd("capture", "install", "--no-ipv6")
     flags = ("--captured",) if captured else ("--upstream", ":5432", "--upstream-source", "127.0.0.6")
-    start_sidecar(machines, SERVICE, *flags)
+    start_sidecar(machines, SERVICE + PERMISSIVE, *flags)
 
     # A connection to the sidecar's own port goes to the first port of the application.
     for port in (5432, 15006):

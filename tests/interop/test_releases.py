@@ -121,10 +121,11 @@ def synced(machine: UnitMachine) -> None:
     until(check, "the proxies do not run the current configuration")
 
 
-def is_green(machine: UnitMachine) -> bool:
-    """Whether ``meshd check`` finds no problem. The policy and the denied requests of this test cause warnings."""
+def only_asks_for_the_upgrade(machine: UnitMachine) -> bool:
+    """Whether ``meshd check`` finds only the old release. The policy and the denied requests of this test cause warnings."""
     lines = [line for line in meshd(machine, "check") or () if line["check"] not in ("configuration", "requests")]
-    return {line["state"] for line in lines if line["part"] in ("control plane", "proxies")} == {"ok"}
+    problems = [line for line in lines if line["part"] in ("control plane", "proxies") and line["state"] != "ok"]
+    return [(line["state"], "on an old release" in line["text"]) for line in problems] == [("warning", True)]
 
 
 def assert_banned(machine: UnitMachine, token: dict[str, str]) -> None:
@@ -189,7 +190,7 @@ def upgrade_and_rollback(machine: UnitMachine, token: dict[str, str]) -> None:
         machine.follow(block)
     assert (machine.root / "var/lib/meshd/control/ca/root.pem").read_bytes() == root
     synced(machine)
-    until(lambda: is_green(machine), "meshd check reports a problem of the old proxies")
+    until(lambda: only_asks_for_the_upgrade(machine), "meshd check reports a problem of the old proxies")
     assert_banned(machine, token)
     replace_root(machine)
     assert meshd(machine, "quota")

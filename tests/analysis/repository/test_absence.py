@@ -80,9 +80,6 @@ ABSENT = {
     "name that is only somewhat similar": route("storefronts-v"),
     "label that is only somewhat similar": policy("app: storefront2"),
     "policy of an assumed gateway": policy("istio: ingressgateway"),
-    "path normalization": policy(
-        "app: storefront", fields="action: DENY, rules: [{to: [{operation: {paths: [/a/*]}}]}]"
-    ),
     "injection of a pod": resource("Namespace", "prod", "{}", labels="{istio-injection: enabled}")
     + resource("Pod", "a", "{containers: [{name: a, image: a}]}", namespace="prod"),
     "subset": route("storefront", ", subset: v1"),

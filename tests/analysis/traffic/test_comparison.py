@@ -105,7 +105,8 @@ def test_injected_errors_and_missing_subsets_fail() -> None:
 @pytest.mark.parametrize(
     ("rule", "condition"),
     [
-        ('when: [{key: "request.headers[x-team]", values: [a]}]', "with header x-team: a"),
+        ('when: [{key: "request.headers[x-team]", values: [a]}]', "with header x-team: ***"),
+        ('when: [{key: "request.headers[user-agent]", values: [a]}]', "with header user-agent: a"),
         ('to: [{operation: {paths: ["/reviews/42"]}}]', "with path /reviews/42"),
     ],
 )
@@ -118,9 +119,9 @@ def test_a_missing_part_is_named(rule: str, condition: str) -> None:
 
 @pytest.mark.slow
 def test_a_change_of_the_last_of_many_values_is_found() -> None:
-    rule = '[{when: [{key: "request.headers[x-team]", values: [%s]}]}]'
+    rule = '[{when: [{key: "request.headers[user-agent]", values: [%s]}]}]'
     old, new = (policy(rule % ", ".join(f"team-{number}" for number in range(count)), "DENY") for count in (21, 22))
-    assert effects(changed(new, old=old)) == [("would get 403", 100, "with header x-team: team-21")]
+    assert effects(changed(new, old=old)) == [("would get 403", 100, "with header user-agent: team-21")]
 
 
 def test_a_recorded_header_is_used() -> None:

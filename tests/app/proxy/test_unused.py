@@ -142,7 +142,7 @@ def observe(proxy):
         "engine": (engine.deps.bindings, engine.deps.copies, engine.drain_timeout(stopping=True)),
         "forward proxy": (engine.deps.forward_proxy.url, engine.deps.forward_proxy.no_proxy),
         "servers": [
-            (listener.address, sorted(server._routes), server._remote_handler == server.handle)
+            (listener.address, sorted(server._routes), server.audience.open_host, server.audience.localhost_only)
             for server, listener in servers
         ],
         "tasks": [job for job in map(name_of_job, proxy.jobs) if is_in_mesh or job != "output_certificates"],

@@ -59,7 +59,7 @@ def test_it_accepts_the_corpus():
     [
         ("servers:", "severs:"),
         ("number: 8000", "number: many"),
-        ("mode: PERMISSIVE", "mode: strict"),
+        ("mode: STRICT", "mode: strict"),
         ("kind: VirtualService", "kind: VirtualServise"),
         ("kind: VirtualService", ""),
         ("security.istio.io/v1", "security.istio.io/v9"),
