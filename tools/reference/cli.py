@@ -29,6 +29,8 @@ Addresses have the format `[HOST]:PORT`. Without a host, a listener uses every i
 | 0 | success |
 | 1 | failure while running |
 | 2 | wrong usage |
+| 3 | a request is denied, or calls would fail |
+| 4 | meshd could not tell: see the [results of commands](results.md) |
 | 65 | unusable configuration |
 | 69 | control plane not reachable |
 | 78 | the process cannot start with this configuration |

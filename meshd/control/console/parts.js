@@ -11,6 +11,12 @@ export const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? h(
 /** A card with an error of the control plane. */
 export const failed = (title, error) => h("section.card.finding.bad", {}, h("h2", {}, title), h("p", {}, withCode(error.message), " ", error.mend && withCode(error.mend)));
 
+/** The reasons for which the control plane could not tell a result. Each has `missing` and `hint`. */
+export const unknownReasons = (reasons) => reasons.map(({ missing, hint }) => h("p", {}, withCode(`${missing}; ${hint}`)));
+
+/** A card with a result that is unknown. */
+export const unknown = (title, reasons, ...more) => h("section.card.finding.uncertain", {}, h("h2", {}, `Unknown: ${title}`), unknownReasons(reasons), more);
+
 export const figure = (name, value, state = "") => h("div", { class: state || null }, h("dt", {}, name), h("dd", {}, value));
 
 /** The figures of a service or a call. */
