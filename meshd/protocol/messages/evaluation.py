@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from meshd.protocol.messages.operator import SentText
+from meshd.unknown import Unknown
 
 
 @attrs.frozen
@@ -44,3 +45,5 @@ class TrafficResponse:
     """The number of calls to services without workloads in the mesh, which need no policy."""
     notes: tuple[str, ...] = ()
     """What the result leaves out, and where a proposal differs from the recorded calls."""
+    unknown: tuple[Unknown, ...] = ()
+    """Why more calls than ``failing`` may fail. For a proposal: why it may refuse calls that succeed now."""
