@@ -194,11 +194,11 @@ async def test_a_list_follows_its_secret(nursery, autojump_clock):
 @pytest.mark.parametrize(
     ("scope", "passes"),
     [
-        (API, True),
+        (API, False),
         (to("notPaths: [/health]"), False),
         (to("ports: ['9080']"), False),
         (to("ports: ['1']"), True),
-        ("when: [{key: 'request.headers[a]', values: [b]}]", True),
+        ("when: [{key: 'request.headers[a]', values: [b]}]", False),
         ("when: [{key: 'request.headers[a]', notValues: [b]}]", False),
         ("from: [{source: {requestPrincipals: ['*']}}]", True),
         ("from: [{source: {notNamespaces: [a]}}]", False),

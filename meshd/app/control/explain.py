@@ -168,8 +168,8 @@ class Explainer:
     async def _explain_calls(self, request: ExplainApiRequest) -> bytes:
         results: list[bytes] = []
         async with self._configuration() as config:
-            deadline = trio.current_time() + self.budget
             secrets = await self.work(partial(secret_headers, config.mesh))
+            deadline = trio.current_time() + self.budget
             for explain_request in request.calls:
                 if results and trio.current_time() > deadline:
                     answered = f"{len(results)} of {len(request.calls)} calls were explained within {self.budget:g} s"

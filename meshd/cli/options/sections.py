@@ -66,7 +66,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, str]]] = {
         "Mesh settings": "mesh-*",
     },
     "publish": {
-        COMMON: "namespace password password-path redirect-www output control",
+        COMMON: "namespace password password-path no-password redirect-www output control",
         "Requests and certificate": "strip-prefix host-header cert key no-cert",
         "The change": "dry-run wait timeout force",
     },
