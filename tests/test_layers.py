@@ -22,13 +22,13 @@ PACKAGE = Path(__file__).parents[1] / "meshd"
 
 # A package imports only those before it.
 ORDER = [
-    "errors", "text", "unknown", "pem", "htpasswd", "masking", "units", "durations", "reloader", "caches", "grouping", "optional", "incremental",
+    "errors", "text", "unknown", "pem", "htpasswd", "masking", "units", "streams", "durations", "reloader", "caches", "grouping", "optional", "incremental",
     "internals", "disk",
     "net", "children", "protocol", "request", "certs", "telemetry", "policy", "config", "agent", "capture", "proxy", "envoy", "control",
     "analysis", "app", "testing", "cli",
 ]  # fmt: skip
 # What a part may import besides itself and the modules of EVERYWHERE. A module belongs to the longest name that fits.
-EVERYWHERE = "errors text unknown pem htpasswd masking units durations reloader caches grouping children optional incremental internals disk"
+EVERYWHERE = "errors text unknown pem htpasswd masking units streams durations reloader caches grouping children optional incremental internals disk"
 PROTOCOL = "protocol.snapshot protocol.messages"
 EXCHANGE = f"request net net.http {PROTOCOL}"
 KINDS = "config.kinds config.yaml config.extensions"

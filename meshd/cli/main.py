@@ -21,11 +21,11 @@ signal.signal(signal.SIGUSR1, lambda _number, _frame: None)
 import atexit
 import errno
 import os
-import select
 import sys
 from pathlib import Path
 from typing import NoReturn
 
+from meshd import streams
 from meshd.app.process import journal
 from meshd.errors import ConfigError, MeshdError, StartError, describe_os_error
 from meshd.internals.bytecode import BYTECODE
@@ -33,8 +33,8 @@ from meshd.internals.bytecode import BYTECODE
 INTERRUPTED = 130
 GLOBAL_FLAGS = frozenset({"--version", "--help", "-h"})
 """The flags of ``meshd`` itself."""
-WRITE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF})
-"""Error numbers of a disk that does not accept output."""
+WRITE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
+"""Error numbers of a disk that does not accept data."""
 FILE_ERRNOS = frozenset(
     {errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.ENOTDIR, errno.EISDIR}
 )
@@ -43,8 +43,30 @@ FILE_ERRNOS = frozenset(
 
 def main() -> NoReturn:
     """Run the command line and exit with the right code."""
-    prepare_output()
+    streams.prepare_output()
     remove_service_links()
+    try:
+        run_or_report_bug()
+    except SystemExit as error:
+        sys.exit(deliver_output(error.code))
+
+
+def deliver_output(code: int | str | None) -> int | str | None:
+    """Wait for the readers of the output, and return the exit code. The code of a failed command stays."""
+    if code == INTERRUPTED:
+        streams.limit_exit_wait()
+    try:
+        if error := streams.finish_output():
+            journal.report(f"meshd: the output cannot be written: {describe_os_error(error)}", journal.ERROR)
+            streams.finish_output()
+            return code or 1
+    except KeyboardInterrupt:
+        return code or INTERRUPTED
+    return code
+
+
+def run_or_report_bug() -> NoReturn:
+    """Run the command and exit."""
     try:
         run_command()
     except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - the report has the traceback
@@ -75,15 +97,10 @@ def run_command() -> NoReturn:
             build_application([command] if command else ())(prog_name="meshd")
         finally:
             BYTECODE.keep()
-            # Write the buffered output now, while an error about a full disk can still be reported.
+            # The output comes before the message of an error.
             sys.stdout.flush()
     except (MeshdError, KeyboardInterrupt, OSError, BaseExceptionGroup) as error:
         exit_for_exception(error)
-    except SystemExit as error:
-        if isinstance(error.__context__, BrokenPipeError):
-            # Typer would report this as a failure.
-            exit_for_exception(error.__context__)
-        raise
     sys.exit(0)
 
 
@@ -145,17 +162,10 @@ def exit_for_exception(error: BaseException) -> NoReturn:
         fail(cause)
     if isinstance(cause, KeyboardInterrupt):
         sys.exit(INTERRUPTED)
-    if isinstance(cause, BrokenPipeError) and is_pipe_closed():
-        # The program that reads our output has closed the pipe (`meshd ... | head`). The interpreter must not report an
-        # error at exit.
-        discard_output()
-        sys.exit(0)
-    if isinstance(cause, OSError) and cause.errno in WRITE_ERRNOS and cause.filename is None:
-        discard_output()
-        print(f"meshd: the output cannot be written: {describe_os_error(cause)}", file=sys.stderr)
-        sys.exit(1)
     if isinstance(cause, OSError) and cause.errno in FILE_ERRNOS and isinstance(cause.filename, str):
         fail(StartError(file_problem(cause.filename, cause)))
+    if isinstance(cause, OSError) and cause.errno in WRITE_ERRNOS and cause.filename is None:
+        fail(MeshdError(f"a file cannot be written: {describe_os_error(cause)}"))
     raise error
 
 
@@ -175,29 +185,6 @@ def single_cause(error: BaseException) -> BaseException:
         return error
     causes = [single_cause(each) for each in error.exceptions]
     return causes[0] if all(type(each) is type(causes[0]) for each in causes) else error
-
-
-def prepare_output() -> None:
-    """Make sure that output is possible: stdout may be closed (``>&-``), or its encoding may lack a character."""
-    for name in ("stdout", "stderr"):
-        if getattr(sys, name) is None:
-            # Otherwise the next opened file would get the file descriptor of stdout.
-            setattr(sys, name, Path(os.devnull).open("w", encoding="utf-8"))  # noqa: SIM115  as long as the process
-        getattr(sys, name).reconfigure(errors="backslashreplace")
-
-
-def is_pipe_closed() -> bool:
-    """Whether the reader of our output has closed the pipe. A failed connection of ours gives the same error."""
-    poll = select.poll()
-    for stream in (sys.stdout, sys.stderr):
-        # macOS reports nothing about a descriptor without a requested event.
-        poll.register(stream.fileno(), select.POLLOUT)
-    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0))
-
-
-def discard_output() -> None:
-    """Discard the buffered output, so that the interpreter reports no error at exit."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def fail(error: MeshdError) -> NoReturn:

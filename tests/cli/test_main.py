@@ -18,21 +18,6 @@ def nested(*errors: BaseException) -> BaseException:
     return BaseExceptionGroup("tasks", [BaseExceptionGroup("tasks", errors)])
 
 
-def test_whoever_reads_has_enough(monkeypatch: pytest.MonkeyPatch) -> None:
-    reader, writer = os.pipe()
-    with os.fdopen(writer, "w") as output:
-        monkeypatch.setattr(sys, "stdout", output)
-        monkeypatch.setattr(sys, "stderr", output)
-        with pytest.raises(BaseExceptionGroup):
-            exit_for_exception(
-                nested(BrokenPipeError())
-            )  # Somebody reads: it was a connection of ours, which is a bug.
-        os.close(reader)
-        with pytest.raises(SystemExit) as ended:
-            exit_for_exception(nested(BrokenPipeError()))
-    assert ended.value.code == 0
-
-
 @pytest.mark.slow
 def test_a_program_that_is_still_writing_has_not_failed() -> None:
     """``meshd ... | head -1``, with more to say than a pipe holds."""

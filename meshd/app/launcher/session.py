@@ -12,6 +12,7 @@ from typing import Final
 import attrs
 import trio
 
+from meshd import streams
 from meshd.app.launcher.children import MAX_STOP_TIME, Children
 from meshd.app.process.runtime import expected_error
 from meshd.app.process.signals import Effect, effect_of, handle_faults_and_timers, handled_signals, name_of
@@ -86,12 +87,12 @@ class Session:
                 if number == signal.SIGUSR1:
                     self.children.signal_all(number)
                 elif stops_launcher(number) and (self.stop_signal or self.children.is_stopping):
+                    streams.limit_exit_wait(0)
                     self.children.kill_all()
                 elif stops_launcher(number):
+                    streams.limit_exit_wait()
                     self.stop_signal = number
-                    # The terminal may be closed.
-                    with contextlib.suppress(OSError):
-                        self.report(f"\nStopping ({name_of(number)}) ...")
+                    self.report(f"\nStopping ({name_of(number)}) ...")
                     work_scope.cancel()
 
 

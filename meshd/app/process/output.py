@@ -13,6 +13,7 @@ import threading
 from contextlib import suppress
 from typing import Any, Final
 
+from meshd import streams
 from meshd.net.owners import report_lost_lines
 from meshd.net.writes import WriteThread
 from meshd.units import MIB
@@ -65,10 +66,7 @@ class Output(io.RawIOBase):
             # A closed pipe or a full disk leaves no place for a message.
             with suppress(OSError):
                 while piece:
-                    try:
-                        piece = piece[os.write(self._descriptor, piece) :]
-                    except BlockingIOError:
-                        select.select((), (self._descriptor,), ())
+                    piece = piece[streams.write_some(self._descriptor, piece) :]
 
     def _take(self) -> bytearray:
         """Whole lines. Up to ``PIPE_BUF``, the kernel does not mix them with those of other processes."""
@@ -88,9 +86,11 @@ def flush_log() -> None:
 
 def unblock_output() -> None:
     """Replace both streams for the rest of this process, and move other writes to threads. No fork may follow."""
+    streams.limit_exit_wait()
     if sys.stderr is not sys.__stderr__:
         # This has already been done, or the process belongs to a test.
         return
+    streams.wait_for_readers(LAST_LINE_TIMEOUT)
     WriteThread.enabled = True
     for name in ("stdout", "stderr"):
         if (stream := getattr(sys, name)) is not None:

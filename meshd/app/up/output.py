@@ -12,7 +12,9 @@ from typing import Final, NamedTuple, TextIO
 
 import trio
 
+from meshd import streams
 from meshd.app.up.lines import RESET, clean_line, is_progress
+from meshd.text import format_count
 from meshd.units import KIB, SECONDS
 
 OWN_NAME: Final = "meshd"
@@ -34,8 +36,7 @@ class Output:
         self._colour = colour
         self._codes = {name: COLOURS[index % len(COLOURS)] for index, name in enumerate(names)}
         self._width = max(map(len, (OWN_NAME, *names)))
-        self.closed = trio.Event()
-        """Set when the stream accepts no more text, as after ``meshd up | head``."""
+        self._dropped_lines = 0
 
     @property
     def columns(self) -> int:
@@ -50,16 +51,23 @@ class Output:
     def write(self, name: str, line: str) -> None:
         """Write a line of a process, unless it is blank. Some tools write many of those to clear the screen."""
         text = clean_line(line, colour=self._colour)
-        if not text or self.closed.is_set():
+        if not text:
             return
+        if streams.is_full(self._stream):
+            # To wait would stop the event loop, and then the processes.
+            self._dropped_lines += 1
+            return
+        if count := self._dropped_lines:
+            self._dropped_lines = 0
+            self._print(OWN_NAME, f"{format_count(count, 'line')} dropped, because the output was not read in time")
+        self._print(name, text)
+
+    def _print(self, name: str, text: str) -> None:
         prefix = f"{name:<{self._width}} |"
         if self._colour:
             prefix = f"\x1b[{self._codes.get(name, BOLD)}m{prefix}{RESET}"
-        try:
-            self._stream.write(f"{prefix} {text}\n")
-            self._stream.flush()
-        except OSError:
-            self.closed.set()
+        self._stream.write(f"{prefix} {text}\n")
+        self._stream.flush()
 
 
 class Terminal(NamedTuple):

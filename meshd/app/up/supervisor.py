@@ -47,7 +47,7 @@ class Supervisor:
     _code: int = attrs.field(default=0, init=False)
 
     async def run(self) -> int:
-        """Run until the applications or the command have ended, or nobody reads the output.
+        """Run until the applications or the command have ended.
 
         Returns:
             The exit code.
@@ -64,7 +64,6 @@ class Supervisor:
         async with trio.open_nursery() as mesh_nursery:
             mesh_nursery.start_soon(_fail_on_exit, control)
             mesh_nursery.start_soon(_fail_on_exit, gateway)
-            mesh_nursery.start_soon(self._stop_without_reader, mesh_nursery.cancel_scope)
             await self._wait_ready([gateway, *(member.process for member in members)])
             if self.command:
                 await self.client.check_configuration(layout.console)
@@ -74,11 +73,6 @@ class Supervisor:
             await self._run_applications(members)
             mesh_nursery.cancel_scope.cancel()
         return self._code
-
-    async def _stop_without_reader(self, scope: trio.CancelScope) -> None:
-        await self.starter.output.closed.wait()
-        self._code = 1 if self.command else 0
-        scope.cancel()
 
     async def _wait_ready(self, proxies: Sequence[Process]) -> None:
         async with trio.open_nursery() as start_nursery:

@@ -8,6 +8,7 @@ from typing import TypeVar
 
 import trio
 
+from meshd import streams
 from meshd.app.process.runtime import expected_error, open_dependencies
 from meshd.certs.tls.clients import client_context
 from meshd.net.clients.http import ServiceClient
@@ -15,6 +16,9 @@ from meshd.net.clients.service import Service
 
 T = TypeVar("T")
 R = TypeVar("R")
+
+READER_CHECK_INTERVAL = 0.25
+"""Seconds. Trio cannot wait for only the errors of a descriptor."""
 
 
 def run_async(function: Callable[..., Awaitable[T]], *arguments: object) -> T:
@@ -27,6 +31,20 @@ def run_async(function: Callable[..., Awaitable[T]], *arguments: object) -> T:
             raise
         # The cause tells why a connection has failed.
         raise error from error.__cause__
+
+
+async def while_output_is_open(function: Callable[..., Awaitable[object]], *arguments: object) -> None:
+    """Run a function whose only work is endless output. It is cancelled when its reader leaves."""
+
+    async def cancel_when_closed() -> None:
+        while not streams.is_closed():  # noqa: ASYNC110
+            await trio.sleep(READER_CHECK_INTERVAL)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cancel_when_closed)
+        await function(*arguments)
+        nursery.cancel_scope.cancel()
 
 
 async def map_concurrently(items: Sequence[T], fetch: Callable[[T], Awaitable[R]]) -> tuple[R, ...]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 
@@ -30,9 +29,6 @@ def run_command(options: Options, confirm: Confirm, started: float) -> None:
     except* KeyboardInterrupt:
         print_message("interrupted; the containers keep running, and the same command finishes the job")
         raise
-    except* BrokenPipeError:
-        # Other commands exit with 0 when their reader has gone, which would mean a promotion here.
-        sys.exit(1)
 
 
 def _print_result(service: str, result: str) -> None:

@@ -90,7 +90,7 @@ def tap(
     why ID` explains what the proxies did with it. Tokens, cookies and other credentials are shown as ***. With
     `--output json`, each request is one line.
     """
-    from meshd.cli.clients.runner import run_async
+    from meshd.cli.clients.runner import run_async, while_output_is_open
     from meshd.cli.tap.positions import ResourcePositions
     from meshd.cli.tap.text import TABLE_HEADER, connection_reason, record_line
     from meshd.cli.tap.watch import tap, tap_mesh
@@ -116,6 +116,6 @@ def tap(
         # Failed requests leave garbage, and the command can run for days.
         gc.enable()
     if mesh or control:
-        run_async(tap_mesh, options, control, show, print_message)
+        run_async(while_output_is_open, tap_mesh, options, control, show, print_message)
     else:
-        run_async(tap, options, show, print_message)
+        run_async(while_output_is_open, tap, options, show, print_message)
