@@ -17,14 +17,15 @@ import sys
 import threading
 from typing import Any, Final, TextIO
 
+from meshd.errors import MeshdError, describe_os_error
 from meshd.units import KIB, MIB, SECONDS
 
 MAX_BACKLOG: Final = 16 * MIB
 """Bytes that wait for one reader, about 200,000 lines. Beyond them, a write waits."""
 PIECE_SIZE: Final = 64 * KIB
 """The capacity of a pipe on Linux."""
-STOP_TIMEOUT: Final = 1 * SECONDS
-"""How long a command that was told to stop waits for one reader."""
+BRIEF_WAIT: Final = 1 * SECONDS
+"""How long a command waits for one reader if it has to go on, or was told to stop."""
 
 _RWF_NOWAIT: Final = getattr(os, "RWF_NOWAIT", 0)
 """Linux's flag for a single write that never waits."""
@@ -32,6 +33,7 @@ _UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS, e
 """Errors of kernels that do not support the flag: for terminals, named pipes, and all pipes before Linux 6.4."""
 _READER_ERRNOS: Final = frozenset({errno.EPIPE, errno.ECONNRESET, errno.ENOTCONN, errno.EIO})
 """Errors of a pipe, socket or terminal whose reader has left."""
+_CLOSED: Final = BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE))
 
 
 def write_nowait(descriptor: int, data: bytes | memoryview) -> int:
@@ -51,6 +53,11 @@ def write_some(descriptor: int, data: bytes | bytearray | memoryview) -> int:
             return os.write(descriptor, data)
         except BlockingIOError:
             _poll(descriptor, timeout=None)
+
+
+def has_hung_up(descriptor: int) -> bool:
+    """Whether the other end of a pipe, socket or terminal is closed."""
+    return bool(_poll(descriptor, timeout=0) & (select.POLLERR | select.POLLHUP))
 
 
 def _poll(descriptor: int, timeout: int | None) -> int:
@@ -86,19 +93,22 @@ class Destination:
     @property
     def has_failed(self) -> bool:
         """Whether output was lost for another reason than a reader that has left, such as a full disk."""
-        return self.error is not None and (self._is_file or self.error.errno not in _READER_ERRNOS)
+        if self.error is None or self.error is _CLOSED:
+            return False
+        return self._is_file or self.error.errno not in _READER_ERRNOS
 
     def is_closed(self) -> bool:
         """Whether further output would be lost."""
         if self.error is not None:
             return True
-        return self.has_reader and bool(_poll(self._descriptor, timeout=0) & (select.POLLERR | select.POLLHUP))
+        return self.has_reader and has_hung_up(self._descriptor)
 
     def write(self, data: bytes | memoryview) -> None:
         """Write the data, or add it to the backlog."""
         rest = memoryview(data)
         with self._changed:
-            self._changed.wait_for(lambda: not self.is_full)
+            if not self._wait_for_room():
+                return
             if self._backlog:
                 self._backlog += rest
                 return
@@ -116,6 +126,14 @@ class Destination:
         except RuntimeError:
             # At the limit for threads, a write that may block is better than none.
             self._drain()
+
+    def _wait_for_room(self) -> bool:
+        """A server, or a process that was told to stop, does not wait."""
+        try:
+            return self._changed.wait_for(lambda: not self.is_full, 0 if _EXIT_TIMEOUTS else None)
+        except KeyboardInterrupt:
+            limit_exit_wait()
+            raise
 
     def wait(self, timeout: float | None) -> None:
         """Block until the backlog is empty, at most for this time."""
@@ -160,6 +178,7 @@ class Stream(io.RawIOBase):
 _DESTINATIONS: Final[dict[str, Destination]] = {}
 """By the name of the stream. It is empty if this process is not a command."""
 _EXIT_TIMEOUTS: Final[set[float]] = set()
+"""The arguments of ``limit_exit_wait``. The shortest one applies."""
 
 
 def prepare_output() -> None:
@@ -170,7 +189,7 @@ def prepare_output() -> None:
         descriptor = os.open(os.devnull, os.O_WRONLY) if original is None else original.fileno()
         destination = Destination(descriptor)
         if original is None:
-            destination.error = BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE))
+            destination.error = _CLOSED
         elif name == "stderr" and destination.has_reader and os.path.sameopenfile(descriptor, sys.stdout.fileno()):
             # One backlog keeps the order of both streams.
             destination = _DESTINATIONS["stdout"]
@@ -188,16 +207,16 @@ def prepare_output() -> None:
             setattr(sys, f"__{name}__", stream)
 
 
-def wait_for_readers(timeout: float | None = None) -> None:
-    """Deliver all output so far. Call this before a prompt, and before another program takes over the terminal."""
+def wait_for_readers(timeout: float | None = BRIEF_WAIT) -> None:
+    """Deliver the output so far. Call this before a password prompt, an editor or ``exec``, which bypass the backlog."""
     for name in _DESTINATIONS:
         getattr(sys, name).flush()
     for destination in set(_DESTINATIONS.values()):
         destination.wait(timeout)
 
 
-def limit_exit_wait(timeout: float = STOP_TIMEOUT) -> None:
-    """This process was told to stop, or is a server. A stalled reader must not keep it from ending."""
+def limit_exit_wait(timeout: float = BRIEF_WAIT) -> None:
+    """This process was told to stop, or is a server. It drops output instead of waiting for a stalled reader."""
     _EXIT_TIMEOUTS.add(timeout)
 
 
@@ -206,7 +225,7 @@ def finish_output() -> OSError | None:
     if _EXIT_TIMEOUTS:
         wait_for_readers(min(_EXIT_TIMEOUTS))
         return None
-    wait_for_readers()
+    wait_for_readers(None)
     return next((each.error for each in _DESTINATIONS.values() if each.has_failed), None)
 
 
@@ -215,6 +234,29 @@ def is_closed() -> bool:
     return "stdout" in _DESTINATIONS and _DESTINATIONS["stdout"].is_closed()
 
 
+def require_delivery(consequence: str) -> None:
+    """Wait until standard output has taken everything. For a secret that is shown once, and for a backup.
+
+    Raises:
+        MeshdError: some of it was lost.
+    """
+    sys.stdout.flush()
+    if (destination := destination_of(sys.stdout)) is None:
+        return
+    destination.wait(None)
+    if destination.error is not None:
+        reason = describe_os_error(destination.error) if destination.has_failed else "it is closed"
+        # This message replaces that of ``finish_output``.
+        destination.error = _CLOSED
+        raise MeshdError(f"standard output cannot be written ({reason}), so {consequence}")
+
+
+def destination_of(stream: TextIO) -> Destination | None:
+    """The destination of a standard stream of a command."""
+    return next((each for name, each in _DESTINATIONS.items() if stream is getattr(sys, name)), None)
+
+
 def is_full(stream: TextIO) -> bool:
-    """Whether a write to a standard stream would wait. Code that passes on the output of other programs then drops it."""
-    return any(stream is getattr(sys, name) and each.is_full for name, each in _DESTINATIONS.items())
+    """Whether a write would wait. A command that must not wait then drops its output."""
+    destination = destination_of(stream)
+    return destination is not None and destination.is_full

@@ -31,6 +31,9 @@ from meshd.errors import ConfigError, MeshdError, StartError, describe_os_error
 from meshd.internals.bytecode import BYTECODE
 
 INTERRUPTED = 130
+TERMINATED = 143
+ENDLESS_COMMANDS = frozenset({"tap", "top"})
+"""Their only work is their output, so they end with their terminal."""
 GLOBAL_FLAGS = frozenset({"--version", "--help", "-h"})
 """The flags of ``meshd`` itself."""
 WRITE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
@@ -53,7 +56,7 @@ def main() -> NoReturn:
 
 def deliver_output(code: int | str | None) -> int | str | None:
     """Wait for the readers of the output, and return the exit code. The code of a failed command stays."""
-    if code == INTERRUPTED:
+    if code in {INTERRUPTED, TERMINATED}:
         streams.limit_exit_wait()
     try:
         if error := streams.finish_output():
@@ -89,6 +92,8 @@ def run_command() -> NoReturn:
             command = sys.argv[1] if sys.argv[1:] and sys.argv[1] in COMMANDS else ""
             if os.geteuid() == 0 and command in OPERATOR_COMMANDS:
                 switch_to_service_user()
+            if command not in ENDLESS_COMMANDS:
+                outlive_terminal()
             if command and command != "version":
                 BYTECODE.recall(collects=command not in INTERACTIVE_COMMANDS)
             if command in INTERACTIVE_COMMANDS:
@@ -102,6 +107,19 @@ def run_command() -> NoReturn:
     except (MeshdError, KeyboardInterrupt, OSError, BaseExceptionGroup) as error:
         exit_for_exception(error)
     sys.exit(0)
+
+
+def outlive_terminal() -> None:
+    """Let the command finish its work if its terminal is closed. SIGHUP for another reason still ends it."""
+    terminals = [descriptor for descriptor in (0, 1, 2) if os.isatty(descriptor)]
+
+    def end_unless_hung_up(number: int, _frame: object) -> None:
+        if not any(map(streams.has_hung_up, terminals)):
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+
+    if terminals and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
+        signal.signal(signal.SIGHUP, end_unless_hung_up)
 
 
 def remove_service_links() -> None:

@@ -10,6 +10,7 @@ import typer
 from meshd.errors import ConfigError
 from meshd.htpasswd import MAX_BCRYPT_PASSWORD_SIZE, USER
 from meshd.optional import BCRYPT_LIBRARY, library_problem
+from meshd.streams import wait_for_readers
 from meshd.text import NotText, read_text
 from meshd.units import KIB
 
@@ -38,6 +39,7 @@ def ask_for_entry(user: str, prompt: str = "Password") -> str:
 
 def _read_password(prompt: str) -> str:
     if sys.stdin.isatty():
+        wait_for_readers()
         text: str = typer.prompt(prompt, hide_input=True, confirmation_prompt=True, err=True)
     else:
         try:

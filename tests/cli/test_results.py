@@ -11,11 +11,14 @@ from tests.support.system.programs import needs_linux
 
 COMMAND_CELLS = cells_of("Commands")
 CELLS = COMMAND_CELLS | cells_of("Console")
+SHOWS_A_SECRET = {("token create", "yes"), ("operator add", "yes")}
+"""These fail without a reader, because nobody can get the secret later."""
 
 
 def run_scenario(key, home, request, *, has_reader):
+    cell = "1: the secret is lost" if key in SHOWS_A_SECRET and not has_reader else CELLS[key]
     with ExitStack() as stack:
-        trial = Trial(home, CELLS[key], request, stack, has_reader)
+        trial = Trial(home, cell, request, stack, has_reader)
         scenarios()[key](trial)
     assert trial.is_judged
 

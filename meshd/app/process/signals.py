@@ -22,6 +22,7 @@ from typing import Final
 import attrs
 
 from meshd.policy.adapters.watchdog import Watchdog
+from meshd.streams import limit_exit_wait, wait_for_readers
 
 logger = logging.getLogger(__name__)
 
@@ -187,11 +188,12 @@ def report_signals() -> None:
     """For a command that runs until a signal ends it: print the signal, and ignore those without a meaning for it."""
 
     def end(number: int, _frame: object) -> None:
-        sys.stderr.write(f"meshd: ended by {name_of(number)}\n")
-        sys.stderr.flush()
         signal.signal(number, signal.SIG_DFL)
+        sys.stderr.write(f"meshd: ended by {name_of(number)}\n")
+        wait_for_readers()
         os.kill(os.getpid(), number)
 
+    limit_exit_wait()
     handle_faults_and_timers()
     for number in handled_signals():
         if number == signal.SIGINT:

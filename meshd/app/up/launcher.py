@@ -35,6 +35,7 @@ from meshd.disk.locks import open_locked
 from meshd.errors import WRONG_USAGE, StartError
 from meshd.internals.switch import without_settings
 from meshd.net.address import Address
+from meshd.streams import wait_for_readers
 
 
 def run(settings: UpSettings) -> int:
@@ -97,6 +98,7 @@ def _join_running_mesh(settings: UpSettings) -> NoReturn:
     run_launcher(partial(_check_configuration, Address.parse(control.console)))
     journal.report(f"meshd: {problem}, so the command uses that mesh", journal.INFO)
     arguments = plan.client_command(settings.command)
+    wait_for_readers()
     os.execve(arguments[0], arguments, _environment(runtime))  # noqa: S606 - our own command line
 
 

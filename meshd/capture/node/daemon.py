@@ -35,6 +35,7 @@ from meshd.capture.node.child import Child, ChildResult, ascii_excerpt
 from meshd.capture.node.schedule import Outcome, PodSchedule, ProcessSchedule
 from meshd.capture.node.status import CAPTURED, FAILED, FLAG
 from meshd.errors import ConfigError, MeshdError, StartError
+from meshd.streams import limit_exit_wait
 
 logger = logging.getLogger(__name__)
 
@@ -267,6 +268,7 @@ def run(parse: FlagParser, create_event: Callable[[str, str], str]) -> NoReturn:
     """
     capture = NodeCapture(partial(serve_process, parse, _node_networks()), EventQueue(create_event))
     schedule = ProcessSchedule()
+    limit_exit_wait()
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(0))
     logger.info("this node captures the connections of its pods with a sidecar")
     while True:

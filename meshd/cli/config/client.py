@@ -32,6 +32,7 @@ from meshd.protocol.messages.operator import (
     WaitResponse,
 )
 from meshd.protocol.messages.proxy import write
+from meshd.streams import wait_for_readers
 from meshd.text import NotText, json_object, read_text
 from meshd.units import MIB
 
@@ -271,6 +272,7 @@ def open_editor(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path,
     with tempfile.NamedTemporaryFile("w", prefix=f"{name}-", suffix=".yaml", delete=False, encoding="utf-8") as file:
         file.write(text)
     path = Path(file.name)
+    wait_for_readers()
     try:
         process = subprocess.run([*shlex.split(editor), str(path)], check=False)  # noqa: S603  the user has chosen the editor
         edited = read_text(path.read_bytes())

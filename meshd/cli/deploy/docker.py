@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import json
 import shlex
+import signal
 import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import attrs
 import trio
 
+from meshd.cli.child_output import relay_to
 from meshd.cli.deploy.project import Replica
 from meshd.errors import UNREACHABLE, MeshdError, StartError, describe_os_error
 from meshd.units import MIB, SECONDS
@@ -85,7 +88,10 @@ class Docker:
 
     async def show(self, *arguments: str, timeout: float) -> None:  # noqa: ASYNC109 - for its message
         """Run a command that prints its own progress."""
-        result = await self._run(arguments, timeout, stdout=sys.stderr)
+        # The deployment continues if its terminal is closed.
+        ignore_hangup = partial(signal.signal, signal.SIGHUP, signal.SIG_IGN)
+        with relay_to(sys.stderr) as (output,):
+            result = await self._run(arguments, timeout, stdout=output, stderr=output, preexec_fn=ignore_hangup)
         if result.returncode:
             raise DockerError(f"`docker {shlex.join(arguments)}` has failed")
 

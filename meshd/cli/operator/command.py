@@ -10,6 +10,7 @@ from meshd.cli.clock import format_time
 from meshd.cli.options import parsers
 from meshd.cli.options.state import StateOption, warn_if_local
 from meshd.cli.output import OutputOption, emit, emit_data, print_message
+from meshd.streams import require_delivery
 
 app = typer.Typer(help="Manage operators: credentials and roles for remote access to the control plane.")
 
@@ -56,6 +57,7 @@ def add(
         print(created["credential"])
     else:
         emit_data(output, created)
+    require_delivery(f"the new credential of {name} is lost: run this command again")
 
 
 @app.command("list")

@@ -14,6 +14,7 @@ from meshd.cli.options import parsers, shared
 from meshd.cli.options.state import ControlOption, StateOption, is_local, remote_control_plane, warn_if_local
 from meshd.cli.output import OutputOption, emit, emit_data, print_message
 from meshd.net.address import Address
+from meshd.streams import require_delivery
 
 app = typer.Typer(help="Create, list and revoke join tokens.")
 DEFAULT_TTL = 600.0
@@ -87,6 +88,7 @@ def create(
         print(created["token"])
     else:
         emit_data(output, created)
+    require_delivery("the new token is lost: create another one")
 
 
 @app.command("list")

@@ -11,13 +11,14 @@ import termios
 import time
 import tty
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
 import attrs
 import trio
 
+from meshd import streams
 from meshd.cli.clients.runner import open_client
 from meshd.cli.graph.client import filter_graph, graph_query, no_calls_message, node_ids_by_name
 from meshd.cli.graph.text import TCP_WAIT_NOTE, edge_table, format_rate, format_share, load_table
@@ -117,11 +118,13 @@ def alternate_screen() -> Iterator[None]:
             tty.setcbreak(keyboard)
             mode = termios.tcgetattr(keyboard)
             mode[6][termios.VSUSP] = b"\0"
-            termios.tcsetattr(keyboard, termios.TCSADRAIN, mode)
+            termios.tcsetattr(keyboard, termios.TCSANOW, mode)
         yield
     finally:
         if keyboard is not None and original_mode is not None:
-            termios.tcsetattr(keyboard, termios.TCSADRAIN, original_mode)
+            # The terminal may be closed.
+            with suppress(termios.error):
+                termios.tcsetattr(keyboard, termios.TCSANOW, original_mode)
         sys.stdout.write(LEAVE_SCREEN)
         sys.stdout.flush()
 
@@ -153,7 +156,7 @@ async def read_key_presses(on_key: Callable[[str], None]) -> None:
     keyboard = sys.stdin.fileno()
     while True:
         await trio.lowlevel.wait_readable(keyboard)
-        keys = os.read(keyboard, 64)
+        keys = b"" if streams.has_hung_up(keyboard) else os.read(keyboard, 64)
         if not keys:
             return
         # An arrow key sends several bytes that begin with an escape. Their letters are not commands.
@@ -207,12 +210,15 @@ async def watch(service: Service, top: Top) -> None:
     """Show the page until the user presses ``q``."""
     # Failed requests leave garbage, and the page can stay open for days.
     gc.enable()
+    # Old pages are not worth waiting for.
+    streams.limit_exit_wait()
     # The end of one task ends the command.
     async with open_client(service) as client, trio.open_nursery() as top_nursery:
         await top_nursery.start(cancel_on_signal, top_nursery.cancel_scope)
         with alternate_screen():
             top_nursery.start_soon(read_key_presses, partial(top.press, stop=top_nursery.cancel_scope))
-            while True:
+            while not streams.is_closed():
                 top.show()
                 await trio.sleep(REFRESH_INTERVAL)
                 await top.refresh(client)
+            top_nursery.cancel_scope.cancel()

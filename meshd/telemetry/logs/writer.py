@@ -10,11 +10,10 @@ from __future__ import annotations
 import errno
 import logging
 import os
-import select
 import stat
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Protocol
 
 import attrs
 import outcome
@@ -23,13 +22,10 @@ import trio
 from meshd.errors import StartError
 from meshd.net.owners import Contained, Owner, report_lost_lines, run_job, run_owned
 from meshd.net.writes import WriteThread
+from meshd.streams import write_nowait, write_some
 from meshd.units import KIB
 
 _LINE_FEED = 10
-_RWF_NOWAIT: Final = getattr(os, "RWF_NOWAIT", 0)
-"""Linux's flag for a single write that never waits. It does not change the descriptor, which other programs may share."""
-_UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS, errno.ESPIPE})
-"""Errors of kernels that do not support the flag: for terminals, and for pipes before Linux 6.4."""
 
 
 class Sink(Protocol):
@@ -116,25 +112,14 @@ class _Descriptor:
 
     def _write_without_waiting(self, data: memoryview) -> None:
         """Write as much as possible without waiting, if the kernel supports this."""
-        try:
-            while _RWF_NOWAIT and self._sent_bytes < len(data):
-                self._sent_bytes += os.pwritev(self._descriptor, (data[self._sent_bytes :],), -1, _RWF_NOWAIT)
-        except BlockingIOError:
-            pass
-        except OSError as error:
-            if error.errno not in _UNSUPPORTED:
-                raise
+        while self._sent_bytes < len(data) and (size := write_nowait(self._descriptor, data[self._sent_bytes :])):
+            self._sent_bytes += size
 
     def _write_blocking(self, data: bytes) -> None:
         """Write all data in a thread, and wait as long as necessary."""
         view = memoryview(data)
         while self._sent_bytes < len(data):
-            try:
-                self._sent_bytes += os.write(self._descriptor, view[self._sent_bytes :])
-            except BlockingIOError:
-                readiness = select.poll()
-                readiness.register(self._descriptor, select.POLLOUT)
-                readiness.poll()
+            self._sent_bytes += write_some(self._descriptor, view[self._sent_bytes :])
 
     def reopen(self) -> None:
         pass
