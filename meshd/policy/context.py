@@ -88,16 +88,16 @@ class ServiceClientContext(Protocol):
         ...
 
 
-def filter_step(name: str, reason: str, resource: str = "") -> Step:
+def filter_step(name: str, reason: str, resource: str = "", *, is_uncertain: bool = False) -> Step:
     """The step of an explanation for a filter that applies to the request."""
-    return Step("filter", -1, matched=True, because=reason, resource=resource, name=name)
+    return Step("filter", -1, matched=True, because=reason, resource=resource, name=name, is_uncertain=is_uncertain)
 
 
 class NotRunInExplanations:
     """The head filter that explanations use instead of the user's code. It only records that a proxy would run it."""
 
     def __init__(self, name: str, resource: str, reason: str) -> None:
-        self._step = filter_step(name, reason, resource)
+        self._step = filter_step(name, reason, resource, is_uncertain=True)
 
     def request(self, _: Exchange) -> Reply | None:
         return None

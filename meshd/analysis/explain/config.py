@@ -194,6 +194,8 @@ class MeshConfiguration:
     """The trust domain of the mesh. Resources need not contain it; the control plane sets it."""
     banned: Mapping[str, str] = attrs.field(factory=dict)
     """Banned identities, with the reason."""
+    aliases: Mapping[ProxyAttributes, tuple[str, ...]] = attrs.field(factory=dict, kw_only=True)
+    """The other names of the running proxies: their services, and their names in `meshd proxy-status`."""
     places: ResourcePositions = attrs.field(init=False)
     _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
     _snapshots: dict[ProxyAttributes, Snapshot] = attrs.field(factory=dict, init=False)

@@ -49,6 +49,8 @@ class DecisionStep:
     match: int = -1
     section: str = "http"
     file: str = ""
+    is_uncertain: bool = False
+    """Whether only a proxy can decide it."""
 
     def to_json(self) -> dict[str, Any]:
         """The form for ``-o json``."""

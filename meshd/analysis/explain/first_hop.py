@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 import attrs
 
 from meshd.analysis.analyzers.istio.annotations import topology_of
 from meshd.analysis.explain.config import Labels, MeshConfiguration, account_of, address_of, no_sidecar_reason
-from meshd.analysis.explain.names import described_workload, running_proxy, similar_proxy
+from meshd.analysis.explain.names import Caller, known_callers, named_callers, similar_callers
 from meshd.analysis.explain.request import SCHEME_PORTS, Call, ExplainRequest, InvalidRequestSpec, Tls
 from meshd.certs.local.names import is_localhost, is_own_machine
 from meshd.config.compiler.servers import servers_of
@@ -17,7 +17,7 @@ from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.gateway_api.gateway import Gateway as KubernetesGateway
 from meshd.config.kinds.networking.proxies import Gateway
 from meshd.config.model.discovery.kubernetes import KnownWorkload
-from meshd.config.model.discovery.localities import merge_locality_labels
+from meshd.config.model.discovery.localities import NODE, merge_locality_labels
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.gateway_api import infrastructure
@@ -29,6 +29,8 @@ from meshd.config.model.routing.rules import gateways_of
 from meshd.config.yaml.document import Document
 from meshd.net.address import is_loopback
 from meshd.protocol.snapshot.matches import Direction
+from meshd.text import first_names, similar_names
+from meshd.unknown import Unknown
 
 DEFAULT_GATEWAY_NAMESPACE: Final = "istio-system"
 
@@ -53,7 +55,7 @@ class GatewayProxies:
 def named_gateway(config: MeshConfiguration, request: ExplainRequest) -> tuple[ProxyAttributes, str]:
     """The gateway of ``request.through``, and the assumptions about it, "" if there are none."""
     name = request.through
-    gateway = next((each for each in config.mesh.gateways if name in gateway_names(each)), None)
+    gateway = _find_gateway(config, name)
     proxies = GatewayProxies((("istio", name.rpartition("/")[2]),)) if gateway is None else _proxies_of(config, gateway)
     selector, namespace = request.labels or proxies.selector, request.namespace or proxies.namespace
     workload = next(iter(config.pods.select(dict(selector), namespace or None) if selector else ()), None)
@@ -211,6 +213,10 @@ def is_gateway(config: MeshConfiguration, labels: dict[str, str]) -> bool:
 
 
 INGRESS_GATEWAY: Final = "ingressgateway"
+MAX_COMPARED_CALLERS: Final = 16
+"""The workloads of one name that are explained. Each needs its own snapshot."""
+REPLICA_LABELS: Final = frozenset({NODE, "statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"})
+"""The labels in which the replicas of one workload differ."""
 
 
 @attrs.frozen
@@ -223,6 +229,8 @@ class DecidingProxy:
     notes: tuple[str, ...] = ()
     absent: bool = False
     """The caller has no sidecar, so its application connects to the server itself."""
+    unknown: Unknown | None = None
+    """Why the result for this proxy may not be that of the real caller."""
 
     def __str__(self) -> str:
         if self.absent:
@@ -232,37 +240,49 @@ class DecidingProxy:
         return f"sidecar of {self.name}, {self.mode.value}"
 
 
-def find_proxy(config: MeshConfiguration, request: ExplainRequest, call: Call) -> DecidingProxy:
-    """The proxy that a request selects.
+def find_proxies(config: MeshConfiguration, request: ExplainRequest, call: Call) -> list[DecidingProxy]:
+    """The proxy that a request selects. In a running mesh, a name can mean several workloads.
 
     Raises:
         InvalidRequestSpec: The proxy is unknown, or the options contradict each other.
     """
-    if request.mode:
-        return _proxy_for_mode(config, request, Direction(request.mode))
-    if request.through:
-        return _gateway_proxy(config, request)
     if request.sender:
-        return _sender_proxy(config, request)
+        proxies = _sender_proxies(config, request)
+        return [attrs.evolve(each, mode=Direction(request.mode)) for each in proxies] if request.mode else proxies
+    if request.mode and not (request.mode == Direction.GATEWAY and _needs_known_names(config, request)):
+        return [_proxy_for_mode(config, request, Direction(request.mode))]
+    if request.through or request.mode:
+        return _gateway_proxies(config, attrs.evolve(request, through=request.through or INGRESS_GATEWAY))
     gateway = gateway_for(config, call)
     if gateway is not None:
-        proxy = _gateway_proxy(config, attrs.evolve(request, through=gateway))
-        note = (
-            f"explained for {proxy.name}, because a Gateway has this host; use --from NAMESPACE/ACCOUNT for a sidecar"
-        )
-        return _with_note(proxy, note)
+        note = f"explained for {gateway}, because a Gateway has this host; use --from NAMESPACE/ACCOUNT for a sidecar"
+        return [_with_note(each, note) for each in _gateway_proxies(config, attrs.evolve(request, through=gateway))]
     proxy = _proxy_for_mode(config, request, Direction.OUTBOUND)
-    return _with_note(
-        proxy,
-        f"explained for any sidecar in namespace {proxy.scope.namespace}; use --from NAMESPACE/ACCOUNT to select one",
+    note = f"explained for any sidecar in namespace {proxy.scope.namespace}; use --from NAMESPACE/ACCOUNT to select one"
+    return [_with_note(proxy, note)]
+
+
+def _needs_known_names(config: MeshConfiguration, request: ExplainRequest) -> bool:
+    """A running mesh knows all its workloads. Files need not describe any, and labels describe a new one."""
+    return config.complete and not request.labels
+
+
+def _check_namespace(config: MeshConfiguration, request: ExplainRequest) -> None:
+    if request.namespace in {"", "default"} or not _needs_known_names(config, request):
+        return
+    namespaces = {each.name if each.kind == "Namespace" else each.namespace for each in config.documents}
+    namespaces |= {each.namespace for each in config.proxies}
+    if request.namespace not in namespaces:
+        similar = similar_names(request.namespace, namespaces)
+        raise _unknown_name(f"the mesh has no namespace {request.namespace!r}", similar)
+
+
+def _unknown_name(problem: str, similar: Sequence[str]) -> InvalidRequestSpec:
+    suggestion = f"; did you mean {' or '.join(similar)}?" if similar else "."
+    return InvalidRequestSpec(
+        f"{problem}{suggestion} `meshd proxy-status` lists the running proxies. "
+        "Describe another one with `meshd explain --labels KEY=VALUE`"
     )
-
-
-def _running_sidecar(config: MeshConfiguration, namespace: str, account: str) -> ProxyAttributes | None:
-    """A running sidecar, by its service account or its name."""
-    sidecars = [each for each in config.proxies if each.kind != GATEWAY and each.namespace == namespace]
-    by_name = (each for each in sidecars if account in {each.name, dict(each.labels).get("app")})
-    return next((each for each in sidecars if each.service_account == account), next(by_name, None))
 
 
 def _with_note(proxy: DecidingProxy, note: str) -> DecidingProxy:
@@ -271,80 +291,91 @@ def _with_note(proxy: DecidingProxy, note: str) -> DecidingProxy:
 
 
 def _proxy_for_mode(config: MeshConfiguration, request: ExplainRequest, mode: Direction) -> DecidingProxy:
+    _check_namespace(config, request)
     labels = request.labels
     if mode is Direction.GATEWAY:
         labels = _merge_labels(labels, (("istio", request.through or INGRESS_GATEWAY),))
         namespace = request.namespace or DEFAULT_GATEWAY_NAMESPACE
         scope = ProxyAttributes("gateway", namespace, labels=labels, address=request.proxy_ip)
         return DecidingProxy(mode, scope, dict(labels).get("istio", "") or f"in {namespace}")
-    if request.sender:
-        proxy = _sender_proxy(config, request)
-        return attrs.evolve(proxy, mode=mode)
     scope = ProxyAttributes("sidecar", request.namespace or "default", labels=labels, address=request.proxy_ip)
     text = ",".join(f"{key}={value}" for key, value in labels)
     return DecidingProxy(mode, scope, f"{scope.namespace}/{text or 'anybody'}")
 
 
-def _sender_proxy(config: MeshConfiguration, request: ExplainRequest) -> DecidingProxy:
-    request = attrs.evolve(request, sender=without_spiffe(request.sender))
-    namespace, slash, account = request.sender.partition("/")
+def _sender_proxies(config: MeshConfiguration, request: ExplainRequest) -> list[DecidingProxy]:
+    callers = list(known_callers(config))
+    if named := named_callers(config, callers, request.sender, request.namespace):
+        return _caller_proxies(config, request, named)
+    if not _needs_known_names(config, request):
+        return [_assumed_sender(request, callers)]
+    if _find_gateway(config, request.sender) is not None:
+        return _gateway_proxies(config, attrs.evolve(request, sender="", through=request.sender))
+    place = f" in namespace {request.namespace!r}" if request.namespace else ""
+    raise _unknown_name(f"the mesh has no caller {request.sender!r}{place}", similar_callers(callers, request.sender))
+
+
+def _assumed_sender(request: ExplainRequest, callers: Sequence[Caller]) -> DecidingProxy:
+    """The sidecar of a workload that nothing but the request describes."""
+    namespace, slash, account = without_spiffe(request.sender).partition("/")
     if not slash:
         namespace, account = request.namespace or "default", namespace
     if not account or not namespace or "/" in account:
         raise InvalidRequestSpec(f"--from {request.sender!r} is invalid: expected NAMESPACE/SERVICE-ACCOUNT")
-    matches = [each for each in config.pods.everything if each.namespace == namespace and account_of(each) == account]
-    # Users write the name of the workload as often as that of its account.
-    matches = matches or [
-        each for each in config.pods.everything if each.namespace == namespace and account in _workload_names(each)
-    ]
-    running = None if matches else _running_sidecar(config, namespace, account)
-    if running is not None:
-        return _running_sidecar_proxy(request, running, account)
-    if not matches and (proxy := _proxy_by_status_name(config, request)) is not None:
+    scope = ProxyAttributes("sidecar", namespace, account, "", _merge_labels(request.labels, ()), request.proxy_ip)
+    proxy = DecidingProxy(Direction.OUTBOUND, scope, f"{namespace}/{account}")
+    if request.labels:
         return proxy
-    workload = matches[0] if matches else None
-    if workload is None:
-        scope = ProxyAttributes("sidecar", namespace, account, "", _merge_labels(request.labels, ()), request.proxy_ip)
-    else:
-        labels = _merge_labels(request.labels, tuple(workload.labels.items()))
-        address = request.proxy_ip or address_of(workload)
-        scope = ProxyAttributes("sidecar", namespace, account_of(workload) or "default", workload.name, labels, address)
-    note = ""
-    if workload is None and not request.labels:
-        similar = similar_proxy(config, request.sender, namespace)
-        note = (
-            f"no workload of {namespace}/{account} is known, so it has no labels; "
-            + (f"a similar name is {similar}, or " if similar else "")
-            + "add labels with --labels KEY=VALUE"
+    similar = "".join(f"a similar name is {each}, or " for each in similar_callers(callers, account)[:1])
+    note = f"no workload of {proxy.name} is known, so it has no labels; {similar}add labels with --labels KEY=VALUE"
+    return _with_note(proxy, note)
+
+
+def _caller_proxies(config: MeshConfiguration, request: ExplainRequest, named: Sequence[Caller]) -> list[DecidingProxy]:
+    """One proxy for each workload with a name, without its replicas."""
+    name = request.sender or request.through
+    namespaces = sorted({each.source.namespace for each in named})
+    if len(namespaces) > 1:
+        choices = first_names(f"{namespace}/{name}" for namespace in namespaces)
+        raise InvalidRequestSpec(f"several namespaces have the name {name!r}; write one of {choices}")
+    workloads: dict[object, Caller] = {}
+    for caller in named:
+        labels = frozenset(each for each in caller.labels.items() if each[0] not in REPLICA_LABELS)
+        workloads.setdefault((caller.account, labels), caller)
+    compared = list(workloads.values())[: MAX_COMPARED_CALLERS if config.complete else 1]
+    proxies = [_caller_proxy(config, request, caller) for caller in compared]
+    if len(workloads) == 1 or request.labels:
+        return proxies[:1]
+    unknown = None
+    if config.complete and len(workloads) > len(compared):
+        unknown = Unknown(
+            f"{len(workloads)} workloads have the name {name}, and only {len(compared)} are checked",
+            "name one proxy of `meshd proxy-status`",
         )
-    elif len({each.labels for each in matches}) > 1 and not request.labels:
-        note = f"several workloads run as {namespace}/{account}; this is {matches[0].name}"
+    return [
+        _with_note(
+            attrs.evolve(each, unknown=unknown), f"several workloads run as {each.name}; this is {each.scope.name}"
+        )
+        for each in proxies
+    ]
+
+
+def _caller_proxy(config: MeshConfiguration, request: ExplainRequest, caller: Caller) -> DecidingProxy:
+    """The proxy of a known caller, with the labels and the address of the request."""
+    source = caller.source
+    labels = _merge_labels(request.labels, tuple(caller.labels.items()))
+    bare_name = (request.sender or request.through).rpartition("/")[2]
+    name = f"{source.namespace}/{bare_name if bare_name in caller.short_names() else source.name}"
+    if isinstance(source, ProxyAttributes):
+        scope = attrs.evolve(source, labels=labels, address=request.proxy_ip or source.address)
+        mode = Direction.GATEWAY if caller.is_running_gateway else Direction.OUTBOUND
+        return DecidingProxy(mode, scope, request.through or name)
+    address = request.proxy_ip or address_of(source)
+    scope = ProxyAttributes("sidecar", source.namespace, caller.account, source.name, labels, address)
     # With --mode, the user asks what a sidecar would do.
-    assumed = workload is None or request.mode or is_gateway(config, dict(scope.labels))
-    reason = "" if assumed or workload is None else no_sidecar_reason(config, workload)
-    notes = (note, reason and f"no routes, retries or mutual TLS apply without a sidecar: {reason}")
-    return DecidingProxy(Direction.OUTBOUND, scope, f"{namespace}/{account}", tuple(filter(None, notes)), bool(reason))
-
-
-def _running_sidecar_proxy(request: ExplainRequest, running: ProxyAttributes, name: str) -> DecidingProxy:
-    """A running sidecar, with the labels and the address of the request."""
-    labels = _merge_labels(request.labels, running.labels)
-    scope = attrs.evolve(running, labels=labels, address=request.proxy_ip or running.address)
-    return DecidingProxy(Direction.OUTBOUND, scope, f"{running.namespace}/{name}")
-
-
-def _proxy_by_status_name(config: MeshConfiguration, request: ExplainRequest) -> DecidingProxy | None:
-    """The proxy, if the user copied its name from the output of `meshd proxy-status`."""
-    name, namespace = request.sender, request.namespace or "default"
-    running = running_proxy(config.proxies, name, namespace)
-    if running is not None and running.kind == GATEWAY:
-        return DecidingProxy(Direction.GATEWAY, running, f"{running.namespace}/{running.name}")
-    if running is not None:
-        return _running_sidecar_proxy(request, running, running.name)
-    workload = described_workload(config.pods.everything, name, namespace)
-    if workload is None or request.sender == f"{workload.namespace}/{workload.name}":
-        return None
-    return _sender_proxy(config, attrs.evolve(request, sender=f"{workload.namespace}/{workload.name}"))
+    reason = "" if request.mode or is_gateway(config, dict(labels)) else no_sidecar_reason(config, source)
+    notes = (f"no routes, retries or mutual TLS apply without a sidecar: {reason}",) if reason else ()
+    return DecidingProxy(Direction.OUTBOUND, scope, name, notes, absent=bool(reason))
 
 
 def _merge_labels(labels: Labels, defaults: Labels) -> Labels:
@@ -352,13 +383,48 @@ def _merge_labels(labels: Labels, defaults: Labels) -> Labels:
     return tuple(merge_locality_labels(dict(labels), dict(defaults)).items())
 
 
-def _workload_names(workload: KnownWorkload) -> set[str]:
-    return {workload.name, workload.labels.get("app", ""), workload.labels.get("app.kubernetes.io/name", "")} - {""}
-
-
-def _gateway_proxy(config: MeshConfiguration, request: ExplainRequest) -> DecidingProxy:
+def _gateway_proxies(config: MeshConfiguration, request: ExplainRequest) -> list[DecidingProxy]:
+    _check_namespace(config, request)
+    name, needs_known_names = request.through, _needs_known_names(config, request)
+    if needs_known_names and _find_gateway(config, name) is None:
+        running = [each for each in known_callers(config) if each.is_running_gateway]
+        if named := named_callers(config, running, name, request.namespace):
+            return _caller_proxies(config, request, named)
+        _check_described_gateway(config, request, running)
     scope, note = named_gateway(config, request)
-    return DecidingProxy(Direction.GATEWAY, scope, request.through, (note,) if note else ())
+    proxy = DecidingProxy(Direction.GATEWAY, scope, name, (note,) if note else ())
+    if needs_known_names and not _is_known_gateway(config, scope):
+        unknown = Unknown(
+            f"no gateway of this mesh runs for {name}, so its identity is not known",
+            "start it, or describe it with `meshd explain --labels KEY=VALUE`",
+        )
+        return [attrs.evolve(proxy, unknown=unknown)]
+    return [proxy]
+
+
+def _find_gateway(config: MeshConfiguration, name: str) -> NamedResource[Gateway] | None:
+    return next((each for each in config.mesh.gateways if name in gateway_names(each)), None)
+
+
+def _is_known_gateway(config: MeshConfiguration, scope: ProxyAttributes) -> bool:
+    """Whether the gateway runs, or a resource describes its workload."""
+    identity = (scope.namespace, scope.name)
+    return any((each.source.namespace, each.source.name) == identity for each in known_callers(config))
+
+
+def _check_described_gateway(config: MeshConfiguration, request: ExplainRequest, running: Sequence[Caller]) -> None:
+    """Refuse a name that neither the selector of a Gateway nor one of its workloads has."""
+    name = request.through
+    if any(each.resource.selector.get("istio") == name for each in config.mesh.gateways):
+        return
+    described = (each for each in config.pods.everything if each.document is not None and each.name == name)
+    if any(is_gateway(config, dict(each.labels)) for each in described):
+        return
+    if named_callers(config, list(known_callers(config)), name, request.namespace):
+        raise InvalidRequestSpec(f"{name!r} is not a gateway; name a workload with --from")
+    resources = [gateway_names(each)[0] for each in config.mesh.gateways]
+    similar = similar_callers(running, name) or similar_names(name.rpartition("/")[2], resources)
+    raise _unknown_name(f"the mesh has no gateway {name!r}", similar)
 
 
 def map_listen_port(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> tuple[DecidingProxy, Call]:

@@ -40,7 +40,7 @@ from meshd.analysis.explain.endpoints import (
 )
 from meshd.analysis.explain.first_hop import (
     DecidingProxy,
-    find_proxy,
+    find_proxies,
     gateway_behind_service,
     infer_call_addresses,
     is_gateway,
@@ -70,6 +70,7 @@ from meshd.protocol.snapshot.listener import TcpProxy
 from meshd.protocol.snapshot.matches import Direction, Recorder, Step
 from meshd.protocol.snapshot.matching import host_of, text
 from meshd.protocol.snapshot.root import Snapshot
+from meshd.unknown import Unknown
 
 
 def decide(
@@ -127,7 +128,8 @@ def _decide_tcp(proxy: TcpProxy, decision: Decision, record: Recorder) -> Decisi
 
 def _decision_step(step: Step) -> DecisionStep:
     section = step.at if step.at in {"tls", "tcp"} and step.resource else "http"
-    return DecisionStep(step.at, step.rule, step.matched, step.because, step.name, step.resource, step.match, section)
+    fields = (step.at, step.rule, step.matched, step.because, step.name, step.resource, step.match, section)
+    return DecisionStep(*fields, is_uncertain=step.is_uncertain)
 
 
 def with_endpoint_networks(config: MeshConfiguration, decision: Decision) -> Decision:
@@ -141,6 +143,7 @@ def with_endpoint_networks(config: MeshConfiguration, decision: Decision) -> Dec
 
 MAX_HOPS: Final = 8
 """A usual path has at most four proxies, so a longer one than this is a loop."""
+REAL_REQUEST_HINT: Final = "send the request, and see its result with `meshd tap`"
 
 
 @attrs.frozen
@@ -154,6 +157,22 @@ class Hop:
     call: Call
     decision: Decision
     notes: tuple[str, ...] = ()
+    snapshot: Snapshot | None = attrs.field(default=None, eq=False, repr=False)
+    """The snapshot that has decided."""
+    siblings: tuple[Hop, ...] = attrs.field(default=(), eq=False, repr=False)
+    """The hops to all different workloads of the same destination."""
+    unknown_next: Unknown | None = None
+    """Why the call cannot be followed to its server."""
+
+    @property
+    def unknown(self) -> tuple[Unknown, ...]:
+        """Why the call may fail here or later, although the decision serves it."""
+        steps = (step for step in self.decision.steps if step.is_uncertain)
+        reasons = (
+            Unknown(f"{step.resource or step.name} can still refuse the request ({step.because})", REAL_REQUEST_HINT)
+            for step in steps
+        )
+        return tuple(filter(None, (self.view.unknown, *reasons, self.unknown_next)))
 
     @property
     def note(self) -> str:
@@ -178,7 +197,7 @@ def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> H
     assumed = assumed_certificate(config, scope, decision)
     notes = (*proxy.notes, *filter(None, (missing, assumed, unlisted_ejections_text(config, scope))))
     decision = reject_banned_client(config, proxy, call, with_responsible_resources(config, proxy, call, decision))
-    hop = Hop(proxy, call, decision, notes)
+    hop = Hop(proxy, call, decision, notes, config.snapshot(scope))
     return hop if proxy.mode is Direction.INBOUND else _with_automatic_tls(config, hop)
 
 
@@ -211,9 +230,8 @@ def trace_hops(config: MeshConfiguration, proxy: DecidingProxy, call: Call, *, f
         if not with_sidecar:
             break
         if len(hops) == MAX_HOPS:
-            hops[-1] = hops[-1].with_note(
-                f"the call continues after {MAX_HOPS} proxies: the routes probably form a loop"
-            )
+            loop = Unknown(f"the call continues after {MAX_HOPS} proxies", "check whether the routes form a loop")
+            hops[-1] = attrs.evolve(hops[-1], unknown_next=loop)
             break
         hops.append(_next_hop(config, hops[-1], cluster, service, with_sidecar))
     return tuple(hops)
@@ -263,15 +281,24 @@ def _destination(config: MeshConfiguration, last: Hop) -> tuple[Cluster, Service
 
 
 def _with_unchecked_policies(config: MeshConfiguration, last: Hop, service: Service) -> Hop:
-    """Add a note for a service without a known workload. Its access policies may still deny the call."""
-    namespaces = (service.namespace, config.mesh.root_namespace)
-    if not any(each.namespace in namespaces for each in config.mesh.authorization_policies):
+    """The hop to a service without a known workload. Its access policies may still deny the call."""
+    if not any(_may_protect(config, policy, service) for policy in config.mesh.authorization_policies):
         return last
-    note = (
-        f"no workload of {service.host} is known, so its authorization policies are not checked; "
-        "add a file with its Deployment or WorkloadEntry"
+    unknown = Unknown(
+        f"no workload of {service.host} is known, so its authorization policies are not checked",
+        "add its Deployment, or a WorkloadEntry with labels",
     )
-    return last.with_note(note)
+    return attrs.evolve(last, unknown_next=unknown)
+
+
+def _may_protect(config: MeshConfiguration, policy: NamedResource[Any], service: Service) -> bool:
+    """Whether a policy can select the workloads of a service, of which only the service's selector is known."""
+    if policy.namespace not in (service.namespace, config.mesh.root_namespace):
+        return False
+    labels, known_labels = dict(selector_labels(policy.resource)), dict(service.selector)
+    if is_gateway(config, labels):
+        return False
+    return all(known_labels.get(key, value) == value for key, value in labels.items())
 
 
 def _next_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, service: Service, servers: list[Server]) -> Hop:
@@ -291,7 +318,8 @@ def _next_hop(config: MeshConfiguration, last: Hop, cluster: Cluster, service: S
         if key not in by_server:
             by_server[key] = _server_hop(config, last, cluster, server)
     hops = list(by_server.values())
-    worst = next((each for each in hops if each.decision.verdict not in SERVED_VERDICTS), hops[0])
+    worst = min(hops, key=lambda hop: (hop.decision.verdict in SERVED_VERDICTS, not hop.unknown))
+    worst = attrs.evolve(worst, siblings=tuple(hops))
     count = sum(
         (each.decision.verdict, each.decision.status) == (worst.decision.verdict, worst.decision.status)
         for each in hops
@@ -476,11 +504,26 @@ class Explanation:
         """Whether the call is forwarded, or gets a configured redirect or response."""
         return self.verdict in SERVED_VERDICTS
 
+    @property
+    def unknown(self) -> tuple[Unknown, ...]:
+        """Why a call that is ``served`` may still fail. A refusal is certain, unless the caller is not."""
+        if self.served:
+            return tuple(dict.fromkeys(reason for hop in self.hops for reason in hop.unknown))
+        first = self.hops[0]
+        depends_on_identity = first.view.mode is Direction.GATEWAY and self.deciding is not first
+        return (first.view.unknown,) if first.view.unknown and depends_on_identity else ()
+
+    @property
+    def result(self) -> str:
+        """The verdict for users."""
+        return "unknown" if self.unknown else self.verdict.value
+
     def to_json(self) -> dict[str, Any]:
         """The form for ``-o json``: the first proxy's decision, the verdict of the call, and the other hops."""
         first = self.hops[0]
         fields = first.decision.to_json()
-        fields |= {"verdict": self.verdict.value, "status": self.status, "reason": self.reason}
+        fields |= {"verdict": self.result, "status": self.status, "reason": self.reason}
+        fields["unknown"] = [attrs.asdict(reason) for reason in self.unknown]
         return {
             **fields,
             "proxy": str(first.view),
@@ -494,13 +537,24 @@ def explain(config: MeshConfiguration, request: ExplainRequest) -> Explanation:
     """Explains what happens to a call.
 
     With ``mode``, it is the decision of exactly one proxy. Otherwise the result follows the call to the server.
+    If the caller's name means several workloads, it is the worst of their results.
 
     Raises:
         InvalidRequestSpec: The call is invalid, or its proxy is unknown.
         ConfigError: The configuration is not usable.
     """
-    call_as_written = request.call()
-    proxy = find_proxy(config, request, call_as_written)
+    call = request.call()
+    explanations = [_explain_from(config, request, proxy, call) for proxy in find_proxies(config, request, call)]
+    worst = min(explanations, key=lambda each: (each.served, not each.unknown))
+    if all(each.result == worst.result for each in explanations):
+        return worst
+    first = worst.hops[0].with_note("other workloads with this name get another result")
+    return attrs.evolve(worst, hops=(first, *worst.hops[1:]))
+
+
+def _explain_from(
+    config: MeshConfiguration, request: ExplainRequest, proxy: DecidingProxy, call_as_written: Call
+) -> Explanation:
     proxy = attrs.evolve(proxy, scope=attrs.evolve(proxy.scope, trust_domain=config.trust_domain))
     call = resolve_call_address(config, proxy, infer_call_addresses(call_as_written, proxy))
     if not request.mode:

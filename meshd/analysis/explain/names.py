@@ -1,22 +1,67 @@
-"""Finds a proxy by a name that `meshd proxy-status` prints, and the nearest name for a wrong one. Pure.
+"""Finds workloads by the names that meshd prints, and similar names for a wrong one. Pure.
 
 `meshd proxy-status` prints ``reviews-v1.host-7.15006.default``: the service with its version, the machine, the port
-and the namespace. In Kubernetes, it prints the pod and the namespace. People also write ``reviews.default`` and
-``reviews``.
+and the namespace. Other commands print the workload, its service, its service account or its SPIFFE ID, with the
+namespace before or after the name. Only whole names count, because a similar workload may have other rights.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Final
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
 
 from meshd.analysis.explain.config import MeshConfiguration, account_of
 from meshd.config.model.discovery.kubernetes import KnownWorkload
-from meshd.config.model.hosts import POD_SUFFIXES
-from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.hosts import POD_SUFFIXES, matches_pod_of_proxy
+from meshd.config.model.proxy import GATEWAY, SERVICE_LABEL, ProxyAttributes
+from meshd.protocol.messages.proxy import WORKLOAD_NAME
 from meshd.text import similar_names
 
 MIN_SIMILARITY: Final = 0.7
+MAX_SUGGESTIONS: Final = 3
+NAMING_LABELS: Final = (WORKLOAD_NAME, SERVICE_LABEL, "app", "app.kubernetes.io/name")
+PRINCIPAL: Final = re.compile(r"(?:spiffe://)?(?P<domain>[^/]+)/ns/(?P<namespace>[^/]+)/sa/(?P<account>[^/]+)")
+"""A SPIFFE ID. Policies and recorded requests have it without the scheme."""
+
+
+class Caller(NamedTuple):
+    """A running proxy, or a workload of the resources."""
+
+    source: ProxyAttributes | KnownWorkload
+    account: str
+    aliases: tuple[str, ...] = ()
+    """See ``MeshConfiguration.aliases``."""
+
+    @property
+    def labels(self) -> dict[str, str]:
+        return dict(self.source.labels)
+
+    @property
+    def is_running_gateway(self) -> bool:
+        return isinstance(self.source, ProxyAttributes) and self.source.kind == GATEWAY
+
+    def short_names(self) -> set[str]:
+        """Its names without a machine or a namespace."""
+        labels = self.labels
+        names = {self.account, self.source.name, *(labels.get(key, "") for key in NAMING_LABELS)}
+        if "app" in labels and "version" in labels:
+            names.add(f"{labels['app']}-{labels['version']}")
+        if self.is_running_gateway:
+            names.add(labels.get("istio", ""))
+        return names - {""}
+
+    def has_name(self, name: str) -> bool:
+        """`meshd describe` prints the account after the name of a proxy."""
+        node = name.removesuffix(f".{self.account}")
+        return node in self.aliases or name in self.short_names() or f"{name}.{self.account}" == self.source.name
+
+    def has_pod(self, name: str) -> bool:
+        """Whether this is its pod or container, or ``deploy/NAME``."""
+        kind, _, owner = name.rpartition("/")
+        if POD_SUFFIXES.get(kind) and owner == self.source.name:
+            return True
+        return any(matches_pod_of_proxy(name, alias, self.source.namespace) for alias in self.aliases)
 
 
 def printed_name(name: str, namespace: str, account: str) -> str:
@@ -29,68 +74,68 @@ def printed_name(name: str, namespace: str, account: str) -> str:
     return f"{node}.{namespace}" if registered else f"{namespace}/{name}"
 
 
-def running_proxy(proxies: Iterable[ProxyAttributes], name: str, namespace: str) -> ProxyAttributes | None:
-    """The running proxy with a name of ``proxy-status``; ``namespace`` applies to names without one."""
-    longest, best = 0, None
-    for each in proxies:
-        bare_name = _without_namespace(name, each.namespace, namespace)
-        for alias in _proxy_names(each):
-            # The longest name is the most specific one: ``shop-v2`` also begins like the proxy ``shop``.
-            if bare_name and len(alias) > longest and _is_node(bare_name, alias):
-                longest, best = len(alias), each
-    return best
+def known_callers(config: MeshConfiguration) -> Iterator[Caller]:
+    """The running proxies, and then the workloads of the resources."""
+    for proxy in config.proxies:
+        yield Caller(proxy, proxy.service_account, config.aliases.get(proxy, ()))
+    for workload in config.pods.everything:
+        # Files need not describe Istio's default gateway, but in a running mesh it exists only if it runs.
+        if workload.document is not None or not config.complete:
+            yield Caller(workload, account_of(workload) or "default")
 
 
-def described_workload(workloads: Iterable[KnownWorkload], name: str, namespace: str) -> KnownWorkload | None:
-    """The workload in the resources with a name of ``proxy-status``."""
-    for each in workloads:
-        bare_name = _without_namespace(name, each.namespace, namespace)
-        if bare_name and bare_name in {each.name, each.labels.get("app", ""), account_of(each)}:
-            return each
-    return None
+def named_callers(config: MeshConfiguration, callers: Sequence[Caller], name: str, namespace: str) -> list[Caller]:
+    """The callers with a name. Running proxies replace the resources that describe them.
+
+    Args:
+        config: The mesh.
+        callers: The candidates.
+        name: As the user wrote it.
+        namespace: For a name without one. If it is "", a running mesh also finds the name outside of ``default``.
+    """
+    if (principal := PRINCIPAL.fullmatch(name)) is None:
+        found = _with_name(callers, name, namespace or "default")
+        if not found and not namespace and config.complete:
+            found = _with_name(callers, name, None)
+    elif config.complete and principal["domain"] != config.trust_domain:
+        found = []
+    else:
+        identity = (principal["namespace"], principal["account"])
+        found = [each for each in callers if (each.source.namespace, each.account) == identity]
+    return [each for each in found if isinstance(each.source, ProxyAttributes)] or found
 
 
-def _without_namespace(name: str, expected: str, default: str) -> str:
+def _with_name(callers: Sequence[Caller], name: str, default: str | None) -> list[Caller]:
+    """Those whose account has the name come first. ``default``: the namespace of a name without one; None for all."""
+    # Compose allows "_" in the names of services, and meshd replaces it.
+    name = name.replace("_", "-")
+    namespaces = {each.source.namespace for each in callers}
+    bare_names = {each: without_namespace(name, each, default or each) for each in namespaces}
+    candidates = [(each, bare) for each in callers if (bare := bare_names[each.source.namespace])]
+    found = [(each, bare) for each, bare in candidates if each.has_name(bare)]
+    # Outside Kubernetes the pod is the machine, which may have the name of a service.
+    found = found or [(each, bare) for each, bare in candidates if each.has_pod(bare)]
+    return [each for each, _ in sorted(found, key=lambda pair: pair[0].account != pair[1])]
+
+
+def without_namespace(name: str, expected: str, default: str) -> str:
     """A name without its namespace, which is before or after it; "" if it has another namespace than ``expected``."""
-    prefix, slash, bare = name.rpartition("/")
-    if prefix != expected and prefix in POD_SUFFIXES and prefix:
-        # A proxy has the name of its Deployment.
-        slash = ""
-    elif slash and prefix != expected:
-        return ""
-    if bare.endswith(f".{expected}"):
-        return bare.removesuffix(f".{expected}")
-    return bare if slash or expected == default else ""
+    if name.startswith(f"{expected}/"):
+        return name.removeprefix(f"{expected}/").removesuffix(f".{expected}")
+    host = f"{name}.".partition(".svc.")[0].removesuffix(".")
+    if host.endswith(f".{expected}"):
+        return host.removesuffix(f".{expected}")
+    return name if expected == default else ""
 
 
-def _is_node(bare_name: str, alias: str) -> bool:
-    """Whether this is ``alias``, its name with machine and port, or one of its pods."""
-    if bare_name == alias:
-        return True
-    head, _, port = bare_name.rpartition(".")
-    return (port.isdigit() and f"{head}.".startswith(f"{alias}.")) or bare_name.startswith(f"{alias}-")
-
-
-def _proxy_names(proxy: ProxyAttributes) -> Iterator[str]:
-    """The names of a proxy, with and without its version."""
-    labels = dict(proxy.labels)
-    app, version = labels.get("app", ""), labels.get("version", "")
-    if app and version:
-        yield f"{app}-{version}"
-    if proxy.name:
-        yield proxy.name
-    if app and not version:
-        yield app
-
-
-def similar_proxy(config: MeshConfiguration, name: str, namespace: str) -> str:
-    """The existing name that is most similar to a wrong one, as in ``default/reviews``; "" if there is none."""
-    names = {
-        f"{each.namespace}/{alias}": None for each in config.proxies for alias in (each.name, each.service_account)
-    }
-    names |= {
-        f"{each.namespace}/{alias}": None for each in config.pods.everything for alias in (each.name, account_of(each))
-    }
-    qualified_name = name if "/" in name else f"{namespace}/{name}"
-    similar = similar_names(qualified_name, names, cutoff=MIN_SIMILARITY)
-    return similar[0] if similar else ""
+def similar_callers(callers: Iterable[Caller], name: str) -> list[str]:
+    """The names that a wrong one may mean, as in ``default/reviews``. The most similar one comes first."""
+    namespaces: dict[str, set[str]] = {}
+    for caller in callers:
+        for short_name in caller.short_names():
+            namespaces.setdefault(short_name, set()).add(caller.source.namespace)
+    bare_name = name.rpartition("/")[2].partition(".")[0]
+    similar = similar_names(bare_name, namespaces, limit=MAX_SUGGESTIONS, cutoff=MIN_SIMILARITY)
+    if bare_name in similar:
+        similar = [bare_name]
+    return [f"{namespace}/{each}" for each in similar for namespace in sorted(namespaces[each])][:MAX_SUGGESTIONS]

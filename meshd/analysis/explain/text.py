@@ -1,7 +1,7 @@
 """The text output of `meshd explain`: for each proxy, the steps in their order, and the line of configuration that decides. Pure.
 
 Each hop is a list of lines: a mark, a label, a text, and its file and line. ``>`` marks the deciding step, ``-`` a
-rule that did not match.
+rule that did not match, and ``?`` a step that only a proxy can decide.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ BOLD, DIM, BOLD_GREEN, BOLD_RED = "1", "2", "1;32", "1;31"
 
 @attrs.frozen
 class Line:
-    """One line of a hop. ``mark``: ``>`` decides, ``-`` did not match, "" for others."""
+    """One line of a hop. ``mark``: ``>`` decides, ``-`` did not match, ``?`` is unchecked, "" for others."""
 
     label: str
     text: str
@@ -132,26 +132,16 @@ def explanation_rows(explanation: Explanation, *, verbose: bool = False) -> dict
 
 
 def _verdict_text(explanation: Explanation, style: TextStyle) -> str:
-    verdict = explanation.verdict
+    if explanation.unknown:
+        return f"{style.paint(explanation.result, BOLD)}: {_summary_sentence(explanation)}"
     status = f" {explanation.status}" if explanation.status else ""
-    head = f"{verdict.value}{status}"
+    head = f"{explanation.result}{status}"
     return f"{style.paint(head, BOLD_GREEN if explanation.served else BOLD_RED)}: {_summary_sentence(explanation)}"
 
 
 def _summary_sentence(explanation: Explanation) -> str:
-    return (printable(explanation.reason) or _result_text(explanation)) + _conditions_text(explanation)
-
-
-def _conditions_text(explanation: Explanation) -> str:
-    """Further conditions: an explanation does not call external authorizers, and runs no scripts."""
-    if not explanation.served:
-        return ""
-    steps = [step for hop in explanation.hops for step in hop.decision.steps]
-    providers = dict.fromkeys(printable(step.name) for step in steps if step.at == "provider")
-    for name, noun in (("external-authorization", "authorizer"), ("lua", "script")):
-        resources = (step.resource for step in steps if (step.at, step.name) == ("filter", name))
-        providers |= dict.fromkeys(f"the {noun} of {printable(each)}" for each in resources)
-    return f", if {' and '.join(providers)} {'allows' if len(providers) == 1 else 'allow'} it" if providers else ""
+    outcome = printable(explanation.reason) or _result_text(explanation)
+    return f"{outcome}, if the unchecked steps allow it" if explanation.served and explanation.unknown else outcome
 
 
 def _result_text(explanation: Explanation) -> str:
@@ -190,7 +180,7 @@ def _hop_lines(hop: Hop, *, verbose: bool) -> Iterator[Line]:
     deciding = _deciding_step_index(decision)
     mismatches: dict[str, int] = {}
     for index, step in enumerate(decision.steps):
-        if not step.matched and index != deciding:
+        if not (step.matched or step.is_uncertain) and index != deciding:
             mismatches[step.at] = mismatches.get(step.at, 0) + 1
             if not verbose and (step.at in VERBOSE_ONLY_STEPS or mismatches[step.at] > MAX_MISMATCHES):
                 if mismatches[step.at] == MAX_MISMATCHES + 1 and step.at not in VERBOSE_ONLY_STEPS:
@@ -226,6 +216,8 @@ def _deciding_step_index(decision: Decision) -> int:
 
 def _step_line(step: DecisionStep, *, deciding: bool, verbose: bool) -> Line:
     mark = ">" if deciding else "" if step.matched else "-"
+    if step.is_uncertain and not deciding:
+        mark = "?"
     reason = printable(step.because)
     block = f" match {step.match}" if step.match > 0 else ""
     match step.at:

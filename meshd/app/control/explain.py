@@ -92,6 +92,8 @@ class Explainer:
     instances: Callable[[Description], tuple[InstanceTraffic, ...]] = lambda _description: ()
     faults: Callable[[str], tuple[str, ...]] = lambda _host: ()
     """Returns why instances of a service do not work."""
+    aliases: Callable[[], Mapping[ProxyAttributes, tuple[str, ...]]] = dict
+    """Returns ``MeshConfiguration.aliases``."""
     _config: MeshConfiguration | None = attrs.field(default=None, init=False)
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _evaluation_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
@@ -163,6 +165,7 @@ class Explainer:
             config = self._config = await self.work(partial(create, complete=True))
         config.proxies, config.ejecting_proxies = self.proxies(), self.ejecting_proxies()
         config.trust_domain, config.banned = self.trust_domain, self.banned()
+        config.aliases = self.aliases()
         return config
 
     async def _explain_calls(self, request: ExplainApiRequest) -> bytes:
@@ -192,6 +195,11 @@ def create_explainer(
         ejected = ((node, node.ejected(now)) for node in components.nodes.local_and_remote)
         return tuple(RunningProxy(node.full_name, node.scope, ejections) for node, ejections in ejected if ejections)
 
+    def aliases() -> dict[ProxyAttributes, tuple[str, ...]]:
+        nodes = components.nodes.local_and_remote
+        names = ((node.scope, name) for node in nodes for name in (node.key.name, node.workload.registration.service))
+        return {scope: tuple(each) for scope, each in grouped(names).items()}
+
     async def all_nodes() -> tuple[NodeStatus, ...]:
         return (await components.api.list_nodes()).nodes
 
@@ -212,6 +220,7 @@ def create_explainer(
         clock=clock,
         instances=partial(_instances_of, activity),
         faults=incidents.platforms.describe_faults,
+        aliases=aliases,
     )
 
 
@@ -238,7 +247,7 @@ def _explain_call(
 ) -> bytes:
     explanation = masked_explanation(explain(config, explain_request), secrets)
     answer = {
-        "served": explanation.served,
+        "served": explanation.served and not explanation.unknown,
         "explanation": explanation.to_json(),
         "text": None if request.texts is None else explanation_text(explanation, **request.texts),
     }

@@ -13,6 +13,8 @@ import typer
 from meshd.cli.options import parsers
 from meshd.cli.options.shared import expand_flag_groups, other_flags
 from meshd.cli.output import emit_data, output_format, print_message, use_colour
+from meshd.text import printable
+from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
     from meshd.analysis.explain.request import ExplainRequest
@@ -73,8 +75,8 @@ class CallFlags(NamedTuple):
             "--from",
             envvar="MESHD_EXPLAIN_FROM",
             metavar="NAMESPACE/ACCOUNT",
-            help="The calling workload, or a name from `meshd proxy-status`. The request passes its sidecar, then the "
-            "server's.",
+            help="The calling workload, or another name that meshd prints for it. The request passes its sidecar, "
+            "then the server's.",
         ),
     ] = ""
     through: Annotated[
@@ -90,7 +92,13 @@ class CallFlags(NamedTuple):
         ),
     ] = ""
     labels: Annotated[
-        list[str] | None, typer.Option("--labels", "-l", metavar="KEY=VALUE", help="The proxy's labels (repeatable).")
+        list[str] | None,
+        typer.Option(
+            "--labels",
+            "-l",
+            metavar="KEY=VALUE",
+            help="The proxy's labels (repeatable). A running mesh needs them for a caller that it does not know.",
+        ),
     ] = None
     namespace: Annotated[str, parsers.namespace_option(help="The proxy's namespace.")] = ""
     proxy_ip: Annotated[str, typer.Option("--proxy-ip", metavar="IP", help="The workload's IP address.")] = ""
@@ -187,7 +195,7 @@ def explain(*, target: TargetFlags, source: SourceFlags, call: CallFlags, option
     """Explain what the mesh does with a request, rule by rule. It sends no traffic.
 
     It runs the same code that routes and authorizes requests in a proxy. Exit code 0: the request is served; 3: it is
-    denied, or has no route.
+    denied, or has no route; 4: unknown, for example because an external authorizer decides.
 
     Example: meshd explain GET http://reviews:9080/ --file mesh/ --from default/productpage -H 'end-user: jason'
     """
@@ -210,14 +218,18 @@ def explain(*, target: TargetFlags, source: SourceFlags, call: CallFlags, option
             from meshd.cli.explain.remote import fetch_explanations
 
             responses = fetch_explanations(url, requests, text_options)
-        served = True
+        is_refused, unknown = False, []
         for number, response in enumerate(responses):
-            served = served and response["served"]
+            reasons = response["explanation"].get("unknown", ())
+            is_refused = is_refused or not (response["served"] or reasons)
+            unknown += (Unknown(printable(each["missing"]), printable(each["hint"])) for each in reasons)
             print_explanation(response, output_type, first=not number, several=options.calls is not None)
     except InvalidRequestSpec as error:
         raise typer.BadParameter(error.message) from error
-    if not served:
+    if is_refused:
         raise typer.Exit(NOT_SERVED)
+    if unknown:
+        raise UnknownResult(dict.fromkeys(unknown))
 
 
 def check_flags(source: SourceFlags, options: OutputFlags, url: str) -> None:

@@ -3,7 +3,7 @@
 import { ask, ApiError } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import { readable } from "./format.js";
-import { failed, withCode } from "./parts.js";
+import { failed, unknown, withCode } from "./parts.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
 const VERDICTS = {
@@ -16,7 +16,6 @@ const asked = { method: "GET", url: "", from: "", headers: "", verbose: null };
 export function explain({ query }, { signal: closed }) {
   if (query.has("url")) asked.url = query.get("url");
   const callers = h("datalist", { id: "callers" });
-  const sidecars = new Set();
   const result = h("div.result", { "aria-live": "polite" });
   const field = (name, label, control) => h("div.field", {}, h("label", { for: `asked-${name}` }, label), control);
   const input = (name, attributes) => h("input", { id: `asked-${name}`, name, value: asked[name], autocomplete: "off", spellcheck: "false", ...attributes });
@@ -46,9 +45,7 @@ export function explain({ query }, { signal: closed }) {
     const { method, url, headers } = asked;
     const from = asked.from.trim();
     const call = { method, url: url.trim(), headers: headers.split("\n").filter((line) => line.trim()) };
-    // A workload may have a namespace as prefix; a gateway has one name.
-    if (from) call[from.includes("/") || sidecars.has(from) ? "from" : "through"] = from;
-    return call;
+    return from ? { ...call, from } : call;
   }
 
   return {
@@ -57,20 +54,19 @@ export function explain({ query }, { signal: closed }) {
       h("header.title", {}, h("h1", {}, "Explain a request"), h("p", {}, "See how the mesh would handle a request, and which configuration decides. Nothing is sent.")), form, callers, result),
     async refresh(signal) {
       const { nodes } = await ask("debug/nodes", { signal });
-      const inside = nodes.filter((node) => node.kind === "sidecar");
-      inside.forEach((node) => [node.service, node.service_account, node.name.split(".")[0]].forEach((name) => sidecars.add(name)));
-      const known = nodes.map((node) => (node.kind === "gateway" ? "ingressgateway" : `${node.namespace}/${node.service_account}`));
+      const known = nodes.filter((node) => node.namespace).map((node) => `${node.namespace}/${node.service_account}`);
       renew(callers, [...new Set(known)].sort().map((each) => h("option", { value: each })));
       if (query.has("url") && !result.childNodes.length) await submit();
     },
   };
 }
 
-function explanationView({ served, explanation: { verdict, status, decided_by: decider }, rows }) {
+function explanationView({ served, explanation: { verdict, status, decided_by: decider, unknown: reasons }, rows }) {
+  const outcome = h("p", {}, withCode(sentence(readable(rows.outcome))));
   return [
-    h(`section.card.finding.${served ? "good" : "bad"}`, {},
+    reasons.length ? unknown("meshd cannot tell whether the request is served", reasons, outcome) : h(`section.card.finding.${served ? "good" : "bad"}`, {},
       h("h2", {}, VERDICTS[verdict] ?? verdict, status > 0 && ` (${status})`),
-      h("p", {}, withCode(sentence(readable(rows.outcome)))),
+      outcome,
       !served && h("p.hint", {}, "Decided by the ", named(decider), ".")),
     h("ol.way", {}, rows.hops.map((hop, at) => h("li.card", {},
       h("h2", {}, `${at + 1}. `, named(hop.proxy)),
@@ -81,7 +77,7 @@ function explanationView({ served, explanation: { verdict, status, decided_by: d
 
 const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
-const MARKS = { ">": ["chosen", "decides"], "-": ["passed", "does not match"], "": ["seen"] };
+const MARKS = { ">": ["chosen", "decides"], "-": ["passed", "does not match"], "?": ["seen", "not checked"], "": ["seen"] };
 
 function line({ label, text, file, mark }) {
   const [state, meaning] = MARKS[mark];

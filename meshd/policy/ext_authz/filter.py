@@ -231,7 +231,7 @@ class ExternalAuthorizer:
         reason = _describe_call(specification)
         if specification.only_if is not None:
             reason = f"if the metadata {':'.join(specification.only_if.path)} matches: {reason}"
-        record(filter_step("external-authorization", reason, specification.resource))
+        record(filter_step("external-authorization", reason, specification.resource, is_uncertain=True))
         return None
 
 
@@ -300,9 +300,8 @@ class CustomRules:
                 continue
             if specification.problem:
                 return deny_without_provider(specification, rule)
-            record(
-                Step("provider", -1, matched=True, because=_describe_call(specification), name=specification.provider)
-            )
+            call = _describe_call(specification)
+            record(Step("provider", -1, matched=True, because=call, name=specification.provider, is_uncertain=True))
             return None
         return None
 

@@ -194,6 +194,7 @@ class CompiledLists:
 
     def explain(self, subject: Subject, record: Recorder) -> Denial | None:
         """Decide with the entries in the resources, and name the other sources that the proxy would use."""
+        is_allowed = any(access_list.contains(subject) for access_list in self._allowing)
         for access_list in (*self._denying, *self._allowing):
             specification = access_list.specification
             entry, position = access_list.locate(subject)
@@ -204,10 +205,13 @@ class CompiledLists:
             reason = f"{caller} is {result}" if caller else f"the request has no {specification.by}"
             if other_sources and not position:
                 reason += f"; the proxy also uses {other_sources}, which this explanation does not load"
-            record(Step("filter", entry - 1, bool(position), reason, specification.resource, specification.resource))
+            may_be_listed = bool(other_sources) and bool(caller or not specification.by.startswith("request."))
+            is_settled = bool(position) or (specification.allows and is_allowed)
+            step = Step("filter", entry - 1, bool(position), reason, specification.resource, specification.resource)
+            record(attrs.evolve(step, is_uncertain=may_be_listed and not is_settled))
             if position:
                 break
-            if other_sources and specification.allows and (caller or not specification.by.startswith("request.")):
+            if may_be_listed and specification.allows:
                 return None
         return self.decide(subject)
 

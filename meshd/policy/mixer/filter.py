@@ -133,7 +133,10 @@ class MixerFilter:
                     reason = (
                         f"{each.action.handler} at {each.action.remote.host} decides; `meshd explain` does not call it"
                     )
-                    record(filter_step("mixer", reason))
+                    record(filter_step("mixer", reason, is_uncertain=True))
+                elif each.adapter.waits:
+                    reason = f"{each.action.handler} decides with a list that `meshd explain` does not load"
+                    record(filter_step("mixer", reason, is_uncertain=True))
             decided = ((each, each.handle(instance)) for each, instance in checks if not each.adapter.waits)
             refusals = [(each, refusal) for each, refusal in decided if refusal is not None]
             for each, instance in matched.instances(counts=True) if not refusals else ():

@@ -329,15 +329,19 @@ class LocationFilter:
             "the gateway checks the client certificate": self._certificate,
             f"the request body may have at most {location.max_body} bytes": location.max_body,
             "each client has a limit": location.rates or location.max_running,
+            f"the path becomes {request.target.decode(errors='replace')}": request.target != request.request_uri,
+        }
+        uncertain_checks = {
             "the client needs a password": location.passwords,
             f"the gateway calls {location.auth.cluster if location.auth else ''} (auth-url)": location.auth,
-            f"the path becomes {request.target.decode(errors='replace')}": request.target != request.request_uri,
             "the gateway selects the route again: explain the new path to see its result": outcome.reroutes,
         }
         if reply is not None and self._error_page(block, reply, outcome):
             reply.reason += "; an error_page then replaces this response"
-        for reason in [reply.reason] if reply else [text for text, check in checks.items() if check]:
-            record(filter_step("ingress-nginx", reason, location.resource))
+        for reason in (
+            [reply.reason] if reply else [text for text, check in (checks | uncertain_checks).items() if check]
+        ):
+            record(filter_step("ingress-nginx", reason, location.resource, is_uncertain=reason in uncertain_checks))
         if reply is None:
             self._block.edit_request(request)
         return reply

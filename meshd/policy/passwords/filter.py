@@ -140,12 +140,12 @@ class PasswordFilter:
         )
 
     def explain(self, exchange: Exchange, record: Recorder) -> Reply | None:
-        """Explanations have no hashes, so they assume that a password is correct."""
+        """Explanations have no hashes, so they cannot tell whether a password is correct."""
         if (own_reply := https_redirect(exchange) or preflight_reply(exchange)) is not None:
             return own_reply
         is_missing = self._take_credentials(exchange) is None
         reason = (
             "the request has no password" if is_missing else "a proxy checks the password; `meshd explain` does not"
         )
-        record(filter_step("password", reason, self._specification.resource))
+        record(filter_step("password", reason, self._specification.resource, is_uncertain=not is_missing))
         return self._verifier.challenge() if is_missing else None

@@ -135,6 +135,7 @@ class Step:
     ``at`` is ``chain``, ``virtual_host``, ``route`` or ``authorization``. ``rule`` is the index in the list.
     ``because`` is the failed condition with its values, or the reason for the match. ``resource`` is the resource
     that defines the candidate, ``name`` its name, and ``match`` the index of the match block in the rule.
+    ``is_uncertain``: only a proxy can decide this step, and the explanation continues as if the request passed it.
     """
 
     at: str
@@ -144,6 +145,7 @@ class Step:
     resource: str = ""
     name: str = ""
     match: int = -1
+    is_uncertain: bool = False
 
 
 Recorder = Callable[[Step], None]

@@ -103,18 +103,27 @@ WITHOUT_WORKLOADS = app_service("ratings", "{name: http, port: 80}") + authoriza
 
 
 @pytest.mark.parametrize(("namespace", "noted"), [("default", True), ("istio-system", True), ("other", False)])
-def test_policies_that_are_not_checked_are_noted(namespace: str, noted: bool) -> None:
+def test_policies_that_are_not_checked_make_the_result_unknown(namespace: str, noted: bool) -> None:
     found = explained(WITHOUT_WORKLOADS % namespace, "http://ratings/", from_="default/web")
     assert found.verdict is Verdict.ALLOW
-    assert ("its authorization policies are not checked" in explanation_text(found)) is noted
-    assert "not checked" not in explanation_text(explained(WITHOUT_WORKLOADS % namespace, from_="default/web"))
+    assert ("its authorization policies are not checked" in str(found.unknown)) is noted
+    assert not explained(WITHOUT_WORKLOADS % namespace, from_="default/web").unknown
+
+
+@pytest.mark.parametrize(
+    ("labels", "result"), [("app: ratings", "unknown"), ("v: one", "unknown"), ("app: db", "allow")]
+)
+def test_only_a_policy_that_may_select_the_service_is_missed(labels: str, result: str) -> None:
+    policy = authorization_policy(f"{{selector: {{matchLabels: {{{labels}}}}}}}", "nobody", "default")
+    service = app_service("ratings", "{name: http, port: 80}")
+    assert explained(service + policy, "http://ratings/", from_="default/web").result == result
 
 
 def test_a_running_mesh_needs_an_instance_and_no_file() -> None:
     running = MeshConfiguration.of(configuration(WITHOUT_WORKLOADS % "default").documents, complete=True)
-    found = explain(running, ExplainRequest.of({"url": "http://ratings/", "from": "default/web"}))
+    found = explain(running, ExplainRequest.of({"url": "http://ratings/"}))
     assert (found.status, "has no endpoints" in found.reason) == (503, True)
-    assert "add a file" not in explanation_text(found)
+    assert not found.unknown
 
 
 HIDDEN = """
@@ -268,7 +277,7 @@ def test_a_circle_is_given_up() -> None:
     )
     hops = explained(circle, "http://api.example.com/x", from_="default/web").hops
     assert len(hops) == MAX_HOPS
-    assert "form a loop" in hops[-1].note
+    assert "form a loop" in str(hops[-1].unknown)
 
 
 def test_a_control_plane_knows_that_there_is_nobody() -> None:

@@ -12,6 +12,7 @@ import pytest
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_text
+from meshd.unknown import UNKNOWN, UnknownResult
 from tests.support.builders.analysis import configuration, explained
 from tests.support.builders.resources import virtual_service
 from tests.support.system.commands import invoke
@@ -144,6 +145,8 @@ def tell(path: Path, directory: Path, monkeypatch: pytest.MonkeyPatch, *more: st
     monkeypatch.chdir(directory)
     arguments = shlex.split(command.removeprefix("$ meshd "))
     result = invoke(*arguments, *more)
+    if isinstance(result.exception, UnknownResult):
+        return command.strip(), expected.strip(), f"{result.output}meshd: {result.exception}", UNKNOWN
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return command.strip(), expected.strip(), result.output.strip(), result.exit_code
 

@@ -38,7 +38,7 @@ spec:
   ports: [{number: 80, name: http, protocol: HTTP}]
   endpoints: [{address: 10.0.0.3}]
 """
-CALL = {"url": "http://reviews.example/", "from": "default/web"}
+CALL = {"url": "http://reviews.example/", "from": "default/web", "labels": ["app=web"]}
 
 
 def explainer(present: list[tuple[Document, ...]]) -> Explainer:
@@ -104,16 +104,21 @@ async def test_it_knows_the_clients_and_gateways_that_run() -> None:
     running = [client, edge]
     asked = Explainer(lambda: present, inline, lambda: tuple(running))
     present = documents(MESH + http_gateway("edge", "a.example") + EDGE)
-    calls = [CALL, {"url": "http://a.example/", "through": "ingressgateway"}]
+    calls = [
+        {"url": "http://reviews.example/", "from": "default/web"},
+        {"url": "http://a.example/", "through": "ingressgateway"},
+    ]
     text = {"verbose": False, "colour": False}
     inside, outside = await ask(asked, {"calls": calls, "text": text})
     assert inside["explanation"]["status"] == 201
     assert "is known" not in inside["text"] + outside["text"]
     running.clear()
-    inside, outside = await ask(asked, {"calls": calls, "text": text})
+    with pytest.raises(InvalidRequestSpec, match="the mesh has no caller 'default/web'"):
+        await ask(asked, {"calls": calls})
+    inside, outside = await ask(asked, {"calls": [CALL, calls[1]]})
     assert inside["explanation"]["status"] == 202
-    assert "is known," in inside["text"]
-    assert "is known," in outside["text"]
+    # The commands of the last release read only ``served``.
+    assert (outside["served"], outside["explanation"]["verdict"]) == (False, "unknown")
 
 
 @pytest.mark.parametrize(
@@ -196,12 +201,12 @@ def test_a_living_control_plane_is_asked(tmp_path: Path, monkeypatch: pytest.Mon
             assert answer["explanation"]["endpoints"] == ["10.0.0.3:80"]
             assert "mesh.yaml" not in answer["text"]
             assert "allow" in answer["text"]
-        with pytest.raises(InvalidRequestSpec, match="is invalid"):
+        with pytest.raises(InvalidRequestSpec, match="no caller"):
             remote.fetch_explanations("", (ExplainRequest(url="http://x/", sender="a/b/c"),), None)
         with pytest.raises(StartError, match="not your own control plane on this machine") as raised:
             remote.fetch_explanations(f"https://{console}", (question,), None)
         assert raised.value.exit_code == 69
-        code, text = finished(tmp_path, "explain", "GET", "http://reviews.example/", "--from", "default/web")
+        code, text = finished(tmp_path, "explain", "GET", "http://reviews.example/")
         assert code == 0, text
         assert "endpoints     10.0.0.3:80" in text
     with pytest.raises(StartError, match="did not respond") as raised:

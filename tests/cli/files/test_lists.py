@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from meshd.unknown import UnknownResult
 from tests.support.builders.resources import app_service, deployment, joined, resource
 from tests.support.system.commands import invoke
 
@@ -37,9 +38,11 @@ def test_an_explanation_names_the_lists_line(tmp_path: Path, encoding: str) -> N
 def test_without_a_good_one_it_says_that_the_proxy_looks(tmp_path: Path, text: str | None) -> None:
     if text is not None:
         (tmp_path / "robots.txt").write_text(text)
-    code, printed = run(tmp_path, "explain", *CALL, "--file", str(tmp_path), action="ALLOW")
-    assert code == 0
-    assert "the proxy also uses robots.txt, which this explanation does not load" in printed
+    for action in ("ALLOW", "DENY"):
+        (tmp_path / "mesh.yaml").write_text(MESH % action)
+        result = invoke("explain", *CALL, "--file", str(tmp_path))
+        assert isinstance(result.exception, UnknownResult)
+        assert "the proxy also uses robots.txt, which this explanation does not load" in str(result.exception)
 
 
 @pytest.mark.slow
