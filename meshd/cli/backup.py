@@ -14,7 +14,7 @@ import attrs
 import typer
 
 from meshd.app.control.backup.archive import Backup, check_ca, lost_root, pack, root_ids, unpack
-from meshd.app.control.backup.create import Installation, create_backup
+from meshd.app.control.backup.create import Installation, create_complete_backup
 from meshd.app.control.backup.location import Location, read_location
 from meshd.app.control.backup.restore import CONFIGURATION, REPLACEABLE_PARTS, Restore, RestoreOptions
 from meshd.app.control.backup.settings import read_settings, store_variables
@@ -34,6 +34,7 @@ from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.disk import files
 from meshd.errors import UNUSABLE, ConfigError, StartError
+from meshd.streams import require_delivery
 from meshd.text import format_count
 
 CHART_SECRET = ServiceAddress("meshd-system", "meshd-state")
@@ -109,6 +110,7 @@ def backup(
     """Save the CA, tokens, bans, operators and the configuration in one file. The control plane can keep running.
 
     With sudo, the file also includes the systemd units' settings. Keep it secret: it contains the CA's private key.
+    If the store lacks a resource that is in force, or has it with an error, the command fails and leaves FILE as it is.
 
     Example: meshd backup meshd-backup.tar.gz
 
@@ -130,16 +132,22 @@ def backup(
         )
     if installation.root is not None:
         os.environ.update(store_variables(read_settings(installation.root)) | dict(os.environ))
-    created = run_command(partial(create_backup, installation))
+    created = run_command(partial(create_complete_backup, installation))
     if previous is not None and (root := lost_root(previous.state, created.state)) not in ("", abandon_root):
         raise StartError(
             f"{file} was not overwritten, because it is the backup of another CA (root {root}), and may be its only copy. If the mesh "
             f"has lost that CA, run `meshd restore {file}`. Otherwise use another name, or add --abandon-root {root}"
         )
+    if previous is not None and previous.settings and not created.settings and installation.root is not None:
+        raise StartError(
+            f"{file} was not overwritten, because it has settings of the systemd units, and this machine has none: "
+            "restore /etc/meshd, or use another name"
+        )
     data = pack(created)
     unpack(data)
     if file == STDIN:
         sys.stdout.buffer.write(data)
+        require_delivery("there is no backup")
     else:
         _write(Path(file), data)
     print_message(f"saved {describe(created)}; keep the file secret, and copy it to another machine")

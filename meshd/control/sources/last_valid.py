@@ -235,13 +235,11 @@ class LastValidResourceStore:
         versions: Versions = {}
         path = self._directory / INDEX
         try:
-            data = files.read(path, limit=MAX_INDEX_SIZE)
-            rows = [] if data is None else json.loads(data)
-            versions = {(Key(*map(str, key)), str(file)): _check_digest(digest) for key, file, digest, _ in rows}
+            versions = parse_index(files.read(path, limit=MAX_INDEX_SIZE))
             path = self._directory / RECORD
             if (data := files.read(path, limit=MAX_INDEX_SIZE)) is not None:
                 self._saved_record = read_json(data, ReaderRecord)
-        except (OSError, ValueError, TypeError, RecursionError, ConfigError) as error:
+        except (OSError, ConfigError) as error:
             if not self._problem:
                 log.warning(
                     "the configuration that was in force before the restart cannot be read",
@@ -294,6 +292,15 @@ class LastValidResourceStore:
             self._is_writable = False
         else:
             self._is_writable = True
+
+
+def parse_index(data: bytes | None) -> Versions:
+    """The versions in ``index.json``, which need not exist. Raises ConfigError if it is damaged."""
+    try:
+        rows = [] if data is None else json.loads(data)
+        return {(Key(*map(str, key)), str(file)): _check_digest(digest) for key, file, digest, _ in rows}
+    except (ValueError, TypeError, RecursionError) as error:
+        raise ConfigError(f"the record of the resources in force is damaged: {error}") from error
 
 
 def may_lose_versions(before: SourceSet, after: SourceSet) -> bool:

@@ -95,6 +95,11 @@ class EtcdStore:
         return f"{self.prefix}head"
 
     @property
+    def has_head(self) -> bool:
+        """Whether etcd had a configuration at the last read, even an empty one."""
+        return self._head is not None
+
+    @property
     def _revision(self) -> int:
         return 0 if self._head is None else self._head.revision
 

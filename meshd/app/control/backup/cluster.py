@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -13,11 +14,14 @@ import trio
 from meshd.app.control.backup.archive import Files
 from meshd.app.control.backup.directory import read_stable
 from meshd.app.control.backup.undo import UndoLog
+from meshd.app.control.kubernetes.remotes import CLUSTER_IDS
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.parser import read_value
 from meshd.config.yaml.writer import to_yaml
+from meshd.control.sources.kubernetes.cache import Objects
 from meshd.control.sources.kubernetes.client import CONFLICT, MISSING, ApiServer, fetch_optional, list_objects
 from meshd.control.sources.kubernetes.conversion import is_of_mesh, text_of, user_written_content
+from meshd.control.sources.kubernetes.identity import ClusterIdentity
 from meshd.control.sources.kubernetes.kinds import (
     POLICY_GROUPS,
     WATCHED_KINDS,
@@ -26,10 +30,12 @@ from meshd.control.sources.kubernetes.kinds import (
     collection_path,
 )
 from meshd.control.sources.kubernetes.source import discover_resources
+from meshd.control.state.files import source_file
 from meshd.control.store.kubernetes.writer import ObjectClient
 from meshd.control.store.plan import digest_of, place_of
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
+from meshd.text import first_names
 from meshd.units import SECONDS
 
 MESH_KINDS: Final = tuple(kind for kind in WATCHED_KINDS if is_of_mesh(kind.group))
@@ -116,6 +122,22 @@ class ClusterConfiguration:
             return dict(_file_of(*each) for each in objects)
 
         return await read_stable(read_once, self.place)
+
+    async def check_kinds(self, in_force: Iterable[Key]) -> None:
+        """Raises ConfigError if the server does not know the kinds of these resources, as in a new cluster."""
+        resources = await self._resources()
+        if missing := {
+            key.kind for key in in_force if is_of_mesh(key.group) and (key.group, key.kind) not in resources
+        }:
+            raise ConfigError(
+                f"the cluster has lost the CRDs of {first_names(sorted(missing))}, and so resources that are in force: "
+                "install the chart, and restore them before the next backup"
+            )
+
+    async def check_identity(self, state: Path) -> None:
+        """Raises SourceLost if the control plane of a state directory has read another cluster, with more objects."""
+        identity = ClusterIdentity(Objects("kubernetes"), source_file(state / CLUSTER_IDS, "store"))
+        await identity.admit(self.server, await discover_resources(self.server, WATCHED_KINDS))
 
     def select(self, wanted: Files, present: Files) -> dict[str, bytes | None]:
         """The changes after which the store has all wanted files."""

@@ -19,7 +19,7 @@ from meshd.app.control.backup.location import Location
 from meshd.app.control.backup.state import check_unused
 from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.kubernetes import store as kubernetes
-from meshd.app.control.stores import ETCD_MARK, etcd_client, etcd_of, is_etcd
+from meshd.app.control.stores import ETCD_MARK, SHARED_ETCD_MARK, etcd_client, etcd_of, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.documents.files import has_suffix
 from meshd.config.yaml.loader import Loader
@@ -122,9 +122,10 @@ class EtcdConfiguration:
 
         return await read_stable(read_once, self.place)
 
-    def is_lost(self, state: Path) -> bool:
-        """Whether the control plane of a state directory has seen a configuration here, and now there is none."""
-        return not self.store.shared.changes and files.read(state / ETCD_MARK) == self.store.prefix.encode()
+    def is_lost(self, directory: Path, state: Files) -> bool:
+        """Whether a local or shared state records a configuration here, and now there is none."""
+        marks = (files.read(directory / ETCD_MARK), state.get(SHARED_ETCD_MARK))
+        return not self.store.has_head and self.store.prefix.encode() in marks
 
     async def check_writable(self, changes: Changes) -> list[str]:
         """Raises ConfigError if a file is too large. Unlike a cluster, etcd postpones no file."""

@@ -11,14 +11,16 @@ from pathlib import Path
 import pytest
 
 from meshd.app.control.backup.archive import Backup, pack, unpack
-from meshd.app.control.backup.create import Installation, create_backup
+from meshd.app.control.backup.create import Installation, create_backup, create_complete_backup
 from meshd.app.control.backup.location import Location
 from meshd.app.control.backup.restore import Restore, RestoreOptions
 from meshd.app.control.replication import open_shared_state
-from meshd.app.control.stores import ETCD_MARK, etcd_of
+from meshd.app.control.stores import ETCD_MARK, SHARED_ETCD_MARK, etcd_client, etcd_of
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.state import StateStore
-from meshd.control.store.etcd import MAX_VALUE_SIZE
+from meshd.control.state.files import source_file
+from meshd.control.store.changes import ConfigurationHistory
+from meshd.control.store.etcd import MAX_VALUE_SIZE, pack_head
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.clients.service import ServiceError
 from tests.support.fakes.etcd import FakeClient, FakeEtcd
@@ -321,3 +323,38 @@ async def test_a_restored_directory_gets_an_id_and_keeps_its_certificates(autoju
     after = await create_backup(in_etcd, DEPS)
     assert after.mesh
     assert after.state["audit.log"] == line
+
+
+async def test_the_shared_state_tells_that_etcd_has_lost_the_configuration(autojump_clock, in_etcd):
+    prefix = etcd_of(in_etcd.location.store).prefix
+    await restore(in_etcd, state=STATE | {SHARED_ETCD_MARK: prefix.encode()})
+    with refused("has lost the configuration"):
+        await create_complete_backup(in_etcd, DEPS)
+    client = etcd_client(etcd_of(in_etcd.location.store), DEPS)
+    await client.change([], {f"{prefix}head": pack_head(ConfigurationHistory())})
+    assert (await create_complete_backup(in_etcd, DEPS)).store == {}
+
+
+async def test_a_cluster_needs_the_kinds_and_valid_forms_of_the_resources_in_force(autojump_clock, cluster, in_cluster):
+    row = [["security.istio.io", "PeerAuthentication", "shop", "strict"], "kubernetes://strict", "0" * 64, 0]
+    await restore(in_cluster, state=STATE | {"last-good/index.json": json.dumps([row]).encode()})
+    # The record may be older than a deletion or an edit.
+    assert (await create_complete_backup(in_cluster, DEPS)).store == {}
+    cluster.put(POLICY, {"spec": {"mtls": {"mode": "STRICT"}}})
+    assert (await create_complete_backup(in_cluster, DEPS)).store
+    cluster.put(POLICY, {"spec": {"mtls": {"mode": "NO"}}})
+    with refused("strict has an error"):
+        await create_complete_backup(in_cluster, DEPS)
+    del cluster.types["security.istio.io"]
+    with refused("has lost the CRDs of PeerAuthentication"):
+        await create_complete_backup(in_cluster, DEPS)
+
+
+async def test_a_new_cluster_needs_the_objects_of_the_known_one(autojump_clock, cluster, in_cluster, tmp_path):
+    installation = Installation(tmp_path / "state", Location(in_cluster.location.store))
+    await restore(installation)
+    known = source_file(installation.state / "cluster-ids", "store")
+    known.parent.mkdir()
+    known.write_text(json.dumps({"uid": "old", "addresses": ["kubernetes://shop/PeerAuthentication/strict"]}))
+    with pytest.raises(MeshdError, match="the cluster was created again"):
+        await create_complete_backup(installation, DEPS)
