@@ -15,6 +15,7 @@ from meshd.cli.deploy.command import deploy
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import OutputOption, emit, emit_data, print_message
 from meshd.errors import MeshdError, StartError
+from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.rollouts import RolloutRow
@@ -73,8 +74,9 @@ def status(
     """Show the state of Rollouts, and the reason for their last verdict.
 
     With --wait, exit code 0 means that the version is the stable one, and that its calls do not fail. Exit code 1 means
-    that it was rolled back or replaced, that it fails its calls, or that the wait timed out. Without --version, the
-    command follows the release that is in progress or begins within 30 seconds. Otherwise it reports the last one.
+    that it was rolled back or replaced, that it fails its calls, or that it has not started in time. Exit code 4 means
+    that it has no verdict in time, or that the control plane was lost. Without --version, the command follows the
+    release that is in progress or begins within 30 seconds. Otherwise it reports the last one.
     """
     if (wait and not name) or (not wait and (version is not None or timeout)):
         raise typer.BadParameter(
@@ -88,7 +90,10 @@ def status(
             lambda client: wait_for_verdict(client.fetch, version, timeout or math.inf), name, namespace, control
         )
         if output != "table":
-            emit_data(output, _plain(row))
+            unknown = [attrs.asdict(problem)] if isinstance(problem, Unknown) else []
+            emit_data(output, {**_plain(row), "unknown": unknown})
+        if isinstance(problem, Unknown):
+            raise UnknownResult([problem], "the release continues")
         if problem:
             raise MeshdError(problem)
         return
@@ -182,11 +187,12 @@ def wait_for_verdict(
     timeout: float,
     clock: Callable[[], float] = time.monotonic,  # noqa: TID251 - a command without Trio
     sleep: Callable[[float], None] = time.sleep,  # noqa: TID251 - a command without Trio
-) -> tuple[RolloutRow, str]:
+) -> tuple[RolloutRow, str | Unknown]:
     """Print the progress of a release until its end. Return its last state and the problem, "" after a promotion.
 
     Raises:
         MeshdError: there is no such Rollout, or the control plane does not respond.
+        UnknownResult: it has stopped responding.
     """
     # Each request leaves about 50 KiB of garbage, and a release can take hours.
     gc.enable()
@@ -202,7 +208,7 @@ def wait_for_verdict(
             row, answered = fetch(), now
         except MeshdError as error:
             if now - answered >= min(RESTART_TIMEOUT, timeout) or (printed is None and isinstance(error, StartError)):
-                raise
+                raise _final_error(error, has_answered=printed is not None) from None
         else:
             # The instances of a failed build may be removed before the next request, so its name is kept.
             if requested and version == requested:
@@ -226,8 +232,22 @@ def wait_for_verdict(
             if not _is_idle(row, version):
                 active_at = now
             if now - started >= timeout or now - active_at >= idle_timeout:
-                return row, f"the release did not finish within {idle_timeout:g} s: {_progress_text(row, version)}"
+                return row, _timeout_problem(row, version, idle_timeout)
         sleep(POLL_INTERVAL)
+
+
+def _final_error(error: MeshdError, *, has_answered: bool) -> MeshdError:
+    if has_answered and isinstance(error, StartError):
+        return UnknownResult([Unknown(str(error), "repeat this command when the control plane is back")])
+    return error
+
+
+def _timeout_problem(row: RolloutRow, version: str | None, seconds: float) -> str | Unknown:
+    """A version that runs can still get either verdict."""
+    problem = f"the release did not finish within {seconds:g} s: {_progress_text(row, version)}"
+    if _is_absent(row, version) or version in row.unready:
+        return problem
+    return Unknown(problem, "repeat this command to wait longer")
 
 
 def _version_to_follow(row: RolloutRow, unready: tuple[str, ...], *, is_due: bool) -> str | None:

@@ -425,6 +425,10 @@ class Engine:
         """Describes a filter of the current configuration that has neither loaded nor failed; "" if there is none."""
         return self._filter_state.pending_setup() if self.deps.adapters else ""
 
+    def loading_data(self) -> str:
+        """The same for the lists and keys of filters. They do not delay the readiness."""
+        return self._filter_state.pending_load()
+
     async def wait_filters(self) -> str:
         """Wait for the filters that load in the background. Returns why this proxy must not replace another, or ""."""
         return await self._filter_state.wait_setup()

@@ -43,9 +43,16 @@ class FilterStateStore:
 
     def pending_setup(self) -> str:
         """Describes an object whose ``wait_setup`` would wait; "" if there is none."""
+        return self._first_description("pending_setup")
+
+    def pending_load(self) -> str:
+        """Describes a list or a key set whose first load has neither succeeded nor failed; "" if there is none."""
+        return self._first_description("pending_load")
+
+    def _first_description(self, method: str) -> str:
         for entry in self._entries.values():
-            pending_setup = getattr(entry.value, "pending_setup", None)
-            if pending_setup is not None and (description := pending_setup()):
+            describe = getattr(entry.value, method, None)
+            if describe is not None and (description := describe()):
                 return str(description)
         return ""
 

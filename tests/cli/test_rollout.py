@@ -10,6 +10,7 @@ import pytest
 from meshd.cli.rollout import wait_for_verdict
 from meshd.errors import MeshdError, StartError
 from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow, RunningBuild
+from meshd.unknown import Unknown, UnknownResult
 
 OLD = RolloutRow("shop", "default", "shop.default.svc.cluster.local", "promoted", "v1 was promoted", "v1")
 RUNNING = attrs.evolve(OLD, phase="progressing", canary="v2", percent=10, since=1.0)
@@ -61,7 +62,9 @@ def test_the_verdict(states, version, problem):
 
 @pytest.mark.parametrize("state", [OLD, HELD, RUNNING, UNJUDGED])
 def test_the_end_of_the_time_is_no_success(state):
-    assert "did not finish within 5 s" in wait([state], "v2", 5)
+    problem = wait([state], "v2", 5)
+    assert "did not finish within 5 s" in str(problem)
+    assert isinstance(problem, Unknown) == (state is not OLD)
 
 
 def test_the_last_verdict_does_not_count_for_an_update_without_a_pod():
@@ -77,13 +80,14 @@ def test_a_version_that_has_not_started_is_named():
 
 @pytest.mark.parametrize("states", [[DOWN], [RUNNING, DOWN]])
 def test_a_lost_control_plane_is_an_error(states):
-    with pytest.raises(StartError):
+    with pytest.raises(StartError) as raised:
         wait(states)
+    assert isinstance(raised.value, UnknownResult) == (RUNNING in states)
 
 
 @pytest.mark.parametrize("state", [OLD, UNJUDGED])
 def test_the_wait_has_a_limit_only_outside_a_release(state):
-    assert "did not finish within 600 s" in wait([state], "v2")
+    assert "did not finish within 600 s" in str(wait([state], "v2"))
     assert wait([RUNNING] * 700 + [state, PROMOTED], "v2") == ""
 
 
@@ -107,7 +111,7 @@ def test_a_return_may_begin_after_the_command():
 
 
 def test_a_release_that_cannot_be_judged_has_a_limit():
-    assert "did not finish" in wait([attrs.evolve(RUNNING, blind="no sidecar")] * 700 + [PROMOTED], "v2")
+    assert "did not finish" in str(wait([attrs.evolve(RUNNING, blind="no sidecar")] * 700 + [PROMOTED], "v2"))
 
 
 def test_a_label_means_its_newest_build():

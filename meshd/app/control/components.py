@@ -420,6 +420,7 @@ def _api_context(
         machines=node_agents.workloads.rows,
         counters=_open_quotas(state, deps, publisher),
         calls=calls,
+        network=deps.network,
         health=HealthChecks(
             callbacks.check_health,
             update_metrics=callbacks.update_metrics,

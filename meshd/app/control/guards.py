@@ -1,4 +1,4 @@
-"""Connects the guards of changes with the parts of a control plane."""
+"""Tells the guards of changes, and ``meshd wait``, which proxies and calls a resource can affect."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from meshd.control.registry.status import workload_of
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.releases.rises import Scope
 from meshd.control.sources.sidecars.workloads import ORIGIN
+from meshd.control.store.absent import EVERY_EFFECT, NO_EFFECT, Effect
 from meshd.control.store.changes import Change
 from meshd.protocol.messages.calls import CallKind
 
@@ -39,6 +40,8 @@ GATEWAY_KINDS: Final = frozenset({"Gateway", "ListenerSet"})
 PROXY_KINDS: Final = frozenset({"EnvoyFilter", "Sidecar"})
 """The kinds with a ``workloadSelector``."""
 ROUTE_KINDS: Final = frozenset({"HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute"})
+NAMESPACE_KINDS: Final = ("ConfigMap", "Secret", "Telemetry", "ProxyConfig", "WasmPlugin")
+"""Other kinds that can affect the proxies of their namespace, and in the root namespace all proxies."""
 
 
 def with_guards(context: ApiContext, on_change: Callable[[Sequence[Change], str, Scope], None]) -> ApiContext:
@@ -54,9 +57,47 @@ def with_guards(context: ApiContext, on_change: Callable[[Sequence[Change], str,
         interval=lambda: report_interval(len(context.nodes)),
         scope_of=partial(_scope_of, context),
         routes=context.calls.route_reports,
+        record=context.calls,
         on_change=on_change,
     )
-    return attrs.evolve(context, guards=guards)
+    return attrs.evolve(context, guards=guards, effect_of=partial(_effect_of, context))
+
+
+def _effect_of(context: ApiContext, document: Document, proxy: ProxyAttributes) -> Effect:
+    mesh = context.publisher.mesh
+    return effect_of(document, proxy, mesh.root_namespace) if isinstance(mesh, Mesh) else EVERY_EFFECT
+
+
+def effect_of(document: Document, proxy: ProxyAttributes, root_namespace: str) -> Effect:
+    """Return the calls of a proxy that a resource can change. In doubt, these are more."""
+    if _selects_proxies(document):
+        if not _selects(document, proxy, root_namespace):
+            return NO_EFFECT
+        return Effect(inbound=True) if document.kind in INBOUND_KINDS else EVERY_EFFECT
+    if document.kind in (*WORKLOAD_POLICY_KINDS, *NAMESPACE_KINDS):
+        return EVERY_EFFECT if document.namespace in (proxy.namespace, root_namespace) else NO_EFFECT
+    if document.kind == "WorkloadIdentity" or not _is_bound_to(document, proxy):
+        return NO_EFFECT
+    hosts = {*_route_hosts(document), *ChangedResources.between((), (document,), root_namespace).hosts}
+    # A DestinationRule or a Service can also configure the inbound port of its workloads.
+    is_own = service_host(dict(proxy.labels).get("app", ""), proxy.namespace) in hosts
+    return Effect(is_own and document.kind in ("DestinationRule", "Service"), tuple(sorted(hosts)) or ("*",))
+
+
+def _is_bound_to(document: Document, proxy: ProxyAttributes) -> bool:
+    """Routes are for gateways, for sidecars, or for both."""
+    if isinstance(document.resource, VirtualService):
+        for_gateways = [name != "mesh" for name in document.resource.gateways]
+        if not document.resource.hosts:
+            # A delegate belongs to the VirtualServices that name it.
+            return True
+    elif document.kind in ROUTE_KINDS:
+        for_gateways = [
+            each.kind not in ("Service", "ServiceEntry") for each in getattr(document.resource, "parentRefs", ())
+        ]
+    else:
+        return True
+    return (proxy.kind == GATEWAY) in (for_gateways or (False,))
 
 
 def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Document]) -> Scope:

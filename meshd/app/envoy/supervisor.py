@@ -549,7 +549,9 @@ class EnvoyDataPlane:
             return WASM_LOADING
         if not self._manager.is_current:
             return self._rejections.summary or "Envoy has not accepted the configuration yet"
-        return self._rejections.translation_problem or self._manager.xds.endpoints.problem
+        return (
+            self._rejections.translation_problem or self._manager.xds.endpoints.problem or self._engine.loading_data()
+        )
 
     def expect_end(self) -> None:
         """The proxy is about to stop: an Envoy that ends now is not replaced."""

@@ -147,7 +147,7 @@ class LocalDataPlane:
         return await self._engine.wait_filters()
 
     def pending_change(self) -> str:
-        return ""
+        return self._engine.loading_data()
 
     def prepare(self, snapshot: Snapshot) -> None:
         """The engine needs no other form."""

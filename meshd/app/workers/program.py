@@ -261,17 +261,20 @@ class Worker:
         has_predecessor = opening is not None and not opening.is_set()
         if has_predecessor and (problem := await self._engine.wait_filters()):
             await self._send(messages.TakeoverFailed(problem))
-        loading = self._engine.loading_filter()
+        loading = self._loading()
         done = messages.Done(serial, self._engine.ready.reason, self._config_error, loading)
         await self._send(done)
         if loading:
             self._confirmation_scope = trio.CancelScope()
             worker_nursery.start_soon(run_job, self._confirm_filters, done, self._confirmation_scope)
 
+    def _loading(self) -> str:
+        return self._engine.loading_filter() or self._engine.loading_data()
+
     async def _confirm_filters(self, done: messages.Done, scope: trio.CancelScope) -> None:
         """Further orders do not wait for a filter. The next confirmation cancels ``scope``."""
         with scope:
-            while self._engine.loading_filter():  # noqa: ASYNC110 - the set of filters can change
+            while self._loading():  # noqa: ASYNC110 - the set of filters can change
                 await trio.sleep(FILTER_POLL_INTERVAL)
         if not scope.cancel_called:
             with suppress(ConnectionLost):

@@ -380,10 +380,7 @@ class WorkerSupervisor:
         return Readiness()
 
     def loading_filter(self) -> str:
-        if not self._engine.deps.adapters:
-            return ""
-        reasons = (worker.loading for worker in self._workers if worker.pid)
-        return self.pending_change() or next(filter(None, reasons), "")
+        return self.pending_change() if self._engine.deps.adapters else ""
 
     async def wait_filters(self) -> str:
         """Each worker waits for its own filters, and reports a failure with ``TakeoverFailed``."""
@@ -397,7 +394,7 @@ class WorkerSupervisor:
                 continue
             if worker.applied_serial < self.wanted.serial:
                 return f"worker {worker.position.index + 1} is loading the configuration"
-        return ""
+        return next((worker.loading for worker in self._workers if worker.pid and worker.loading), "")
 
     def close_revoked(self) -> None:
         """Workers do this themselves when they get the bans."""

@@ -13,7 +13,8 @@ import shlex
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -91,6 +92,8 @@ LARGE_MIB: Final = 4
 """The size in MiB from which a message says that the request takes time."""
 LONG_POLL_TIMEOUT: Final = 10
 """Seconds for one waiting request to the control plane."""
+WAIT_PAUSE: Final = 0.5
+"""Seconds between two such requests."""
 FALLBACK_HINT: Final = "use the files in its store directly"
 
 WRITE_REQUESTS: Final = ("apply", "delete", "rollback")
@@ -233,20 +236,27 @@ def findings_of(rows: Sequence[FindingRow]) -> tuple[Finding, ...]:
     return tuple(map(finding_of, rows))
 
 
-def wait_for_version(control: str, version: str, timeout: float) -> WaitResponse:
+def wait_for_version(control: str, version: str, timeout: float, resources: Collection[str] = ()) -> WaitResponse:
     """Wait until every proxy runs a version; "" means the current one.
 
     Returns:
-        The progress, when all proxies run it, when the others cannot run it, or after the timeout.
+        The progress, when all proxies run it, when the others cannot run it, or after the timeout. If ``resources``
+        are named, ``missing`` has only the parts about them.
     """
-    remaining = math.ceil(timeout)
+    deadline = time.monotonic() + timeout  # noqa: TID251 - a one-shot command has no event loop here
+    remaining = timeout
     while True:
-        seconds = min(LONG_POLL_TIMEOUT, remaining)
-        response = send_request(control, WaitResponse, "wait", WaitRequest(version, seconds))
-        # A proxy that does not run it by then has used the whole time.
-        remaining -= seconds
-        if response.done or response.is_final or remaining <= 0:
+        request = WaitRequest(version, min(LONG_POLL_TIMEOUT, math.ceil(remaining)))
+        response = send_request(control, WaitResponse, "wait", request)
+        missing = (
+            part for part in response.missing if not resources or any(name in resources for name in part.resources)
+        )
+        response = attrs.evolve(response, missing=tuple(missing))
+        remaining = deadline - time.monotonic()  # noqa: TID251
+        if (response.done and not response.missing) or response.is_final or remaining <= 0:
             return response
+        time.sleep(min(remaining, WAIT_PAUSE))  # noqa: TID251
+        remaining = max(0.0, remaining - WAIT_PAUSE)
 
 
 EDITORS: Final = ("VISUAL", "EDITOR")

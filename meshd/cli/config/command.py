@@ -39,6 +39,7 @@ from meshd.cli.options.traffic import (
 from meshd.cli.output import OutputOption, cell, emit_data, print_message, table, terminal_width
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.text import format_count, printable
+from meshd.unknown import UnknownResult
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.operator import ObjectRow, PastChange
@@ -158,8 +159,9 @@ def apply(
     editor, or the control plane's user on its machine. If systemd runs it, use `sudo`. A warning names the recent
     calls that would now fail.
 
-    Exit code 1: the control plane rejected the resources, --wait found proxies that do not run them, or --guard could
-    not finish; 3: --traffic found calls that would fail, or --guard rolled the change back; 65: the files have errors.
+    Exit code 1: the control plane rejected the resources, --wait found that they are not in force, or --guard could
+    not finish; 3: --traffic found calls that would fail, or --guard rolled the change back; 4: the result is unknown,
+    as when --guard sees too few calls; 65: the files have errors.
 
     Example: meshd apply -f routes.yaml --wait
     """
@@ -176,8 +178,12 @@ def apply(
     replay = None if traffic else replay_recent_calls(request, control)
     response = send_change(control, "apply", request)
     check_not_empty(response, paths)
+    unconfirmed = None
     try:
         finish_change(response, control, dry_run=dry_run, wait=wait, timeout=timeout)
+    except UnknownResult as error:
+        # The guard may still know that the change fails.
+        unconfirmed = error
     finally:
         if replay is not None:
             warn_of_failing_calls(replay, response, dry_run=dry_run)
@@ -187,6 +193,8 @@ def apply(
         warn_of_old_versions(request.texts)
     if response.guard:
         follow_guard(response, control)
+    if unconfirmed is not None:
+        raise unconfirmed
 
 
 def edit(
@@ -474,8 +482,10 @@ def wait(
     timeout: TimeoutOption = 60.0,
     control: shared.ControlOrConsoleOption = "",
 ) -> None:
-    """Wait until all connected proxies run a version of the configuration, or a later one.
+    """Wait until a version of the configuration, or a later one, is in force at all proxies that it concerns.
 
-    Exit code 1: some proxies do not run it in time, or reject it or a resource that it changes, or a new route is held back. The output has their names and the reason.
+    Exit code 1: it is not in force in time. A proxy rejects it, cannot load what it needs, or still runs without a
+    connection; or the last edit of a file has an error; or a new route is held back. Exit code 4: meshd cannot tell,
+    for example whether a silent proxy still runs. The output has the names and the reasons.
     """
     wait_for_proxies(control, version, timeout)

@@ -10,10 +10,10 @@ import typer
 
 from meshd.cli.clients.control import CONTROL_LIMITS, query_control_plane, resolve_control_plane
 from meshd.cli.config.client import LONG_POLL_TIMEOUT, RequestRejected, send_request
-from meshd.cli.config.output import NOT_DONE
+from meshd.cli.config.output import MAX_LISTED_PROBLEMS, NOT_DONE
 from meshd.cli.options.traffic import WOULD_FAIL
 from meshd.cli.output import print_message
-from meshd.errors import UNREACHABLE, MeshdError, StartError
+from meshd.errors import MeshdError, StartError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.operator import (
@@ -27,6 +27,7 @@ from meshd.protocol.messages.operator import (
 )
 from meshd.text import printable
 from meshd.units import KIB
+from meshd.unknown import Unknown, UnknownResult
 
 REPLAY_PERIOD: Final = 3600
 REPLAY_TIME: Final = 1.0
@@ -35,6 +36,9 @@ REPLAY_LIMITS: Final = attrs.evolve(CONTROL_LIMITS, answer=4.0, total=4.0, tries
 """A busy control plane must not delay the change for long."""
 MAX_REPLAY_SIZE: Final = 256 * KIB
 """The control plane needs more than the time of a replay to read larger files."""
+NOT_REPLAYED: Final = TrafficResponse(
+    unknown=(Unknown("the recent calls were not replayed in time", "--traffic 1h has a longer time limit"),)
+)
 SERVER_ERROR: Final = 500
 RETRY_DELAY: Final = 2.0
 MAX_RETRIES: Final = 30
@@ -49,9 +53,11 @@ def guard_seconds(duration: float) -> int:
 
 
 def replay_recent_calls(request: ChangeRequest, control: str) -> TrafficResponse:
-    """What a change would do to the calls of the last hour. A replay that fails or is late has ``left_out``."""
-    if sum(len(each.text) for each in request.texts) > MAX_REPLAY_SIZE or not request.texts:
+    """What a change would do to the calls of the last hour. A replay that fails or is late is unknown."""
+    if not request.texts:
         return TrafficResponse()
+    if sum(len(each.text) for each in request.texts) > MAX_REPLAY_SIZE:
+        return NOT_REPLAYED
     replay = TrafficRequest(REPLAY_PERIOD, request.texts, request.namespace, time_limit=REPLAY_TIME)
     try:
         service = resolve_control_plane(control, fallback_hint="", limits=REPLAY_LIMITS)
@@ -60,7 +66,7 @@ def replay_recent_calls(request: ChangeRequest, control: str) -> TrafficResponse
         # The change itself reports invalid files, and a control plane that is missing or too old.
         cause = error.__cause__
         has_failed = isinstance(cause, ServiceError) and (not cause.status or cause.status >= SERVER_ERROR)
-        return TrafficResponse(left_out=int(has_failed))
+        return NOT_REPLAYED if has_failed else TrafficResponse()
 
 
 def warn_of_failing_calls(replay: TrafficResponse, response: ChangeResponse, *, dry_run: bool) -> None:
@@ -73,6 +79,10 @@ def warn_of_failing_calls(replay: TrafficResponse, response: ChangeResponse, *, 
             print_message(f"  {printable(line)}")
         if not dry_run:
             print_message(f"to undo the change: meshd rollback {response.previous}".rstrip())
+    elif replay.unknown:
+        print_message("warning: meshd cannot tell whether recent calls would fail:")
+        for reason in replay.unknown[:MAX_LISTED_PROBLEMS]:
+            print_message(f"  {printable(str(reason))}")
     elif replay.left_out:
         print_message("not all recent calls were replayed in time; --traffic 1h has a longer time limit")
 
@@ -83,8 +93,11 @@ def follow_guard(response: ChangeResponse, control: str) -> None:
     reason = printable(result.reason)
     if result.is_resumed:
         print_message("the control plane has restarted, and the guard has continued")
-    if result.state in (GuardState.PASSED, GuardState.UNCERTAIN):
+    if result.state == GuardState.PASSED:
         print_message(f"the change stays: {reason}")
+    elif result.state == GuardState.UNCERTAIN:
+        hint = f"test it with more calls, or undo it with `meshd rollback {response.previous}`"
+        raise UnknownResult([Unknown(reason, hint)], "the change stays")
     elif result.state == GuardState.TAKEN_BACK:
         print_message(f"the change was rolled back: {reason}")
         print_message("if the change is meant to refuse these calls, apply it without --guard")
@@ -112,9 +125,9 @@ def _wait_for_end(response: ChangeResponse, control: str) -> GuardResponse:
         failures = 0
 
 
-def _lost_guard(error: StartError, response: ChangeResponse) -> StartError:
+def _lost_guard(error: StartError, response: ChangeResponse) -> UnknownResult:
     hint = f"run `meshd check`; to undo the change: meshd rollback {response.previous}"
     if isinstance(error, RequestRejected):
         problem = "the change is no longer guarded, because its control plane has stopped or was replaced"
-        return StartError(f"{problem}; {hint}", exit_code=NOT_DONE)
-    return StartError(f"the result of the guard is not known: {error}; {hint}", exit_code=UNREACHABLE)
+        return UnknownResult([Unknown(problem, hint)], "the change stays")
+    return UnknownResult([Unknown(f"the guard cannot be asked: {error}", hint)])

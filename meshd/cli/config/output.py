@@ -14,8 +14,9 @@ import typer
 
 from meshd.cli.options import parsers
 from meshd.cli.output import print_message, use_colour
-from meshd.errors import StartError
+from meshd.errors import UNREACHABLE, StartError
 from meshd.text import format_count, printable
+from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
     from meshd.config.model.findings import Finding
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 _VERSION = re.compile(r"\bresourceVersion[\"']?: *[\"']?meshd-")
 NOT_DONE = 1
+STORED = "the change is stored"
 MAX_LISTED_PROBLEMS = 5
 """The maximum number of resources or files that one output lists with a problem."""
 COLOURS = {"+": "32", "-": "31", "@": "36"}
@@ -46,7 +48,9 @@ SelectorOption = Annotated[
         help="A label selector, as in app=reviews,version!=v1.",
     ),
 ]
-WaitOption = Annotated[bool, typer.Option("--wait", help="Wait until all connected proxies run the new configuration.")]
+WaitOption = Annotated[
+    bool, typer.Option("--wait", help="Wait until the change is in force at all proxies that it concerns.")
+]
 TimeoutOption = Annotated[
     float, typer.Option("--timeout", parser=parsers.seconds, metavar="SECONDS", help="How long to wait.")
 ]
@@ -74,9 +78,22 @@ def finish_change(response: ChangeResponse, control: str, *, dry_run: bool, wait
         print_message("the change is stored, but a part of it is held back")
         raise typer.Exit(NOT_DONE)
     elif wait:
-        wait_for_proxies(control, response.version, timeout, response.changes)
-    elif any(change.action != "unchanged" for change in response.changes) and not confirmation_warnings(response):
-        print_message(f"version {response.version}")
+        # Without a confirmation, the response may have the previous version.
+        wait_for_proxies(
+            control, "" if confirmation_warnings(response) else response.version, timeout, response.changes
+        )
+        check_confirmed(response)
+    else:
+        check_confirmed(response)
+        if any(change.action != "unchanged" for change in response.changes):
+            print_message(f"version {response.version}")
+
+
+def check_confirmed(response: ChangeResponse) -> None:
+    """End with an unknown result if the control plane has not read a change back."""
+    if confirmation_warnings(response):
+        reason = Unknown("the control plane has not read it back", "`meshd history` shows whether it has done so since")
+        raise UnknownResult([reason], STORED)
 
 
 def confirmation_warnings(response: ChangeResponse) -> list[Finding]:
@@ -127,10 +144,16 @@ def send_change(control: str, path: str, request: object) -> ChangeResponse:
 
 
 def wait_for_proxies(control: str, version: str, timeout: float, changes: Sequence[ObjectChange] = ()) -> None:
-    """Wait for the proxies. Exit with 1 when some of them do not run the version, or one of its ``changes``."""
+    """Wait until a version, or its ``changes``, are in force. Exit with 1 if they are not, and with 4 if that is unknown."""
     from meshd.cli.config.client import wait_for_version
 
-    response = wait_for_version(control, version, timeout)
+    consequence = STORED if changes else ""
+    try:
+        response = wait_for_version(control, version, timeout, {change.object for change in changes})
+    except StartError as failure:
+        if not changes or failure.exit_code != UNREACHABLE:
+            raise
+        raise UnknownResult([Unknown(str(failure), "run `meshd wait` later")], consequence) from failure
     for error in response.errors:
         print_message(f"warning: this part of the store is not applied: {printable(error)}")
     for error in response.held:
@@ -138,32 +161,57 @@ def wait_for_proxies(control: str, version: str, timeout: float, changes: Sequen
     if response.held and not changes:
         print_message("a part of the store is held back, so the proxies do not run all of it")
         raise typer.Exit(NOT_DONE)
-    if response.done:
-        _check_filters_replaced(changes, response)
-        _check_parts_accepted(changes, response)
-        proxies = "the only proxy runs" if response.proxies == 1 else f"all {response.proxies} proxies run"
-        subject = proxies if response.proxies else "no proxy is connected to run"
-        print_message(f"{subject} version {response.version}")
+    _check_proxies_current(response)
+    _check_resources_applied(changes, response)
+    _check_parts_accepted(changes, response)
+    if reasons := _unknown_reasons(response):
+        raise UnknownResult(reasons, consequence)
+    proxies = "the only proxy runs" if response.proxies == 1 else f"all {response.proxies} proxies run"
+    subject = proxies if response.proxies else "no proxy is connected to run"
+    print_message(f"{subject} version {response.version}")
+
+
+def _check_proxies_current(response: WaitResponse) -> None:
+    """Exit if the control plane knows that a proxy lacks the version."""
+    from meshd.protocol.messages.operator import UNKNOWN_STATE
+
+    if not (response.done or response.waiting):
+        print_message("the control plane has not published the latest change yet: run `meshd check` to find the cause")
+        raise typer.Exit(NOT_DONE)
+    is_behind = any(each.status != UNKNOWN_STATE for each in response.waiting)
+    if not (is_behind or any(part.is_certain for part in response.missing)):
         return
     for each in response.waiting:
         print(f"{printable(each.name)} {each.status}{': ' if each.reason else ''}{printable(each.reason)}")
     if response.more:
         print(f"and {response.more} more")
-    count = len(response.waiting) + response.more
-    if not count:
-        print_message("the control plane has not published the latest change yet: run `meshd check` to find the cause")
-        raise typer.Exit(NOT_DONE)
-    total = format_count(response.proxies, "proxy", "proxies")
-    subject = f"{count} of {total} {'does' if count == 1 else 'do'} not run"
-    print_message(f"{subject} version {response.version}")
+    for part in response.missing:
+        print(printable(f"{part.proxy}: {part.problem}; {part.hint}"))
+    if is_behind:
+        count = len(response.waiting) + response.more
+        total = format_count(max(count, response.proxies), "proxy", "proxies")
+        print_message(f"{count} of {total} {'does' if count == 1 else 'do'} not run version {response.version}")
+    else:
+        print_message(f"version {response.version} is stored, but is not in force everywhere")
     raise typer.Exit(NOT_DONE)
 
 
-def _check_filters_replaced(changes: Sequence[ObjectChange], response: WaitResponse) -> None:
+def _unknown_reasons(response: WaitResponse) -> list[Unknown]:
+    hint = "run `meshd wait` later, or `meshd check` to find the cause"
+    waiting = [Unknown(printable(f"{each.name}: {each.reason}"), hint) for each in response.waiting]
+    missing = [Unknown(printable(f"{part.proxy}: {part.problem}"), printable(part.hint)) for part in response.missing]
+    more = [Unknown(f"{response.more} more proxies have not confirmed the version", hint)] if response.more else []
+    return [*waiting, *missing, *more]
+
+
+def _check_resources_applied(changes: Sequence[ObjectChange], response: WaitResponse) -> None:
     """A filter's previous version may admit the requests that the change is meant to block."""
     for change in changes:
         if change.object in response.outdated:
             print_message(f"{printable(change.object)} is stored, but its previous version still runs")
+            raise typer.Exit(NOT_DONE)
+        if change.object in response.unapplied:
+            print_message(f"{printable(change.object)} is stored, but the control plane does not apply it")
             raise typer.Exit(NOT_DONE)
 
 
@@ -172,7 +220,7 @@ def _check_parts_accepted(changes: Sequence[ObjectChange], response: WaitRespons
     changed = {change.object for change in changes}
     has_failed = False
     for part in response.rejected:
-        text = printable(f"{part.proxy} REFUSED: {part.resource}: {part.problem}")
+        text = printable(f"{part.proxy} {part.status}: {part.resource}: {part.problem}")
         if part.fails_wait or part.resource in changed:
             has_failed = True
             print(text)

@@ -84,7 +84,8 @@ def deploy(
     Several services are released one after the other, in the order of depends_on, and otherwise as given.
 
     Exit code 0 means that the file's versions serve. 1: one has failed, or had no verdict in time. 65: a service was
-    refused before any change. 69: Docker or the control plane cannot be reached.
+    refused before any change. 69: Docker or the control plane cannot be reached. 4: one of them was lost during a
+    release.
     """
     from meshd.cli.deploy import release, stack
 

@@ -17,7 +17,8 @@ from meshd.cli.deploy.probes import Prober
 from meshd.cli.deploy.project import Replica, Service
 from meshd.cli.deploy.release import RESTART_TIMEOUT, Options, Release
 from meshd.cli.output import print_message
-from meshd.errors import ConfigError, MeshdError
+from meshd.errors import ConfigError, MeshdError, StartError
+from meshd.unknown import Unknown, UnknownResult
 
 Confirm = Callable[[str], bool]
 
@@ -43,6 +44,7 @@ async def deploy(
     Raises:
         ConfigError: a service was refused, and nothing has changed.
         StartError: Docker or the control plane cannot be reached.
+        UnknownResult: one of them was lost during a release.
         MeshdError: a release has failed. The services before it stay deployed.
 
     Cancellation: all containers continue, and the control plane still decides.
@@ -73,6 +75,9 @@ async def deploy(
                 if index and isinstance(error, ConfigError):
                     # The exit code of a refusal says that nothing has changed.
                     raise MeshdError(str(error)) from error
+                if isinstance(error, StartError) and not isinstance(error, UnknownResult):
+                    reason = Unknown(str(error), "the same command finishes the job")
+                    raise UnknownResult([reason], "the containers keep running") from error
                 raise
 
 

@@ -164,11 +164,12 @@ def _print_result(text: str, notes: Sequence[str], outside: int) -> None:
 
 def print_changes(response: ChangeResponse) -> None:
     """Tell the user about the changed policies."""
-    from meshd.cli.config.output import confirmation_warnings, show_findings
+    from meshd.cli.config.output import check_confirmed, confirmation_warnings, show_findings
 
     for change in response.changes:
         print_message(f"{printable(change.object)} {change.action}")
     show_findings(confirmation_warnings(response))
+    check_confirmed(response)
 
 
 @app.command()

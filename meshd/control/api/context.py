@@ -10,6 +10,7 @@ import trio
 
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.yaml.document import Document
 from meshd.control.api.operator.credentials import OperatorAuthenticator
 from meshd.control.api.proxy.handlers import PollLimits, SecretCheck, SecretLookup
 from meshd.control.api.requests import Refusal, Routes
@@ -26,7 +27,9 @@ from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.proxies import Nodes
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.sources.sidecars.workloads import Workload
+from meshd.control.store.absent import EVERY_EFFECT, Effect
 from meshd.control.store.apply import ConfigurationChanger
+from meshd.net.abc import Network
 from meshd.net.token_bucket import Rate
 from meshd.protocol.messages.health import HealthResponse, Line
 from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, GoneContainer, NodeStatus
@@ -167,6 +170,10 @@ class ApiContext:
     """Changes the configuration for operators."""
     guards: ChangeGuards | None = None
     """Watches the calls after these changes."""
+    effect_of: Callable[[Document, ProxyAttributes], Effect] = lambda _document, _proxy: EVERY_EFFECT
+    """Returns the calls of a proxy that a resource can change."""
+    network: Network | None = None
+    """Connects to the sidecars of this machine, to find out whether they still run."""
     check_secrets: SecretCheck | None = None
     review: AccountTokenReview | None = None
     """Finds the owner of a service account token. None: no such tokens are accepted."""

@@ -23,7 +23,7 @@ from meshd.certs.spiffe.id import SpiffeId
 from meshd.control.graph.builder import CallReports
 from meshd.control.peers.client import MAX_RESPONSE_SIZE, PeerClient
 from meshd.control.peers.messages import EXCHANGE_PATH, ExchangeRequest, ExchangeResponse, GraphReport, PeerProxy
-from meshd.control.peers.table import Peer, Peers
+from meshd.control.peers.table import LOSS_TIMEOUT, Peer, Peers
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason, scope_of
 from meshd.errors import MeshdError
@@ -198,6 +198,9 @@ class PeerExchange:
                 await trio.sleep(EXCHANGE_INTERVAL)
         self._links.remove(link)
         self._publish()
+        if _identity(link.peer) in map(_identity, self.peers.lost):
+            now = trio.current_time()
+            self.nodes.note_lost((_node_of(proxy, now) for proxy in link.proxies), LOSS_TIMEOUT + GRACE_PERIOD)
 
     async def _try_exchange(self, link: Link) -> None:
         try:

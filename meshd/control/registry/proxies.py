@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import math
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import attrs
@@ -116,6 +116,9 @@ class Nodes:
         self.is_from_backup = False
         """Whether the restored proxies may have left long ago. Those that do not return are then not missed."""
         self._returns_end = -math.inf
+        self.started = wall_clock()
+        self.has_stored_registrations = False
+        """Whether the previous process has left its registrations."""
         self._restored_trust_domains: set[str] = set()
         self._restored: set[NodeKey] = set()
         self.home = ""
@@ -262,6 +265,22 @@ class Nodes:
     def expect_returns(self) -> None:
         """Begin the time in which the running proxies find this process."""
         self._returns_end = trio.current_time() + RETURN_PERIOD
+
+    @property
+    def may_lack_proxies(self) -> bool:
+        """Whether proxies may run that have not registered since the start, and that are not in the file."""
+        return trio.current_time() < self._returns_end and (self.is_from_backup or not self.has_stored_registrations)
+
+    def stranded(self) -> list[Node]:
+        """The proxies of other control planes that are connected to none."""
+        return [node for node in self._only_remote() if node.key not in self.remote_connected]
+
+    def note_lost(self, nodes: Iterable[Node], seconds: float) -> None:
+        """These proxies have not registered anywhere in the seconds since their control plane was lost."""
+        for node in nodes:
+            if node.key not in self._nodes and node.key not in self.remote:
+                self.silent.note(node, self._wall_clock() - seconds)
+        self._remove_without_pods(self._pods)
 
     def distrust_restored(self) -> None:
         """Proxies may have joined another control plane since the registrations were stored."""
@@ -564,7 +583,9 @@ class NodeFile:
 
         Call this inside trio, before ``run``.
         """
-        saved = load_or_set_aside(self._path, tuple[SavedNode, ...], MAX_FILE_SIZE, lenient=False) or ()
+        stored = load_or_set_aside(self._path, tuple[SavedNode, ...], MAX_FILE_SIZE, lenient=False)
+        self._nodes.has_stored_registrations = stored is not None
+        saved = stored or ()
         self._nodes.is_from_backup = self._path.with_name(RESTORED_MARK).exists()
         self._nodes.expect_returns()
         for each in saved:

@@ -14,6 +14,7 @@ import attrs
 import trio
 
 from meshd.config.model.hosts import matches_pod_of_proxy, service_aliases, service_host
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.autosave import Write, encode_json, save_on_change
 from meshd.control.registry.pods import is_injected
 from meshd.control.registry.status import Node, NodeKey, status_row, workload_of
@@ -49,6 +50,22 @@ class SilentProxy:
     """When the control plane began to miss it. After a sleep of the machine, this is long after ``since``."""
     targets: tuple[Target, ...] = ()
     """Where Prometheus has found it."""
+    labels: tuple[tuple[str, str], ...] = ()
+    """Those by which resources select it."""
+    current_until: float = 0.0
+    """It has every change before this time; 0 if that is ``since``."""
+    local_place: tuple[tuple[str, int], ...] = ()
+    """Where it has accepted calls, if that was on the control plane's machine."""
+
+    @property
+    def scope(self) -> ProxyAttributes | None:
+        """Enough of its scope to tell which resources select it; None if its labels were not stored."""
+        if not self.labels:
+            return None
+        is_gateway = self.node.kind == "gateway"
+        return ProxyAttributes(
+            kind="gateway" if is_gateway else "sidecar", namespace=self.node.namespace, labels=self.labels
+        )
 
     @property
     def listed_since(self) -> float:
@@ -131,6 +148,9 @@ class SilentNodes:
             (node.workload,) if is_injected(node.workload) else (),
             self._wall_clock(),
             tuple(proxy_targets((node,))),
+            node.scope.labels,
+            node.current_until(trio.current_time(), self._wall_clock()),
+            (node.local_place,) if node.local_place else (),
         )
         self._prune()
         self._notify()

@@ -17,9 +17,11 @@ from meshd.control.registry.pods import PodLabels
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.errors import ProblemKind
 from meshd.grouping import grouped
+from meshd.net.address import is_loopback
 from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.messages.operator import GraphNode
+from meshd.protocol.messages.problems import KEYS_OF, PREVIOUS_LIST_ACTIVE
 from meshd.protocol.messages.proxy import AbsentNode, EjectingNode, NodeStatus, PollStatus, StartingNode, StuckNode
 from meshd.protocol.messages.reports import (
     NO_EJECTIONS,
@@ -41,6 +43,9 @@ RENEWALS_PER_TTL = 3
 
 AGENT_TIMEOUT = 15.0
 """Node agents always have a waiting request. After this many seconds without one, an agent is not connected."""
+
+MAX_COMPILE_TIME = 5.0
+"""Seconds from a change until the control plane notices that a proxy lacks it."""
 
 LEFT_OUT = "MD0090"
 HELD_BACK = "MD0091"
@@ -103,7 +108,9 @@ class Node:
     problems: ProblemReport = ProblemReport()
     """The resources that it cannot apply completely, from its last report."""
     rejected_since: Mapping[ReportedProblem, float] = attrs.field(factory=dict, kw_only=True)
-    """trio's clock: when it has first reported each of the parts in ``problems`` that it rejects."""
+    """trio's clock: when it has first reported each of the parts in ``problems`` that it rejects or cannot load."""
+    unserved_since: Mapping[str, float] = attrs.field(factory=dict, kw_only=True)
+    """The same for the ``certificates`` with a problem, by name."""
     differences: DifferenceReport = attrs.field(default=DifferenceReport(), kw_only=True)
     """The resources that have another effect because it runs Envoy, from its last report."""
     recording_problem: str = attrs.field(default="", kw_only=True)
@@ -160,8 +167,25 @@ class Node:
     def record_problems(self, problems: ProblemReport, now: float) -> None:
         """Take the problems of a report (trio's clock)."""
         self.problems = problems
-        rejected = [row for row in problems.rows if row.kind == ProblemKind.NOT_APPLIED]
+        rejected = [row for row in problems.rows if _is_not_in_force(row)]
         self.rejected_since = {row: self.rejected_since.get(row, now) for row in rejected}
+
+    def record_certificates(self, certificates: CertificateReport, now: float) -> None:
+        """Take the certificates of a report (trio's clock)."""
+        self.certificates = certificates
+        unserved = (row.name for row in certificates.rows if row.problem)
+        self.unserved_since = {name: self.unserved_since.get(name, now) for name in unserved}
+
+    @property
+    def local_place(self) -> tuple[str, int] | None:
+        """Where it accepts calls, if it has connected from the control plane's machine."""
+        address = self.workload.registration.address
+        is_local = self.last_seen and not self.via and self.workload.serves and is_loopback(address)
+        return (address, self.workload.place[1]) if is_local else None
+
+    def current_until(self, now: float, wall_time: float) -> float:
+        """Return the wall-clock time before which it has got every change. ``now`` is ``wall_time`` on trio's clock."""
+        return min(self.last_seen, wall_time - (now - self.behind_since) - MAX_COMPILE_TIME)
 
     def compare_version(self, version: str, now: float) -> None:
         """Record whether it runs ``version``, which is its newest configuration now (trio's clock)."""
@@ -187,6 +211,14 @@ class Node:
             self.duplicate_at = now
         self.moved_from, self.previous_connection, self.moved_at = before, last, now
         return self.duplicate_at == now and now - duplicate_at >= ttl
+
+
+def _is_not_in_force(row: ReportedProblem) -> bool:
+    """Whether a problem means that a resource is rejected, or lacks what it needs."""
+    if row.kind == ProblemKind.RESOURCE:
+        return PREVIOUS_LIST_ACTIVE not in row.problem
+    is_without_keys = row.kind == ProblemKind.NEEDED_SERVICE and row.key.startswith(KEYS_OF)
+    return is_without_keys or row.kind in (ProblemKind.NOT_APPLIED, ProblemKind.PREVIOUS_CODE)
 
 
 def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None) -> ProxyAttributes:

@@ -29,6 +29,7 @@ from meshd.control.api.requests import Refusal
 from meshd.control.audit import AuditWriteError
 from meshd.control.autosave import save_json
 from meshd.control.graph.builder import HOUR, MINUTE, CallReports
+from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.graph.routes import RouteReports
 from meshd.control.health.lines import first_details, report
 from meshd.control.releases.causes import CallGraph
@@ -44,8 +45,10 @@ from meshd.errors import MeshdError
 from meshd.grouping import grouped
 from meshd.incremental.persistent import difference
 from meshd.net.writes import run_write
+from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.health import CONTROL, OK, TRAFFIC, WARNING, Line
-from meshd.protocol.messages.operator import GuardResponse, GuardState
+from meshd.protocol.messages.operator import ChangeRequest, GuardResponse, GuardState
+from meshd.protocol.messages.proxy import read, write
 from meshd.text import first_names
 from meshd.units import MIB
 
@@ -55,6 +58,9 @@ WATCH_PERIOD: Final = 2 * MINUTE
 """How long the calls after a change without a guard are compared."""
 ONSET_REPORTS: Final = 4
 """Failures that begin more than this number of report intervals after such a change have another cause."""
+REPLAY_TIME: Final = 5.0
+"""Seconds for the replay before a guarded change. The most frequent calls come first."""
+BAD_REQUEST: Final = 400
 MAX_WATCHES: Final = 10
 PAUSE_PER_ACCOUNT: Final = 0.002
 """Seconds. In a large graph, baselines take long, so changes within this pause count as one."""
@@ -106,11 +112,18 @@ class Guard:
     is_resumed: bool = False
     is_read_back: bool = True
     """Whether the control plane has seen the change in its store. The watch of a cluster can be late."""
+    prediction: str = ""
+    """The recorded calls that fail with the change."""
 
     def after(self, state: str, reason: str, now: float) -> Guard:
         """Return the guard that has ended in this state."""
         watch = attrs.evolve(self.watch, baselines=(), routes=())
         return attrs.evolve(self, watch=watch, state=state, reason=reason, ended=now)
+
+    @property
+    def has_expired(self) -> bool:
+        """Whether it has ended without a result, because its control plane did not run."""
+        return self.ended > self.watch.ends + MAX_INTERRUPTION
 
     def differing(self, digests: Mapping[str, str]) -> list[str]:
         """Return the names of the texts that are not as the change has written them."""
@@ -158,6 +171,8 @@ class ChangeGuards:
     scope_of: Callable[[Sequence[Document], Sequence[Document]], Scope]
     """Returns the calls that a change from some resources to others can affect."""
     routes: RouteReports
+    record: RecordedCallsApi | None = attrs.field(default=None, kw_only=True)
+    """The calls that are replayed before a guarded change."""
     on_change: Callable[[Sequence[Change], str, Scope], None] = lambda _changes, _previous, _scope: None
     """Gets the history, its version before the last changes, and their scope."""
     _guards: dict[str, Guard] = attrs.field(factory=dict, init=False)
@@ -175,9 +190,11 @@ class ChangeGuards:
         return [each for each in self._guards.values() if each.state == GuardState.WATCHING]
 
     async def guard(
-        self, change: Callable[[], Awaitable[ChangeResult]], seconds: float, operator: Operator
+        self, change: Callable[[], Awaitable[ChangeResult]], seconds: float, operator: Operator, prediction: str = ""
     ) -> tuple[ChangeResult, str]:
         """Make a change, and guard it. Return its result, and the ID of the guard; "" if nothing has changed.
+
+        ``prediction`` is the result of ``predict``.
 
         Raises:
             ChangeNotPossible: too many guards run. Otherwise as ``change``.
@@ -189,10 +206,24 @@ class ChangeGuards:
         # A disconnect between the write and the start of the guard would leave the change without one.
         with trio.move_on_after(CHANGE_TIMEOUT, shield=True):
             result = await change()
-            return result, await self._start(result, seconds, operator) if result.plan.texts else ""
-        raise Refusal(503, "not_ready", "the change took too long, and has no guard: check with `meshd history`")
+            return result, await self._start(result, seconds, operator, prediction) if result.plan.texts else ""
+        raise Refusal(503, "uncertain", "the change took too long, and has no guard: check with `meshd history`")
 
-    async def _start(self, result: ChangeResult, seconds: float, operator: Operator) -> str:
+    async def predict(self, request: ChangeRequest) -> str:
+        """Return the recent calls that would fail with a change; "" if none is known."""
+        if self.record is None:
+            return ""
+        replay = TrafficRequest(int(HOUR), request.texts, request.namespace, time_limit=REPLAY_TIME)
+        try:
+            body = (await self.record.answer(write(replay))).body
+        except MeshdError:
+            # The change itself reports invalid files.
+            return ""
+        response = read(TrafficResponse, body, limit=len(body))
+        lines = [line.strip() for line in response.text.splitlines()]
+        return "; ".join(first_details(lines)) if response.failing else ""
+
+    async def _start(self, result: ChangeResult, seconds: float, operator: Operator, prediction: str) -> str:
         plan = result.plan
         steps = [step for step in plan.steps if step.action is not Action.UNCHANGED]
         old, new = (
@@ -202,7 +233,7 @@ class ChangeGuards:
         watch = await self._begin_watch(result.previous, self.scope_of(old, new), seconds)
         watch = attrs.evolve(watch, routes=await self._route_baselines(watch))
         texts = {name: (plan.expected.get(name, ""), digest_of(text)) for name, text in plan.texts.items()}
-        guard = Guard(token_hex(8), self.name(), operator.name, watch, texts)
+        guard = Guard(token_hex(8), self.name(), operator.name, watch, texts, prediction=prediction)
         guard = attrs.evolve(guard, is_read_back=not guard.differing(self.changer.deps.content().digests))
         self._audit("guard_started", guard, seconds=seconds)
         await self._store(guard)
@@ -385,13 +416,11 @@ class ChangeGuards:
             await self._end(guard, GuardState.REPLACED, f"a later change has replaced {first_names(changed)}")
         elif now > watch.ends + MAX_INTERRUPTION:
             reason = "the control plane did not run until long after the end of the guard, so the change stays in force"
-            await self._end(guard, GuardState.FAILED, reason)
+            await self._end(guard, GuardState.FAILED if guard.failing_since else GuardState.UNCERTAIN, reason)
         elif guard.failing_since:
             await self._take_back(guard)
         elif reasons := await self._problems(guard):
-            guard = attrs.evolve(guard, reason="; ".join(first_details(reasons)), failing_since=now)
-            await self._store(guard)
-            await self._take_back(guard)
+            await self._fail(guard, "; ".join(first_details(reasons)))
         elif now >= watch.ends + self.interval():
             # The reports about the last seconds have arrived.
             results: list[Result] = []
@@ -399,8 +428,29 @@ class ChangeGuards:
                 results += [view.compare(each, watch.started) for each in baselines]
                 await trio.lowlevel.checkpoint()
             summary = summarize(results, watch.scope, self._gaps(guard))
-            state = GuardState.PASSED if summary.verdict is Verdict.GOOD else GuardState.UNCERTAIN
-            await self._end(guard, state, summary.reason)
+            is_good = summary.verdict is Verdict.GOOD
+            if guard.prediction and not (is_good and self._have_all_succeeded(watch)):
+                await self._fail(guard, f"calls of the last hour would fail with it: {guard.prediction}")
+            else:
+                await self._end(guard, GuardState.PASSED if is_good else GuardState.UNCERTAIN, summary.reason)
+
+    async def _fail(self, guard: Guard, reason: str) -> None:
+        guard = attrs.evolve(guard, reason=reason, failing_since=self.wall_clock())
+        await self._store(guard)
+        await self._take_back(guard)
+
+    def _have_all_succeeded(self, watch: Watch) -> bool:
+        """Whether each kind of calls that has succeeded before a change did so again. That refutes a prediction."""
+        assert self.record is not None
+        # The first report after the change also has earlier calls.
+        repeated_after = watch.started + 2 * self.interval()
+        return all(
+            each.last >= repeated_after
+            for each in self.record.record.since(watch.started - HOUR)
+            if each.kind.status < BAD_REQUEST
+            and not each.kind.refused
+            and (each.kind.gateway or watch.scope.includes("", each.kind.service))
+        )
 
     def _gaps(self, guard: Guard) -> Iterator[str]:
         """Yield what a guard could not observe."""
@@ -563,7 +613,7 @@ class ChangeGuards:
                 # Its author may have disconnected, and rely on a policy that is no longer in force.
                 hint = "correct the change, or apply it without --guard if it is meant to refuse these calls"
                 yield Line(CONTROL, WARNING, f"a guard has rolled back {subject}", (guard.reason,), hint)
-            elif guard.state == GuardState.FAILED and now < guard.ended + REPORT_PERIOD:
+            elif (guard.state == GuardState.FAILED or guard.has_expired) and now < guard.ended + REPORT_PERIOD:
                 hint = f"if calls fail, correct the change, or use `meshd rollback {guard.watch.previous}`"
                 yield Line(CONTROL, WARNING, f"the guard of {subject} has failed", (guard.reason,), hint)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import attrs
 import trio
@@ -14,20 +14,23 @@ from meshd.config.documents.version import VERSION_LENGTH
 from meshd.config.kinds.aliases import kinds_named
 from meshd.config.model.findings import HELD_BACK, KEPT_WITHOUT_FILE
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document, Key
 from meshd.control.api.operator.credentials import check_role
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role, RoleGuard
 from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Response, Routes
-from meshd.control.publisher import Publisher
-from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import Node, absence_reason, sync_status
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
-from meshd.control.store.history import VersionHistory
-from meshd.control.store.plan import ChangeNotPossible, ConcurrentChange, NotWritable, StoreContent, StoreView
-from meshd.errors import MeshdError, ProblemKind
+from meshd.control.store.plan import (
+    ChangeNotPossible,
+    ConcurrentChange,
+    NotWritable,
+    StoreContent,
+    StoreView,
+    UncertainWrite,
+)
+from meshd.control.store.waiting import CONTROL_PLANE, RolloutWaiter
+from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import (
     MAX_UPLOAD_SIZE,
     ChangeRequest,
@@ -42,20 +45,12 @@ from meshd.protocol.messages.operator import (
     ObjectsResponse,
     RejectedPart,
     RollbackRequest,
-    WaitingProxy,
     WaitRequest,
-    WaitResponse,
 )
-from meshd.protocol.messages.problems import SUBJECTS
-from meshd.protocol.messages.proxy import PollStatus, read, write
-from meshd.units import SECONDS
+from meshd.protocol.messages.proxy import read, write
 
-CHECK_INTERVAL: Final = 0.1 * SECONDS
-CHECK_PAUSE_FACTOR: Final = 20
-"""After a slow check, the next one starts after this multiple of its duration."""
 MAX_WAIT: Final = 20
 """The longest wait of one request in seconds."""
-MAX_LISTED_WAITING: Final = 50
 MAX_LISTED_ERRORS: Final = 10
 MAX_RESOURCE_TEXTS: Final = 100
 """The number of resources up to which the response to a change contains their texts."""
@@ -64,97 +59,6 @@ HINTS: Final[Mapping[str, str]] = {
     "refused": "fix the errors, or apply the change anyway with --force",
     "conflict": "`meshd history` shows the latest changes and their authors",
 }
-
-
-@attrs.frozen
-class FailedFilter:
-    """An Adapter with its problem at one proxy. ``is_outdated``: its previous code still runs there."""
-
-    resource: str
-    text: str
-    is_outdated: bool
-
-
-@attrs.frozen
-class RolloutWaiter:
-    """Finds out whether every proxy runs the present configuration, and which proxies do not."""
-
-    history: VersionHistory
-    nodes: Nodes
-    version_of: Callable[[Node], str]
-    """Returns the version that a proxy should run now, "" if it should keep its present one."""
-    publisher: Publisher[Any, ProxyAttributes]
-    published: Callable[[], bool]
-    """Returns whether the whole content of the store is published."""
-
-    async def wait(self, request: WaitRequest) -> WaitResponse:
-        """Wait until all proxies run the version, another version replaces it, or the time is over.
-
-        Raises:
-            ChangeNotPossible: the version does not exist.
-        """
-        if request.version and self.history.recorded.find(request.version) is None:
-            raise _no_version(f"there is no version {request.version!r:.80}")
-        with trio.move_on_after(min(request.seconds, MAX_WAIT)):
-            while True:
-                await self.publisher.catch_up(node.scope for node in self.nodes)
-                started = trio.current_time()
-                response = self._check()
-                if response.done or response.is_final:
-                    return response
-                await trio.sleep(max(CHECK_INTERVAL, CHECK_PAUSE_FACTOR * (trio.current_time() - started)))
-        return self._check()
-
-    def _check(self) -> WaitResponse:
-        waiting = tuple(self._waiting())
-        done = not waiting and self.published() and self.history.settled
-        more = max(0, len(waiting) - MAX_LISTED_WAITING)
-        return WaitResponse(self.history.version, done, len(self.nodes), waiting[:MAX_LISTED_WAITING], more)
-
-    def failed_filters(self) -> list[FailedFilter]:
-        """A proxy confirms a version even if a filter cannot load, and its previous code or settings stay active."""
-        failures: dict[str, FailedFilter] = {}
-        for node in self.nodes:
-            for row in node.problems.rows:
-                if row.kind in SUBJECTS or not row.key.startswith("Adapter "):
-                    continue
-                # `--wait` fails for previous code, so no other problem may hide that.
-                if row.key not in failures or not failures[row.key].is_outdated:
-                    text = f"{row.key} at {node.full_name}: {row.problem}"
-                    failures[row.key] = FailedFilter(row.key, text, row.kind == ProblemKind.PREVIOUS_CODE)
-        return list(failures.values())
-
-    def rejected_parts(self, version: str) -> tuple[RejectedPart, ...]:
-        """Return each rejected resource with one of its proxies. ``version``: the change to judge, "" for the last one."""
-        recorded = self.history.recorded
-        index = recorded.find(version or recorded.version)
-        if index is None:
-            return ()
-        change = recorded.changes[index]
-        changed = {name for _, name in change.objects}
-        published_at = self.history.published_at(change.version)
-        parts: dict[str, RejectedPart] = {}
-        for node in self.nodes:
-            for row, since in node.rejected_since.items():
-                # A proxy often knows only its listener or cluster, and not the resource that it rejects.
-                fails_wait = row.key in changed or since >= published_at
-                if row.key not in parts or fails_wait:
-                    parts[row.key] = RejectedPart(node.full_name, row.key, row.problem, fails_wait)
-        return tuple(sorted(parts.values(), key=lambda part: not part.fails_wait)[:MAX_LISTED_WAITING])
-
-    def _waiting(self) -> Iterator[WaitingProxy]:
-        for node in self.nodes:
-            name = node.full_name
-            status_report = node.status or PollStatus()
-            status = sync_status(status_report, self.version_of(node))
-            if reason := absence_reason(node, trio.current_time(), self.nodes.limits.ttl):
-                # It returns, or is silent within seconds. Then the others decide.
-                yield WaitingProxy(name, "UNKNOWN", reason)
-            elif status != "SYNCED":
-                # The change that is being compiled may be the correction.
-                is_pending = self.publisher.is_pending(node.scope)
-                held_back = "" if is_pending else self.publisher.deviation(node.scope).held_back
-                yield WaitingProxy(name, "HELD_BACK" if held_back else status, held_back or status_report.reason)
 
 
 Operation = Callable[[bytes, Operator], Awaitable[object]]
@@ -209,6 +113,8 @@ class ChangeApi:
             raise Refusal(400, error.code, str(error), hint=HINTS.get(error.code, "")) from error
         except ConcurrentChange as error:
             raise Refusal(400, "conflict", str(error)) from error
+        except UncertainWrite as error:
+            raise Refusal(400, "uncertain", str(error)) from error
         except NotWritable as error:
             raise Refusal(400, "not_writable", str(error)) from error
 
@@ -251,7 +157,7 @@ class ChangeApi:
         if not request.guard or request.dry_run:
             return await self._change_response(await change(), options)
         assert self.guards is not None
-        result, guard = await self.guards.guard(change, request.guard, operator)
+        result, guard = await self.guards.guard(change, request.guard, operator, await self.guards.predict(request))
         return attrs.evolve(await self._change_response(result, options), guard=guard)
 
     async def _guard(self, body: bytes, _: Operator) -> GuardResponse:
@@ -332,10 +238,12 @@ class ChangeApi:
         await self.changer.wait_ready()
         started = trio.current_time()
         # Another control plane may have written a version that this one has not seen yet.
-        if not request.version or self.rollout.history.recorded.find(request.version) is None:
+        if not request.version or self.changer.history.recorded.find(request.version) is None:
             await self.changer.catch_up(MAX_WAIT)
+        if request.version and self.changer.history.recorded.find(request.version) is None:
+            raise _no_version(f"there is no version {request.version!r:.80}")
         seconds = min(request.seconds, MAX_WAIT) - int(trio.current_time() - started)
-        response = await self.rollout.wait(attrs.evolve(request, seconds=max(seconds, 0)))
+        response = await self.rollout.wait(max(seconds, 0))
         pending = self.changer.deps.pending()
         if not request.version and pending is not None and trio.current_time() >= started + MAX_WAIT:
             response = attrs.evolve(response, done=False)
@@ -348,8 +256,19 @@ class ChangeApi:
         listed = (*causes[:MAX_LISTED_ERRORS], *kept[:MAX_LISTED_ERRORS], *(failure.text for failure in filters))
         outdated = tuple(failure.resource for failure in filters if failure.is_outdated)
         rejected = self.rollout.rejected_parts(request.version)
+        if not request.version:
+            edits = self.changer.invalid_edits()[:MAX_LISTED_ERRORS]
+            rejected += tuple(
+                RejectedPart(CONTROL_PLANE, name, "its last edit has an error", fails_wait=True) for name in edits
+            )
         return attrs.evolve(
-            response, errors=listed, outdated=outdated, rejected=rejected, held=tuple(held[:MAX_LISTED_ERRORS])
+            response,
+            errors=listed,
+            outdated=outdated,
+            rejected=rejected,
+            held=tuple(held[:MAX_LISTED_ERRORS]),
+            unapplied=tuple(sorted({error.resource for error in errors if error.code != KEPT_WITHOUT_FILE} - {""})),
+            missing=await self.rollout.missing_parts(request.version),
         )
 
     async def _change_response(self, done: ChangeResult, options: ChangeOptions) -> ChangeResponse:

@@ -107,6 +107,10 @@ class NotWritable(MeshdError):
     """The store rejects writes: it is read-only, or full."""
 
 
+class UncertainWrite(NotWritable):
+    """A write has failed, but may have taken effect."""
+
+
 class WritableStore(Protocol):
     """The writing side of a store."""
 

@@ -15,6 +15,7 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
 import attrs
@@ -355,6 +356,8 @@ def _compile(rule: TokenRule, context: FilterContext) -> _Rule:
                 outages=deps.outages,
             ),
         )
+        if not rule.keys_cluster:
+            context.kept.find(("first", *key), partial(source.preload, rule.timeout), lambda stop: stop())
     inline_keys = read_keys(json.loads(rule.keys)) if rule.keys else ()
     return _Rule(rule, inline_keys, source, frozenset(map(audience, rule.audiences)))
 

@@ -1,6 +1,8 @@
 """Fetches and refreshes the public keys (JWKS) of a token issuer.
 
-Theory of operation. The first token starts the load. After that, the keys are loaded again in the background every
+Theory of operation. The load begins with the first configuration that names the issuer, so that its errors appear
+without any request. Only a request can load keys through a cluster, so there the first token starts it. After that,
+ the keys are loaded again in the background every
 ``REFRESH_INTERVAL``, while requests use the existing keys. Existing keys remain active until new ones are loaded, so a failure
 of the issuer's server locks no user out for ``MAX_AGE``. If a token names an unknown key, its request waits for another load, because
 issuers change keys without notice. Clients could send any number of unknown names, so this happens at most every
@@ -12,7 +14,10 @@ from __future__ import annotations
 import json
 import logging
 import math
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from itertools import count
 from string import punctuation
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlsplit
@@ -21,7 +26,7 @@ import trio
 
 from meshd.certs.jwt.keys import Key, read_keys
 from meshd.certs.tls.clients import client_context
-from meshd.errors import ConfigError, MeshdError
+from meshd.errors import ConfigError, MeshdError, ProblemKind, RuntimeProblem
 from meshd.masking import mask_url
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import MAX_REDIRECTS, ServiceClient
@@ -30,6 +35,7 @@ from meshd.net.clock_jumps import MIN_CLOCK_JUMP
 from meshd.net.http.client import ClientResponse
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.copies import SavedCopy
+from meshd.protocol.messages.problems import KEYS_OF
 from meshd.request.exchange import Exchange, Subrequest
 from meshd.units import MINUTES, SECONDS
 
@@ -87,6 +93,50 @@ class KeySource:
         """The wall clock minus Trio's clock at the last request."""
         self._failures = 0
         self._loaded: trio.Event | None = None
+        self._is_preloading = False
+        self._is_reported = False
+
+    def pending_load(self) -> str:
+        """See ``FilterStateStore.pending_load``."""
+        return f"{KEYS_OF}{self._issuer} are loading" if self._is_preloading and not self.keys else ""
+
+    def preload(self, time_limit: float) -> Callable[[], None]:
+        """Load the first keys in the background, until that succeeds. Returns a function that ends this."""
+        self._is_preloading = True
+        stop = self._deps.tasks.start(partial(self._preload, time_limit))
+
+        def end() -> None:
+            stop()
+            self._is_preloading = False
+            self._report("")
+
+        return end
+
+    async def _preload(self, time_limit: float) -> None:
+        """A failure here changes nothing for tokens, because the issuer may start before the first one arrives."""
+        for attempt in count(1):
+            try:
+                jwks, keys = await self._download(None, time_limit)
+            except MeshdError as error:
+                if not self.keys and self._copy.read(MAX_JWKS_SIZE) is None:
+                    self._report(mask_url(str(error)))
+            else:
+                now = trio.current_time()
+                self._last_fetch, self.next_fetch = now, now + self._refresh
+                self._clock_offset = self._deps.wall_clock() - now
+                self._adopt(jwks, keys)
+            finally:
+                self._is_preloading = False
+            if not self.keys:
+                await trio.sleep(RETRY_BACKOFF.bound(attempt))
+            if self.keys:
+                return
+
+    def _report(self, problem: str) -> None:
+        if problem or self._is_reported:
+            name, self._is_reported = KEYS_OF + self._issuer, bool(problem)
+            text = problem and f"{name}: {problem}"
+            self._deps.report_problem(RuntimeProblem(ProblemKind.NEEDED_SERVICE, name, text, self._url or name))
 
     def is_due(self, now: float) -> bool:
         """Whether the keys must be loaded again. They also age while the machine sleeps and Trio's clock stands still."""
@@ -161,7 +211,7 @@ class KeySource:
         if self._outages is None:
             await self._load(exchange, time_limit)
             return
-        name = f"the keys of {self._issuer}"
+        name = KEYS_OF + self._issuer
         dependency, problem = self._outages.begin(name, self._last_fetch, optional=bool(self.keys)), ""
         try:
             problem = await self._load(exchange, time_limit)
@@ -171,14 +221,7 @@ class KeySource:
     async def _load(self, exchange: Exchange | None, time_limit: float) -> str:
         """Return why the keys cannot be loaded, "" after a success."""
         try:
-            with trio.move_on_after(time_limit) as scope:
-                url = self._url or await self._discover(exchange, time_limit)
-                jwks = await self._get_json(exchange, url, time_limit)
-                keys = read_keys(jwks)
-                if not keys:
-                    raise ConfigError("the response contains no usable public key", origin=url)
-            if scope.cancelled_caught:
-                raise ConfigError(f"no response within {time_limit:g} s", origin=self._url or self._issuer)
+            jwks, keys = await self._download(exchange, time_limit)
         except MeshdError as error:
             self._failures += 1
             self._failed.inc()
@@ -191,12 +234,28 @@ class KeySource:
                 message = "cannot load the keys of an issuer; the known keys are too old, so its tokens are rejected"
             _log.warning(message, extra={"issuer": self._issuer, "url": self._url, "reason": str(error)})
             return mask_url(str(error))
+        self._adopt(jwks, keys)
+        return ""
+
+    async def _download(self, exchange: Exchange | None, time_limit: float) -> tuple[Any, tuple[Key, ...]]:
+        """Return the key set and its usable keys. Raises ``MeshdError``."""
+        with trio.move_on_after(time_limit) as scope:
+            url = self._url or await self._discover(exchange, time_limit)
+            jwks = await self._get_json(exchange, url, time_limit)
+            keys = read_keys(jwks)
+            if not keys:
+                raise ConfigError("the response contains no usable public key", origin=url)
+        if scope.cancelled_caught:
+            raise ConfigError(f"no response within {time_limit:g} s", origin=self._url or self._issuer)
+        return jwks, keys
+
+    def _adopt(self, jwks: Any, keys: tuple[Key, ...]) -> None:
         self._failures = 0
         self._succeeded.inc()
+        self._report("")
         self.keys, self._confirmed_at = keys, trio.current_time()
         self._document = jwks
         self._copy.write(json.dumps(jwks).encode(), self._deps.wall_clock())
-        return ""
 
     def _use_copy(self) -> None:
         if (saved := self._copy.read(MAX_JWKS_SIZE)) is not None:

@@ -33,6 +33,7 @@ from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.policy.copies import SavedCopy
 from meshd.policy.lists.parser import MAX_LIST_SIZE, Reader, SearchableList
 from meshd.policy.lists.urls import FILE, HTPASSWD_FILE
+from meshd.protocol.messages.problems import PREVIOUS_LIST_ACTIVE
 from meshd.reloader import COMPLETE, DOWNLOAD, EDIT, REMOVAL, Change, Reloader, last_line
 from meshd.units import SECONDS
 
@@ -182,6 +183,10 @@ class Content:
     started: float = -1.0
     attempted: trio.Event = attrs.field(factory=trio.Event)
 
+    def pending_load(self) -> str:
+        """See ``FilterStateStore.pending_load``."""
+        return "" if self.attempted.is_set() or self.members is not None else f"the list {self.name} is loading"
+
     async def wait_loaded(self) -> None:
         """Wait for the end of the first attempt, up to a limit."""
         started = self.started if self.started >= 0 else trio.current_time()
@@ -287,7 +292,7 @@ class ListRefresher:
         self.outcomes["failed"].inc()
         content = self.content
         if problem != content.problem:
-            suffix = "; the previous list remains active" if content.members is not None else ""
+            suffix = PREVIOUS_LIST_ACTIVE if content.members is not None else ""
             fields = {"of": self.owner, "list": content.name, "error": problem}
             _log.error("cannot load a list%s", suffix, extra=fields)
             self.on_problem(self.owner, content.name, f"cannot load a list{suffix}: {problem}")

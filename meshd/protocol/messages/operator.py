@@ -276,12 +276,12 @@ class GuardState(StrEnum):
     WATCHING = "watching"
     PASSED = "passed"
     UNCERTAIN = "uncertain"
-    """There were too few calls, or failures that may have another cause."""
+    """There were too few calls, or failures that may have another cause, or the control plane did not run."""
     TAKEN_BACK = "taken_back"
     REPLACED = "replaced"
     """One of its resources was changed again."""
     FAILED = "failed"
-    """It could not watch the calls, or could not take the change back."""
+    """It could not take the change back."""
 
 
 @attrs.frozen
@@ -354,6 +354,8 @@ class WaitRequest:
     seconds: int = 0
 
 
+UNKNOWN_STATE: Final = "UNKNOWN"
+"""The state of a proxy, or of another control plane, that has not said which version it runs."""
 FINAL_STATES: Final = frozenset({"REFUSED", "HELD_BACK"})
 """The states of proxies that have finally decided against a version."""
 
@@ -376,6 +378,20 @@ class RejectedPart:
     problem: str
     fails_wait: bool = False
     """Whether the version has changed the resource, or the proxy has rejected the part only since that version."""
+    status: str = "REFUSED"
+    """``NOT_LOADED`` if the proxy lacks something that the resource needs, such as a list or keys."""
+
+
+@attrs.frozen
+class MissingPart:
+    """Changed resources that are not in force at a proxy that is not connected, or that lacks a certificate."""
+
+    proxy: str
+    resources: tuple[str, ...]
+    problem: str
+    hint: str
+    is_certain: bool = False
+    """False: the control plane cannot tell whether the proxy still runs."""
 
 
 @attrs.frozen
@@ -394,6 +410,10 @@ class WaitResponse:
     rejected: tuple[RejectedPart, ...] = ()
     held: tuple[str, ...] = ()
     """The first errors about routes that are held back, because a protection is unreadable."""
+    unapplied: tuple[str, ...] = ()
+    """The stored resources that the control plane does not apply."""
+    missing: tuple[MissingPart, ...] = ()
+    """``done`` is only about the connected proxies. These parts may still arrive."""
 
     @property
     def is_final(self) -> bool:

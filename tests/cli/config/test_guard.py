@@ -21,13 +21,13 @@ UNKNOWN, UNREACHABLE = RequestRejected("unknown", (), 1), StartError("no respons
     ("responses", "code", "text"),
     [
         (["watching", "passed"], 0, "the change stays: reason"),
-        (["uncertain"], 0, "the change stays: reason"),
+        (["uncertain"], 4, "unknown, and the change stays: reason"),
         ([UNREACHABLE] * 30 + ["watching", UNKNOWN, "taken_back"], 3, "the change was rolled back: reason"),
         (["taken_back"], 3, "apply it without --guard"),
         (["replaced"], 1, "the guard has ended early: reason"),
         (["failed"], 1, "the guard has failed: reason"),
-        ([UNKNOWN] * 31, 1, "the change is no longer guarded"),
-        ([UNREACHABLE] * 31, 69, "the result of the guard is not known: no response; run `meshd check`"),
+        ([UNKNOWN] * 31, 4, "the change is no longer guarded"),
+        ([UNREACHABLE] * 31, 4, "the guard cannot be asked: no response; run `meshd check`"),
     ],
 )
 def test_a_pipeline_gets_the_result(monkeypatch, capsys, responses, code, text) -> None:
@@ -48,15 +48,15 @@ def test_a_pipeline_gets_the_result(monkeypatch, capsys, responses, code, text) 
     assert (found, text in capsys.readouterr().err + message) == (code, True)
 
 
-@pytest.mark.parametrize(("status", "left_out"), [(0, 1), (500, 1), (503, 1), (400, 0), (403, 0), (404, 0)])
-def test_a_late_or_failed_replay_does_not_look_like_a_good_result(monkeypatch, status, left_out) -> None:
+@pytest.mark.parametrize(("status", "reasons"), [(0, 1), (500, 1), (503, 1), (400, 0), (403, 0), (404, 0)])
+def test_a_late_or_failed_replay_does_not_look_like_a_good_result(monkeypatch, status, reasons) -> None:
     def fail(_: object) -> None:
         raise ServiceError("the control plane", "has no result", status=status)
 
     monkeypatch.setattr(control, "run_async", fail)
     monkeypatch.setattr(control, "check_release", lambda _: None)
     request = ChangeRequest((SentText("new.yaml", "kind: Gateway"),))
-    assert guard.replay_recent_calls(request, "http://127.0.0.1:1") == TrafficResponse(left_out=left_out)
+    assert len(guard.replay_recent_calls(request, "http://127.0.0.1:1").unknown) == reasons
 
 
 def test_only_a_change_with_failing_calls_has_a_warning(capsys) -> None:
@@ -68,5 +68,5 @@ def test_only_a_change_with_failing_calls_has_a_warning(capsys) -> None:
     assert capsys.readouterr().err.endswith("  7 would get 403\nmeshd: to undo the change: meshd rollback old\n")
     guard.warn_of_failing_calls(failing, CHANGE, dry_run=True)
     assert "undo" not in capsys.readouterr().err
-    guard.warn_of_failing_calls(TrafficResponse(left_out=1), CHANGE, dry_run=False)
-    assert "not all recent calls were replayed" in capsys.readouterr().err
+    guard.warn_of_failing_calls(guard.NOT_REPLAYED, CHANGE, dry_run=False)
+    assert "cannot tell whether recent calls would fail" in capsys.readouterr().err

@@ -108,6 +108,29 @@ BAD_CHANGES = {
 }
 
 
+@pytest.mark.parametrize(("text", "state"), [(DENY, "taken_back"), (HARMLESS, "uncertain")])
+async def test_without_calls_the_recorded_ones_decide(mesh: Mesh, open_site: Any, text, state) -> None:
+    site = await open_site(mesh)
+    await trio.sleep(30)
+    guard = await site.guard(text, 10)
+    await trio.sleep(25)
+    assert (await site.state(guard))[0] == state
+    assert await site.serve(1) == 200
+
+
+async def test_a_busy_route_does_not_hide_the_predicted_failure_of_a_rare_one(mesh: Mesh, open_site: Any) -> None:
+    site = await open_site(mesh)
+    await mesh.call(site.gateway, f"DELETE http://{HOST}/")
+    await site.serve(60)
+    no_delete = app_policy(
+        "AuthorizationPolicy", "reviews", "action: DENY", "rules: [{to: [{operation: {methods: [DELETE]}}]}]"
+    )
+    guard = await site.guard(no_delete)
+    await site.serve(70)
+    state, reason = await site.state(guard)
+    assert (state, "DELETE" in reason) == ("taken_back", True), reason
+
+
 async def test_bad_changes_are_predicted_and_taken_back(mesh: Mesh, open_site: Any) -> None:
     site = await open_site(mesh)
     good = (await site.shop.ask("history"))["version"]

@@ -184,8 +184,9 @@ async def test_a_guard_does_not_resume_long_after_its_end(autojump_clock, contro
     await control.change()
     control.now += 2 * MAX_INTERRUPTION
     control.restart()
-    assert await control.serve(10, DENIED) == "failed"
+    assert await control.serve(10, DENIED) == "uncertain"
     assert control.store.undos == []
+    assert [each.state for each in control.guards.check()] == ["warning"]
 
 
 @pytest.mark.parametrize(

@@ -31,6 +31,7 @@ from meshd.protocol.messages.operator import (
 from meshd.protocol.messages.proxy import read
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import Mesh
+from meshd.unknown import UnknownResult
 from tests.support.mesh.shop import ANNA, EVA, Open, open_shop
 
 __all__ = ["open_shop"]
@@ -206,8 +207,9 @@ async def test_wait_names_an_edit_that_is_not_in_force(mesh: Mesh, open_shop: Op
     (shop.store / "route.yaml").write_text(ROUTE)
     assert not (await shop.ask("wait", WaitRequest("", 10))).get("errors")
     (shop.store / "route.yaml").write_text(OTHER + "    timeout: soon\n")
-    (error,) = (await shop.ask("wait", WaitRequest("", 10)))["errors"]
-    assert "route.yaml" in error
+    response = await shop.ask("wait", WaitRequest("", 10))
+    assert ["route.yaml" in error for error in response["errors"]] == [True]
+    assert [(each["resource"], each["fails_wait"]) for each in response["rejected"]] == [("route.yaml", True)]
     assert await shop.said() == "hello"
 
 
@@ -223,17 +225,6 @@ async def test_wait_confirms_nothing_while_the_store_hangs(mesh: Mesh, open_shop
     mesh.control.program.pipeline.store.files._run_sync = hang
     with pytest.raises(Refusal, match="cannot read its store now: it has not responded"):
         await shop.ask("wait", WaitRequest("", 10))
-
-
-@pytest.mark.slow
-async def test_a_killed_proxy_does_not_run_it(mesh: Mesh, open_shop: Open) -> None:
-    shop = await open_shop(mesh)
-    assert (await shop.ask("wait", WaitRequest("", 10)))["done"]
-    node, *_ = mesh.control.components.nodes
-    mesh.control.components.nodes.poll_interrupted(node)
-    (found,) = (await shop.ask("wait", WaitRequest()))["waiting"]
-    assert (found["name"], found["status"]) == (f"{node.key.name}.default", "UNKNOWN")
-    assert "its connection to the control plane ended" in found["reason"]
 
 
 @pytest.mark.slow
@@ -299,13 +290,14 @@ async def test_a_rollback_without_the_earlier_text_deletes_nothing(mesh: Mesh, o
         await shop.ask("rollback", RollbackRequest())
 
 
-async def test_a_change_that_was_not_read_back_has_a_warning(mesh: Mesh, open_shop: Open, capsys) -> None:
+async def test_a_change_that_was_not_read_back_is_unknown(mesh: Mesh, open_shop: Open, capsys) -> None:
     shop = await open_shop(mesh)
     changer = mesh.control.components.api.operator_handlers.changes.changer
     changer.deps = attrs.evolve(changer.deps, settled=lambda: not (shop.store / "applied").exists())
     response = read(ChangeResponse, json.dumps(await shop.apply(ROUTE)).encode())
     for show in (print_changes, partial(finish_change, control="", dry_run=False, wait=False, timeout=0)):
-        show(response)
+        with pytest.raises(UnknownResult):
+            show(response)
         output = " ".join("".join(capsys.readouterr()).split())
         assert "may not be in force yet" in output
         assert response.version not in output

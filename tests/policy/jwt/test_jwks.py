@@ -54,7 +54,6 @@ async def ask(proxy: RunningProxy, signer: Signer, **claims: object) -> tuple[in
 async def test_keys_are_fetched_once_and_claims_choose_the_route(nursery, autojump_clock):
     proxy, issuer = await start(nursery, behaviour=keys(SIGNER))
     assert (await proxy.get()).status == 200
-    assert not issuer.requests, "nobody had a token yet"
     answers: list[tuple[int, bytes]] = []
 
     async def one() -> None:

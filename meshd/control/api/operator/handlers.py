@@ -31,7 +31,8 @@ from meshd.control.registry.status import (
     starting_proxies,
     stuck_proxies,
 )
-from meshd.control.store.api import ChangeApi, RolloutWaiter
+from meshd.control.store.api import ChangeApi
+from meshd.control.store.waiting import RolloutWaiter, WaitFacts
 from meshd.errors import ConfigError, MeshdError
 from meshd.masking import mask_data
 from meshd.protocol.messages.operator import (
@@ -358,8 +359,15 @@ class OperatorApiHandlers:
 def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> ChangeApi | None:
     if context.changer is None:
         return None
-    history, settled = context.changer.history, context.changer.deps.settled
-    waiter = RolloutWaiter(history, context.nodes, version_of, context.publisher, settled)
+    facts = WaitFacts(
+        context.graph,
+        context.wall_clock,
+        context.effect_of,
+        context.machines,
+        has_peers=lambda: bool(context.peers.running),
+        network=context.network,
+    )
+    waiter = RolloutWaiter(context.changer, context.nodes, version_of, context.publisher, facts)
     return ChangeApi(context.changer, waiter, context.guards)
 
 

@@ -11,7 +11,7 @@ from typing import TypeVar
 import attrs
 
 from meshd.control.api.served_certs import merge_statuses
-from meshd.control.store.api import MAX_LISTED_WAITING
+from meshd.control.store.waiting import MAX_LISTED_WAITING
 from meshd.protocol.messages.operator import WaitResponse
 from meshd.protocol.messages.proxy import ForgetResponse, NamedNode, NodesResponse
 from meshd.protocol.messages.recorder import NotRecording, RecallResponse, TapResponse
@@ -71,6 +71,9 @@ def merge_waits(responses: Sequence[WaitResponse]) -> WaitResponse:
         responses[0].errors,
         tuple(sorted(outdated)),
         tuple(dict.fromkeys(part for response in responses for part in response.rejected)),
+        responses[0].held,
+        responses[0].unapplied,
+        tuple({(part.proxy, part.resources): part for each in responses for part in each.missing}.values()),
     )
 
 

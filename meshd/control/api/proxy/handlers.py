@@ -413,7 +413,8 @@ class ProxyApi:
         node.refused_callers = read_problems(headers, REFUSED_CALLERS_HEADER)
         node.record_problems(read_problems(headers, PROBLEMS_HEADER), trio.current_time())
         node.differences = read_report(headers, DIFFERENCES_HEADER, DifferenceReport())
-        node.certificates, node.ejections, node.reported_at = certificates, ejections, trio.current_time()
+        node.record_certificates(certificates, trio.current_time())
+        node.ejections, node.reported_at = ejections, trio.current_time()
         node.has_open_application = headers.get(OPEN_APPLICATION_HEADER) == b"1"
         node.link_problem = _header_line(headers, LINK_PROBLEM_HEADER)
         node.recording_problem = _header_line(headers, RECORDING_PROBLEM_HEADER)

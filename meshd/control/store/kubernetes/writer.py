@@ -60,6 +60,7 @@ from meshd.control.store.plan import (
     Step,
     StoreContent,
     StoreView,
+    UncertainWrite,
     action_of,
     digest_of,
 )
@@ -503,7 +504,7 @@ def _write_error(error: ServiceError, written: WrittenResource | None = None) ->
 
 def _partial_write_error(error: MeshdError, keys: Iterable[Key]) -> NotWritable:
     named = first_names(map(str, keys), MAX_LISTED_REASONS)
-    return NotWritable(
+    return UncertainWrite(
         f"{error}; {named} may have been written, and could not be restored: see `meshd history`, then `meshd rollback`"
     )
 

@@ -1,0 +1,358 @@
+"""Finds out whether a version of the configuration is in force: at the proxies, with all that they must load for it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
+from typing import Any, Final
+
+import attrs
+import trio
+
+from meshd.certs.spiffe.svid import utc_text
+from meshd.config.kinds.networking.destination_rule import DestinationRule
+from meshd.config.model.hosts import resolve
+from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.secrets import split_secret_name
+from meshd.config.yaml.document import Document
+from meshd.control.graph.builder import MINUTE, CallReports, Window, complete_window, report_lateness
+from meshd.control.peers.exchange import GRACE_PERIOD
+from meshd.control.peers.table import LOSS_TIMEOUT
+from meshd.control.publisher import Publisher
+from meshd.control.registry.pods import is_injected
+from meshd.control.registry.proxies import Nodes
+from meshd.control.registry.silent import SilentProxy
+from meshd.control.registry.status import Node, absence_reason, absent_agents, sync_status, workload_of
+from meshd.control.store.absent import EVERY_EFFECT, AbsentProxy, Effect, Life, may_carry_calls, traffic_of
+from meshd.control.store.apply import ConfigurationChanger
+from meshd.control.store.changes import Change, ConfigurationHistory
+from meshd.control.store.plan import ChangeNotPossible
+from meshd.errors import ConnectionLost, ConnectionRefused, ProblemKind
+from meshd.net.abc import Network
+from meshd.net.address import Address
+from meshd.protocol.messages.operator import (
+    UNKNOWN_STATE,
+    GraphNode,
+    MissingPart,
+    RejectedPart,
+    WaitingProxy,
+    WaitResponse,
+)
+from meshd.protocol.messages.problems import KEYS_OF, SUBJECTS
+from meshd.protocol.messages.proxy import NodeStatus, PollStatus
+from meshd.protocol.messages.reports import ReportedProblem
+from meshd.text import first_names
+from meshd.units import SECONDS
+
+CHECK_INTERVAL: Final = 0.1 * SECONDS
+CHECK_PAUSE_FACTOR: Final = 20
+"""After a slow check, the next one starts after this multiple of its duration."""
+MAX_LISTED_WAITING: Final = 50
+RECENT_PERIOD: Final = 5 * MINUTE
+"""The routes of a host concern an absent sidecar that has called the host within this time."""
+CONNECT_TIMEOUT: Final = 0.2 * SECONDS
+CONTROL_PLANE: Final = "the control plane"
+CERTIFICATE_KINDS: Final = ("Gateway ", "ListenerSet ", "Ingress ")
+"""The beginnings of the names of resources that make a proxy serve a certificate."""
+
+Changed = Sequence[tuple[str, Document | None]]
+"""The old and the new versions of resources, with their names. None: the content is no longer stored."""
+
+
+@attrs.frozen
+class FailedFilter:
+    """An Adapter with its problem at one proxy. ``is_outdated``: its previous code still runs there."""
+
+    resource: str
+    text: str
+    is_outdated: bool
+
+
+@attrs.frozen
+class WaitFacts:
+    """What the control plane knows beside its connected proxies."""
+
+    graph: CallReports
+    wall_clock: Callable[[], float]
+    effect_of: Callable[[Document, ProxyAttributes], Effect]
+    agents: Callable[[], Sequence[NodeStatus]]
+    has_peers: Callable[[], bool]
+    network: Network | None
+
+
+@attrs.define(eq=False)
+class RolloutWaiter:
+    """Finds out whether every proxy runs the present configuration, and which proxies do not."""
+
+    changer: ConfigurationChanger
+    nodes: Nodes
+    version_of: Callable[[Node], str]
+    """Returns the version that a proxy should run now, "" if it should keep its present one."""
+    publisher: Publisher[Any, ProxyAttributes]
+    facts: WaitFacts
+    _changed: dict[tuple[float, int], Changed] = attrs.field(factory=dict, init=False)
+    """By the time of the newest change, and the number of changes."""
+
+    async def wait(self, seconds: float) -> WaitResponse:
+        """Wait until all connected proxies run the present version, or the time is over."""
+        with trio.move_on_after(seconds):
+            while True:
+                await self.publisher.catch_up(node.scope for node in self.nodes)
+                started = trio.current_time()
+                response = self._check()
+                if response.done or response.is_final:
+                    return response
+                await trio.sleep(max(CHECK_INTERVAL, CHECK_PAUSE_FACTOR * (trio.current_time() - started)))
+        return self._check()
+
+    def _check(self) -> WaitResponse:
+        history = self.changer.history
+        connected = [node for node in self.nodes if not self._is_absent(node)]
+        waiting = (*self._waiting(connected), *self._waiting_agents(), *self._unknown_proxies())
+        done = not waiting and self.changer.deps.settled() and history.settled
+        more = max(0, len(waiting) - MAX_LISTED_WAITING)
+        return WaitResponse(history.version, done, len(connected), waiting[:MAX_LISTED_WAITING], more)
+
+    def _is_absent(self, node: Node) -> bool:
+        # A proxy that was restored from the file gets time to return.
+        return bool(node.last_seen and absence_reason(node, trio.current_time(), self.nodes.limits.ttl))
+
+    def _waiting(self, nodes: Sequence[Node]) -> Iterator[WaitingProxy]:
+        for node in nodes:
+            status_report = node.status or PollStatus()
+            status = sync_status(status_report, self.version_of(node))
+            if reason := absence_reason(node, trio.current_time(), self.nodes.limits.ttl):
+                yield WaitingProxy(node.full_name, UNKNOWN_STATE, reason)
+            elif status != "SYNCED":
+                # The change that is being compiled may be the correction.
+                is_pending = self.publisher.is_pending(node.scope)
+                held_back = "" if is_pending else self.publisher.deviation(node.scope).held_back
+                yield WaitingProxy(
+                    node.full_name, "HELD_BACK" if held_back else status, held_back or status_report.reason
+                )
+
+    def _waiting_agents(self) -> Iterator[WaitingProxy]:
+        # An agent with a reason is banned or too old, and gets no identities at all.
+        behind = [row for row in self.facts.agents() if row.status != "SYNCED" and not row.reason]
+        absent = {each.name for each in absent_agents(behind, self.facts.wall_clock())}
+        if not self.facts.has_peers():
+            yield from (
+                WaitingProxy(row.name, row.status, "it is a node agent") for row in behind if row.name not in absent
+            )
+
+    def _unknown_proxies(self) -> Iterator[WaitingProxy]:
+        """A control plane that has lost its registrations knows its proxies only when they have returned."""
+        if not self.nodes.may_lack_proxies or self.facts.has_peers():
+            return
+        changes = self.changer.history.recorded.changes
+        # A store in a cluster outlasts the state directory with the history.
+        has_run_before = self.changer.deps.validating is not None or (changes and changes[-1].time < self.nodes.started)
+        if has_run_before:
+            yield WaitingProxy(CONTROL_PLANE, UNKNOWN_STATE, "it has just started, and does not know all proxies yet")
+
+    def failed_filters(self) -> list[FailedFilter]:
+        """A proxy confirms a version even if a filter cannot load, and its previous code or settings stay active."""
+        failures: dict[str, FailedFilter] = {}
+        for node in self.nodes:
+            for row in node.problems.rows:
+                if row.kind in SUBJECTS or not row.key.startswith("Adapter "):
+                    continue
+                # `--wait` fails for previous code, so no other problem may hide that.
+                if row.key not in failures or not failures[row.key].is_outdated:
+                    text = f"{row.key} at {node.full_name}: {row.problem}"
+                    failures[row.key] = FailedFilter(row.key, text, row.kind == ProblemKind.PREVIOUS_CODE)
+        return list(failures.values())
+
+    def _change_of(self, version: str) -> tuple[set[str], float]:
+        """Return the resources that a version has changed, and when it was published. "" is the last version."""
+        history = self.changer.history
+        index = history.recorded.find(version or history.recorded.version)
+        if index is None:
+            return set(), math.inf
+        change = history.recorded.changes[index]
+        return {name for _, name in change.objects}, history.published_at(change.version)
+
+    def rejected_parts(self, version: str) -> tuple[RejectedPart, ...]:
+        """Return each resource that is rejected or not loaded, with one of its proxies. ``version``: the change to judge."""
+        changed, published_at = self._change_of(version)
+        parts: dict[str, RejectedPart] = {}
+        for node in self.nodes:
+            for row, since in () if self._is_absent(node) else node.rejected_since.items():
+                status = "REFUSED" if row.kind == ProblemKind.NOT_APPLIED else "NOT_LOADED"
+                for resource in self._resources_of(row, node):
+                    # A proxy often knows only its listener or cluster, and not the resource that it rejects.
+                    fails_wait = resource in changed or since >= published_at
+                    if resource not in parts or fails_wait:
+                        parts[resource] = RejectedPart(node.full_name, resource, row.problem, fails_wait, status)
+        return tuple(sorted(parts.values(), key=lambda part: not part.fails_wait)[:MAX_LISTED_WAITING])
+
+    def _resources_of(self, row: ReportedProblem, node: Node) -> Sequence[str]:
+        """A proxy knows only the issuer of the keys that it cannot load."""
+        if not row.key.startswith(KEYS_OF):
+            return (row.key,)
+        resources = [
+            str(document.key)
+            for document in self.changer.deps.documents()
+            if document.kind == "RequestAuthentication"
+            and any(KEYS_OF + rule.issuer == row.key for rule in getattr(document.resource, "jwtRules", ()))
+            and self.facts.effect_of(document, node.scope).inbound
+        ]
+        return resources or (row.key,)
+
+    async def missing_parts(self, version: str) -> tuple[MissingPart, ...]:
+        """Return what is missing although the connected proxies run a version."""
+        parts = [*self._missing_certificates(version), *await self._absent_agents()]
+        connected = self._connected_workloads()
+        for proxy in tuple(self._absent_proxies(connected)):
+            if len(parts) < MAX_LISTED_WAITING:
+                parts += await self._missing_at(proxy, has_replicas=proxy.workload in connected)
+        return tuple(parts[:MAX_LISTED_WAITING])
+
+    def _missing_certificates(self, version: str) -> Iterator[MissingPart]:
+        changed, published_at = self._change_of(version)
+        servers = sorted(name for name in changed if name.startswith(CERTIFICATE_KINDS))
+        for node in self.nodes:
+            for row in () if self._is_absent(node) else node.certificates.rows:
+                if not row.problem:
+                    continue
+                secret = split_secret_name(row.name, node.workload.namespace)
+                resources = sorted(changed & {f"Secret {'/'.join(secret or ())}"})
+                if node.unserved_since.get(row.name, -math.inf) >= published_at:
+                    resources += servers
+                if resources:
+                    problem = f"it cannot serve the certificate {row.name}: {row.problem}"
+                    yield MissingPart(node.full_name, tuple(resources), problem, "run `meshd check`", is_certain=True)
+
+    async def _absent_agents(self) -> list[MissingPart]:
+        # An agent uses only one of several control planes, and is absent at the others.
+        behind = [] if self.facts.has_peers() else [row for row in self.facts.agents() if row.status != "SYNCED"]
+        last_seen = {row.name: row.last_seen for row in behind}
+        parts = []
+        for agent in absent_agents(behind, self.facts.wall_clock()):
+            changed = await self._changed_since(last_seen[agent.name])
+            if resources := sorted({name for name, _ in changed if name.startswith("WorkloadIdentity ")}):
+                problem = f"this node agent may still issue the earlier identities: {agent.reason}"
+                parts.append(MissingPart(agent.name, tuple(resources), problem, _forget_hint(agent.name)))
+        return parts
+
+    def _connected_workloads(self) -> Collection[GraphNode]:
+        if not (self.nodes.remote or self.nodes.silent.rows or any(map(self._is_absent, self.nodes))):
+            return ()
+        local = (node for node in self.nodes if node.last_seen and not self._is_absent(node))
+        remote = (self.nodes.remote[key] for key in self.nodes.remote_connected)
+        return {workload_of(node) for node in (*local, *remote) if node.workload.registration.healthy}
+
+    def _absent_proxies(self, connected: Collection[GraphNode]) -> Iterator[AbsentProxy]:
+        now, wall_time = trio.current_time(), self.facts.wall_clock()
+        for node in self.nodes:
+            has_version = sync_status(node.status or PollStatus(), self.version_of(node)) == "SYNCED"
+            if self._is_absent(node) and not has_version and node.key not in self.nodes.remote_connected:
+                yield _absent_node(node, node.last_seen, node.current_until(now, wall_time))
+        for node in self.nodes.stranded():
+            last_seen = wall_time - LOSS_TIMEOUT - GRACE_PERIOD
+            yield _absent_node(node, last_seen, last_seen)
+        services = {each.service for each in connected} - self._hosts_with_subsets() if connected else set()
+        for silent in self.nodes.silent:
+            yield _absent_silent(
+                silent, has_replicas=silent.workload in connected or silent.workload.service in services
+            )
+
+    def _hosts_with_subsets(self) -> set[str]:
+        """A silent sidecar may be the only one in its subset, although its service has others."""
+        rules = (each for each in self.changer.deps.documents() if isinstance(each.resource, DestinationRule))
+        return {resolve(each.resource.host, each.namespace) for each in rules if each.resource.subsets}
+
+    async def _missing_at(self, proxy: AbsentProxy, *, has_replicas: bool) -> list[MissingPart]:
+        changed = await self._changed_since(proxy.current_until)
+        if not changed:
+            return []
+        now, graph = self.facts.wall_clock(), self.facts.graph
+        lateness = report_lateness(len(self.nodes.local_and_remote), is_relayed=bool(self.nodes.remote))
+        # The calls around its last contact may be in reports that are no longer sent.
+        since_contact = complete_window(now, MINUTE, lateness if has_replicas else 0.0, proxy.last_seen + lateness)
+        traffic = traffic_of(proxy.workload, graph.accounts, since_contact, _recent_window(now))
+        services = {graph.nodes[name].service for name in traffic.called_hosts if name in graph.nodes}
+        traffic = attrs.evolve(traffic, called_hosts=traffic.called_hosts | services)
+        life = await self._life_of(proxy)
+        resources = {
+            name
+            for name, document in changed
+            if may_carry_calls(proxy, self._effect(document, proxy), traffic, life, has_replicas=has_replicas)
+        }
+        if not resources:
+            return []
+        is_certain = traffic.has_unreported_calls or life is Life.RUNS
+        problem = (
+            f"it {'still runs' if is_certain else 'may still run'} without the change of {first_names(sorted(resources))},"
+            f" because it has not contacted the control plane since {utc_text(proxy.last_seen)}"
+        )
+        hint = "restore its connection, or stop it" if is_certain else _forget_hint(proxy.name)
+        return [MissingPart(proxy.name, tuple(sorted(resources)), problem, hint, is_certain)]
+
+    def _effect(self, document: Document | None, proxy: AbsentProxy) -> Effect:
+        return EVERY_EFFECT if document is None or proxy.scope is None else self.facts.effect_of(document, proxy.scope)
+
+    async def _life_of(self, proxy: AbsentProxy) -> Life:
+        """Only on this machine does a refused connection prove that a sidecar has ended. Elsewhere it may be a firewall."""
+        if proxy.local_place is None or self.facts.network is None:
+            return Life.UNCERTAIN
+        if any(node.local_place == proxy.local_place and not self._is_absent(node) for node in self.nodes):
+            return Life.ENDED
+        with trio.move_on_after(CONNECT_TIMEOUT):
+            try:
+                (await self.facts.network.connect(Address(*proxy.local_place))).close()
+            except ConnectionLost as error:
+                return Life.ENDED if isinstance(error, ConnectionRefused) else Life.UNCERTAIN
+            return Life.RUNS
+        return Life.UNCERTAIN
+
+    async def _changed_since(self, moment: float) -> Changed:
+        """Return the resources that are different from those at a time."""
+        history = self.changer.history.recorded
+        count = sum(change.time > moment for change in history.changes)
+        if not count:
+            return ()
+        key = history.changes[0].time, count
+        if (changed := self._changed.get(key)) is None:
+            changed = await self.changer.deps.work(partial(self._read_changes, history, count))
+            self._changed = {each: known for each, known in self._changed.items() if each[0] == key[0]} | {key: changed}
+        return changed
+
+    def _read_changes(self, history: ConfigurationHistory, count: int) -> Changed:
+        texts = {name: (then, history.digests.get(name, "")) for name, then in history.texts_after(count).items()}
+        try:
+            steps = self.changer.steps_of(Change("", 0.0, texts=texts))
+        except ChangeNotPossible:
+            return [(name, None) for change in history.changes[:count] for _, name in change.objects]
+        versions = ((step.key, each) for step in steps for each in (step.before, step.after))
+        return [(str(key), each.entry.document) for key, each in versions if each and each.entry.document]
+
+
+def _recent_window(now: float) -> Window:
+    return Window(range(int((now - RECENT_PERIOD) // MINUTE), int(now // MINUTE) + 1), range(0), RECENT_PERIOD)
+
+
+def _absent_node(node: Node, last_seen: float, current_until: float) -> AbsentProxy:
+    is_endpoint = node.workload.affects_endpoints or is_injected(node.workload)
+    return AbsentProxy(
+        node.full_name, workload_of(node), node.scope, last_seen, current_until, is_endpoint, node.local_place
+    )
+
+
+def _absent_silent(silent: SilentProxy, *, has_replicas: bool) -> AbsentProxy:
+    # The cluster decides whether a pod is an endpoint.
+    is_endpoint = bool(silent.injected) or (bool(silent.endpoint) and not has_replicas)
+    return AbsentProxy(
+        f"{silent.node.name}.{silent.node.namespace}",
+        silent.workload,
+        silent.scope,
+        silent.since,
+        silent.current_until or silent.since,
+        is_endpoint,
+        next(iter(silent.local_place), None),
+    )
+
+
+def _forget_hint(name: str) -> str:
+    return f"restore its connection, or run `meshd forget {name}` if it is gone"
