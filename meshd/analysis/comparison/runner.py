@@ -5,43 +5,49 @@ from __future__ import annotations
 import os
 import tempfile
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import attrs
 
 from meshd.analysis.analyzers.suppression import suppressions_from_annotations
 from meshd.analysis.comparison.changes import Side, broken_references, split_findings
-from meshd.analysis.comparison.checkout import check_out, earlier_path
+from meshd.analysis.comparison.checkout import Checkout, earlier_path
+from meshd.analysis.comparison.foreign import is_for_meshd, is_only_unsupported
 from meshd.analysis.comparison.git import Git, RevisionError
+from meshd.analysis.comparison.needs import Needs, is_in, overlaps
 from meshd.analysis.comparison.references import Reference, references_of
 from meshd.analysis.comparison.sources import Source, SourceReader, place_of
+from meshd.analysis.comparison.unread import missing_versions, touched_inputs, unknown_findings, unread_inputs
 from meshd.analysis.repository.content import Content
-from meshd.analysis.repository.packages import Package, Tool
-from meshd.analysis.repository.render import RenderCache, digest_of, digest_of_files
+from meshd.analysis.repository.packages import Tool
+from meshd.analysis.repository.render import RENDERED, RenderCache
 from meshd.analysis.repository.runner import Analysis, Surroundings, report_of, run_analysis, select_analyzers
 from meshd.analysis.repository.selection import Report, Request, is_unreadable, select_findings
-from meshd.analysis.repository.skipped import SkippedInput
+from meshd.analysis.repository.skipped import SkippedInput, SkipReason
 from meshd.config.documents.input import STDIN
 from meshd.config.kinds.problems import SCHEMA_ERROR, Level
 from meshd.config.model.findings import Finding
-from meshd.errors import describe_os_error
 from meshd.text import printable
 
 
 @attrs.frozen
 class _Revision:
-    """The results for one side. They need no files, so the earlier ones can be deleted."""
+    """The results for one side."""
 
     analysis: Analysis
+    root: Path
     references: tuple[Reference, ...]
     places: dict[str, str]
     """The path in the repository for each file and package."""
     suppressions: dict[str, frozenset[str]]
     unread_templates: Counter[str]
     """Their number, by the place of their source."""
-    unread_packages: dict[str, bytes]
-    """For each package that was not rendered, by its directory: the digest of the files that were not compared."""
+
+    @property
+    def rendered(self) -> set[str]:
+        """The places of the rendered packages."""
+        return {self.places[name] for name, output in self.analysis.content.outputs.items() if output.texts}
 
     def side(self, findings: Sequence[Finding]) -> Side:
         unresolved = (reference for reference in self.references if not reference.defined_in)
@@ -53,28 +59,35 @@ def compare(request: Request, surroundings: Surroundings, revision: str) -> Repo
     """The report about the working tree, with only its new findings and the references that it has broken.
 
     Raises:
-        RevisionError: The paths are not in one repository, or the revision cannot be read.
+        RevisionError: The paths are not in one repository, or it does not have the revision.
+        GitError: The revision cannot be read.
+        OSError: Its files cannot be written.
     """
     git = _repository_of(request.paths)
     commit = git.commit_of(revision)
     cache, reader = RenderCache(), SourceReader(request.namespace)
     analysis = run_analysis(request, surroundings, cache)
+    paths = _earlier_paths(git, commit, request)
+    needs = Needs(paths.values(), _used_places(analysis.content, git.root))
     with tempfile.TemporaryDirectory(prefix="meshd-") as directory:
         root = Path(os.path.realpath(directory), "repository")
-        try:
-            earlier_request, new_paths = _write_revision(git, commit, request, root)
-        except OSError as error:
-            raise RevisionError(
-                f"cannot write the files of {revision!r} to {directory}: {describe_os_error(error)}; to use another "
-                "directory, set TMPDIR"
-            ) from error
+        checkout = Checkout(git.root, needs, root)
+        checkout.write(git, commit)
+        earlier_request, new_paths = _request_in(root, request, paths)
         earlier_analysis = run_analysis(earlier_request, surroundings, cache, analysis.extent)
-        earlier = _resolve(
-            earlier_analysis, root, reader.sources(earlier_analysis.content, root), surroundings, request
-        )
-    disabled = _disabled_paths(earlier_analysis.content, root, analysis.content, git.root)
-    current = _resolve(analysis, git.root, reader.sources(analysis.content, git.root, disabled), surroundings, request)
-    return attrs.evolve(_report(earlier, current, request, revision), new_paths=new_paths)
+        earlier = _resolve(earlier_analysis, root, reader.sources(earlier_analysis.content, root), surroundings)
+        disabled = _disabled_paths(earlier_analysis.content, root, analysis.content, git.root)
+        current = _resolve(analysis, git.root, reader.sources(analysis.content, git.root, disabled), surroundings)
+        unread = _unread_changes(earlier, current, checkout, needs.named, revision)
+        new, old = _changes(earlier, current, unread, request, revision)
+        is_foreign = any(map(is_only_unsupported, new)) and _is_foreign(git, checkout, request, surroundings)
+    unsupported = set(filter(is_only_unsupported, new)) if is_foreign else set()
+    failed = {current.places.get(each.origin.file) for each in new if isinstance(each, SkippedInput)}
+    unread = {place: reason for place, reason in unread.items() if place not in failed}
+    unknown = unknown_findings(unread, git.root, is_absolute=request.paths[0].is_absolute())
+    return attrs.evolve(
+        _report(current, request, new, old, unknown=unknown, unsupported=unsupported), new_paths=new_paths
+    )
 
 
 def _repository_of(paths: tuple[Path, ...]) -> Git:
@@ -90,21 +103,40 @@ def _repository_of(paths: tuple[Path, ...]) -> Git:
 
 
 def _path_in(git: Git, path: Path) -> str | None:
-    """The path from the root of the repository; None if it is outside."""
+    """The path from the root of the repository; None if it is outside. A link in it may have had another target."""
     real = Path(os.path.realpath(path))
-    return str(real.relative_to(git.root)) if real.is_relative_to(git.root) else None
+    if not real.is_relative_to(git.root):
+        return None
+    is_direct = ".." not in path.parts and path.absolute().is_relative_to(git.root)
+    return str((path.absolute() if is_direct else real).relative_to(git.root))
 
 
-def _write_revision(git: Git, commit: str, request: Request, root: Path) -> tuple[Request, tuple[Path, ...]]:
-    """Write the files of a commit. Return the same request for them, and the paths that the commit does not have."""
+def _earlier_paths(git: Git, commit: str, request: Request) -> dict[Path, str]:
+    """Where a commit has the paths of the command line that are in the repository."""
     earlier: dict[Path, str] = {}
     for path in filter(None, (*request.paths, request.mesh_config, request.mesh_networks)):
-        if (inner := _path_in(git, path)) is not None:
-            earlier[path] = inner if git.has_path(commit, inner) else earlier_path(git, commit, inner)
-    check_out(git, commit, earlier.values(), root)
+        if (inner := _path_in(git, path)) is None:
+            continue
+        if git.has_path(commit, inner):
+            earlier[path] = inner
+        else:
+            real = place_of(str(path), git.root)
+            earlier[path] = real if git.has_path(commit, real) else earlier_path(git, commit, real)
+    return earlier
+
+
+def _used_places(content: Content, root: Path) -> set[str]:
+    """The files that have an effect on an analysis, whatever their names are."""
+    files = {result.path for result in content.results if result.findings or result.entries}
+    files.update(file for package in content.repository.packages for file in package.files)
+    return {place_of(file, root) for file in files}
+
+
+def _request_in(root: Path, request: Request, earlier: Mapping[Path, str]) -> tuple[Request, tuple[Path, ...]]:
+    """The same request for the earlier files, and the paths that are not among them."""
 
     def located(path: Path | None) -> Path | None:
-        if path not in earlier:
+        if path is None or path not in earlier:
             return path
         written = root / earlier[path]
         return written if written.exists() else None
@@ -133,9 +165,7 @@ def _disabled_paths(earlier: Content, earlier_root: Path, current: Content, root
     return {Path(path) for path in paths if not current.installers.installs(path)}
 
 
-def _resolve(
-    analysis: Analysis, root: Path, own_sources: Iterable[Source], surroundings: Surroundings, request: Request
-) -> _Revision:
+def _resolve(analysis: Analysis, root: Path, own_sources: Iterable[Source], surroundings: Surroundings) -> _Revision:
     content = analysis.content
     registered = Source("", other_keys=frozenset(document.key for document in surroundings.registered))
     sources = [*own_sources, registered]
@@ -146,74 +176,98 @@ def _resolve(
     templates: Counter[str] = Counter()
     for source in sources:
         templates[source.place] += source.unread
-    packages = (package for package in content.repository.packages if content.outputs[package.directory].findings)
-    unread = {package.directory: _unread_digest(package, request) for package in packages}
     return _Revision(
-        analysis, references, {file: place_of(file, root) for file in files}, suppressions, templates, unread
+        analysis, root, references, {file: place_of(file, root) for file in files}, suppressions, templates
     )
 
 
-def _unread_digest(package: Package, request: Request) -> bytes:
-    """Without ``--render``, the resources of a kustomization are compared as they are written, which is all it asks."""
-    if package.tool is Tool.HELM:
-        return digest_of(package)
-    compared = set() if request.render else {file for file, _ in package.resources}
-    return digest_of_files(package, (file for file in package.files if file not in compared))
+def _unread_changes(
+    earlier: _Revision, current: _Revision, checkout: Checkout, named: Iterable[str], revision: str
+) -> dict[str, SkipReason]:
+    """What the change touches and meshd cannot read or render, by its place."""
+    analyzed = set(named)
+    for side in (earlier, current):
+        for package in side.analysis.content.repository.packages:
+            analyzed.update(place_of(path, side.root) for path in (*package.directories, *package.files))
+    roots = (earlier.root, current.root)
+    before, now = (unread_inputs(side.analysis.content, side.root) for side in (earlier, current))
+    return {
+        **touched_inputs(before, now, roots, revision),
+        **missing_versions(current.analysis.content, roots, checkout.ignored),
+        **{place: reason for place, reason in checkout.unread.items() if overlaps(place, analyzed)},
+    }
 
 
-def _report(earlier: _Revision, current: _Revision, request: Request, revision: str) -> Report:
-    analysis = current.analysis
-    # A file that has become a template may still define what it did.
-    unknown = current.unread_templates - earlier.unread_templates
+def _is_foreign(git: Git, checkout: Checkout, request: Request, surroundings: Surroundings) -> bool:
+    """Whether neither revision has anything of meshd."""
+    if request.envoy or surroundings.proxies:
+        return False
+    files = [git.root / path for path in git.config_files()]
+    if request.mesh_config:
+        files.append(request.mesh_config)
+    return not is_for_meshd(files, git.root) and not is_for_meshd(checkout.files, checkout.target)
+
+
+def _changes(
+    earlier: _Revision, current: _Revision, unread: Collection[str], request: Request, revision: str
+) -> tuple[list[Finding], list[Finding]]:
+    """The new and the old findings, without those that are new only because one side of an input is ``unread``."""
+    outputs = current.analysis.content.outputs
+    failed = {current.places[name] for name, output in outputs.items() if output.has_failed}
+    # A file that has become a template, or a chart that is not rendered any more, may still define what it did.
+    unknown = {*(current.unread_templates - earlier.unread_templates), *_unrendered_charts(current) - failed}
     known = [reference for reference in earlier.references if reference.defined_in.isdisjoint(unknown)]
     broken = broken_references(known, current.references, revision)
     if request.analyzers:
         codes = {code.code for analyzer in select_analyzers(request.analyzers) for code in analyzer.codes}
         broken = [finding for finding in broken if finding.code in codes]
-    others = _without_repeated(analysis.findings, broken, current.references)
+    others = _without_repeated(current.analysis.findings, broken, current.references)
     new, old = split_findings(earlier.side(earlier.analysis.findings), current.side(others))
-    new, old = _with_changed_packages(new, old, earlier, current, request)
-    new = [*broken, *_with_unusable_targets(new, earlier, current)]
+    # A chart may need values. It is invalid only if Helm has rendered it before.
+    invalid = failed - (_unrendered_charts(current) - earlier.rendered)
+    only_now = set(new)
+    not_compared = _unrendered_charts(earlier).intersection(unread)
+
+    def is_known(finding: Finding) -> bool:
+        place = current.places.get(finding.origin.file, "")
+        if isinstance(finding, SkippedInput):
+            return place not in unread or (place in invalid and finding in only_now)
+        return not (finding.origin.file.endswith(RENDERED) and is_in(place, not_compared))
+
+    new = [*broken, *_with_unusable_targets(filter(is_known, new), earlier, current)]
+    return new, [finding for finding in old if not isinstance(finding, SkippedInput) or is_known(finding)]
+
+
+def _unrendered_charts(revision: _Revision) -> set[str]:
+    content = revision.analysis.content
+    charts = (package.directory for package in content.repository.packages if package.tool is Tool.HELM)
+    return {revision.places[chart] for chart in charts if content.outputs[chart].findings}
+
+
+def _report(
+    current: _Revision,
+    request: Request,
+    new: Sequence[Finding],
+    old: Sequence[Finding],
+    *,
+    unknown: Collection[Finding],
+    unsupported: Collection[Finding],
+) -> Report:
+    analysis = current.analysis
+    excused = [attrs.evolve(finding, level=Level.INFO) for finding in unsupported]
+    shown = [*(finding for finding in new if finding not in unsupported), *excused, *unknown]
     # The analysis has not seen the annotations in kustomizations that were not rendered.
     by_annotation = {**current.suppressions, **analysis.by_annotation}
-    selected, suppressed = select_findings(new, request, by_annotation)
+    selected, suppressed = select_findings(shown, request, by_annotation)
     return attrs.evolve(
         report_of(analysis, request),
         findings=selected,
         suppressed=suppressed,
         unreadable=any(map(is_unreadable, new)),
         old=select_findings(old, request, by_annotation)[0],
+        unknown=frozenset(unknown).intersection(selected),
+        excused=frozenset(excused).intersection(selected),
     )
-
-
-def _with_changed_packages(
-    new: Iterable[Finding], old: Iterable[Finding], earlier: _Revision, current: _Revision, request: Request
-) -> tuple[list[Finding], list[Finding]]:
-    """The new and the old findings. That a package is not rendered counts as new if the change is in this package.
-
-    A missing program is an error. Another old reason only warns, because no job can render a chart that needs values.
-    Without ``--render``, a chart keeps its level, because none of its files is compared.
-    """
-    unchanged = set(earlier.unread_packages.values())
-    changed = {directory for directory, digest in current.unread_packages.items() if digest not in unchanged}
-
-    def is_changed(finding: Finding) -> bool:
-        return isinstance(finding, SkippedInput) and finding.origin.file in changed
-
-    charts = {each.directory for each in current.analysis.content.repository.packages if each.tool is Tool.HELM}
-    reported, still_old = list(new), list[Finding]()
-    for finding in old:
-        if not is_changed(finding):
-            still_old.append(finding)
-        elif finding.level is Level.ERROR and (request.render or finding.origin.file not in charts):
-            reported.append(attrs.evolve(finding, level=Level.WARNING))
-        else:
-            reported.append(finding)
-    outputs = current.analysis.content.outputs
-    for index, finding in enumerate(reported):
-        if is_changed(finding) and outputs[finding.origin.file].is_program_missing:
-            reported[index] = attrs.evolve(finding, level=Level.ERROR)
-    return reported, still_old
 
 
 def _without_repeated(
@@ -228,8 +282,7 @@ def _without_repeated(
 
 def _with_unusable_targets(findings: Iterable[Finding], earlier: _Revision, current: _Revision) -> Iterator[Finding]:
     """New findings are errors if a package with references cannot be rendered any more, or a target has become invalid."""
-    rendered = {earlier.places[name] for name, output in earlier.analysis.content.outputs.items() if output.texts}
-    rendered.intersection_update(reference.place for reference in earlier.references)
+    rendered = earlier.rendered.intersection(reference.place for reference in earlier.references)
     outputs = current.analysis.content.outputs
     failed = {name for name, output in outputs.items() if output.has_failed and current.places[name] in rendered}
     targets = {str(key) for reference in current.references for key in reference.definitions}

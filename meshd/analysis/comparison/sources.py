@@ -11,7 +11,8 @@ import attrs
 
 from meshd.analysis.analyzers.meshd.certificates import issued_secrets
 from meshd.analysis.repository.content import Content
-from meshd.analysis.repository.packages import Package, read_bytes
+from meshd.analysis.repository.listing import read_bytes
+from meshd.analysis.repository.packages import Package
 from meshd.analysis.repository.skipped import TEMPLATE, SkippedInput
 from meshd.analysis.repository.variants import Part
 from meshd.config.documents.offline import offline_loader
@@ -72,7 +73,7 @@ class SourceReader:
             if namespace := content.installers.overriding_namespace(directory):
                 placed = [_placed_entry(entry, entry.file, namespace, namespace) for entry in entries]
             if is_enabled(directory):
-                yield _source_of(place_of(directory, root), placed, sum(map(_is_unread_template, entries)))
+                yield _source_of(place_of(directory, root), placed, sum(map(is_unread_template, entries)))
 
     def _entries(self, content: Content, is_enabled: Callable[[str], bool]) -> Iterator[tuple[str, Sequence[Entry]]]:
         """The directory and the entries of each source."""
@@ -172,7 +173,8 @@ def _document_of(entry: Entry) -> Document | None:
     return None if document is None or document.resource is None else document
 
 
-def _is_unread_template(entry: Entry) -> bool:
+def is_unread_template(entry: Entry) -> bool:
+    """Whether not even the references of a template are known."""
     is_template = any(isinstance(finding, SkippedInput) and finding.reason == TEMPLATE for finding in entry.findings)
     return is_template and _document_of(entry) is None
 

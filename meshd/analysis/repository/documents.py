@@ -19,6 +19,7 @@ from meshd.config.kinds.registry import FOREIGN_KINDS
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.parser import is_template, parse
+from meshd.text import to_utf8
 
 MESH_RESOURCE: Final = re.compile(
     rb"""apiVersion["']? *: *["']?(?:[a-z]+\.istio\.io|gateway\.networking\.k8s\.io|meshd\.dev)/"""
@@ -34,6 +35,8 @@ _PLACEHOLDER: Final = re.compile(rb"\{[{%]|\$[({]\w|<[\w<][\w <>-]{0,80}>|#@")
 _TOP_LEVEL_KIND: Final = re.compile(rb"^kind:.*", re.MULTILINE)
 _YTT: Final = re.compile(rb"^ *#@", re.MULTILINE)
 _TAG: Final = re.compile(rb"[:,\[-] *!!?[A-Za-z]")
+_STORED_FORMS: Final = (b"\0GITCRYPT", b"version https://git-lfs.", b"U2FsdGVk", b"age-encryption.org/", b"-----BEGIN ")
+"""The third is the beginning of OpenSSL's output, which transcrypt stores."""
 _KIND_NAMES: Final = frozenset(each.name for each in (*KINDS, *FOREIGN_KINDS))
 _POLICY_NAMES: Final = frozenset(each.name for each in POLICY_KINDS)
 _MESH_VERSION: Final = re.compile(r"(?:[a-z]+\.istio\.io|gateway\.networking\.k8s\.io|meshd\.dev)/")
@@ -89,6 +92,12 @@ def mentions_resources(text: bytes) -> bool:
         kinds = _TOP_LEVEL_KIND.findall(text)
         return any(_RESOURCE.search(each) or each[5:].strip().decode("latin-1") in _POLICY_NAMES for each in kinds)
     return bool(_RESOURCE.search(text) or MESH_RESOURCE.search(text))
+
+
+def is_stored_form(content: bytes) -> bool:
+    """Whether a YAML file is as one of Git's filters has stored it: encrypted, compressed, or a pointer of Git LFS."""
+    text = to_utf8(content)
+    return content.startswith(_STORED_FORMS) or (b"\0" in text and not mentions_resources(text))
 
 
 def has_foreign_tags(text: bytes) -> bool:

@@ -15,16 +15,18 @@ from meshd.analysis.repository.documents import (
     MESH_RESOURCE,
     drop_foreign_documents,
     has_foreign_tags,
+    is_stored_form,
     mentions_resources,
     without_templates,
 )
-from meshd.analysis.repository.listing import ListedPath
-from meshd.analysis.repository.packages import Package, Repository, Tool, read_bytes, searchable_text
+from meshd.analysis.repository.listing import ListedPath, read_bytes
+from meshd.analysis.repository.packages import Package, Repository, Tool, searchable_text
 from meshd.analysis.repository.render import RenderResult
 from meshd.analysis.repository.skipped import (
     DISABLED,
     HIDDEN,
     LIBRARY,
+    NOT_CHECKED_OUT,
     TEMPLATE,
     UNLISTED,
     UNUSED,
@@ -32,7 +34,13 @@ from meshd.analysis.repository.skipped import (
     SkipReason,
 )
 from meshd.config.documents.directory import large_foreign_finding
-from meshd.config.documents.files import LARGE_FILE_SIZE, begins_with_an_object, has_suffix, skipped_reason
+from meshd.config.documents.files import (
+    LARGE_FILE_SIZE,
+    YAML_SUFFIXES,
+    begins_with_an_object,
+    has_suffix,
+    skipped_reason,
+)
 from meshd.config.documents.offline import read_paths
 from meshd.config.documents.source import Entry, downgrade_foreign_file_findings
 from meshd.config.kinds.problems import Level
@@ -40,7 +48,7 @@ from meshd.config.model.findings import FILE_SKIPPED, Finding
 from meshd.config.yaml.document import Key
 from meshd.config.yaml.loader import Loader
 
-_TEMPLATE_SUFFIXES: Final = (
+TEMPLATE_SUFFIXES: Final = (
     *(".tmpl", ".tpl", ".gotmpl", ".template", ".j2", ".jinja", ".jinja2", ".erb", ".in", ".envsubst", ".tftpl"),
     *(".jsonnet", ".libsonnet", ".cue"),
 )
@@ -126,16 +134,18 @@ def _classify_by_name(file: ListedPath) -> FileResult:
     path = file.path
     if file.in_project and has_suffix(path):
         return _skipped_if_relevant(path, HIDDEN)
-    if file.in_project and has_suffix(path, _TEMPLATE_SUFFIXES):
+    if file.in_project and has_suffix(path, TEMPLATE_SUFFIXES):
         return _skipped_if_relevant(path, TEMPLATE)
     if not (detail := skipped_reason(path)):
         return FileResult(path, Outcome.FOREIGN)
-    reason = SkipReason("file", detail, code=FILE_SKIPPED)
+    reason = SkipReason("file", detail, code=FILE_SKIPPED, may_apply=False)
     return _skipped_if_relevant(path, reason) if file.in_project else _skipped(path, reason)
 
 
 def _classify_by_content(file: ListedPath, real: str, context: FileContext) -> FileResult:
     path, repository = file.path, context.repository
+    if file.in_project and has_suffix(path, YAML_SUFFIXES) and is_stored_form(read_bytes(path)):
+        return _skipped(path, NOT_CHECKED_OUT)
     # Values and definitions are most of a chart, and they need neither a parser nor a finding.
     if repository.is_in_chart(real) and not _may_have_resources(searchable_text(path)) and os.access(path, os.R_OK):
         return FileResult(path, Outcome.FOREIGN)

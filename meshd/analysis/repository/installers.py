@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
-from meshd.analysis.repository.packages import read_bytes
+from meshd.analysis.repository.listing import read_bytes
 from meshd.config.documents.files import has_suffix
 from meshd.config.yaml.parser import parse
 from meshd.grouping import grouped

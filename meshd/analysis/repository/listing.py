@@ -1,19 +1,20 @@
-"""Lists all files of the named directories. It selects none: ``files.py`` decides what each one is."""
+"""Lists and reads the files of the named directories. It selects none: ``files.py`` decides what each one is."""
 
 from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
 from meshd.config.documents.directory import DEFAULT_DIRECTORY_LIMITS, unreadable_finding
 from meshd.config.documents.files import read_problem
 from meshd.config.model.findings import Finding
+from meshd.config.yaml.parser import DEFAULT_LIMITS, parse
 
 MAX_LISTED_FILES: Final = 1_000_000
 TOOL_DIRECTORIES: Final = frozenset({".git", ".hg", ".svn", ".venv", ".tox", ".cache", ".terraform"})
@@ -36,6 +37,23 @@ class Listing:
 
     files: Sequence[ListedPath]
     findings: Sequence[Finding]
+
+
+def read_bytes(path: str | Path) -> bytes:
+    """The content of a regular file, up to the limit for a file; nothing if it cannot be read."""
+    try:
+        if not Path(path).is_file():
+            return b""
+        with Path(path).open("rb") as stream:
+            # Python allocates the whole size that it is asked to read.
+            return stream.read(min(os.fstat(stream.fileno()).st_size, DEFAULT_LIMITS.max_bytes))
+    except OSError:
+        return b""
+
+
+def read_fields(path: Path) -> Mapping[str, Any]:
+    """The first mapping of a YAML file."""
+    return next((tree.value for tree in parse(read_bytes(path)).trees if isinstance(tree.value, dict)), {})
 
 
 def list_files(paths: Sequence[Path], projects: Collection[Path], *, recursive: bool) -> Listing:

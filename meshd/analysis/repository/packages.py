@@ -13,16 +13,17 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
+from meshd.analysis.repository.charts import CHART, chart_directories, chart_inputs
 from meshd.analysis.repository.documents import MESH_RESOURCE
+from meshd.analysis.repository.listing import read_bytes, read_fields
 from meshd.analysis.repository.skipped import UNUSED, SkippedInput, SkipReason
 from meshd.config.documents.directory import DEFAULT_DIRECTORY_LIMITS
 from meshd.config.kinds.fields import freeze, look_up, look_up_list
 from meshd.config.kinds.problems import Level
-from meshd.config.yaml.parser import DEFAULT_LIMITS, parse
+from meshd.config.yaml.parser import parse
 from meshd.grouping import grouped
 from meshd.text import to_utf8
 
-CHART: Final = "Chart.yaml"
 KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomization")
 MAX_PROJECT_DIRECTORIES: Final = 20_000
 """The number of directories that are searched around the named ones. A home directory can be a repository, too."""
@@ -43,6 +44,7 @@ _PATH_FIELDS: Final = _INCLUDE_FIELDS | {
     "configurations",
     "patchesStrategicMerge",
     "path",
+    "paths",
     "files",
     "envs",
     "env",
@@ -63,7 +65,7 @@ class Package:
     """A chart or a kustomization that no other one includes. ``skip_reason``: why meshd does not render it.
 
     ``files``: the real paths of the files that its tool renders. ``directories``: those of itself and of all
-    kustomizations that it includes.
+    kustomizations or local charts that it includes.
     """
 
     tool: Tool
@@ -78,6 +80,10 @@ class Package:
     """The files under ``resources`` of these kustomizations, each with the namespace that it gets, or ""."""
     generated_secrets: tuple[tuple[str, str], ...] = attrs.field(default=(), repr=False)
     """The same for the names under ``secretGenerator``."""
+
+    def inputs(self) -> list[str]:
+        """All files that its tool reads."""
+        return chart_inputs(self.directories) if self.tool is Tool.HELM else list(self.files)
 
     def mesh_resources(self) -> set[bytes]:
         """The texts in its files that show configuration of a mesh."""
@@ -164,25 +170,9 @@ class _Directory(NamedTuple):
     """The names of its files."""
 
 
-def read_bytes(path: str | Path) -> bytes:
-    """The content of a regular file, up to the limit for a file; nothing if it cannot be read."""
-    try:
-        if not Path(path).is_file():
-            return b""
-        with Path(path).open("rb") as stream:
-            # Python allocates the whole size that it is asked to read.
-            return stream.read(min(os.fstat(stream.fileno()).st_size, DEFAULT_LIMITS.max_bytes))
-    except OSError:
-        return b""
-
-
 def searchable_text(path: str | Path) -> bytes:
     """A file's content as UTF-8, so that patterns find their words."""
     return to_utf8(read_bytes(path))
-
-
-def _read_fields(path: Path) -> Mapping[str, Any]:
-    return next((tree.value for tree in parse(read_bytes(path)).trees if isinstance(tree.value, dict)), {})
 
 
 def find_packages(paths: Iterable[Path], *, recursive: bool = True) -> Repository:
@@ -243,13 +233,13 @@ def _read_repository(directories: Iterable[_Directory]) -> Repository:
     kustomizations: dict[str, str] = {}
     for directory, names in directories:
         if CHART in names:
-            chart, files = _read_fields(Path(directory, CHART)), tuple(_chart_files(directory, charts=set()))
+            chart, files = read_fields(Path(directory, CHART)), tuple(_chart_files(directory, charts=set()))
             charts.add(os.path.realpath(directory))
             if chart.get("type") == "library":
                 library_templates.update(files)
             else:
                 name = str(chart.get("name", ""))
-                own = (os.path.realpath(directory),)
+                own = chart_directories(directory)
                 packages.append(Package(Tool.HELM, directory, name, _chart_skip_reason(directory), files, own))
         elif not names.isdisjoint(KUSTOMIZATIONS):
             kustomizations[os.path.realpath(directory)] = directory
@@ -367,7 +357,7 @@ def _walk_directories(roots: Iterable[Path], *, recursive: bool) -> Iterator[_Di
 
 def _read_kustomization(directory: str) -> _Kustomization:
     kustomization_file = _kustomization_file(directory)
-    fields = _read_fields(Path(kustomization_file))
+    fields = read_fields(Path(kustomization_file))
     files = [kustomization_file]
     directories = []
     skip_reasons = []
@@ -390,6 +380,9 @@ def _read_kustomization(directory: str) -> _Kustomization:
             files.append(path)
             if field == "resources":
                 resources.append(path)
+            elif field in _PLUGIN_FIELDS:
+                named = (os.path.realpath(Path(directory, inner)) for inner in named_paths(Path(path)))
+                files += filter(os.path.isfile, named)
     changes = not fields or not fields.keys() <= _NEUTRAL_FIELDS
     skip_reason = skip_reasons[0] if skip_reasons else None
     is_component, namespace = fields.get("kind") == "Component", str(fields.get("namespace") or "")
@@ -403,6 +396,11 @@ def _read_kustomization(directory: str) -> _Kustomization:
 def _kustomization_file(directory: str) -> str:
     files = (os.path.realpath(Path(directory, name)) for name in KUSTOMIZATIONS)
     return next(filter(os.path.isfile, files), "")
+
+
+def named_paths(file: Path) -> list[str]:
+    """The files and directories that a kustomization or the settings of one of its plugins name."""
+    return [name for tree in parse(read_bytes(file)).trees for _, name in _references(tree.value)]
 
 
 def _references(value: Any, field: str = "") -> Iterator[tuple[str, str]]:

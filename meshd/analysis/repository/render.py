@@ -11,20 +11,23 @@ import signal
 import subprocess
 import tempfile
 import threading
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 import attrs
 
-from meshd.analysis.repository.listing import list_files
-from meshd.analysis.repository.packages import Package, Tool, read_bytes
+from meshd.analysis.repository.charts import with_dependencies
+from meshd.analysis.repository.listing import read_bytes
+from meshd.analysis.repository.packages import Package, Tool
 from meshd.analysis.repository.skipped import UNUSED, SkippedInput
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.problems import Level
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD
 from meshd.config.yaml.parser import DEFAULT_LIMITS, parse, peek_kind
 
+RENDERED: Final = " (rendered)"
+"""The end of the name of an output."""
 RENDER_TIMEOUT: Final = 120.0
 """Seconds for one directory. kustomize needs about 20 s for all of Kubeflow."""
 MAX_ERROR_LENGTH: Final = 180
@@ -63,7 +66,6 @@ class RenderResult:
     """The real paths of the templates that have output."""
     has_failed: bool = False
     """Whether the program has rejected the package's files."""
-    is_program_missing: bool = False
 
 
 class _RenderError(Exception):
@@ -73,10 +75,6 @@ class _RenderError(Exception):
         super().__init__(message)
         self.summary = summary
         self.is_failure = is_failure
-
-
-class _MissingProgramError(_RenderError):
-    """The program is not installed."""
 
 
 class RenderCache:
@@ -89,23 +87,18 @@ class RenderCache:
         """The output of the package's program."""
         key = (package.tool, namespace, digest_of(package))
         if key not in self._outputs:
-            self._outputs[key] = _run_program(_render_command(package, namespace), timeout)
+            self._outputs[key] = _run_tool(package, namespace, timeout)
         return self._outputs[key]
 
 
-def digest_of(package: Package) -> bytes:
-    """Identifies the content of a package. Both programs read only the files in and below the directories of a package."""
-    directories = list(map(Path, package.directories))
-    return digest_of_files(package, (file.path for file in list_files(directories, directories, recursive=True).files))
-
-
-def digest_of_files(package: Package, files: Iterable[str]) -> bytes:
-    """Identifies some files of a package, wherever the package is."""
+def digest_of(package: Package, content_of: Callable[[str], bytes] = read_bytes) -> bytes:
+    """Identifies the files that a package's program reads, wherever the package is."""
     own = os.path.realpath(package.directory)
     digest = hashlib.sha256()
-    for file in files:
-        digest.update(os.fsencode(os.path.relpath(file, own)))
-        digest.update(hashlib.sha256(read_bytes(file)).digest())
+    for file in package.inputs():
+        if content := content_of(file):
+            digest.update(os.fsencode(os.path.relpath(file, own)))
+            digest.update(hashlib.sha256(content).digest())
     return digest.digest()
 
 
@@ -118,13 +111,12 @@ def render(
         return RenderResult(findings=(package.skip_reason.finding(package.directory, level),))
     try:
         if cache is None:
-            output = _run_program(_render_command(package, namespace), timeout)
+            output = _run_tool(package, namespace, timeout)
         else:
             output = cache.run(package, namespace, timeout)
     except _RenderError as error:
         finding = package.skipped(str(error), Level.ERROR, error.summary)
-        is_missing = isinstance(error, _MissingProgramError)
-        return RenderResult(findings=(finding,), has_failed=error.is_failure, is_program_missing=is_missing)
+        return RenderResult(findings=(finding,), has_failed=error.is_failure)
     documents: dict[str, list[bytes]] = {}
     file = package.directory
     for document in _DOCUMENT.split(output):
@@ -133,7 +125,7 @@ def render(
             document = _without_repeated_keys(document)  # noqa: PLW2901
         unused = len(document) > MAX_CRD_SIZE and _is_definition(document)
         documents.setdefault(file, []).append(b"\n" * document.count(b"\n") if unused else document)
-    texts = {f"{file} (rendered)": b"".join(parts) for file, parts in documents.items()}
+    texts = {file + RENDERED: b"".join(parts) for file, parts in documents.items()}
     return RenderResult(texts, sources=frozenset(map(os.path.realpath, documents)))
 
 
@@ -164,9 +156,19 @@ def api_versions() -> list[str]:
     return sorted({name for version, kind in pairs for name in (version, f"{version}/{kind}")})
 
 
-def _render_command(package: Package, namespace: str) -> list[str]:
+def _run_tool(package: Package, namespace: str, timeout: float) -> bytes:
     # An absolute path is never taken for a flag, a URL or a chart of a repository.
-    directory = os.path.realpath(package.directory)
+    directory = Path(os.path.realpath(package.directory))
+    with tempfile.TemporaryDirectory(prefix="meshd-") as scratch:
+        if package.tool is Tool.HELM:
+            try:
+                directory = with_dependencies(directory, Path(scratch, "chart"))
+            except OSError as error:
+                raise _RenderError(f"its dependencies cannot be linked in {scratch}: {error.strerror}") from error
+        return _run_program(_render_command(package, str(directory), namespace), timeout)
+
+
+def _render_command(package: Package, directory: str, namespace: str) -> list[str]:
     if package.tool is Tool.HELM:
         release = package.name if _RELEASE.fullmatch(package.name) else "release"
         versions = f"--api-versions={','.join(api_versions())}"
@@ -176,7 +178,7 @@ def _render_command(package: Package, namespace: str) -> list[str]:
     for name, *arguments in commands:
         if program := shutil.which(name):
             return [program, *arguments]
-    raise _MissingProgramError(f"install {' or '.join(each[0] for each in commands)}, or add it to PATH")
+    raise _RenderError(f"install {' or '.join(each[0] for each in commands)}, or add it to PATH")
 
 
 def _run_program(command: Sequence[str], timeout: float) -> bytes:

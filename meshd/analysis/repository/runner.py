@@ -35,7 +35,7 @@ from meshd.analysis.repository.selection import (
     is_unreadable,
     select_findings,
 )
-from meshd.analysis.repository.skipped import SkippedInput
+from meshd.analysis.repository.skipped import DISABLED, LIBRARY, SkippedInput
 from meshd.analysis.repository.templates import template_findings
 from meshd.analysis.repository.variants import Variant, configures_mesh
 from meshd.config.documents.offline import LoadedConfig, merge_entries, offline_loader
@@ -44,7 +44,7 @@ from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.fields import DEFAULT_NAMESPACE
 from meshd.config.kinds.problems import SCHEMA_ERROR, SCHEMA_WARNING, SYNTAX_ERROR, Level
 from meshd.config.kinds.registry import INGRESS
-from meshd.config.model.findings import Finding
+from meshd.config.model.findings import NOTHING_FOUND, Finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.routing.ingress import CLASS, controllers, serves_ingress
 from meshd.config.yaml.document import Document, Key, Origin
@@ -190,7 +190,21 @@ def report_of(analysis: Analysis, request: Request) -> Report:
         content.checked,
         content.unchecked,
         analysis.extent,
+        unknown=frozenset(finding for finding in selected if _leaves_result_unknown(finding, analysis)),
     )
+
+
+def _leaves_result_unknown(finding: Finding, analysis: Analysis) -> bool:
+    """Whether a finding says that configuration of a mesh was not checked, or that there was none at all."""
+    if finding.code == NOTHING_FOUND:
+        return not analysis.content.entries
+    if not isinstance(finding, SkippedInput) or finding.level is Level.INFO:
+        return False
+    output = analysis.content.outputs.get(finding.origin.file)
+    if output is not None and output.has_failed and finding.level is Level.ERROR:
+        return False
+    # A chart is checked with its default values, and a library chart through the charts that use it.
+    return finding.reason.may_apply and finding.reason not in {DISABLED, LIBRARY}
 
 
 def _analyzer_findings(

@@ -78,6 +78,10 @@ class Report:
     """The findings that are left out, because the earlier revision has them too."""
     new_paths: tuple[Path, ...] = ()
     """The named paths that the earlier revision does not have."""
+    unknown: frozenset[Finding] = frozenset()
+    """Those of the findings that say what meshd could not check. They make the result unknown."""
+    excused: frozenset[Finding] = frozenset()
+    """Those that fail at no threshold, because they only say what meshd does not support."""
 
 
 def select_findings(

@@ -20,6 +20,8 @@ class SkipReason:
     text: str
     summary: str = ""
     code: str = NOT_ANALYZED.code
+    may_apply: bool = True
+    """Whether a mesh may get the skipped resources, so that a result without them is unknown."""
 
     def finding(self, file: str, level: Level = Level.WARNING) -> SkippedInput:
         """The finding for a file or a directory."""
@@ -36,10 +38,18 @@ class SkippedInput(Finding):
 
 ENCRYPTED: Final = SkipReason("encrypted file", "use `sops decrypt FILE | meshd analyze -`")
 HIDDEN: Final = SkipReason("hidden file", "name the file or its directory to check it")
-UNLISTED: Final = SkipReason("file", "no kustomization lists it, so it may be a patch; give its name to check it")
+NOT_CHECKED_OUT: Final = SkipReason(
+    "encrypted file",
+    "it is encrypted, binary or a pointer of Git LFS: set up its filter, as with `git-crypt unlock` or `git lfs pull`",
+)
+UNLISTED: Final = SkipReason(
+    "file", "no kustomization lists it, so it may be a patch; give its name to check it", may_apply=False
+)
 TEMPLATE: Final = SkipReason("template", "fill in its values, and pass the result to `meshd analyze -`")
 LIBRARY: Final = SkipReason("template", "it belongs to a library chart: analyze a chart that uses it")
-UNUSED: Final = SkipReason("kustomization", "no kustomization includes this component: add it to an overlay")
+UNUSED: Final = SkipReason(
+    "kustomization", "no kustomization includes this component: add it to an overlay", may_apply=False
+)
 DISABLED: Final = SkipReason(
     "template", "the chart's default values disable it; use `helm template -f VALUES | meshd analyze -`"
 )

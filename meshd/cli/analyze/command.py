@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
@@ -12,8 +13,9 @@ import typer
 from meshd.cli.options import parsers
 from meshd.cli.options.shared import FilesOption, expand_flag_groups, other_flags
 from meshd.cli.output import emit, emit_data, use_colour
-from meshd.errors import UNUSABLE, WRONG_USAGE, StartError
+from meshd.errors import UNUSABLE, WRONG_USAGE, StartError, describe_os_error
 from meshd.text import format_count
+from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
     from meshd.analysis.analyzers.context import Analyzer
@@ -188,8 +190,8 @@ def analyze(
 
     It uses Istio's message codes and some of its own. Without PATH it shows the findings of a running control plane.
 
-    Exit code 1: a finding reaches the failure threshold; 65: a file cannot be read; 69: the control plane is
-    unreachable.
+    Exit code 1: a finding reaches the failure threshold; 4: the result is unknown, because something was not analyzed;
+    65: a file cannot be read; 69: the control plane is unreachable.
     """
     if list_analyzers:
         _list_analyzers(output_flags.output)
@@ -201,17 +203,27 @@ def analyze(
         raise typer.BadParameter("needs PATH: name the files in a Git repository, such as `.`", param_hint="--against")
     request = analysis_flags.request(paths)
     report, subject = _analyze_files(request, against) if paths else _fetch_report(control, request)
-    findings = [each for each in report.findings if _reaches_threshold(each, output_flags.output_threshold)]
+    threshold = output_flags.output_threshold
+    findings = [each for each in report.findings if _reaches_threshold(each, threshold) or each in report.unknown]
     if output_flags.output != "table":
-        _print_findings(findings, output_flags.output)
+        _print_findings(findings, report, output_flags.output)
     elif against is not None:
         _print_comparison(report, subject, findings, against)
     else:
         _print_table(report, subject, findings, request)
+    _raise_unless_passed(report, output_flags.failure_threshold)
+
+
+def _raise_unless_passed(report: Report, threshold: str) -> None:
     if report.unreadable:
         raise typer.Exit(UNUSABLE)
-    if any(_reaches_threshold(each, output_flags.failure_threshold) for each in report.findings):
+    decisive = (each for each in report.findings if each not in report.unknown and each not in report.excused)
+    if any(_reaches_threshold(each, threshold) for each in decisive):
         raise typer.Exit(PROBLEMS_FOUND)
+    if report.unknown:
+        from meshd.cli.analyze.verdict import unknown_reasons
+
+        raise UnknownResult(unknown_reasons(report.unknown))
 
 
 class _Analysis(NamedTuple):
@@ -243,13 +255,21 @@ def _analyze_files(request: Request, against: str | None) -> _Analysis:
 
 
 def _compare_files(request: Request, surroundings: Surroundings, revision: str) -> Report:
-    from meshd.analysis.comparison.git import RevisionError
+    from meshd.analysis.comparison.git import GitError, RevisionError
     from meshd.analysis.comparison.runner import compare
 
     try:
         return compare(request, surroundings, revision)
     except RevisionError as error:
         raise StartError(f"--against: {error}", exit_code=WRONG_USAGE) from error
+    except GitError as error:
+        reason = Unknown(
+            f"{revision!r} cannot be read: {error}", "correct what Git reports, or clone the repository again"
+        )
+        raise UnknownResult([reason]) from error
+    except OSError as error:
+        missing = f"the files of {revision!r} cannot be written: {describe_os_error(error)}"
+        raise UnknownResult([Unknown(missing, "to use another directory, set TMPDIR")]) from error
 
 
 def _fetch_report(control: str, request: Request) -> _Analysis:
@@ -303,14 +323,23 @@ def _list_analyzers(output: str) -> None:
         emit_data(output, rows)
 
 
-def _print_findings(findings: list[Finding], output: str) -> None:
+def _print_findings(findings: list[Finding], report: Report, output: str) -> None:
     from meshd.cli.analyze.report import log_lines
 
     if output == "log":
         for line in log_lines(findings):
             print(line)
     else:
-        emit_data(output, [finding.to_json() for finding in findings])
+        emit_data(output, [_finding_data(finding, report) for finding in findings])
+
+
+def _finding_data(finding: Finding, report: Report) -> Mapping[str, object]:
+    if finding not in report.unknown:
+        return finding.to_json()
+    from meshd.cli.analyze.verdict import unknown_reasons
+
+    reasons = [{"missing": reason.missing, "hint": reason.hint} for reason in unknown_reasons([finding])]
+    return {**finding.to_json(), "unknown": reasons}
 
 
 def _terminal_style() -> Style:
@@ -348,12 +377,18 @@ def _print_table(report: Report, subject: str, findings: list[Finding], request:
 
 
 def _print_comparison(report: Report, subject: str, findings: list[Finding], revision: str) -> None:
-    from meshd.cli.analyze.report import CODES, grouped_lines, new_path_line, old_findings_line, summary
+    from meshd.cli.analyze.report import CODES, excused_line, grouped_lines, new_path_line, old_findings_line, summary
     from meshd.cli.analyze.verdict import skipped_text
 
     for line in grouped_lines(findings, CODES, _terminal_style()):
         print(line)
     for path in report.new_paths:
         print(new_path_line(path, revision))
+    if report.excused:
+        print(excused_line(len(report.excused)))
     print(old_findings_line(report.old, revision))
-    print(summary(findings, subject, report.suppressed, skipped_text(report.unsuppressed), only_new=True))
+    print(
+        summary(
+            findings, subject, report.suppressed, skipped_text(report.unknown or report.unsuppressed), only_new=True
+        )
+    )

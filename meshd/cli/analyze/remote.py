@@ -14,7 +14,7 @@ import attrs
 from meshd.analysis.repository.selection import Report, Request, is_unreadable, select_findings
 from meshd.cli.clients.control import CONTROL_LIMITS, api_service, find_local_control_plane, query_control_plane
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import Finding
+from meshd.config.model.findings import NOT_ANALYZED, Finding
 from meshd.config.yaml.origins import Origin
 from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.clients.service import Service
@@ -103,7 +103,12 @@ def fetch_findings(service: Service, request: Request) -> Report:
         raise StartError(f"{service.name} sent a finding that is not valid: {error}", exit_code=UNREACHABLE) from error
     selected, suppressed = select_findings(findings, request)
     return Report(
-        selected, documents=0, files=0, suppressed=suppressed, unreadable=any(is_unreadable(each) for each in findings)
+        selected,
+        documents=0,
+        files=0,
+        suppressed=suppressed,
+        unreadable=any(is_unreadable(each) for each in findings),
+        unknown=frozenset(each for each in selected if each.code == NOT_ANALYZED),
     )
 
 

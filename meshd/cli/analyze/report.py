@@ -267,6 +267,12 @@ def new_path_line(path: Path, revision: str) -> str:
     return printable(f"{problem}. If it has moved, stage the move with `git add`, or name a directory above it.")
 
 
+def excused_line(number: int) -> str:
+    """Says why findings about what meshd does not support have a lower level."""
+    subject = format_count(number, "finding only says", "findings only say")
+    return f"{subject} what meshd does not support. That fails no comparison, because no file here is for meshd."
+
+
 def old_findings_line(findings: Sequence[Finding], revision: str) -> str:
     """The number of findings that an earlier revision has too."""
     if not findings:

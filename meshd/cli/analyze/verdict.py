@@ -11,8 +11,10 @@ from meshd.analysis.repository.skipped import SkippedInput
 from meshd.cli.analyze.report import BOLD, Style, indented_lines, printable_names
 from meshd.config.kinds.problems import FIELD_NOT_SUPPORTED, KIND_NOT_SUPPORTED, Level, MissingKind
 from meshd.config.model.codes import Code
-from meshd.config.model.findings import DEFINED_TWICE, SUBSTITUTE_IN_FORCE, Finding
-from meshd.text import format_count, printable
+from meshd.config.model.findings import DEFINED_TWICE, NOTHING_FOUND, SUBSTITUTE_IN_FORCE, Finding
+from meshd.grouping import grouped
+from meshd.text import first_names, format_count, printable
+from meshd.unknown import Unknown
 
 MAX_REASONS: Final = 4
 """The number of reasons that each part shows, so that the verdict fits a screen."""
@@ -39,6 +41,25 @@ _EXTENTS: Final = {
 }
 
 _WORKLOADS: Final = ("Deployment ", "StatefulSet ", "DaemonSet ", "Pod ")
+
+
+def unknown_reasons(findings: Iterable[Finding]) -> list[Unknown]:
+    """Why the result is unknown, from the findings of ``Report.unknown``. Inputs with the same reason share one."""
+    ordered = sorted(findings, key=lambda finding: finding.sort_key)
+    skipped = grouped((each.reason, each.origin.file) for each in ordered if isinstance(each, SkippedInput))
+    reasons = []
+    for reason, files in skipped.items():
+        subject = (
+            f"the {reason.what} {files[0]} is" if len(files) == 1 else f"the {reason.what}s {first_names(files)} are"
+        )
+        reasons.append(Unknown(printable(f"{subject} not analyzed"), printable(reason.text)))
+    for finding in ordered:
+        if finding.code == NOTHING_FOUND:
+            missing = f"{printable(finding.origin.file)} has no resources"
+            reasons.append(Unknown(missing, "correct the path, or the command that writes the input"))
+        elif not isinstance(finding, SkippedInput):
+            reasons.append(Unknown(finding.message, "run the command again"))
+    return reasons
 
 
 def has_verdict(findings: Iterable[Finding]) -> bool:

@@ -32,6 +32,14 @@ class Code:
     """How to correct the configuration; "" if nothing needs correction."""
     unused_reason: str = ""
     """Why meshd never reports the code; "" if it does."""
+    only_unsupported: bool = False
+    """Whether its findings only say what meshd does not support, or does in another way than Istio."""
+    unsupported_phrase: str = ""
+    """For a code that also has other causes: the words of a message that only says that."""
+
+    def says_unsupported(self, message: str) -> bool:
+        """Whether a finding with this message would be no problem if Istio or another controller ran the files."""
+        return self.only_unsupported or (bool(self.unsupported_phrase) and self.unsupported_phrase in message)
 
     def problem(
         self,
@@ -61,6 +69,7 @@ ENVOY_DIFFERS: Final = Code(
     "A resource has another effect at a proxy with `--envoy` than at meshd's own proxy.",
     "Follow the message. To accept the difference, annotate the resource with "
     "`galley.istio.io/analyze-suppress: MD0253`.",
+    only_unsupported=True,
 )
 ENVOY_REFUSES: Final = Code(
     "MD0254",
@@ -68,6 +77,7 @@ ENVOY_REFUSES: Final = Code(
     Level.ERROR,
     "A proxy with `--envoy` cannot enforce a resource and fails closed, so allowed clients are refused too.",
     "Change the resource as the message says, or start its proxies without `--envoy`.",
+    only_unsupported=True,
 )
 NOT_SUPPORTED: Final = Code(
     "MD0002",
@@ -75,6 +85,7 @@ NOT_SUPPORTED: Final = Code(
     Level.WARNING,
     "Istio supports this field, but meshd does not.",
     "Remove the field, or accept that it has no effect. If Istio runs the mesh, hide the finding with -S MD0002.",
+    only_unsupported=True,
 )
 """Analyzers report this code, too."""
 
@@ -83,7 +94,7 @@ NOT_ANALYZED: Final = Code(
     "NotAnalyzed",
     Level.WARNING,
     "`meshd analyze` skipped a Helm chart, a kustomization, a template, a hidden file or a file that SOPS has encrypted, "
-    "so its resources are not checked. The level "
+    "so its resources are not checked, and the result is unknown. The level "
     "is Error if the command names this directory itself, or if `--render` cannot render it. Without mesh configuration, "
     "the level is Info, or Warning for a directory that the command names.",
     "Add --render for a chart or a kustomization. Otherwise render or decrypt the file, and pipe it to `meshd analyze -`.",
@@ -123,6 +134,7 @@ CONFIG_CODES: Final = (
         "Istio supports this kind, but meshd does not.",
         "Remove the resource, or accept that it has no effect. If Istio runs the mesh, hide the finding with -S "
         "MD0003.",
+        only_unsupported=True,
     ),
     Code(
         "MD0004",
@@ -189,6 +201,7 @@ CONFIG_CODES: Final = (
         Level.WARNING,
         "A table for consistent hashing is so large that it blocks the proxy for a while whenever endpoints change.",
         "Make the table smaller: 65537 is enough for hundreds of endpoints.",
+        only_unsupported=True,
     ),
     Code(
         "MD0070",

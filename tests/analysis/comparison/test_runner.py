@@ -11,30 +11,15 @@ from pathlib import Path
 import pytest
 
 from meshd.errors import StartError
+from tests.support.builders.git import SHOP, commit, git, needs_git, needs_helm, needs_kubectl
 from tests.support.builders.repositories import CHART, OVERLAYS, ROUTE, SERVICE, found, run_analyze, write
-from tests.support.builders.resources import deployment, http_gateway, peer_authentication, resource
+from tests.support.builders.resources import http_gateway, peer_authentication, resource
 from tests.support.system.commands import invoke
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")]
-needs_helm = pytest.mark.skipif(not shutil.which("helm"), reason="helm is not installed")
-needs_kubectl = pytest.mark.skipif(not shutil.which("kubectl"), reason="kubectl is not installed")
+pytestmark = [pytest.mark.slow, needs_git]
 
-SHOP = {"mesh/route.yaml": ROUTE, "mesh/service.yaml": SERVICE, "mesh/app.yaml": deployment("shop", "app: shop")}
 BROKEN = ["Error IST0101 mesh/route.yaml"]
 WRONG_PORT = ROUTE.replace("{host: shop}", "{host: shop, port: {number: 81}}")
-
-
-def git(root: Path, *arguments: object) -> str:
-    settings = ("user.name=test", "user.email=test@example.com", "protocol.file.allow=always", "commit.gpgsign=false")
-    command = ["git", "-C", root, *(f for setting in settings for f in ("-c", setting)), *arguments]
-    return subprocess.run(list(map(str, command)), check=True, capture_output=True, text=True).stdout
-
-
-def commit(root: Path, files: dict[str, str]) -> Path:
-    git(write(root, files), "init", "--quiet")
-    git(root, "add", "--all")
-    git(root, "commit", "--quiet", "--message", "change")
-    return root
 
 
 def new(root: Path, *flags: str) -> list[str]:
@@ -121,7 +106,7 @@ def test_an_old_error_stays_old_if_its_message_lists_other_ports(tmp_path: Path)
     assert new(tmp_path) == []
 
 
-@pytest.mark.parametrize(("old", "text", "code"), [("ports:", "prots:", 1), ("80", "${PORT}", 0)])
+@pytest.mark.parametrize(("old", "text", "code"), [("ports:", "prots:", 1), ("80", "${PORT}", 4)])
 def test_a_target_becomes_invalid_or_a_template(tmp_path: Path, old: str, text: str, code: int) -> None:
     write(commit(tmp_path, SHOP), {"mesh/service.yaml": SERVICE.replace(old, text)})
     assert run_analyze(tmp_path, "--against", "HEAD")[0] == code
@@ -209,6 +194,8 @@ def test_a_shallow_clone_gets_a_remedy_that_works(tmp_path: Path) -> None:
     git(tmp_path, "clone", "--depth=1", (tmp_path / "origin").as_uri(), "a clone")
     output = usage_error(tmp_path / "a clone", "--against", "HEAD~1")
     assert "shallow clone" in output
+    # This is what `git merge-base` prints there.
+    assert "shallow clone" in usage_error(tmp_path / "a clone", "--against=")
     subprocess.run(output.split("`")[1], shell=True, check=True, capture_output=True)
     assert found(tmp_path / "a clone", "--against", "HEAD~1") == BROKEN
 
@@ -237,9 +224,8 @@ def test_input_without_a_history(tmp_path: Path) -> None:
 @pytest.mark.parametrize("flags", [(), ("--render",)])
 def test_a_base_breaks_its_overlays(tmp_path: Path, flags: tuple[str, ...]) -> None:
     write(commit(tmp_path, OVERLAYS), {"base/service.yaml": SERVICE.replace("shop", "store")})
-    assert new(tmp_path / "prod", *flags) == [
-        "Error IST0101 " + (f"{tmp_path}/prod (rendered)" if flags else f"{tmp_path}/base/route.yaml")
-    ]
+    unrendered = [f"Error IST0101 {tmp_path}/base/route.yaml", f"Warning MD0190 {tmp_path}/prod"]
+    assert new(tmp_path / "prod", *flags) == ([f"Error IST0101 {tmp_path}/prod (rendered)"] if flags else unrendered)
 
 
 @needs_kubectl
@@ -277,7 +263,8 @@ def test_what_a_kustomization_no_longer_lists_is_gone(tmp_path: Path, member: st
     assert run_analyze(tmp_path, "--against", "HEAD", *flags)[0] == 1
     if member == "service":
         installer = resource("Kustomization", "a", "{path: ./service}", api="kustomize.toolkit.fluxcd.io/v1")
-        assert run_analyze(write(tmp_path, {"sync.yaml": installer}), "--against", "HEAD", *flags)[0] == 0
+        code, _ = run_analyze(write(tmp_path, {"sync.yaml": installer}), "--against", "HEAD", *flags)
+        assert code == (0 if flags else 4)
 
 
 def test_a_change_in_a_chart_that_is_not_rendered_is_reported(tmp_path: Path) -> None:
@@ -303,11 +290,11 @@ def test_a_changed_patch_that_is_not_rendered_is_reported(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("helm", "level", "hint"),
-    [("", "Error", "install helm"), ("missing in charts/ directory: a", "Warning", "helm dependency build")],
+    ("helm", "hint"),
+    [("", "install helm"), ("missing in charts/ directory: a", "helm dependency build")],
 )
 def test_a_change_in_a_chart_that_cannot_be_rendered_is_reported(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, helm: str, level: str, hint: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, helm: str, hint: str
 ) -> None:
     programs = tmp_path / "bin"
     programs.mkdir()
@@ -318,8 +305,9 @@ def test_a_change_in_a_chart_that_cannot_be_rendered_is_reported(
     monkeypatch.setenv("PATH", str(programs))
     assert new(root, "--render") == []
     write(root, {"chart/values.yaml": "host: store\n"})
-    assert new(root, "--render") == [f"{level} MD0190 chart"]
-    assert hint in run_analyze(root, "--render", "--against", "HEAD")[1]
+    assert new(root, "--render") == ["Warning MD0190 chart"]
+    code, output = run_analyze(root, "--render", "--against", "HEAD")
+    assert (code, hint in output) == (4, True)
 
 
 def test_a_path_that_the_revision_does_not_have_is_named(tmp_path: Path) -> None:

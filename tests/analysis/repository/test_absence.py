@@ -136,7 +136,7 @@ def test_what_the_files_contradict_keeps_its_level(tmp_path: Path, name: str) ->
         ({"b.yaml": SHOP, **GIT}, (), "as incomplete", 0),
         ({"b.yaml": SHOP, **GIT}, ("--complete",), "as complete.", 1),
         ({"b.yaml": RELEASE}, (), "as incomplete", 0),
-        (CHART, (), "as incomplete", 0),
+        (CHART, (), "as incomplete", 4),
         (GIT, (), "as incomplete", 0),
     ],
 )
@@ -183,14 +183,19 @@ def test_a_skipped_workload_casts_doubt_on_its_namespace(tmp_path: Path, namespa
         {"a.yaml": "kind: Service\nmetadata: {name: vpn}\nspec: {mode: HTTP}\n"},
         {"a.yaml": SERVICE + "spec: {}\n"},
         {"a.yaml": SERVICE.replace("80", "eighty")},
-        {"a.yaml": route("a", ", port: {number: APP_PORT}").replace("name: a", "name: APP_NAME")},
         {"a.yaml": "apiVersion: a.test/v1\nkind: App\nmetadata: {name: &a b}\nspec:\n  *a : c\n"},
         {"a/kustomization.yaml": "resources: [github.com/a/b]"},
     ],
-    ids=["other product", "repeated key", "invalid Service", "placeholder", "alias as key", "remote base"],
+    ids=["other product", "repeated key", "invalid Service", "alias as key", "remote base"],
 )
 def test_a_part_without_mesh_resources_does_not_fail(tmp_path: Path, files) -> None:
     assert run_analyze(write(tmp_path, {**GIT, "shop.yaml": SHOP, **files}), "--render")[0] == 0
+
+
+@pytest.mark.slow
+def test_a_route_with_placeholders_is_no_error_but_unknown(tmp_path: Path) -> None:
+    template = route("a", ", port: {number: APP_PORT}").replace("name: a", "name: APP_NAME")
+    assert run_analyze(write(tmp_path, {**GIT, "shop.yaml": SHOP, "a.yaml": template}))[0] == 4
 
 
 @pytest.mark.slow

@@ -43,7 +43,7 @@ def test_exit_code(tmp_path: Path, text: str, code: int, more: dict[str, str]) -
 
 def test_an_encrypted_resource_of_the_mesh_is_a_warning(tmp_path: Path) -> None:
     assert found(write(tmp_path, {"route.yaml": ROUTE + SOPS})) == ["Warning MD0190 route.yaml"]
-    assert run_analyze(tmp_path / "route.yaml")[0] == 0
+    assert run_analyze(tmp_path / "route.yaml")[0] == 4
 
 
 def test_a_policy_can_select_the_proxies_of_a_gateway(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from tests.support.builders.repositories import CHART, GIT, OVERLAYS, ROUTE, SER
 
 def test_packages_are_skipped_with_one_line_for_each_tool(tmp_path: Path) -> None:
     code, output = run_analyze(write(tmp_path, {**OVERLAYS, **CHART}))
-    assert code == 0
+    assert code == 4
     assert output.replace(f"{tmp_path}/", "").splitlines() == [
         "Verdict",
         "  No mesh resources were analyzed.",
@@ -51,9 +51,9 @@ def test_no_flag_hides_that_something_was_skipped(tmp_path: Path, flags: tuple[s
 @pytest.mark.fast_sample(2)
 @pytest.mark.parametrize("flags", [(), ("--no-recursive",)])
 @pytest.mark.parametrize("name", ["chart", "dev"])
-def test_a_check_of_only_a_skipped_directory_fails(tmp_path: Path, name: str, flags: tuple[str, ...]) -> None:
+def test_a_check_of_only_a_skipped_directory_is_unknown(tmp_path: Path, name: str, flags: tuple[str, ...]) -> None:
     write(tmp_path, {**OVERLAYS, **CHART})
-    assert run_analyze(tmp_path / name, *flags)[0] == 1
+    assert run_analyze(tmp_path / name, *flags)[0] == 4
     assert found(tmp_path / name, *flags) == [f"Error MD0190 {tmp_path / name}"]
 
 

@@ -54,7 +54,7 @@ def test_plugins_do_not_run(tmp_path: Path) -> None:
     }
     (write(tmp_path, files) / "plugin").chmod(0o755)
     code, output = run_analyze(tmp_path, "--render")
-    assert (code, (tmp_path / "ran").exists()) == (0, False)
+    assert (code, (tmp_path / "ran").exists()) == (4, False)
     assert "not analyzed: 1 kustomization" in output
 
 
@@ -77,7 +77,7 @@ def test_a_missing_dependency(tmp_path: Path) -> None:
     dependency = "dependencies: [{name: db, version: 1.0.0, repository: 'https://example.invalid'}]\n"
     write(tmp_path, {**CHART, "chart/Chart.yaml": CHART["chart/Chart.yaml"] + dependency})
     code, output = run_analyze(tmp_path, "--render")
-    assert code == 1
+    assert code == 4
     assert "chart: its dependencies are missing (db): run `helm dependency build` first\n" in output
 
 
@@ -110,7 +110,7 @@ def test_a_remote_base_starts_no_program(tmp_path: Path, monkeypatch: pytest.Mon
     (write(tmp_path, files) / "kustomize").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     code, output = run_analyze(tmp_path, "--render")
-    assert (code, (tmp_path / "ran").exists()) == (1, False)
+    assert (code, (tmp_path / "ran").exists()) == (4, False)
     assert "it needs the network for a remote base (github.com/a/b)" in output
 
 

@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping
 from pathlib import Path
 
+from meshd.unknown import UNKNOWN, UnknownResult
 from tests.support.system.commands import invoke
 
 SERVICE = """\
@@ -78,6 +79,8 @@ LOST = ROUTE_TEMPLATE.format(host="shopp", namespace="default", annotations="")
 
 def run_analyze(*arguments: object, stdin: str | None = None) -> tuple[int, str]:
     result = invoke("analyze", *arguments, input=stdin)
+    if isinstance(result.exception, UnknownResult):
+        return UNKNOWN, result.output
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return result.exit_code, result.output
 

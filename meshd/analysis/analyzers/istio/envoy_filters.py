@@ -71,6 +71,7 @@ VERSION_IGNORED: Final = Code(
     "An EnvoyFilter patch is only for some Istio releases. meshd has no Istio version, and applies the patch "
     "even if your Istio did not.",
     "Delete the patches that your release of Istio does not apply, and remove proxyVersion from the others.",
+    only_unsupported=True,
 )
 TLS_WITHOUT_TLS: Final = Code(
     "MD0172",

@@ -54,6 +54,7 @@ NO_BYPASS: Final = Code(
     "In Istio, some calls bypass the waypoint, such as those to a pod IP. With ambientOnSidecars, the "
     "policies of the waypoint also apply to them.",
     "Check that the policy allows the callers that need such calls, for example Prometheus.",
+    only_unsupported=True,
 )
 DIFFERENCE: Final = Code(
     "MD0169",
@@ -61,6 +62,7 @@ DIFFERENCE: Final = Code(
     Level.WARNING,
     "With ambientOnSidecars, a resource behaves differently than with Istio's ztunnel and waypoints.",
     "Check that the effect in the message is acceptable, or change the resource. Then suppress the finding.",
+    only_unsupported=True,
 )
 
 Difference = tuple[str, str]

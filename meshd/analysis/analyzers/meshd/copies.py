@@ -26,6 +26,7 @@ TOO_MANY_COPIES: Final = Code(
     Level.ERROR,
     "Subsets or routes, times the ports and hosts of their service, exceed a limit. Their traffic is refused.",
     "Use fewer subsets or matches, or split the service.",
+    only_unsupported=True,
 )
 
 

@@ -27,6 +27,7 @@ NEEDS_ENVOY: Final = Code(
     Level.INFO,
     "Only proxies with `--envoy` support this EnvoyFilter or plugin, and the annotation `meshd.dev/envoy` states that "
     "its proxies have it. Other proxies refuse the traffic that it protects.",
+    only_unsupported=True,
 )
 _USE_ENVOY: Final = (
     f'--envoy for its proxies (the annotation {ENVOY_ANNOTATION}: "true" on their pods, or else on this resource)'

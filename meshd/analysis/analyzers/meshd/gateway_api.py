@@ -91,6 +91,7 @@ NOT_SERVED: Final = Code(
     "has its port, or gateways of this mesh do not support the class of the Gateway.",
     "Refer to a Secret in the Gateway's namespace, add a ReferenceGrant to the Secret's namespace, or use another port "
     "or a supported class.",
+    unsupported_phrase="do not support the class",
 )
 FOREIGN_GATEWAY: Final = Code(
     "MD0065",

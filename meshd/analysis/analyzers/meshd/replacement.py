@@ -21,6 +21,7 @@ PROTECTION_LOST: Final = Code(
     Level.WARNING,
     "A security policy protects an Istio gateway, but not the meshd gateway that serves the same routes.",
     f"Give meshd's gateway the label {REPLACES}, and the other labels and the ports of Istio's.",
+    only_unsupported=True,
 )
 TARGET_PORTS: Final = {"8080": "80", "8443": "443"}
 """The ports at which Istio's default gateway listens, with those of its Service."""

@@ -25,6 +25,7 @@ NO_TRACE_COLLECTOR: Final = Code(
     "Traces have no usable provider: none is set, or it is not defined, meshd does not support it, or its service "
     "does not exist.",
     "Define the provider in the extensionProviders of MeshConfig as opentelemetry or zipkin, with an existing service.",
+    unsupported_phrase="meshd does not support",
 )
 NO_PROVIDER: Final = Code(
     "MD0120",
@@ -34,6 +35,7 @@ NO_PROVIDER: Final = Code(
     "metrics or access logs.",
     "For metrics, use prometheus. For access logs, use a provider with envoyFileAccessLog (such as the built-in "
     "envoy), or with envoyOtelAls, envoyHttpAls or envoyTcpAls and an existing service.",
+    unsupported_phrase="meshd does not support",
 )
 
 

@@ -43,12 +43,14 @@ NOT_ENFORCED: Final = Code(
     "Ingress with the auth-url annotation. It fails closed: proxies deny all traffic that it selects.",
     "Replace it with a policy that meshd supports. If the traffic needs no protection, give the resource the annotation "
     '`meshd.dev/accept-unenforced: "true"`.',
+    only_unsupported=True,
 )
 ACCEPTED: Final = Code(
     "MD0161",
     "LossAccepted",
     Level.INFO,
     "meshd cannot enforce a security setting, and the `meshd.dev/accept-unenforced` annotation lets it fail open.",
+    only_unsupported=True,
 )
 AMBIENT_MODE: Final = Code(
     "MD0162",
@@ -58,6 +60,7 @@ AMBIENT_MODE: Final = Code(
     "callers, regardless of the policies.",
     "Set `ambientOnSidecars`, or give the namespace the label istio-injection=enabled. Then restart the pods. If Istio "
     'still serves them, add the annotation `meshd.dev/accept-unenforced: "true"`.',
+    only_unsupported=True,
 )
 
 
