@@ -91,6 +91,7 @@ The references of a route with a variable such as `${DOMAIN}` are still checked.
 | 0 | no finding at or above the failure threshold |
 | 1 | a finding at or above the failure threshold |
 | 2 | usage error |
+| 4 | no such finding, but the [result is unknown](results.md): configuration of a mesh was skipped (MD0190), the input is empty (MD0070), or the control plane has not analyzed its latest changes (MD0199). With `-o json`, each such finding has the list `unknown`. |
 | 65 | a file is not readable |
 
 """

@@ -94,7 +94,7 @@ NOT_ANALYZED: Final = Code(
     "NotAnalyzed",
     Level.WARNING,
     "`meshd analyze` skipped a Helm chart, a kustomization, a template, a hidden file or a file that SOPS has encrypted, "
-    "so its resources are not checked, and the result is unknown. The level "
+    "so its resources are not checked. The level "
     "is Error if the command names this directory itself, or if `--render` cannot render it. Without mesh configuration, "
     "the level is Info, or Warning for a directory that the command names.",
     "Add --render for a chart or a kustomization. Otherwise render or decrypt the file, and pipe it to `meshd analyze -`.",
