@@ -20,24 +20,24 @@ END_TIMEOUT: Final = 1 * SECONDS
 
 
 @contextmanager
-def relay_to(*targets: TextIO) -> Iterator[list[int]]:
-    """For each standard stream, a descriptor for a program that runs within the block.
+def relay_to(*targets: TextIO) -> Iterator[list[int | TextIO]]:
+    """For each standard stream, the output of a program that runs within the block.
 
     A program that writes to a terminal still gets a terminal. Output that does not fit into the backlog is dropped.
     """
     relays: dict[streams.Destination, int] = {}
-    descriptors = []
+    outputs: list[int | TextIO] = []
     with ExitStack() as stack:
         for target in targets:
             target.flush()
             destination = streams.destination_of(target)
             if destination is None or not destination.has_reader:
-                descriptors.append(target.fileno())
+                outputs.append(target)
                 continue
             if destination not in relays:
                 relays[destination] = stack.enter_context(_relay(destination, target.fileno()))
-            descriptors.append(relays[destination])
-        yield descriptors
+            outputs.append(relays[destination])
+        yield outputs
 
 
 @contextmanager
