@@ -14,6 +14,8 @@ from meshd.errors import StartError
 
 UNKNOWN: Final = 4
 """The exit code of every command whose result is unknown."""
+UNCERTAIN_CODE: Final = "uncertain"
+"""The ``code`` of an error of the API, if the control plane cannot tell whether it has made a change."""
 
 
 @attrs.frozen

@@ -10,6 +10,7 @@ import typer
 
 from meshd.cli.options import shared
 from meshd.cli.output import print_message
+from meshd.errors import MeshdError
 
 
 def accept_loss(
@@ -46,10 +47,16 @@ def accept_loss(
 async def _accept_at_proxy(name: str, source: str) -> None:
 
     from meshd.app.process.runtime import open_dependencies
+    from meshd.cli.clients.changes import is_outcome_lost, unconfirmed_change
     from meshd.cli.clients.control import hot_restart_directory
     from meshd.cli.clients.proxy import client_of, find_proxies
 
     async with open_dependencies() as deps:
         for proxy in await find_proxies([name], hot_restart_directory(os.environ)):
             async with client_of(deps, proxy) as client:
-                await client.request("POST", f"accept_loss?{urlencode({'source': source})}")
+                try:
+                    await client.request("POST", f"accept_loss?{urlencode({'source': source})}")
+                except MeshdError as error:
+                    if is_outcome_lost(error):
+                        raise unconfirmed_change(str(error), "`meshd check` shows the present state") from error
+                    raise

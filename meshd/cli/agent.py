@@ -5,11 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
+import attrs
 import typer
 
 from meshd.app.settings import AgentSettings, ControlAccess, ListenAddress, MachineCertificate
 from meshd.capture.docker.settings import DockerSettings
 from meshd.cli.options import parsers, shared
+from meshd.cli.options.project import enter_project
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.net.address import is_ip_literal
 from meshd.net.linux import require_linux
@@ -216,4 +218,9 @@ def agent(
         return
     from meshd.app.agent.program import run
 
+    if not access.url and (runtime := enter_project()) is not None:
+        from meshd.app.up.membership import project_access
+
+        state = settings.state or runtime / "state" / "agent"
+        settings = attrs.evolve(settings, control=project_access(runtime), state=state)
     run(settings)

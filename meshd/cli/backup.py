@@ -29,7 +29,6 @@ from meshd.cli.output import print_message
 from meshd.cli.state import SECRET, KeyOption
 from meshd.cli.sudo import acting_as, create_home, find_systemd_user
 from meshd.config.documents.input import STDIN
-from meshd.control import discovery
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.disk import files
@@ -72,12 +71,15 @@ class LocationFlags(NamedTuple):
         """The locations in the flags, completed with those of this user's control plane or of the systemd units."""
         location = self.location()
         has_explicit_state = self.state is not None or (self.store is not None and is_kubernetes(self.store))
-        user = find_systemd_user(os.environ) if os.geteuid() == 0 and not has_explicit_state else None
+        # With shared state, the flags name the mesh completely.
+        is_named = location is not None and location.key is not None
+        may_switch = os.geteuid() == 0 and not has_explicit_state
+        user = find_systemd_user(os.environ, names_mesh=is_named) if may_switch else None
         if user is not None:
             os.environ.update(user.environment())
             create_home(user)
         with acting_as(user) if user else nullcontext():
-            state = self.state or default_state(discovery.find_running(os.environ))
+            state = self.state or default_state(is_named=is_named)
             location = location or read_location(state)
         if user is not None:
             return Installation(state, location, Path("/"), partial(acting_as, user))

@@ -16,6 +16,7 @@ import typer
 from meshd import __version__
 from meshd.app.process import journal
 from meshd.cli.classes import Command, Group, variable_name, variables_of
+from meshd.cli.options import empty
 from meshd.cli.variables import removed_variable_problem, warnings_for
 from meshd.errors import WRONG_USAGE
 from meshd.text import similar_names
@@ -175,10 +176,12 @@ class Meshd(Group):
 
 
 class CheckedCommand(Command):
-    """A command that warns about unknown variables before it runs."""
+    """A command that rejects empty values, and warns about unknown variables before it runs."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """A required flag may be missing because its variable has a removed name."""
+        if not ctx.resilient_parsing:
+            self._reject_empty_values(ctx, args)
         try:
             return super().parse_args(ctx, args)
         except typer.BadParameter as error:
@@ -186,6 +189,20 @@ class CheckedCommand(Command):
             if problem := removed_variable_problem(os.environ, ctx.auto_envvar_prefix, unset):
                 ctx.fail(problem)
             raise
+
+    def _reject_empty_values(self, ctx: Any, args: list[str]) -> None:
+        """After the conversion, an empty value looks like the default."""
+        texts, _, _ = self.make_parser(ctx).parse_args(list(args))
+        if texts.get("help"):
+            return
+        command = ctx.command_path.partition(" ")[2]
+        for parameter in self.params:
+            name = str(parameter.name)
+            variable = variable_name(ctx.auto_envvar_prefix, name)
+            if empty.has_empty(texts.get(name)) and empty.needs_value(command, name):
+                raise typer.BadParameter("it is empty: give a value, or omit it", ctx, parameter)
+            if name not in texts and os.environ.get(variable) == "" and empty.variable_needs_value(command, name):
+                raise typer.BadParameter("it is empty: give a value, or unset it", ctx, param_hint=variable)
 
     def invoke(self, ctx: Any) -> Any:
         """Run the command."""

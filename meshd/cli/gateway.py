@@ -22,6 +22,7 @@ from meshd.app.settings import (
 )
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.acme import AcmeFlags
+from meshd.cli.options.project import with_project_mesh
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.errors import ConfigError
 
@@ -214,9 +215,14 @@ def gateway(
         sites=tuple(dict.fromkeys(site for site, _ in sites)),
         istio_metrics=istio_metrics or ListenAddress(None),
     )
-    from meshd.app.proxy.gateway import run
+    _run(proxy_flags.apply_to(*_with_proxy_config(settings, proxy_config)))
 
-    run(proxy_flags.apply_to(*_with_proxy_config(settings, proxy_config)))
+
+def _run(settings: GatewaySettings) -> None:
+    from meshd.app.proxy.gateway import empty_directories, run
+
+    has_files = settings.is_standalone and not empty_directories(settings)
+    run(settings if has_files else with_project_mesh(settings))
 
 
 def _with_proxy_config(settings: GatewaySettings, text: str) -> tuple[GatewaySettings, Mapping[str, str]]:

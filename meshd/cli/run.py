@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from typing import Annotated
 
 import typer
 
-from meshd.app.process import journal
 from meshd.app.settings import Application
-from meshd.app.up.project import RUNTIME_VARIABLE, find_runtime
 from meshd.cli.options import shared
+from meshd.cli.options.project import enter_project
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.sidecar import SidecarFlags, prepare_sidecar
 
@@ -50,12 +48,8 @@ def run_application(
 
     application = Application(tuple(command))
     names_mesh = settings.control.url or settings.is_standalone or settings.plain
-    if not names_mesh and (runtime := find_runtime(os.environ)) is not None:
+    if not names_mesh and (runtime := enter_project(", with its .env variables")) is not None:
         from meshd.app.up.membership import join_project
 
-        if os.environ.get(RUNTIME_VARIABLE) != str(runtime):
-            journal.report("meshd: using the `meshd up` mesh of this directory, with its .env variables", journal.INFO)
-        # The proxy publishes its own sockets there, so that commands find it.
-        os.environ[RUNTIME_VARIABLE] = str(runtime)
         settings, application = join_project(settings, command, runtime)
     raise typer.Exit(run(settings, application))

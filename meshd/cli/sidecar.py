@@ -12,6 +12,7 @@ from meshd.app.proxy.probes import AppProbes
 from meshd.app.proxy.probes import parse as parse_probes
 from meshd.app.settings import AUTO_PORT, AUTO_UPSTREAM, ListenAddress, ServiceBind, SidecarSettings, Workload
 from meshd.cli.options import parsers, shared
+from meshd.cli.options.project import with_project_mesh
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.net.address import Address, is_ip_literal
 from meshd.net.linux import require_linux
@@ -252,10 +253,10 @@ def sidecar(*, flags: SidecarFlags, proxy_flags: shared.ProxyFlags) -> None:
     if flags.application.upstream is AUTO:
         message = "only `meshd run` can find the port, because it starts the application: use it, or give [HOST]:PORT"
         raise typer.BadParameter(message, param_hint="--upstream")
-    settings = prepare_sidecar(flags)
+    settings = proxy_flags.apply_to(prepare_sidecar(flags))
     from meshd.app.proxy.sidecar import run
 
-    run(proxy_flags.apply_to(settings))
+    run(settings if settings.plain or settings.is_standalone else with_project_mesh(settings))
 
 
 def prepare_sidecar(flags: SidecarFlags) -> SidecarSettings:

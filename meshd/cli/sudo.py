@@ -10,6 +10,7 @@ Source: capabilities(7), "Effect of user ID changes on capabilities" and "The se
 from __future__ import annotations
 
 import os
+import pwd
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,6 +19,8 @@ from typing import Final
 import attrs
 
 from meshd.app.paths import RUNTIME, SYSTEMD_MARKER
+from meshd.app.up.project import find_project
+from meshd.cli.classes import variable_name
 from meshd.cli.commands import OPERATOR_COMMANDS
 from meshd.errors import StartError
 
@@ -76,15 +79,22 @@ def find_service_user(
     ):
         # The command needs root for systemctl, and changes the user itself.
         return None
-    return find_systemd_user(environ, booted=booted)
+    variables = (variable_name(f"MESHD_{'_'.join(words[:length])}", "control") for length in (1, 2))
+    names_mesh = words[0] in {"join", "state"} or "--control" in flags or any(map(environ.get, variables))
+    return find_systemd_user(environ, booted=booted, names_mesh=names_mesh)
 
 
-def find_systemd_user(environ: Mapping[str, str], *, booted: Path = SYSTEMD_MARKER) -> ServiceUser | None:
-    """The user of the systemd units; None if there is none, or if root means another mesh."""
+def find_systemd_user(
+    environ: Mapping[str, str], *, booted: Path = SYSTEMD_MARKER, names_mesh: bool = False
+) -> ServiceUser | None:
+    """The user of the systemd units; None if there is none, or if root means another mesh.
+
+    In a project of ``meshd up`` root means that mesh, unless the command ``names_mesh``.
+    """
     if environ.get("MESHD_RUNTIME_DIR") or environ.get("XDG_STATE_HOME") or not booted.is_dir():
         return None
-    import pwd
-
+    if not names_mesh and find_project(environ) is not None:
+        return None
     try:
         entry = pwd.getpwnam(USER)
     except KeyError:
@@ -97,11 +107,11 @@ def find_systemd_user(environ: Mapping[str, str], *, booted: Path = SYSTEMD_MARK
 def _has_own_mesh(environ: Mapping[str, str]) -> bool:
     """Whether root has a mesh of its own: a running one, a login, or the identity of ``meshd join``."""
     from meshd.app.state import JOINED_DIRECTORY, state_home
-    from meshd.cli.clients.control import has_default_control_plane
+    from meshd.cli.clients.control import has_own_control_plane
 
     # Without HOME, as in cloud-init and in timers of systemd, this is the directory of the units.
     user_state = state_home(environ)
-    return has_default_control_plane() or (user_state != HOME and (user_state / JOINED_DIRECTORY).is_dir())
+    return has_own_control_plane() or (user_state != HOME and (user_state / JOINED_DIRECTORY).is_dir())
 
 
 def create_home(user: ServiceUser) -> None:
@@ -141,9 +151,9 @@ def _raise_read_right() -> None:
         libc.capset(header, sets)
 
 
-def switch_to_systemd_user() -> None:
+def switch_to_systemd_user(*, names_mesh: bool = False) -> None:
     """Run as the user of the systemd units from now on, if this is root and it means their mesh."""
-    if os.geteuid() == 0 and (user := find_systemd_user(os.environ)) is not None:
+    if os.geteuid() == 0 and (user := find_systemd_user(os.environ, names_mesh=names_mesh)) is not None:
         switch_user(user)
 
 

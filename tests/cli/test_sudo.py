@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from meshd.app.up.project import MARK
 from meshd.cli.clients import control
 from meshd.cli.commands import COMMANDS
 from meshd.cli.sudo import HOME, OPERATOR_COMMANDS, RUNTIME, SYSTEMD_MARKER, ServiceUser, find_service_user
@@ -62,6 +63,15 @@ def test_a_join_that_starts_a_unit_stays_root(environ: dict[str, str], tmp_path:
 
 def test_a_deployment_runs_docker_as_root(environ: dict[str, str], tmp_path: Path) -> None:
     assert find_service_user(["rollout", "deploy", "web"], environ, booted=tmp_path) is None
+
+
+def test_in_a_project_only_a_flag_selects_the_services(environ, tmp_path, monkeypatch) -> None:
+    (tmp_path / MARK).mkdir()
+    monkeypatch.chdir(tmp_path)
+    assert find_service_user(["apply", "-f", "a.yaml"], environ, booted=tmp_path) is None
+    assert find_service_user(["apply", "--control=127.0.0.1"], environ, booted=tmp_path)
+    assert find_service_user(["token", "list"], environ | {"MESHD_TOKEN_LIST_CONTROL": "localhost"}, booted=tmp_path)
+    assert find_service_user(["join", "URL", "TOKEN"], environ, booted=tmp_path)
 
 
 def test_root_has_an_own_mesh(environ: dict[str, str], tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ import attrs
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import ControlAccess, ProxySettings
 from meshd.app.state import AGENT_SOCKET, CONTROL_FILE, JOINED_DIRECTORY, SYSTEM_AGENT_SOCKET, read_control, state_home
+from meshd.app.up.project import find_project
 from meshd.control import discovery
 from meshd.errors import IdentityError, StartError
 from meshd.net.address import is_loopback
@@ -43,6 +44,10 @@ def find_control(
         _check_roots(access.trust_bundle, wall_clock())
     if access.url and (access.token or access.trust_bundle or access.ca_hash or access.identity):
         return access
+    place = None if access.url else find_project(environ)
+    if place is not None and not place.is_overridden:
+        # The proxies of a project's mesh get its address, and no other one may join a mesh by itself there.
+        return None
     found = discovery.find_running(environ)
     if found is None or (access.url and not _is_local_control(access, ControlAccess(found.url))):
         return access if access.url else None

@@ -9,13 +9,11 @@ from typing import Final
 
 from meshd.app.up.dotenv import parse_dotenv
 from meshd.app.up.procfile import EXAMPLE, Entry, parse_procfile
-from meshd.app.up.project import STORE
+from meshd.app.up.project import PROCFILES, STORE
 from meshd.errors import ConfigError, StartError, describe_os_error
 from meshd.text import NotText, read_text
 from meshd.units import KIB
 
-PROCFILES: Final = ("Procfile.dev", "Procfile")
-"""Where both exist, the second one is usually for production."""
 ENV_FILE: Final = ".env"
 MAX_FILE_SIZE: Final = 120 * KIB
 """Linux limits one argument or variable to 128 KiB (``MAX_ARG_STRLEN``)."""

@@ -27,7 +27,16 @@ from meshd.app.up.output import Output
 from meshd.app.up.plan import Command, Layout, UpSettings
 from meshd.app.up.processes import Starter
 from meshd.app.up.procfile import Entry
-from meshd.app.up.project import RUNTIME_VARIABLE, Project, find_runtime, link_of, read_project, write_project
+from meshd.app.up.project import (
+    RUNTIME_PREFIX,
+    RUNTIME_VARIABLE,
+    Project,
+    find_project,
+    link_of,
+    mark_project,
+    read_project,
+    write_project,
+)
 from meshd.app.up.supervisor import Supervisor
 from meshd.children import shell_exit_code
 from meshd.control import discovery
@@ -60,6 +69,7 @@ def run(settings: UpSettings) -> int:
         if lock is None:
             _join_running_mesh(settings)
         stack.callback(os.close, lock)
+        mark_project(Path(), os.environ)
         reservations = stack.enter_context(contextlib.closing(PortReservations()))
         gateway = reservations.take_address(settings.port)
         console = reservations.take_address(plan.CONSOLE_ADDRESS)
@@ -85,12 +95,12 @@ def _check_command(command: Command, entries: Sequence[Entry]) -> None:
 
 def _join_running_mesh(settings: UpSettings) -> NoReturn:
     """Run the command against the mesh of another terminal, in place of this process."""
-    runtime = find_runtime(os.environ)
-    control = discovery.find(runtime) if runtime else None
+    place = find_project(os.environ)
+    control = discovery.find(place.runtime) if place and not place.is_overridden else None
     problem = f"`meshd up` already runs in {Path.cwd()}"
-    if runtime is None or control is None:
+    if place is None or control is None:
         raise StartError(f"{problem}, and is starting or stopping: try again in a moment")
-    hint = f"stop it with Ctrl-C or `kill {read_project(runtime).launcher_pid}`"
+    hint = f"stop it with Ctrl-C or `kill {read_project(place.runtime).launcher_pid}`"
     if not settings.command:
         raise StartError(f"{problem}: {hint}, or use a second checkout")
     if settings.changes_mesh:
@@ -99,7 +109,7 @@ def _join_running_mesh(settings: UpSettings) -> NoReturn:
     journal.report(f"meshd: {problem}, so the command uses that mesh", journal.INFO)
     arguments = plan.client_command(settings.command)
     wait_for_readers()
-    os.execve(arguments[0], arguments, _environment(runtime))  # noqa: S606 - our own command line
+    os.execve(arguments[0], arguments, _environment(place.runtime))  # noqa: S606 - our own command line
 
 
 async def _check_configuration(console: Address) -> int:
@@ -115,7 +125,7 @@ def _runtime_directory() -> Iterator[Path]:
     if link.is_symlink() and discovery.find(link) is None:
         # The previous launcher was killed.
         shutil.rmtree(link.readlink(), ignore_errors=True)
-    directory = tempfile.TemporaryDirectory(prefix="meshd-up-", ignore_cleanup_errors=True)
+    directory = tempfile.TemporaryDirectory(prefix=RUNTIME_PREFIX, ignore_cleanup_errors=True)
     with directory as name, advertise(link, Path(name)):
         yield Path(name)
 

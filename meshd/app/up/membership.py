@@ -42,15 +42,20 @@ def with_project_defaults(settings: S, runtime: Path) -> S:
     Raises:
         StartError: the control plane does not start.
     """
-    control = trio.run(_find_control_plane, runtime)
     return attrs.evolve(
         settings,
-        control=ControlAccess(control.url, control.secret, control.bundle),
+        control=project_access(runtime),
         state=settings.state or runtime / "state" / str(os.getpid()),
         admin=_replace_default(settings.admin, _FREE_PORT),
         health=_replace_default(settings.health, _OFF),
         stats=_replace_default(settings.stats, _OFF),
     )
+
+
+def project_access(runtime: Path) -> ControlAccess:
+    """The access to the control plane of a mesh. It blocks and raises as ``with_project_defaults``."""
+    control = trio.run(_find_control_plane, runtime)
+    return ControlAccess(control.url, control.secret, control.bundle)
 
 
 def join_project(

@@ -15,11 +15,11 @@ from urllib.parse import urlencode
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import open_dependencies
 from meshd.app.state import state_home
+from meshd.app.up.project import find_project
 from meshd.certs.acme.records import ORDERING
 from meshd.certs.local.issuer import LOCAL_CA, ROOT_FILE
 from meshd.certs.local.trust import SAVED_ROOT, trust_text
 from meshd.cli.clients.control import (
-    default_state,
     has_default_control_plane,
     hot_restart_directory,
     query_control_plane,
@@ -31,6 +31,7 @@ from meshd.cli.output import print_message
 from meshd.errors import StartError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.operator import OrderHosts
+from meshd.unknown import UnknownResult
 
 T = TypeVar("T")
 
@@ -119,7 +120,9 @@ def find_local_roots(gateway: str, control: str) -> dict[str, str]:
     roots = {row["root"]: row["ordered_by"] for row in rows if row["root"]}
     if roots or is_named:
         return roots
-    for state in (default_state(None), state_home(os.environ)):
+    home = state_home(os.environ)
+    # All projects share the root in the second directory.
+    for state in (home / "control", home) if find_project(os.environ) is None else (home,):
         with suppress(OSError):
             roots[read_pem(state / LOCAL_CA / ROOT_FILE)] = str(state / LOCAL_CA)
     return roots
@@ -143,7 +146,7 @@ def _ask_all(
         return [*ask_control(""), *local]
     except StartError as error:
         # An empty result would say that there are no automatic certificates.
-        if not local:
+        if not local or isinstance(error, UnknownResult):
             raise
         print_message(f"warning: {error}")
         return local

@@ -6,14 +6,12 @@ machines, only an operator with the role admin can ban.
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.cli.clients.control import send_operator_request
-from meshd.cli.clients.state import control_state, state_directory_change, write_audit_entry
+from meshd.cli.clients.state import control_state, find_control_plane_of, state_directory_change, write_audit_entry
 from meshd.cli.clock import wall_clock
-from meshd.control import discovery
 from meshd.control.api.operator.bans import BanEditor, NotBanned
 from meshd.control.audit import unexpired_certificates
 from meshd.control.ca.authority import AUDIT_LOG
@@ -85,8 +83,8 @@ def _ban_editor(directory: Path) -> BanEditor:
 
 def _trust_domain(directory: Path) -> str:
     """The trust domain of a state directory, even when its control plane does not run."""
-    running = discovery.find_running(os.environ)
-    if running is not None and running.state == str(directory.absolute()):
+    running = find_control_plane_of(directory)
+    if running is not None:
         return running.trust_domain
     certificate = next(unexpired_certificates(directory / AUDIT_LOG, 0.0), None)
     return SpiffeId.parse(certificate.identity).trust_domain if certificate is not None else DEFAULT_DOMAIN

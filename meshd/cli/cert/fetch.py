@@ -22,6 +22,8 @@ from meshd.agent.workload_api import SECURITY_HEADER, STREAM_LIMITS, watch_ident
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.process.signals import report_signals
 from meshd.app.proxy.discovery import find_agent
+from meshd.app.state import AGENT_SOCKET
+from meshd.app.up.project import find_project
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.messages import WORKLOAD
 from meshd.cli.clients.runner import run_async
@@ -83,6 +85,12 @@ def agent_socket(flag_value: str) -> str:
     Raises:
         StartError: there is none (exit code 69).
     """
+    is_named = flag_value or os.environ.get("SPIFFE_ENDPOINT_SOCKET")
+    if not is_named and (place := find_project(os.environ)) is not None and not place.is_overridden:
+        if not (place.runtime / AGENT_SOCKET).is_socket():
+            problem = "no agent runs in the mesh of this `meshd up` project"
+            raise StartError(f"{problem}: run `meshd agent`, or name another one with --socket", exit_code=UNREACHABLE)
+        return str(place.runtime / AGENT_SOCKET)
     path = flag_value or find_agent(os.environ)
     if not path:
         hint = "run `meshd agent`, or give its socket with --socket or SPIFFE_ENDPOINT_SOCKET"

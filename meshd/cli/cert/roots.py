@@ -12,6 +12,7 @@ import attrs
 from cryptography import x509
 
 from meshd.app.state import state_home
+from meshd.app.up.project import find_project
 from meshd.certs.spiffe.id import SCHEME
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.storage import IDENTITY, saved_identity
@@ -79,10 +80,10 @@ def load_trusted_roots(
         if web and not ca_hash and (system := _system_roots()):
             return TrustedRoots((*(local_roots.roots if local_roots else ()), *system), "this machine")
         if local_roots is None and not ca_hash:
-            raise StartError(
-                "this machine has no mesh with root certificates: give them with --trust-bundle FILE",
-                exit_code=WRONG_USAGE,
-            )
+            problem = "this machine has no mesh with root certificates: give them with --trust-bundle FILE"
+            if (place := find_project(os.environ)) is not None:
+                problem = place.problem("give the root certificates with --trust-bundle FILE")
+            raise StartError(problem, exit_code=WRONG_USAGE)
         trusted = local_roots or TrustedRoots((), "")
     return _pinned_roots(trusted, ca_hash, chain) if ca_hash else trusted
 
@@ -119,8 +120,9 @@ def _pinned_roots(trusted: TrustedRoots, ca_hash: str, chain: tuple[x509.Certifi
 
 
 def local_mesh_roots() -> TrustedRoots | None:
-    """The roots of this machine's running control plane, or else those in its state directory."""
-    running = discovery.find_running(os.environ)
+    """The roots of the project's mesh. Outside of one, those of this machine's control plane or of its state."""
+    place = find_project(os.environ)
+    running = discovery.find_running(os.environ) if place is None else discovery.find(place.runtime)
     if running is not None:
         # This import takes half a second, and only this function needs it.
         from meshd.cli.clients.control import api_service, query_control_plane
@@ -138,6 +140,8 @@ def local_mesh_roots() -> TrustedRoots | None:
             response.foreign,
             response.banned,
         )
+    if place is not None:
+        return None
     state = state_home(os.environ) / "control"
     roots = tuple(_roots_of(state))
     return TrustedRoots(roots, f"the control plane in {state}") if roots else None
@@ -166,6 +170,8 @@ def _roots_of(state: Path) -> Iterator[x509.Certificate]:
 def proxy_identities(environ: Mapping[str, str]) -> Iterator[tuple[Path, Identity]]:
     """This user's proxies with a certificate. The one with the newest certificate comes first."""
     paths = [path for kind in ("sidecar", "gateway") for path in (state_home(environ) / kind).glob(f"*/{IDENTITY}")]
+    if (place := find_project(environ)) is not None and not place.is_overridden:
+        paths = list(place.runtime.glob(f"state/*/{IDENTITY}"))
     for path in islice(sorted(paths, key=modification_time, reverse=True), MAX_STATE_DIRECTORIES):
         try:
             identity = saved_identity(path.parent)

@@ -36,7 +36,6 @@ from meshd.cli.clients.control import (
     ConsoleRefused,
     ControlPlaneNotFound,
     default_state,
-    find_local_control_plane,
     has_default_control_plane,
     query_control_plane,
     resolve_control_plane,
@@ -167,7 +166,10 @@ def _outage_lines(error: StartError, now: float, *, is_local: bool) -> Iterator[
 
 def _local_state() -> Path | None:
     """The state directory of this user's control plane on this machine, also if it does not run."""
-    state = default_state(find_local_control_plane())
+    try:
+        state = default_state()
+    except ControlPlaneNotFound:
+        return None
     return state if os.path.isdir(state) else None  # noqa: PTH112 - it raises no error without a permission
 
 

@@ -2,6 +2,9 @@
 
 The API is for operators and for this user, whose credential is on this machine. The console is for the
 trusted users of its machine (``net/access.py``). Both have the same request names.
+
+Only this module chooses the mesh of a command without a flag: ``runtime_directory`` for running processes,
+``default_state`` for the state, and ``default_login``. ``docs/operate/run-commands.md`` has the order.
 """
 
 from __future__ import annotations
@@ -19,7 +22,8 @@ from urllib.parse import urlsplit
 from meshd.app.hot_restart.protocol import SOCKET_DIRECTORY, connect_running_processes
 from meshd.app.paths import DEMO_LINK, RUNTIME, SYSTEMD_MARKER
 from meshd.app.state import state_home
-from meshd.app.up.project import find_runtime
+from meshd.app.up.project import Place, find_project
+from meshd.cli.clients import changes
 from meshd.cli.clients.logins import Login, find_login
 from meshd.cli.clients.releases import ReleaseTooOldError, is_unknown_path, require_supported_control_plane
 from meshd.cli.clients.runner import open_client, run_async
@@ -72,17 +76,17 @@ def runtime_directory(environ: Mapping[str, str], *, announce: bool = False) -> 
     """The runtime directory of the default mesh.
 
     The meshes of `meshd up` and the demo have their own directories, so that no proxy joins them by accident. The first
-    is used inside of its project, and the second when nothing else of this user runs.
+    is used inside of its project, also if it does not run, and the second when nothing else of this user runs.
 
     Args:
         environ: The environment variables, which can name the directory.
         announce: Print a message when the user may expect another mesh.
     """
     default = discovery.runtime_directory(environ)
-    if (project := find_runtime(environ)) is not None:
-        if announce and project != default and discovery.find(default) is not None:
+    if (place := find_project(environ)) is not None:
+        if announce and place.runtime != default and discovery.find(place.runtime) and discovery.find(default):
             _announce("using the `meshd up` mesh of this directory, and not your other control plane")
-        return project
+        return place.runtime
     demo = default / DEMO_LINK
     if not demo.is_symlink() or discovery.find(default) is not None or count_processes(default / SOCKET_DIRECTORY):
         return default
@@ -131,14 +135,76 @@ def find_local_control_plane(*, announce: bool = False) -> discovery.LocalDescri
     return discovery.find(runtime_directory(os.environ, announce=announce))
 
 
-def has_default_control_plane() -> bool:
-    """Whether there is a default control plane."""
+def default_login() -> Login | None:
+    """The last login. In a project, only a flag selects a login."""
+    return find_login() if find_project(os.environ) is None else None
+
+
+def has_own_control_plane() -> bool:
+    """Whether this user runs a control plane, or has logged in to one."""
     return find_local_control_plane() is not None or find_login() is not None
 
 
-def default_state(running: discovery.LocalDescriptor | None) -> Path:
-    """The state directory of a running control plane, or else the default one."""
-    return Path(running.state) if running and running.state else state_home(os.environ) / "control"
+def has_default_control_plane() -> bool:
+    """Whether a command without ``--control`` means a control plane. That of a project may not run."""
+    return find_project(os.environ) is not None or has_own_control_plane()
+
+
+def default_state(*, is_named: bool = False) -> Path:
+    """The state directory of the project's control plane, else of this user's running one, else the default one.
+
+    Args:
+        is_named: Whether other flags name the mesh. The project does not count then.
+
+    Raises:
+        ControlPlaneNotFound: the project's control plane does not run. Its state ends with it.
+    """
+    place = None if is_named else find_project(os.environ)
+    running = discovery.find_running(os.environ) if place is None else discovery.find(place.runtime)
+    if running is not None and running.state:
+        return Path(running.state)
+    if place is not None:
+        raise ControlPlaneNotFound(place.problem("name another mesh with --state DIR"), exit_code=UNREACHABLE)
+    return state_home(os.environ) / "control"
+
+
+def project_error(place: Place) -> ControlPlaneNotFound:
+    """The error for a project without a running mesh. It has the flag for the mesh that is used elsewhere."""
+    alternative = "name another mesh with --control HOST"
+    if (own := discovery.find_running(os.environ)) is not None:
+        alternative = f"add {changes.control_flag(own.url)} for your other control plane"
+    elif (login := find_login()) is not None:
+        alternative = f"add {changes.control_flag(login.url)} for the mesh of your last login"
+    elif belongs_to_systemd():
+        alternative = "use `sudo` with --control 127.0.0.1 for the control plane of this machine"
+    return ControlPlaneNotFound(place.problem(alternative), exit_code=UNREACHABLE)
+
+
+_first_choices: dict[Path, Path | Login] = {}
+"""The runtime directory or the login that this process has chosen, by the user's runtime directory."""
+
+
+def _default_access() -> Access | None:
+    """Choose only once. A control plane may stop, or the user may log in elsewhere, while a command waits."""
+    key = discovery.runtime_directory(os.environ)
+    choice = _first_choices.get(key)
+    if choice is None:
+        runtime = runtime_directory(os.environ, announce=True)
+        choice = runtime if discovery.find(runtime) else default_login()
+    if choice is None:
+        return None
+    _first_choices[key] = choice
+    return discovery.find(choice) if isinstance(choice, Path) else choice
+
+
+def _named_access(url: str) -> Access | None:
+    """The credential for a control plane: that of one of this user's own, or of a login."""
+    default = discovery.runtime_directory(os.environ)
+    for runtime in (runtime_directory(os.environ), default, default / DEMO_LINK):
+        own = discovery.find(runtime)
+        if own is not None and _address_of(url) == _address_of(own.url):
+            return own
+    return find_login(url)
 
 
 def resolve_control_plane(control: str, *, fallback_hint: str, limits: Limits = CONTROL_LIMITS) -> Service:
@@ -146,7 +212,7 @@ def resolve_control_plane(control: str, *, fallback_hint: str, limits: Limits = 
 
     Args:
         control: ``https://HOST:15012`` (its API), ``http://HOST:15014`` (its console), or "" for the control plane of
-            this user on this machine, else that of the last ``meshd login``.
+            the project. Outside of one, "" is that of this user on this machine, else that of the last ``meshd login``.
         fallback_hint: What the user can do without one, for the error message.
         limits: The limits for its responses.
 
@@ -156,14 +222,14 @@ def resolve_control_plane(control: str, *, fallback_hint: str, limits: Limits = 
     if control.startswith("http://"):
         address = Address.parse(urlsplit(control).netloc, default_host="127.0.0.1")
         return Service(f"the control plane's console at {address}", f"http://{address}/debug/", limits=limits)
-    access: Access | None = find_local_control_plane(announce=not control)
-    if access is None or (control and _address_of(control) != _address_of(access.url)):
-        access = find_login(control)
-    if access is None:
-        if control:
-            _check_listening(control)
-        raise ControlPlaneNotFound(_not_found_message(control, fallback_hint), exit_code=UNREACHABLE)
-    return api_service(access, limits)
+    access = _named_access(control) if control else _default_access()
+    if access is not None:
+        return api_service(access, limits)
+    if control:
+        _check_listening(control)
+    elif (place := find_project(os.environ)) is not None:
+        raise project_error(place)
+    raise ControlPlaneNotFound(_not_found_message(control, fallback_hint), exit_code=UNREACHABLE)
 
 
 def _check_listening(url: str) -> None:
@@ -211,12 +277,14 @@ def _not_found_message(control: str, fallback_hint: str) -> str:
 
 def api_service(access: Access, limits: Limits = CONTROL_LIMITS) -> Service:
     """The API of a control plane that this user can use."""
-    return Service(
+    return changes.ControlService(
         f"the control plane at {access.url}",
         f"{access.url}/v1/",
         headers=(("authorization", f"Bearer {access.secret}"),),
         trust=Trust(access.bundle, spiffe_id=f"spiffe://{access.trust_domain}{CONTROL_PATH}"),
         limits=limits,
+        address=access.url,
+        is_login=isinstance(access, Login),
     )
 
 
@@ -247,6 +315,7 @@ def query_control_plane(
         make_error: Creates the error for a request that is not valid (status 400) from the control plane's text.
 
     Raises:
+        UnknownResult: a change was sent, and may or may not have been made.
         ServiceError: the request is not valid, and ``make_error`` is None.
         StartError: there is no usable response, or the control plane is too old (exit code 69).
     """
@@ -257,9 +326,14 @@ def query_control_plane(
             return await client.fetch_json(kind, path, body=body)
 
     check_release(service)
+    is_change = changes.is_change(service, path, body)
+    if is_change:
+        changes.announce(changes.login_url(service))
     try:
         return run_async(send)
     except MeshdError as error:
+        if is_change and changes.is_outcome_lost(error):
+            raise changes.lost_change_error(service, path, error) from error
         raise request_error(service, fallback_hint, error, make_error) from error
 
 

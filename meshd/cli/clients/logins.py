@@ -38,10 +38,10 @@ def store_login(login: Login) -> None:
         raise ConfigError(f"cannot be written: {error.strerror}", origin=str(file)) from error
 
 
-def log_out(url: str) -> bool:
-    """Delete a credential, or with "" the one of the last login. Returns False if there is none."""
+def log_out(url: str) -> str:
+    """Delete a credential, or with "" the one of the last login. Returns its URL; "" if there is none."""
     login = find_login(url)
-    return login is not None and files.remove(_login_file(login.url))
+    return login.url if login is not None and files.remove(_login_file(login.url)) else ""
 
 
 def find_login(url: str = "") -> Login | None:

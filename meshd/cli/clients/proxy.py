@@ -21,6 +21,7 @@ import trio
 from meshd.app.hot_restart.protocol import Greeting, connect_running_processes
 from meshd.app.hot_restart.takeover import read_greeting
 from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.up.project import find_project
 from meshd.certs.tls.clients import client_context
 from meshd.cli.clients.control import needs_sudo
 from meshd.cli.clients.releases import ReleaseTooOldError, fetch_proxy_release
@@ -163,6 +164,8 @@ RUNTIME_DIR_HINT = "; with MESHD_RUNTIME_DIR set, only proxies that were started
 
 
 def _not_found_message(name: str, user_proxies: Sequence[AdminEndpoint]) -> str:
+    if not user_proxies and (place := find_project(os.environ)) is not None:
+        return place.problem("give the address of an admin interface, as in 127.0.0.1:15000")
     if not user_proxies and needs_sudo():
         return "systemd runs the proxies of this machine as another user: run this command with `sudo`"
     if not user_proxies:

@@ -12,15 +12,17 @@ from pathlib import Path
 
 import trio
 
+from meshd.app.up.project import find_project
 from meshd.certs.x509.crypto import describe
 from meshd.cli.clients.control import (
     NO_SERVICE,
     belongs_to_systemd,
+    default_login,
     default_state,
     find_local_control_plane,
+    project_error,
     runs_as_service_user,
 )
-from meshd.cli.clients.logins import find_login
 from meshd.cli.clock import wall_clock
 from meshd.control import discovery
 from meshd.control.audit import AuditLog
@@ -31,6 +33,7 @@ from meshd.disk import files
 from meshd.errors import UNREACHABLE, IdentityError, StartError
 from meshd.net.address import Address, is_loopback
 from meshd.net.linux import is_listening, own_addresses
+from meshd.unknown import Unknown, UnknownResult
 
 API_PORT = 15012
 
@@ -46,6 +49,7 @@ def state_directory_change(state: Path) -> Iterator[Callable[[], None]]:
 
     Raises:
         StartError: the directory is a copy, and no running control plane can distribute the change.
+        UnknownResult: the change is stored here, but the others have not confirmed it.
     """
     if not (state / FILE).exists():
         yield lambda: None
@@ -89,11 +93,11 @@ async def _wait_for_replication(state: Path) -> None:
             await trio.sleep(POLL_INTERVAL)
         return
     receipts.acknowledge_replication([receipt])
-    raise StartError(
-        f"the change is stored in {state}. The other control planes get it as soon as etcd responds, "
-        "or in Kubernetes the API server: see the log",
-        exit_code=UNREACHABLE,
+    reason = Unknown(
+        "the other control planes have not confirmed it",
+        "they get it as soon as etcd responds, or in Kubernetes the API server: see the log",
     )
+    raise UnknownResult([reason], f"the change is stored in {state}")
 
 
 def control_state(flag_value: Path | None) -> Path:
@@ -118,7 +122,7 @@ def control_state(flag_value: Path | None) -> Path:
 
 
 def _local_state() -> Path:
-    state = default_state(discovery.find_running(os.environ))
+    state = default_state()
     if not (state / SIGNING_ROOT).exists():
         demo = find_local_control_plane(announce=True)
         state = Path(demo.state) if demo and demo.state else state
@@ -126,11 +130,23 @@ def _local_state() -> Path:
 
 
 def last_login_url() -> str:
-    """The control plane of the last ``meshd login``, if this user has none on this machine; else ""."""
+    """The control plane of the last ``meshd login``, if this user has none on this machine; else "".
+
+    Raises:
+        ControlPlaneNotFound: this is a project whose mesh does not run.
+    """
+    if (place := find_project(os.environ)) is not None and discovery.find(place.runtime) is None:
+        raise project_error(place)
     if (_local_state() / SIGNING_ROOT).exists():
         return ""
-    login = find_login()
+    login = default_login()
     return login.url if login else ""
+
+
+def find_control_plane_of(state: Path) -> discovery.LocalDescriptor | None:
+    """This user's running control plane with this state directory."""
+    candidates = filter(None, (find_local_control_plane(), discovery.find_running(os.environ)))
+    return next((each for each in candidates if each.state in ("", str(state.absolute()))), None)
 
 
 def external_url(state: Path) -> str:
@@ -138,9 +154,7 @@ def external_url(state: Path) -> str:
 
     ``HOST`` is a placeholder if this machine does not know it.
     """
-    running = discovery.find_running(os.environ) or find_local_control_plane()
-    if running is not None and running.state and Path(running.state) != state.absolute():
-        running = None
+    running = find_control_plane_of(state)
     url = running.url if running else f"https://127.0.0.1:{API_PORT}"
     return url if _is_loopback_only(url) else to_external_url(url)
 

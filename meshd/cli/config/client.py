@@ -96,8 +96,6 @@ WAIT_PAUSE: Final = 0.5
 """Seconds between two such requests."""
 FALLBACK_HINT: Final = "use the files in its store directly"
 
-WRITE_REQUESTS: Final = ("apply", "delete", "rollback")
-"""Requests that change something."""
 WRITABLE_ORIGINS: Final = ("applied/", "kubernetes://")
 """The origin of resources that the control plane can change. Others are in files that users edit."""
 
@@ -123,6 +121,7 @@ def send_request(control: str, kind: type[T], path: str, request: Any = None) ->
 
     Raises:
         RequestRejected: the control plane rejects the request, and says why.
+        UnknownResult: a change was sent, and may or may not have been made.
         StartError: it does not respond, or this user may not use it (exit code 69).
     """
     body = None if request is None else write(request)
@@ -143,12 +142,6 @@ def send_request(control: str, kind: type[T], path: str, request: Any = None) ->
         return query_control_plane(service, kind, path, body, fallback_hint=FALLBACK_HINT)
     except ServiceError as error:
         raise _rejection_of(error) from error
-    except StartError as error:
-        cause = error.__cause__
-        if path in WRITE_REQUESTS and isinstance(cause, ServiceError) and not (cause.status or cause.unsent):
-            message = f"{error}; the change may still have happened: check with `meshd history`"
-            raise StartError(message, exit_code=error.exit_code) from error
-        raise
 
 
 def find_resources(

@@ -80,7 +80,7 @@ def run_with_client(command: Callable[[RolloutClient], T], name: str, namespace:
             target = run_async(partial(find_target, docker, name, namespace, has_control=has_control))
     if target.control is not None and not url:
         return run_async(lambda: run_with_relay(command, docker, target))
-    switch_to_systemd_user()
+    switch_to_systemd_user(names_mesh=bool(url))
 
     def exchange(request: RolloutRequest | None) -> Sequence[RolloutRow]:
         return send_operator_request(url, RolloutsResponse, "rollouts", request).rollouts

@@ -10,12 +10,14 @@ from typing import Final
 import attrs
 
 from meshd.capture.docker.containers import ROLE
+from meshd.cli.clients import changes
 from meshd.cli.deploy.docker import MAX_LINE_SIZE, Docker, DockerError, Helper, start_helper
 from meshd.cli.deploy.messages import MeshState
 from meshd.cli.deploy.project import Replica
 from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.protocol.messages.proxy import read, write
 from meshd.protocol.messages.rollouts import RolloutRequest
+from meshd.unknown import UnknownResult
 
 SHARED_PROJECT: Final = "meshd"
 RELAY: Final = ("-P", "-m", "meshd.cli.deploy.relay")
@@ -38,6 +40,8 @@ class ControlPlane:
     _starters: list[Callable[[], Awaitable[Helper]]]
     """The ways to start a relay. The first that works is kept."""
     _relay: Helper | None = attrs.field(default=None, init=False)
+    _login: str = attrs.field(default="", init=False)
+    """As in the last ``MeshState``."""
 
     @classmethod
     def of(cls, docker: Docker, container: Replica | None, url: str, namespace: str) -> ControlPlane:
@@ -53,14 +57,23 @@ class ControlPlane:
 
         Raises:
             ConfigError: the request does not fit the state of the Rollout.
+            UnknownResult: the request may or may not have had its effect.
             StartError: the control plane cannot be reached.
         """
+        if request is not None and len(self._starters) > 1:
+            # A change must go to only one of them.
+            await self.send()
+        if request is not None:
+            changes.announce(self._login)
         problems = []
         for start in self._starters:
             response = await self._exchange(start, request)
             if response.is_rejected:
                 raise ConfigError(response.problem)
+            if response.unknown:
+                raise UnknownResult(response.unknown, changes.MAY_BE_MADE)
             if not response.problem:
+                self._login = response.login
                 self._starters = [start]
                 return response
             problems.append(response.problem)

@@ -8,6 +8,7 @@ from meshd.protocol.messages.builds import build_key, creation_time
 from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.messages.proxy import RegisteredWorkload
 from meshd.protocol.messages.rollouts import RolloutRow
+from meshd.unknown import Unknown
 
 
 @attrs.frozen(kw_only=True)
@@ -52,3 +53,7 @@ class MeshState:
     problem: str = ""
     is_rejected: bool = False
     """Whether the request does not fit the state of the Rollout."""
+    unknown: tuple[Unknown, ...] = ()
+    """Why the request may or may not have had its effect."""
+    login: str = ""
+    """The control plane's URL, if the relay has used a login."""

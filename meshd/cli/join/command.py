@@ -127,7 +127,7 @@ def _find_user_of_units() -> ServiceUser:
     """Check that a unit can be started, before the token is used."""
     from meshd.cli.join.units import has_units
 
-    user = find_systemd_user(os.environ) if os.geteuid() == 0 else None
+    user = find_systemd_user(os.environ, names_mesh=True) if os.geteuid() == 0 else None
     if user is None or not has_units():
         raise StartError(
             "--upstream and --start need sudo and meshd's systemd units, which the Debian package installs. Otherwise "

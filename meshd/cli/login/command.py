@@ -36,9 +36,9 @@ def login(
     """Log in to a control plane on another machine.
 
     `meshd operator add` creates the credential on the control plane's machine. After the login, commands such as
-    `proxy-status`, `explain`, `apply`, `token` and `cert ban` use that control plane. The flag --control and your own
-    control plane on this machine take precedence. For `token` and `cert ban`, so does the state directory of a
-    stopped one.
+    `proxy-status`, `explain`, `apply`, `token` and `cert ban` use that control plane. The flag --control, a project of
+    `meshd up` and your own control plane on this machine take precedence. For `token` and `cert ban`, so does the state
+    directory of a stopped one.
 
     On the control plane's machine, you need no login if systemd runs it: use `sudo`.
     """
@@ -93,8 +93,11 @@ def logout(
     ] = "",
 ) -> None:
     """Delete the stored credential for a control plane."""
-    from meshd.cli.clients.logins import log_out
+    from meshd.cli.clients.logins import find_login, log_out
 
-    if not log_out(url):
+    left = log_out(url)
+    if not left:
         raise StartError("you are not logged in", exit_code=1)
-    print_message("forgotten")
+    print_message(f"logged out of {left}")
+    if (remaining := find_login()) is not None:
+        print_message(f"your last login is now {remaining.url}")

@@ -198,7 +198,7 @@ ControlOrConsoleOption = Annotated[
         parser=parsers.control_or_console_url,
         metavar="URL",
         help="The control plane to use: https://HOST:15012, or its console at http://HOST:15014.",
-        show_default="your control plane on this machine, else the one of the last `meshd login`",
+        show_default="that of the `meshd up` project, else yours on this machine, else that of the last `meshd login`",
     ),
 ]
 NamespaceOption = Annotated[str, parsers.namespace_option(help="The workload's namespace.")]

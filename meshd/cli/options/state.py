@@ -22,7 +22,7 @@ ControlOption = Annotated[
         parser=parsers.control_url,
         metavar="URL",
         help="Use a control plane on another machine. You must be logged in as an admin (`meshd login`).",
-        show_default="the state directory, else the control plane of the last `meshd login`",
+        show_default="that of the `meshd up` project, else the state directory, else the last `meshd login`",
     ),
 ]
 

@@ -15,6 +15,7 @@ from typing import Final
 import attrs
 
 from meshd.app.paths import SYSTEMD_MARKER
+from meshd.app.up.project import find_project
 from meshd.cli.clients.control import CONTROL_LIMITS, find_local_control_plane, needs_sudo, request_error
 from meshd.cli.clients.runner import open_client, run_async
 from meshd.cli.operator.credentials import add_operator, has_credential
@@ -58,7 +59,7 @@ def find_access(console: Address | None, credential_file: Path | None, directory
     existing = next(each for each in (directory.absolute(), *directory.absolute().parents) if each.exists())
     if not os.access(existing, os.W_OK):
         raise StartError(f"{existing} is not writable: run this command with `sudo`, or give another directory")
-    user = find_systemd_user(os.environ) if os.geteuid() == 0 else None
+    user = find_systemd_user(os.environ, names_mesh=console is not None) if os.geteuid() == 0 else None
     if user is not None:
         os.environ.update(user.environment())
     with acting_as(user) if user else nullcontext():
@@ -96,6 +97,8 @@ def _add_viewer(state: Path) -> str:
 
 
 def _console_of(local: discovery.LocalDescriptor | None) -> Address:
+    if local is None and (place := find_project(os.environ)) is not None:
+        raise StartError(place.problem("name another mesh with --console HOST:15014"), exit_code=UNREACHABLE)
     if local is None:
         hint = "run this command with `sudo`" if needs_sudo() else "start it"
         raise StartError(

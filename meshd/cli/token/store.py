@@ -22,7 +22,7 @@ from meshd.cli.clients.state import (
 )
 from meshd.cli.clock import wall_clock
 from meshd.control.ca.tokens import Token, TokenStore
-from meshd.errors import StartError
+from meshd.errors import UNREACHABLE, StartError
 from meshd.protocol.messages.operator import RevokeRequest, TokenRequest, TokenResponse, TokensResponse
 
 
@@ -61,7 +61,7 @@ def _create(state: Path, namespace: str, service_account: str, ttl: float, node:
         # The secret of this token is never shown.
         store.revoke(created[0].id)
         reason = "the token was not created, because etcd does not respond: see the log, and try again"
-        raise StartError(reason, exit_code=error.exit_code) from error
+        raise StartError(reason, exit_code=UNREACHABLE) from error
     return created
 
 

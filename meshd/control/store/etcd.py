@@ -36,7 +36,7 @@ from meshd.control.store.changes import (
     history_to_json,
     without_oldest,
 )
-from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent, digest_of
+from meshd.control.store.plan import ConcurrentChange, NotWritable, StoreContent, UncertainWrite, digest_of
 from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.batches import split_by_size
@@ -277,6 +277,10 @@ class EtcdStore:
         before, base, base_version = {*self._texts}, self._revision, self.shared.version
         try:
             await self._put(client, fresh)
+        except ServiceError as error:
+            # The texts have no effect without their head.
+            raise NotWritable(f"nothing was changed, because {error}") from error
+        try:
             write_head = partial(client.change, [Compare(self._head_key, base)], {self._head_key: head})
             try:
                 revision = await write_head()
@@ -287,9 +291,7 @@ class EtcdStore:
                 await self._confirm(client, history, base_version)
                 return
         except ServiceError as error:
-            raise NotWritable(
-                f"{error}. It is unknown whether the configuration was changed: check it with `meshd history`"
-            ) from error
+            raise UncertainWrite(f"{error}. It is unknown whether the configuration was changed") from error
         if self._revision == base:
             self._texts |= fresh
             self._adopt(history, Item(head, revision))
