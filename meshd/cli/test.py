@@ -15,6 +15,7 @@ import typer
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.output import OutputOption, emit_data, print_message
+from meshd.cli.replaced import keep_replaced
 from meshd.errors import UNUSABLE
 
 if TYPE_CHECKING:
@@ -190,8 +191,14 @@ def _suppress_logs() -> Iterator[None]:
         logger.setLevel(level)
 
 
+JUNIT_MARK = b'<testsuites name="meshd test"'
+"""An earlier report has this text, and needs no copy."""
+
+
 def _write_junit(file: Path, text: str) -> None:
     try:
+        if file.is_file() and JUNIT_MARK not in file.read_bytes():
+            keep_replaced(file.parent, {file.name: text.encode()})
         file.write_text(text, encoding="utf-8")
     except OSError as error:
         raise typer.BadParameter(f"{file}: {error.strerror}", param_hint="--junit") from error

@@ -60,6 +60,8 @@ class Changes:
     """Converts the file of an origin to the name of a text."""
     validating: ValidatingStore | None = None
     """Writes to the store where this is a program with its own validation, in place of files."""
+    notes: Callable[[], tuple[Finding, ...]] = tuple
+    """Returns what the store has to say about its last write."""
 
     def record(self, documents: Sequence[Document]) -> None:
         """Add the current resources to the history."""

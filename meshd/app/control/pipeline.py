@@ -431,6 +431,7 @@ class ConfigPipeline:
             read_only_reason=READ_ONLY,
             content=changes.content,
             name_of=changes.name_of,
+            notes=changes.notes,
             documents=lambda: self._analysis.merged.documents,
             analyze=self._findings_of_change,
             warn=partial(self._warnings_of_change, work),

@@ -75,6 +75,8 @@ class ControlSettings:
     state: Path | None = None
     local_ca: Path | None = None
     """The directory of the CA for local names; None for that in ``state``."""
+    replaced_files: Path | None = None
+    """The directory for copies of the files that commands replace in the store; None for one in ``state``."""
     state_key: Path | None = None
     """The file with the encryption key of the shared state in the etcd of ``store``.
 

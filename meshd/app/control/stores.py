@@ -32,6 +32,7 @@ from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.etcd import EtcdStore
 from meshd.control.store.history import History, VersionHistory
 from meshd.control.store.plan import RecordingMemory
+from meshd.control.store.replaced import HIDDEN_REPLACED_FILES, ReplacedFiles
 from meshd.disk.files import permission_problem
 from meshd.errors import ConfigError, ProtocolError, StartError
 from meshd.net.address import Address, is_loopback
@@ -206,8 +207,10 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
         # etcd also has the history.
         versions = VersionHistory(shared, deps.work, deps.wall_clock, log_version)
         return OpenStore(shared, Changes(versions, shared, lambda: shared.content), shared)
-    folder = WritableDirectory(settings.store, state, deps.work)
     history = History(state / "history", "--mesh-config")
+    copies = settings.replaced_files or state / HIDDEN_REPLACED_FILES
+    replaced = ReplacedFiles(copies, lambda: history.recorded, deps.wall_clock)
+    folder = WritableDirectory(settings.store, state, deps.work, keep_replaced=replaced.keep)
     last_valid = LastValidResourceStore(state / "last-good")
     memory = RecordingMemory(last_valid, folder.name_of, history.keep_texts)
     loader = Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug)
@@ -229,7 +232,7 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
         accept_loss=reader.accept_loss,
     )
     versions = VersionHistory(history, deps.work, deps.wall_clock, log_version)
-    changes = Changes(versions, folder, lambda: memory.content, folder.name_of)
+    changes = Changes(versions, folder, lambda: memory.content, folder.name_of, notes=lambda: replaced.notes)
     return OpenStore(
         files, changes, files, lambda: files.refresh(folder.written), lambda: files.pending, saved.seen, reader
     )

@@ -7,6 +7,7 @@ import os
 import shutil
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from functools import partial
 from importlib import resources
@@ -35,9 +36,14 @@ from meshd.app.launcher.ports import PortReservations
 from meshd.app.launcher.session import POLL_INTERVAL, READY_TIMEOUT, Session, advertise, run_launcher
 from meshd.app.paths import DEMO_LINK
 from meshd.app.process.runtime import open_dependencies
+from meshd.app.state import state_home
 from meshd.control import discovery
+from meshd.control.store.plan import APPLIED_PREFIX
+from meshd.control.store.replaced import HIDDEN_REPLACED_FILES
+from meshd.disk.copies import REPLACED_FILES, keep_copies
 from meshd.disk.files import permission_problem
 from meshd.errors import MeshdError, StartError
+from meshd.text import first_names
 
 VISIT_INTERVAL = 1.0
 
@@ -71,10 +77,31 @@ def _directory(settings: DemoSettings) -> Iterator[Path]:
         _create_files(directory)
         yield directory
     finally:
-        if settings.directory is None and not settings.keep:
+        if settings.directory is None and not settings.keep and _keep_own_files(directory):
             shutil.rmtree(directory, ignore_errors=True)
         elif os.access(directory, os.F_OK):
             report(f"Kept the directory {directory}")
+
+
+def _keep_own_files(directory: Path) -> bool:
+    """Copy what the user has written in the demo's directory. Return False if that fails."""
+    package = resources.files("meshd.app.demo")
+    examples = {source.read_bytes() for name in ("store", "try") for source in package.joinpath(name).iterdir()}
+    paths = [*directory.glob("*"), *directory.glob(f"state/control/{HIDDEN_REPLACED_FILES}/*/**/*")]
+    for path in directory.glob("*/"):
+        if path.name not in ("logs", "run", "state"):
+            paths += path.rglob("*")
+    generated = (directory / PROMETHEUS_FILE, directory / "store" / APPLIED_PREFIX)
+    try:
+        own_paths = (path for path in paths if path.is_file() and not any(map(path.is_relative_to, generated)))
+        contents = {str(path.relative_to(directory)): path.read_bytes() for path in own_paths}
+        if own := {name: data for name, data in contents.items() if data not in examples}:
+            now = time.time()  # noqa: TID251 - the event loop and its dependencies have ended
+            copies = keep_copies(state_home(os.environ) / REPLACED_FILES, own, now)
+            report(f"Kept a copy of {first_names(sorted(own))} in {copies}")
+    except (OSError, MeshdError):
+        return False
+    return True
 
 
 def _create_files(directory: Path) -> None:

@@ -377,6 +377,8 @@ class Tour:
     def _in_store(self, name: str) -> Iterator[None]:
         """Copies an example file into the store within the block."""
         target = self.plan.store / name
+        if target.exists() and target.read_bytes() != (self.plan.examples / name).read_bytes():
+            raise FeatureCheckFailed(f"the check would replace your file {target}: move it, or use another --dir")
         shutil.copyfile(self.plan.examples / name, target)
         try:
             yield

@@ -24,6 +24,7 @@ from meshd.certs.local.issuer import LOCAL_CA
 from meshd.config.documents.source import DEFAULT_RANK, Entry, SourceSet, read_entries
 from meshd.config.yaml.document import DEFAULTS_FILE
 from meshd.config.yaml.loader import Loader
+from meshd.disk.copies import REPLACED_FILES
 from meshd.net.address import Address
 
 
@@ -50,6 +51,7 @@ def main() -> None:
         state=runtime / "state" / "control",
         # Browsers trust this root, so it must outlive the run. Standalone gateways use the same one.
         local_ca=state_home(os.environ) / LOCAL_CA,
+        replaced_files=state_home(os.environ) / REPLACED_FILES,
         listen=ListenAddress(Address(HOST, 0), explicit=True),
         console=ListenAddress(Address.parse(sys.argv[2]), explicit=True),
         logging=Logging("json"),

@@ -136,8 +136,9 @@ def start_sidecar(namespace: str, account: str, upstream: Address | None) -> tup
     unit = plan_sidecar(namespace, account, upstream, existing, lambda port: is_listening(Address("127.0.0.1", port)))
     path = SETTINGS / f"sidecar-{unit.instance}.env"
     SETTINGS.mkdir(exist_ok=True)
-    # The file keeps its permissions, because it may have a token.
-    path.write_text(unit.settings, "utf-8", "surrogateescape")
+    # Lines are only added, so a full disk loses nothing. The file keeps its permissions, because it may have a token.
+    with path.open("a", encoding="utf-8", errors="surrogateescape") as file:
+        file.write(unit.settings.removeprefix(existing.get(unit.instance, "")))
     return unit, _start(unit.name)
 
 

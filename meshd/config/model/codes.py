@@ -237,6 +237,14 @@ CONFIG_CODES: Final = (
         "Run `meshd wait`. If it fails, check the store with `meshd check`.",
     ),
     Code(
+        "MD0335",
+        "FilesReplaced",
+        Level.INFO,
+        "A command has replaced or deleted files of the store that `meshd apply` had not written. It has kept a copy "
+        "of each on the control plane's machine.",
+        "If you still need a file, copy it back from that directory.",
+    ),
+    Code(
         "MD0199",
         "NotAnalyzedYet",
         Level.INFO,

@@ -159,6 +159,8 @@ class ChangeDependencies:
     """``FileReader.kept``."""
     drop: Callable[[Collection[Key]], None] = lambda _keys: None
     """``FileReader.drop``."""
+    notes: Callable[[], tuple[Finding, ...]] = tuple
+    """Returns what the store has to say about its last write."""
 
     def read_text(self, name: str) -> bytes | None:
         """Read a text of the store. Return None if it does not exist, or the store has no texts."""
@@ -497,6 +499,7 @@ class ConfigurationChanger:
                 return ChangeResult(plan, (*reported, *self._held_back(plan)))
             previous = self.history.version
             reported += await self._write(result, options)
+            reported += self.deps.notes() if plan.texts else ()
             reported += self._held_back(plan)
             return ChangeResult(plan, await self._with_warnings(before, after, reported), previous)
 

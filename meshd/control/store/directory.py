@@ -79,6 +79,8 @@ class WritableDirectory:
     """Runs blocking functions in a thread."""
     is_revertible: bool = False
     """Whether the old files of a change stay until ``revert`` or ``confirm``."""
+    keep_replaced: Callable[[Mapping[str, bytes]], None] = lambda _texts: None
+    """Gets the present texts before a change replaces or deletes them. It may raise ``NotWritable``."""
     written: tuple[str, ...] = attrs.field(default=(), init=False)
     """The absolute paths of the files of the last change."""
     _lock: threading.Lock = attrs.field(factory=threading.Lock, init=False)
@@ -168,6 +170,7 @@ class WritableDirectory:
                             f"{name} was changed at the same time: check the latest version, then try again"
                         )
                 self._check_new_directories(texts)
+                self.keep_replaced({name: old for name in texts if (old := self.read_text(name)) is not None})
                 self._commit(texts, expected)
             except OSError as error:
                 raise NotWritable(_write_error_message(self.root, error)) from error
