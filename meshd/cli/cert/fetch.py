@@ -26,9 +26,11 @@ from meshd.app.state import AGENT_SOCKET
 from meshd.app.up.project import find_project
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.messages import WORKLOAD
+from meshd.certs.x509.crypto import describe
 from meshd.cli.clients.runner import run_async
-from meshd.disk.files import write
-from meshd.errors import UNREACHABLE, MeshdError, StartError, describe_os_error
+from meshd.cli.replaced import keep_replaced
+from meshd.disk.files import read, write
+from meshd.errors import UNREACHABLE, IdentityError, MeshdError, StartError, describe_os_error
 from meshd.net.grpc.calls import ClientCall, call_unary
 from meshd.net.http.h2.client import connect_h2
 from meshd.net.network import SocketNetwork
@@ -59,16 +61,23 @@ class IdentityFiles:
         try:
             self.directory.mkdir(mode=0o700, exist_ok=True)
             # The certificate is written last, because programs watch this file for changes.
-            for name, text in (
-                (ROOTS, identity.bundle_pem),
-                (KEY, identity.key_pem),
-                (CERTIFICATE, identity.chain_pem),
-            ):
-                write(self.directory / name, text.encode("ascii"))
+            texts = {ROOTS: identity.bundle_pem, KEY: identity.key_pem, CERTIFICATE: identity.chain_pem}
+            contents = {name: text.encode("ascii") for name, text in texts.items()}
+            if not self._has_identity():
+                keep_replaced(self.directory, contents)
+            for name, data in contents.items():
+                write(self.directory / name, data)
         except OSError as error:
             raise StartError(f"--write {self.directory}: {describe_os_error(error)}") from error
         if self.then:
             self._run()
+
+    def _has_identity(self) -> bool:
+        """Whether the files are those of an earlier run, and not a certificate or key of the user."""
+        try:
+            return bool(describe((read(self.directory / CERTIFICATE) or b"").decode("ascii", "replace"))[0].spiffe_id)
+        except IdentityError:
+            return False
 
     def _run(self) -> None:
         try:

@@ -15,12 +15,14 @@ import sys
 import tempfile
 import time
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import attrs
 
 from meshd.cli.clients.control import CONTROL_LIMITS, query_control_plane, resolve_control_plane
+from meshd.cli.output import print_message
 from meshd.errors import UNUSABLE, ConfigError, MeshdError, StartError
 from meshd.net.clients.service import ServiceError, response_error_message
 from meshd.protocol.messages.operator import (
@@ -280,14 +282,23 @@ def open_editor(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path,
         process = subprocess.run([*shlex.split(editor), str(path)], check=False)  # noqa: S603  the user has chosen the editor
         edited = read_text(path.read_bytes())
     except (OSError, ValueError, NotText) as error:
-        path.unlink(missing_ok=True)
+        _remove_unchanged(path, text)
         reason = error.strerror if isinstance(error, OSError) else str(error)
         raise StartError(
             f"the text cannot be edited with {editor!r}: {reason}; set EDITOR to another editor"
         ) from error
     if process.returncode:
-        path.unlink(missing_ok=True)
+        _remove_unchanged(path, text)
         raise StartError(
             f"the editor {editor!r} exited with code {process.returncode}: nothing was changed", exit_code=1
         )
     return path, edited
+
+
+def _remove_unchanged(path: Path, text: str) -> None:
+    """An editor may fail after the user has saved some work."""
+    with suppress(OSError):
+        if path.read_bytes() in (b"", text.encode()):
+            path.unlink()
+        else:
+            print_message(f"your text is in {path}")

@@ -21,6 +21,7 @@ from meshd.cli.clients.runner import open_client, run_async
 from meshd.cli.operator.credentials import add_operator, has_credential
 from meshd.cli.output import print_message
 from meshd.cli.prometheus.config import CREDENTIAL_FILE, RULES_FILE, add_mesh
+from meshd.cli.replaced import keep_replaced
 from meshd.cli.sudo import acting_as, find_systemd_user
 from meshd.control import discovery
 from meshd.control.api.operator.credentials import MAX_TTL
@@ -160,7 +161,9 @@ def write_files(directory: Path, access: Access) -> Path | None:
             after = add_mesh(before, access.console, has_credential=bool(access.credential))
         except ConfigError as error:
             raise ConfigError(str(error), origin=str(file)) from error
-        _write_public(directory / RULES_FILE, resources.files(__package__).joinpath("alerts.yaml").read_text("utf-8"))
+        rules = resources.files(__package__).joinpath("alerts.yaml").read_text("utf-8")
+        keep_replaced(directory, {RULES_FILE: rules.encode()})
+        _write_public(directory / RULES_FILE, rules)
         if before and after != before:
             backup = next(path for at in count(1) if not (path := directory / f"{CONFIG_FILE}.{at}.bak").exists())
             # The file may contain passwords.
@@ -185,6 +188,7 @@ def _write_credential(path: Path, credential: str) -> None:
     if path.exists() and _read(path).strip() == credential:
         # The user may have given the file to the account of Prometheus.
         return
+    keep_replaced(path.parent, {path.name: credential.encode()})
     files.write(path, credential.encode())
     if os.geteuid() == 0:
         with suppress(KeyError):
