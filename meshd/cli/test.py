@@ -17,6 +17,7 @@ from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.output import OutputOption, emit_data, print_message
 from meshd.cli.replaced import keep_replaced
 from meshd.errors import UNUSABLE
+from meshd.unknown import UnknownResult
 
 if TYPE_CHECKING:
     from meshd.testing.cases.reader import Suite
@@ -86,8 +87,8 @@ def run_tests(
     """Test a configuration: run test cases in a simulated mesh inside this process.
 
     A case has a request and the expected result. Proxies and control plane run their real code. Applications and time
-    are simulated, and random decisions use a fixed seed. Exit code 0: all cases pass; 1: a case fails; 65: cases or
-    configuration are not valid.
+    are simulated, and random decisions use a fixed seed. Exit code 0: all cases pass; 1: a case fails; 4: a case
+    depends on what the simulation cannot run; 65: cases or configuration are not valid.
 
     Example: meshd test config/ --junit results.xml
     """
@@ -113,7 +114,11 @@ def run_tests(
         _list_cases(selected, flags.output)
     elif selected:
         options = Options(tuple(flags.config or ()), flags.mesh_config, flags.mesh_networks, flags.seed)
-        code = _run_suites(selected, options, flags.output, flags.junit)
+        try:
+            code = _run_suites(selected, options, flags.output, flags.junit)
+        except UnknownResult:
+            if not loaded.findings:
+                raise
     raise typer.Exit(UNUSABLE if loaded.findings else code)
 
 
@@ -174,7 +179,12 @@ def _run_suites(
         _write_junit(junit, results.junit_xml(suite_results))
     if any(each.findings for each in suite_results):
         return UNUSABLE
-    return 0 if all(outcome.passed for each in suite_results for outcome in each.outcomes) else FAILED
+    outcomes = [outcome for each in suite_results for outcome in each.outcomes]
+    if any(outcome.has_failed for outcome in outcomes):
+        return FAILED
+    if reasons := dict.fromkeys(reason for outcome in outcomes for reason in outcome.unknown):
+        raise UnknownResult(reasons)
+    return 0
 
 
 @contextmanager

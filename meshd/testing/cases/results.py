@@ -14,6 +14,7 @@ from meshd.testing.cases.reader import Suite
 from meshd.testing.cases.schema import Case
 from meshd.testing.responses import Mismatch
 from meshd.text import printable
+from meshd.unknown import Unknown
 
 MAX_NAME_WIDTH = 60
 """Maximum width of the names' column."""
@@ -43,11 +44,18 @@ class Outcome:
     """The decisions of the configuration, step by step."""
     took: float = 0.0
     """Real seconds."""
+    unknown: tuple[Unknown, ...] = ()
+    """Why the simulation cannot tell whether the expectations are met."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether an expectation is not met, or the case is invalid."""
+        return bool(self.failures or self.error)
 
     @property
     def passed(self) -> bool:
         """Whether all expectations are met."""
-        return not self.failures and not self.error
+        return not self.has_failed and not self.unknown
 
 
 @attrs.frozen
@@ -73,10 +81,13 @@ def result_lines(results: Sequence[SuiteResult]) -> Iterator[str]:
 def summary(results: Sequence[SuiteResult], seconds: float) -> str:
     """The last line."""
     outcomes = [outcome for each in results for outcome in each.outcomes]
-    failed = sum(not outcome.passed for outcome in outcomes)
+    failed = sum(outcome.has_failed for outcome in outcomes)
+    unknown = sum(bool(outcome.unknown) for outcome in outcomes)
     unusable = sum(bool(each.findings) for each in results)
     parts = [f"{failed} failed"] if failed else []
-    parts.append(f"{len(outcomes) - failed} passed")
+    if unknown:
+        parts.append(f"{unknown} unknown")
+    parts.append(f"{len(outcomes) - failed - unknown} passed")
     if unusable:
         parts.append(f"{unusable} without a usable configuration")
     return f"{', '.join(parts)} in {seconds:.2f} s"
@@ -87,12 +98,13 @@ def _case_lines(outcome: Outcome) -> Iterator[str]:
     if outcome.passed:
         yield f"  ok    {name.ljust(MAX_NAME_WIDTH)} {outcome.took:.2f} s"
         return
-    yield f"  FAIL  {name}"
+    yield f"  {'?   ' if outcome.unknown else 'FAIL'}  {name}"
     yield from (f"        {line}" for line in failure_details(outcome))
 
 
 def failure_details(outcome: Outcome) -> Iterator[str]:
-    """All details of a failed case."""
+    """All details of a case that has not passed."""
+    yield from (printable(str(reason)) for reason in outcome.unknown)
     if outcome.error:
         yield printable(outcome.error)
     if outcome.failures:
@@ -127,13 +139,22 @@ def to_json(results: Iterable[SuiteResult]) -> list[dict[str, Any]]:
     return rows
 
 
+def _result_word(outcome: Outcome) -> str:
+    if outcome.unknown:
+        return "unknown"
+    if outcome.error:
+        return "error"
+    return "failed" if outcome.failures else "passed"
+
+
 def _row(outcome: Outcome) -> dict[str, Any]:
     return {
         "suite": outcome.suite.name,
         "file": str(outcome.suite.file),
         "case": outcome.case.name,
         "reference": str(outcome.origin),
-        "result": "passed" if outcome.passed else "error" if outcome.error else "failed",
+        "result": _result_word(outcome),
+        "unknown": [attrs.asdict(reason) for reason in outcome.unknown],
         "failures": [
             {"field": each.field, "expected": each.expected, "got": each.got, "reference": str(each.origin)}
             for each in outcome.failures
@@ -150,14 +171,14 @@ def junit_xml(results: Iterable[SuiteResult]) -> str:
     root = ElementTree.Element("testsuites", name="meshd test")
     for each in results:
         failed = [outcome for outcome in each.outcomes if not outcome.passed]
-        errors = sum(bool(outcome.error) for outcome in failed) + bool(each.findings)
+        errors = sum(not outcome.failures for outcome in failed) + bool(each.findings)
         suite = ElementTree.SubElement(
             root,
             "testsuite",
             name=_xml_safe(each.suite.name),
             file=str(each.suite.file),
             tests=str(len(each.outcomes) + bool(each.findings)),
-            failures=str(sum(not outcome.error for outcome in failed)),
+            failures=str(sum(bool(outcome.failures) for outcome in failed)),
             errors=str(errors),
             time=f"{sum(outcome.took for outcome in each.outcomes):.3f}",
         )
@@ -183,8 +204,10 @@ def _junit_case(outcome: Outcome) -> ElementTree.Element:
     if outcome.passed:
         return case
     first = outcome.failures[0] if outcome.failures else None
-    message = outcome.error or (f"{first.field}: expected {first.expected}, got {first.got}" if first else "")
-    element = ElementTree.SubElement(case, "error" if outcome.error else "failure", message=_xml_safe(message))
+    message = outcome.error or (
+        f"{first.field}: expected {first.expected}, got {first.got}" if first else "the result is unknown"
+    )
+    element = ElementTree.SubElement(case, "failure" if first else "error", message=_xml_safe(message))
     element.text = _xml_safe("\n".join(failure_details(outcome)))
     return case
 

@@ -19,6 +19,7 @@ from meshd.analysis.explain.hops import Explanation, trace_hops
 from meshd.analysis.explain.masks import mask_value, masked_explanation, secret_headers
 from meshd.analysis.explain.request import ExplainRequest, RequestOptions
 from meshd.analysis.explain.text import explanation_text
+from meshd.analysis.repository.lists import with_lists
 from meshd.config.documents.offline import load as load_config
 from meshd.config.kinds.conversion import suggestion
 from meshd.config.yaml.document import Document
@@ -32,6 +33,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import topology
 from meshd.testing.apps import DEFAULT_RESPONSE, Action, Script, echo, hang, reset, respond
 from meshd.testing.cases.expectations import compare, compare_shares
+from meshd.testing.cases.limits import reasons_at, unsimulated_resources
 from meshd.testing.cases.reader import Suite
 from meshd.testing.cases.results import Failure, Outcome, SuiteResult
 from meshd.testing.cases.schema import (
@@ -53,6 +55,7 @@ from meshd.testing.mesh import Mesh
 from meshd.testing.responses import Answer, Expectation, Mismatch, Text, TimeRange, compare_fields
 from meshd.testing.runner import run_mesh
 from meshd.testing.workloads import Workload
+from meshd.unknown import Unknown
 
 FIELD_NAMES = {"served_by": "servedBy", "grpc_status": "grpcStatus"}
 """Fields of a response that have another name in a file."""
@@ -97,7 +100,7 @@ def run_suite(suite: Suite, chosen: Sequence[Case], options: Options) -> SuiteRe
     if loaded.errors:
         return SuiteResult(suite, findings=loaded.errors)
 
-    documents = loaded.documents
+    documents = with_lists(loaded.documents)
     if any(case.claims is not None for case in chosen):
         # Few cases have tokens, and the library for signatures is large.
         from meshd.testing.cases.jwt import with_test_issuer
@@ -122,6 +125,8 @@ class _CaseRunner:
         self._test = suite.test
         self._mesh = mesh
         self._documents = documents
+        hosts = {*self._test.services, *self._test.names}
+        self._unsimulated = unsimulated_resources(documents, hosts, suite.file.parent)
         mesh.store.put_documents("configuration", documents)
         for name, service in self._test.services.items():
             self._add(name, service)
@@ -153,8 +158,10 @@ class _CaseRunner:
             mismatches += _compare_error(case.expect, error) if error else _compare_responses(case.expect, answers)
             mismatches += self._compare_received(case.expect, before)
         decisions: tuple[str, ...] = ()
-        if fields_with_values(case.expect, DECISION_FIELDS) or mismatches:
+        if fields_with_values(case.expect, DECISION_FIELDS) or mismatches or self._unsimulated:
             explained = await self._explain(case)
+            if unknown := self._unknown_reasons(case, explained):
+                return attrs.evolve(outcome, unknown=unknown)
             mismatches += compare(case.expect, explained)
             if mismatches:
                 published = self._mesh.control.components.publisher.mesh
@@ -171,6 +178,15 @@ class _CaseRunner:
             description=_describe_responses(answers) or (f"no response: {error}" if error else ""),
             decisions=decisions,
         )
+
+    def _unknown_reasons(self, case: Case, explained: Explanation) -> tuple[Unknown, ...]:
+        published = self._mesh.control.components.publisher.mesh
+        assert published is not None
+        reasons = tuple(reasons_at(explained.hops, self._unsimulated, published.config.rootNamespace))
+        if reasons or case.expect.verdict is None or fields_with_values(case.expect, BEHAVIOUR_FIELDS):
+            return reasons
+        # Without a request, no authorizer or script has run.
+        return tuple(Unknown(reason.missing, "also expect a `status`") for reason in explained.unknown)
 
     # Workloads and gateways.
 
