@@ -16,6 +16,7 @@ from tests.support.system.paths import ROOT
 TOOLS = re.compile(r"\bkubectl\b(?!\.)|\bHelm\b|`helm |\bchart's\b")
 ONLY_WITH_KUBERNETES = {
     "/kubernetes/": "the code for a cluster",
+    "analysis/comparison/unread.py": "the dependencies of a chart in the user's files",
     "analysis/repository/": "charts and kustomizations in the user's files",
     "app/control/backup/restore.py": "a restore into a cluster",
     "capture/node/": "the DaemonSet",

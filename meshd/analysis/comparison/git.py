@@ -154,6 +154,12 @@ class Git:
         """The paths of the untracked files that Git ignores."""
         return self._records("ls-files", "-z", "--others", "--ignored", "--exclude-standard")
 
+    def ignored_among(self, paths: Collection[str]) -> set[str]:
+        """Those of some files and directories that Git ignores."""
+        names = b"".join(os.fsencode(path) + b"\0" for path in paths)
+        output = self._run("check-ignore", "-z", "--stdin", stdin=names, may_fail=True) if paths else b""
+        return set(map(os.fsdecode, output.split(b"\0")[:-1]))
+
     def changed(self, commit: str) -> set[str]:
         """The paths that may differ between a commit and the working tree."""
         return set(

@@ -191,8 +191,11 @@ def _unread_changes(
             analyzed.update(place_of(path, side.root) for path in (*package.directories, *package.files))
     roots = (earlier.root, current.root)
     before, now = (unread_inputs(side.analysis.content, side.root) for side in (earlier, current))
+    touched = touched_inputs(before, now, roots, revision)
+    # An ignored input is on one side only, but no part of the change.
+    ignored = Git(current.root).ignored_among([place for place in touched if not (earlier.root / place).exists()])
     return {
-        **touched_inputs(before, now, roots, revision),
+        **{place: reason for place, reason in touched.items() if place not in ignored},
         **missing_versions(current.analysis.content, roots, checkout.ignored),
         **{place: reason for place, reason in checkout.unread.items() if overlaps(place, analyzed)},
     }
@@ -234,7 +237,11 @@ def _changes(
             return place not in unread or (place in invalid and finding in only_now)
         return not (finding.origin.file.endswith(RENDERED) and is_in(place, not_compared))
 
-    new = [*broken, *_with_unusable_targets(filter(is_known, new), earlier, current)]
+    def as_warning(finding: Finding) -> Finding:
+        is_skipped = isinstance(finding, SkippedInput) and current.places.get(finding.origin.file) not in invalid
+        return attrs.evolve(finding, level=Level.WARNING) if is_skipped and finding.level is Level.ERROR else finding
+
+    new = [*broken, *_with_unusable_targets(map(as_warning, filter(is_known, new)), earlier, current)]
     return new, [finding for finding in old if not isinstance(finding, SkippedInput) or is_known(finding)]
 
 

@@ -88,15 +88,20 @@ def _kustomization_digest(package: Package) -> bytes:
     return digest_of(package, content_of)
 
 
-def _unread_files(content: Content, root: Path) -> Iterator[Unread]:
+def _skipped_files(content: Content) -> list[SkippedInput]:
+    """A template counts only if not even its references are compared."""
     findings: list[Finding] = [finding for result in content.results for finding in result.findings]
     for entry in content.entries:
         is_template = any(isinstance(each, SkippedInput) and each.reason == TEMPLATE for each in entry.findings)
         if not is_template or is_unread_template(entry):
             findings += entry.findings
+    return list(dict.fromkeys(each for each in findings if isinstance(each, SkippedInput)))
+
+
+def _unread_files(content: Content, root: Path) -> Iterator[Unread]:
     rendered = {name: text for output in content.outputs.values() for name, text in output.texts.items()}
     in_packages = {directory for package in content.repository.packages for directory in package.directories}
-    for finding in dict.fromkeys(each for each in findings if isinstance(each, SkippedInput)):
+    for finding in _skipped_files(content):
         file, reason = finding.origin.file, finding.reason
         is_used_library = reason == LIBRARY and any(map(Path(os.path.realpath(file)).is_relative_to, in_packages))
         text = rendered.get(file) or read_bytes(file)

@@ -38,6 +38,7 @@ from meshd.analysis.repository.selection import (
 from meshd.analysis.repository.skipped import DISABLED, LIBRARY, SkippedInput
 from meshd.analysis.repository.templates import template_findings
 from meshd.analysis.repository.variants import Variant, configures_mesh
+from meshd.config.documents.input import STDIN_NAME
 from meshd.config.documents.offline import LoadedConfig, merge_entries, offline_loader
 from meshd.config.documents.source import Entry
 from meshd.config.extensions.registry import KINDS
@@ -197,7 +198,8 @@ def report_of(analysis: Analysis, request: Request) -> Report:
 def _leaves_result_unknown(finding: Finding, analysis: Analysis) -> bool:
     """Whether a finding says that configuration of a mesh was not checked, or that there was none at all."""
     if finding.code == NOTHING_FOUND:
-        return not analysis.content.entries
+        # Empty standard input is usually the output of a command that has failed.
+        return not analysis.content.entries or finding.origin.file == STDIN_NAME
     if not isinstance(finding, SkippedInput) or finding.level is Level.INFO:
         return False
     output = analysis.content.outputs.get(finding.origin.file)

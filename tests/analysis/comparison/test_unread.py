@@ -59,6 +59,11 @@ def test_changes_that_meshd_would_not_check(tmp_path: Path) -> None:
     )
 
 
+def test_an_ignored_input_is_no_part_of_the_change(tmp_path: Path) -> None:
+    commit(tmp_path, {**SHOP, ".gitignore": "chart/\n.local/\n"})
+    assert result(write(tmp_path, {**CHART, ".local/route.yaml": ROUTE})) == 0
+
+
 def with_backend(root: Path, repository: str, version: str = "1.0.0") -> Path:
     dependency = f"dependencies: [{{name: db, version: {version}, repository: '{repository}'}}]\n"
     files = {

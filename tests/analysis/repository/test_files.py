@@ -11,7 +11,7 @@ from meshd.analysis.repository.content import read_content
 from meshd.analysis.repository.files import Outcome
 from meshd.config.kinds.problems import Level
 from tests.support.builders.documents import LOADER
-from tests.support.builders.repositories import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, write
+from tests.support.builders.repositories import CHART, GIT, OVERLAYS, ROUTE, SERVICE, found, run_analyze, write
 from tests.support.seeds import more_seeds
 
 BROKEN = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: shop}\nspec: {acton: DENY}\n"
@@ -118,3 +118,11 @@ def test_a_check_of_only_skipped_templates_fails(tmp_path):
 
 def test_subdirectories_can_be_left_out(tmp_path):
     assert found(write(tmp_path, {"a.YAML": SERVICE, "deep/b.yaml": BROKEN}), "--no-recursive") == []
+
+
+@pytest.mark.slow
+def test_empty_input_is_unknown(tmp_path: Path) -> None:
+    write(tmp_path, {"mesh/a.yaml": SERVICE, "empty/README": ""})
+    assert run_analyze(tmp_path / "empty")[0] == 4
+    assert run_analyze(tmp_path / "mesh", "-", stdin="")[0] == 4
+    assert run_analyze(tmp_path / "mesh", tmp_path / "empty")[0] == 0

@@ -116,3 +116,9 @@ def test_a_running_control_plane(tmp_path: Path, folder: Path) -> None:
         code, output = finished(tmp_path, "analyze", "-S", "IST0101=*")
         assert code == 0
         assert "(1 suppressed)" in output
+
+
+def test_changes_that_are_not_analyzed_yet_make_the_result_unknown(console: Console) -> None:
+    row = {"code": "MD0199", "level": "Warning", "message": "not yet", "origin": "", "reference": ""}
+    console.answers["/debug/findings"] = (200, json.dumps([{**row, "documentationUrl": ""}]).encode())
+    assert run_analyze("--control", console.url)[0] == 4
