@@ -13,10 +13,11 @@ import attrs
 
 from meshd.analysis.explain.config import Labels
 from meshd.config.extensions.registry import POLICY_KINDS
-from meshd.config.kinds.fields import WorkloadSelector
+from meshd.config.kinds.fields import TRUE, WorkloadSelector
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.kinds.security import DRY_RUN
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import covers, resolve, service_host
 from meshd.config.model.mesh import Mesh
@@ -53,7 +54,7 @@ class ChangedResources:
     @classmethod
     def between(cls, before: Iterable[Document], after: Iterable[Document], root: str) -> ChangedResources:
         """The differences between two sets of resources. ``root`` is the root namespace."""
-        old, new = ({each.key: each for each in documents} for documents in (before, after))
+        old, new = ({each.key: each for each in documents if not _is_dry_run(each)} for documents in (before, after))
         changed = [
             (old.get(key), new.get(key))
             for key in dict.fromkeys((*old, *new))
@@ -71,24 +72,35 @@ class ChangedResources:
 
     def may_affect(self, kind: CallKind, mesh: Mesh) -> bool:
         """Whether a call may have another result. ``mesh``: one of the two configurations."""
-        if self.everything:
-            return True
+        # The routes of a gateway can lead to any host.
+        return self.everything or bool(kind.gateway and self.hosts) or self.targets(kind, mesh)
+
+    def targets(self, kind: CallKind, mesh: Mesh) -> bool:
+        """Whether a changed resource names the host of a call, or may select the proxy that receives it."""
         hosts = {kind.service, resolve(kind.host, namespace_of(kind.caller)) or kind.service}
         if any(covers(changed, host) for changed in self.hosts for host in hosts):
             return True
+        namespaces = {namespace for namespace, _ in self.workloads}
         if kind.gateway:
-            # The routes of a gateway can lead to any host.
-            return bool(self.hosts) or kind.gateway.partition("/")[0] in {namespace for namespace, _ in self.workloads}
-        services = [service for host in hosts for service in mesh.by_host.get(host, ())]
-        return bool(self.workloads) and (not services or any(map(self._may_select, services)))
+            return not namespaces.isdisjoint((kind.gateway.partition("/")[0], mesh.root_namespace))
+        if services := [service for host in hosts for service in mesh.by_host.get(host, ())]:
+            return any(self._may_select(each, mesh.root_namespace) for each in services)
+        name, is_service, _ = kind.service.partition(".svc.")
+        if is_service:
+            return not namespaces.isdisjoint((name.partition(".")[2], mesh.root_namespace))
+        return bool(namespaces)
 
-    def _may_select(self, service: Service) -> bool:
+    def _may_select(self, service: Service, root: str) -> bool:
         """Whether a changed policy may apply to a workload of a service."""
         selector = dict(service.selector)
         return any(
-            namespace == service.namespace and all(selector.get(key, value) == value for key, value in labels)
+            namespace in {service.namespace, root} and all(selector.get(key, value) == value for key, value in labels)
             for namespace, labels in self.workloads
         )
+
+
+def _is_dry_run(document: Document) -> bool:
+    return document.kind == "AuthorizationPolicy" and document.annotations.get(DRY_RUN) in TRUE
 
 
 def _selector_labels(document: Document) -> Labels:

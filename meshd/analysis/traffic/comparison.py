@@ -1,31 +1,46 @@
 """Compares what two configurations do with recorded calls. Pure.
 
 Only differences count: a call that fails with both configurations in the same way is not reported.
+
+A record lacks some values of its calls. Of all possible values, those count with which the present configuration gives
+the recorded result. A call fails if it fails with each of them, and passes if it passes with each. Otherwise its result
+is unknown.
 """
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
 
 import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.changes import ChangedResources
-from meshd.analysis.traffic.fields import ComparedParts, unrecorded_inputs
-from meshd.analysis.traffic.names import destination_name
-from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome, Rule, narrow_config
-from meshd.analysis.traffic.variants import MAX_VARIANTS, possible_requests
+from meshd.analysis.traffic.fields import comparing_rules, secret_names_of
+from meshd.analysis.traffic.names import calls_text, destination_name
+from meshd.analysis.traffic.search import TimeLimitReached, Variant, VariantSearch
+from meshd.analysis.traffic.simulation import Callers, CallOutcome, Rule, narrow_config
+from meshd.analysis.traffic.values import LIST_SEPARATOR, Part, Place, token_claims
+from meshd.analysis.traffic.variants import PossibleRequest, plain_request
 from meshd.config.model.hosts import resolve
 from meshd.errors import ConfigError
 from meshd.grouping import grouped
-from meshd.masking import mask_url
-from meshd.protocol.messages.calls import ANY_PATH, CallKind, RecordedCalls
+from meshd.masking import is_secret_name, mask_header, mask_url
+from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.protocol.messages.graph import DURATION_BUCKETS
 from meshd.request.exchange import namespace_of
+from meshd.text import first_names
+from meshd.unknown import Unknown
 
 TIMEOUT_STATUS: Final = 504
+MAX_REASONS: Final = 10
+GUARD_HINT: Final = "apply the change with --guard, which watches the real calls"
+RECORD_HINT: Final = (
+    "proxies record it once a rule compares it: apply the policy with the annotation istio.io/dry-run, and test the "
+    "calls after that; or apply the change with --guard"
+)
 
 Progress = Callable[[int, int], None]
 """Gets the number of evaluated kinds, and that of all kinds."""
@@ -42,6 +57,8 @@ class Effect:
     percent: float = 100.0
     """The affected part of the calls."""
     rule: Rule | None = attrs.field(default=None, eq=False)
+    needs: str = ""
+    """What would show whether the calls fail, if even a request with all its values does not."""
 
 
 @attrs.frozen
@@ -71,18 +88,44 @@ class Comparison:
     since: float
     """The time of the first call, in seconds since the epoch; 0 if there is none."""
     affected: tuple[AffectedCalls, ...]
-    unknown: tuple[tuple[RecordedCalls, str], ...] = ()
+    unevaluated: tuple[tuple[RecordedCalls, str], ...] = ()
     """The calls that could not be evaluated, with the reason."""
     left_out: int = 0
     """The number of kinds that were not evaluated because the time was over."""
-    left_out_requests: int = 0
-    uncertainties: tuple[str, ...] = ()
-    """A sentence for each changed resource whose result depends on something that is never recorded."""
+    unknown: tuple[Unknown, ...] = ()
+    """Why more calls than ``failing`` may fail."""
+    endangered: frozenset[str] = frozenset()
+    """The hosts with calls that fail or may fail."""
 
     @property
     def failing(self) -> int:
         """The number of calls that succeed now and would certainly fail."""
         return sum(each.count for each in self.affected if each.fails)
+
+
+class _Doubt(NamedTuple):
+    """Why calls may fail. Calls with the same one share a message."""
+
+    reason: str
+    hint: str
+
+
+@attrs.define
+class _Findings:
+    affected: list[AffectedCalls] = attrs.Factory(list)
+    unevaluated: list[tuple[RecordedCalls, str]] = attrs.Factory(list)
+    doubts: list[tuple[_Doubt, RecordedCalls]] = attrs.Factory(list)
+    left_out: list[RecordedCalls] = attrs.Factory(list)
+
+    def unknown(self) -> Iterator[Unknown]:
+        if self.left_out:
+            hint = "use a file from `meshd propose record`, which has no time limit"
+            yield Unknown(f"the time limit was reached before {calls_text(self.left_out)} could be evaluated", hint)
+        groups = sorted(grouped(self.doubts).items(), key=lambda group: -sum(each.count for each in group[1]))
+        for doubt, calls in groups[:MAX_REASONS]:
+            yield Unknown(f"{calls_text(calls)} may fail: {doubt.reason}", doubt.hint)
+        if others := [each for _, calls in groups[MAX_REASONS:] for each in calls]:
+            yield Unknown(f"{calls_text(others)} may fail for other reasons", "test a part of the change")
 
 
 def compare(
@@ -91,6 +134,8 @@ def compare(
     calls: Iterable[RecordedCalls],
     is_expired: Callable[[], bool] = lambda: False,
     progress: Progress = lambda _done, _total: None,
+    *,
+    are_invented: bool = False,
 ) -> Comparison:
     """What a change of the configuration would do to recorded calls.
 
@@ -100,48 +145,39 @@ def compare(
         calls: The calls.
         is_expired: Whether the time is over. Services with many calls are evaluated first.
         progress: Called for each kind.
+        are_invented: The calls did not happen, so their number says nothing, and they need not be served now.
     """
     recorded = tuple(calls)
     changed = ChangedResources.between(before.documents, after.documents, before.mesh.root_namespace)
     concerned = calls_to_compare(recorded, changed, before, after)
     callers = [(config, Callers.of(config)) for config in ((before, after) if concerned else ())]
-    affected: list[AffectedCalls] = []
-    unknown: list[tuple[RecordedCalls, str]] = []
-    left_out: list[RecordedCalls] = []
+    findings = _Findings()
+    total = math.inf if are_invented else sum(each.count for each in concerned)
     done = 0
     for hosts, group in group_by_host(concerned):
         if is_expired():
-            left_out += group
+            findings.left_out += group
             continue
-        names = frozenset(filter(None, hosts))
-        sides = tuple(narrow_config(config, known, names) for config, known in callers)
-        parts = ComparedParts.of(*(side.config.mesh for side in sides))
+        old, new = (narrow_config(config, known, frozenset(filter(None, hosts))) for config, known in callers)
+        judge = _Judge(VariantSearch(old, new, is_expired), changed, findings, total, are_invented)
         for each in group:
             progress(done := done + 1, len(concerned))
             if is_expired():
-                left_out.append(each)
-                continue
-            try:
-                # The effects that are found before an error stay.
-                affected.extend(_compare_calls(each, sides, parts, changed))
-            except ConfigError as error:
-                unknown.append((each, error.message))
+                findings.left_out.append(each)
+            else:
+                judge.add(each)
+    failing = (each.calls for each in findings.affected if each.fails)
+    endangered = (*failing, *(each for _, each in findings.doubts), *findings.left_out)
     return Comparison(
         requests=sum(each.count for each in recorded),
         kinds=len(recorded),
         since=min((each.first for each in recorded), default=0.0),
-        affected=tuple(affected),
-        unknown=tuple(unknown),
-        left_out=len(left_out),
-        left_out_requests=sum(each.count for each in left_out),
-        uncertainties=tuple(dict.fromkeys(_uncertainty_notes(changed))) if concerned else (),
+        affected=tuple(findings.affected),
+        unevaluated=tuple(findings.unevaluated),
+        left_out=len(findings.left_out),
+        unknown=tuple(findings.unknown()),
+        endangered=frozenset(each.kind.service for each in endangered),
     )
-
-
-def _uncertainty_notes(changed: ChangedResources) -> Iterator[str]:
-    for each in changed.resources:
-        for missing in unrecorded_inputs(each.kind, each.resource):
-            yield f"The result may be wrong: {each.kind} {each.namespace}/{each.name} depends on {missing}, which are not known."
 
 
 def group_by_host(calls: Iterable[RecordedCalls]) -> list[tuple[tuple[str, str], list[RecordedCalls]]]:
@@ -173,42 +209,128 @@ def _hosts_of(calls: RecordedCalls) -> tuple[str, str]:
     return kind.service, resolve(kind.host, namespace_of(kind.caller))
 
 
-def _compare_calls(
-    calls: RecordedCalls,
-    sides: tuple[CallConfiguration, ...],
-    parts: ComparedParts,
-    changed: ChangedResources,
-) -> Iterator[AffectedCalls]:
-    """The effects on the calls of one kind; those that depend on missing data after the others.
+@attrs.frozen(eq=False)
+class _Judge:
+    """Compares the calls to some hosts."""
 
-    Raises:
-        ConfigError: The calls may have other effects, too.
-    """
-    served = False
-    by_effect: dict[Effect, list[str]] = {}
-    requests = possible_requests(calls.kind, parts)
-    for request in requests:
-        before, after = (side.outcome(calls.kind, request, sides[0]) for side in sides)
-        served, reason = served or before.served or after.served, before.reason
-        for effect in _effects(before, after, calls, changed):
-            by_effect.setdefault(effect, []).append(request.assumed)
-    possible = [each.assumed for each in requests]
-    for effect, assumed in by_effect.items():
-        condition = "" if len(assumed) == len(requests) else _condition_text(assumed, possible)
-        yield AffectedCalls(calls, effect, _affected_count(calls.count, effect.percent), condition)
-    if not served and _has_succeeded(calls.kind):
-        raise ConfigError(f"they succeeded, but the current configuration does not serve them: {reason}")
-    if len(requests) >= MAX_VARIANTS:
-        raise ConfigError(f"the rules compare too many values that are not recorded; {MAX_VARIANTS} are evaluated")
-    if calls.kind.path == ANY_PATH and parts.paths:
-        raise ConfigError("their paths are not recorded, because they are too many, too long or not valid")
+    search: VariantSearch
+    changed: ChangedResources
+    findings: _Findings
+    total: float
+    """The number of all calls that the change may affect."""
+    are_invented: bool
+
+    def add(self, calls: RecordedCalls) -> None:
+        """Add the findings about the calls of one kind."""
+        try:
+            variants = self.search.variants(calls.kind)
+        except TimeLimitReached:
+            self.findings.left_out.append(calls)
+            return
+        except ConfigError as error:
+            self._add_unevaluated(calls, error.message, matters=self._is_at_stake(calls.kind))
+            return
+        if consistent := _consistent(variants, calls.kind):
+            self._add_effects(calls, consistent)
+        elif not self.are_invented:
+            # They were recorded with an earlier configuration, or the files are incomplete.
+            self._add_effects(calls, variants)
+            differs = any(not each.after.served and each.after.status != each.before.status for each in variants)
+            reason = f"they succeeded, but the current configuration does not serve them: {variants[0].before.reason}"
+            self._add_unevaluated(calls, reason, matters=differs)
+
+    def _is_at_stake(self, kind: CallKind) -> bool:
+        """Whether the change concerns calls that cannot be evaluated."""
+        try:
+            self.search.before.outcome(kind, plain_request(kind))
+        except ConfigError:
+            return self.changed.targets(kind, self.search.before.config.mesh)
+        return True
+
+    def _add_unevaluated(self, calls: RecordedCalls, reason: str, *, matters: bool) -> None:
+        self.findings.unevaluated.append((calls, reason))
+        if matters and _has_succeeded(calls.kind):
+            hint = "complete the current configuration, test a shorter time, or apply the change with --guard"
+            self.findings.doubts.append((_Doubt(reason, hint), calls))
+
+    def _add_effects(self, calls: RecordedCalls, variants: Sequence[Variant]) -> None:
+        results = [(each.request, list(self._effects_of(each, calls))) for each in variants]
+        failures = [[each for each in effects if each.fails] for _, effects in results]
+        if all(failures):
+            # The way in which they fail may depend on their values.
+            least = min(failures, key=lambda effects: sum(each.percent for each in effects))
+            results = [(request, [*least, *(e for e in effects if not e.fails)]) for request, effects in results]
+        for effect, requests in grouped((each, request) for request, effects in results for each in effects).items():
+            others = [request for request, effects in results if effect not in effects]
+            parts, assumed = self._condition(requests, others) if others and not effect.needs else ((), "")
+            if doubt := None if all(failures) else _doubt(effect, parts):
+                self.findings.doubts.append((doubt, calls))
+            if not effect.needs:
+                self.findings.affected.append(
+                    AffectedCalls(calls, effect, _affected_count(calls.count, effect.percent), assumed)
+                )
+
+    def _effects_of(self, variant: Variant, calls: RecordedCalls) -> Iterator[Effect]:
+        yield from _effects(variant.before, variant.after, calls, self.changed)
+        if variant.before.served and variant.after.served and _has_succeeded(calls.kind):
+            checks = (each for each in variant.new_checks if not each.has_room_for(self.total))
+            yield from dict.fromkeys(Effect("may fail", rule=Rule(each.resource), needs=each.needs) for each in checks)
+
+    def _condition(
+        self, requests: Sequence[PossibleRequest], others: Sequence[PossibleRequest]
+    ) -> tuple[list[Part], str]:
+        """The parts in which requests with an effect differ from others, and a text such as ``with header a: b``."""
+        request = requests[0]
+        other = min(others, key=lambda each: len(_different_parts(request, each)))
+        parts = _different_parts(request, other)
+        sides = (self.search.before, self.search.after)
+        secrets = secret_names_of(*(rule for side in sides for rule in comparing_rules(side.config.mesh)))
+        present = [_value_text(each, request, secrets) for each in parts if request.values.get(each) is not None]
+        if present:
+            return parts, f"with {' and '.join(present)}"
+        return parts, f"without {' and '.join(_value_text(each, other, secrets) for each in parts)}"
 
 
-def _condition_text(assumed: list[str], possible: list[str]) -> str:
-    """When an effect happens that only some of the possible requests have. The usual request has no assumption."""
-    if "" in assumed:
-        return f"without {next(each for each in possible if each not in assumed)}"
-    return f"with {assumed[0]}"
+def _consistent(variants: Sequence[Variant], kind: CallKind) -> Sequence[Variant]:
+    """The requests with which the present configuration gives the recorded result."""
+    if not _has_succeeded(kind):
+        return [each for each in variants if each.before.served != kind.refused] or variants
+    served = [each for each in variants if each.before.served]
+    # The routes may have changed since the calls. Then no request fits, and all stay.
+    served = [each for each in served if each.before.status in {0, kind.status}] or served
+    suffix = f"|{kind.service}"
+    arrived = [each for each in served if any(name.endswith(suffix) for name, _ in each.before.destinations)]
+    return served if kind.gateway else arrived or served
+
+
+def _doubt(effect: Effect, parts: Sequence[Part]) -> _Doubt | None:
+    cause = effect.rule.resource if effect.rule is not None and effect.rule.resource else "the result"
+    if effect.needs:
+        return _Doubt(f"{cause} depends on {effect.needs}, which the record does not have", GUARD_HINT)
+    if not (effect.fails and parts):
+        return None
+    is_recordable = cause.startswith("AuthorizationPolicy") and all(
+        each.place in {Place.HEADER, Place.CLAIM} and not is_secret_name(each.name) for each in parts
+    )
+    names = first_names(
+        f"the exact {each}" if each.place in {Place.PATH, Place.HOST} else f"the {each}" for each in parts
+    )
+    return _Doubt(
+        f"{cause} depends on {names}, which the record does not have", RECORD_HINT if is_recordable else GUARD_HINT
+    )
+
+
+def _different_parts(request: PossibleRequest, other: PossibleRequest) -> list[Part]:
+    return [each for each in {**request.values, **other.values} if request.values.get(each) != other.values.get(each)]
+
+
+def _value_text(part: Part, request: PossibleRequest, secrets: frozenset[str]) -> str:
+    value = request.values.get(part) or ""
+    if part.place is Place.TOKEN:
+        return f"a token of {'/'.join(token_claims(value).values())}"
+    if part.name:
+        return f"{part}: {mask_header(part.name, value.replace(LIST_SEPARATOR, ', '), secrets)}"
+    return f"{part} {value}".rstrip()
 
 
 def _affected_count(count: int, percent: float) -> int:
@@ -236,6 +358,8 @@ def _effects(
         yield Effect("would fail", _has_succeeded(calls.kind), after.failing - before.failing, rule)
     if after.timeout != before.timeout:
         yield _timeout_effect(after.timeout, before.timeout, calls, rule)
+        if _may_exceed(after.timeout, before.timeout, calls):
+            yield Effect("may fail", rule=rule, needs=f"the exact durations near {after.timeout:g} s")
     old_settings = dict(before.settings)
     for name, value in after.settings:
         old_value = old_settings.get(name, "")
@@ -270,6 +394,12 @@ def _timeout_effect(timeout: float, before: float, calls: RecordedCalls, rule: R
         return Effect(text, _has_succeeded(calls.kind), 100 * slow / total, rule)
     new, old = [f"{each:g} s" if each else "none" for each in (timeout, before)]
     return Effect(f"would have the timeout {new} (now: {old})", rule=rule)
+
+
+def _may_exceed(timeout: float, before: float, calls: RecordedCalls) -> bool:
+    """Whether a shorter timeout is below the upper bound of some recorded durations."""
+    is_shorter = bool(timeout) and (not before or timeout < before)
+    return is_shorter and _has_succeeded(calls.kind) and max(calls.times, default=0.0) > timeout * 1000
 
 
 def _bucket_lower_bound(bucket_bound: float) -> float:

@@ -6,6 +6,8 @@ from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Any, Final
 
+import attrs
+
 from meshd.analysis.traffic.comparison import AffectedCalls, Comparison
 from meshd.analysis.traffic.names import call_label, count_text, short_caller
 from meshd.protocol.messages.calls import RecordedCalls
@@ -25,34 +27,26 @@ def comparison_text(comparison: Comparison) -> Iterator[str]:
     if assumed:
         yield "The result of these calls depends on values that were not recorded:"
         yield from _limit_lines(_effect_lines(assumed))
-    if comparison.unknown:
+    if comparison.unevaluated:
         yield "These calls cannot be evaluated:"
         yield from _limit_lines(
-            f"{calls.count:,}: {call_label([calls])}: {reason}" for calls, reason in comparison.unknown
+            f"{calls.count:,}: {call_label([calls])}: {reason}" for calls, reason in comparison.unevaluated
         )
-    if comparison.left_out:
-        requests, kinds = count_text(comparison.left_out_requests, "request"), count_text(comparison.left_out, "kind")
+    if not comparison.unknown:
         yield (
-            f"The time limit was reached before {requests} of {kinds} could be evaluated."
-            " For a complete result, use a file from `meshd propose record`."
+            "All others are unchanged."
+            if comparison.affected or comparison.unevaluated
+            else "Nothing changes for them."
         )
-    yield from comparison.uncertainties
-    if comparison.uncertainties:
-        yield "Apart from this, all others are unchanged."
-    elif comparison.affected or comparison.unknown or comparison.left_out:
-        yield "All others are unchanged."
-    else:
-        yield "Nothing changes for them."
 
 
 def failure_text(comparison: Comparison) -> Iterator[str]:
-    """The short form: only the calls that would fail, and what that result depends on."""
+    """The short form: only the calls that would fail."""
     lines = list(_effect_lines(each for each in comparison.affected if each.fails))
     if lines:
         yield from lines[:MAX_FAILURE_LINES]
         if len(lines) > MAX_FAILURE_LINES:
             yield f"and {len(lines) - MAX_FAILURE_LINES} more"
-        yield from comparison.uncertainties[:MAX_FAILURE_LINES]
 
 
 def _limit_lines(lines: Iterable[str]) -> Iterator[str]:
@@ -97,7 +91,7 @@ def comparison_to_json(comparison: Comparison, notes: Iterable[str] = ()) -> dic
         "since": comparison.since,
         "failing": comparison.failing,
         "left_out": comparison.left_out,
-        "notes": [*notes, *comparison.uncertainties],
+        "notes": list(notes),
         "differences": [
             {
                 **call_to_json(each.calls),
@@ -111,7 +105,8 @@ def comparison_to_json(comparison: Comparison, notes: Iterable[str] = ()) -> dic
             }
             for each in comparison.affected
         ],
-        "unknown": [{**call_to_json(calls), "reason": reason} for calls, reason in comparison.unknown],
+        "unevaluated": [{**call_to_json(calls), "reason": reason} for calls, reason in comparison.unevaluated],
+        "unknown": [attrs.asdict(each) for each in comparison.unknown],
     }
 
 

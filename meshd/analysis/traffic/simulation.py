@@ -19,7 +19,8 @@ from meshd.analysis.explain.decision import SERVED_VERDICTS, Decision
 from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses, is_gateway
 from meshd.analysis.explain.hops import Explanation, Hop, decide_hop, explain, trace_hops
 from meshd.analysis.explain.hosts import resolve_call_address
-from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions, Tls, token_header
+from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions
+from meshd.analysis.traffic.values import Place
 from meshd.analysis.traffic.variants import PossibleRequest
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import AuthorizationPolicy
@@ -73,6 +74,8 @@ class CallOutcome:
     """The rules that were considered, the most important first."""
     arrived: bool = attrs.field(default=False, eq=False)
     """Whether the sidecar of a workload has served the call, so that its policies were evaluated."""
+    hops: tuple[Hop, ...] = attrs.field(default=(), eq=False, repr=False)
+    """The decisions of all proxies that the call may reach."""
 
 
 Account = tuple[str, str]
@@ -87,11 +90,13 @@ class Callers:
     gateways: frozenset[Account]
     rewritten: frozenset[str]
     """The services to which gateways send requests with another path."""
+    labels: Mapping[Account, list[Mapping[str, str]]]
 
     @classmethod
     def of(cls, config: MeshConfiguration) -> Callers:
         """The workloads that resources describe, and the running proxies."""
         sidecars: dict[Account, ProxyAttributes] = {}
+        all_labels: dict[Account, list[Mapping[str, str]]] = {}
         gateways = {(each.namespace, each.service_account) for each in config.proxies if each.kind == "gateway"}
         for workload in config.pods.everything:
             account = (workload.namespace, account_of(workload))
@@ -100,9 +105,15 @@ class Callers:
             labels = tuple(workload.labels.items())
             scope = ProxyAttributes("sidecar", *account, workload.name, labels, address_of(workload))
             sidecars.setdefault(account, scope)
+            all_labels.setdefault(account, []).append(dict(labels))
         for running in config.proxies:
             sidecars.setdefault((running.namespace, running.service_account), running)
-        return cls(sidecars, frozenset(gateways), _rewritten_by_gateways(config.mesh))
+            all_labels.setdefault((running.namespace, running.service_account), []).append(dict(running.labels))
+        return cls(sidecars, frozenset(gateways), _rewritten_by_gateways(config.mesh), all_labels)
+
+    def labels_of(self, caller: str) -> list[Mapping[str, str]]:
+        """The labels of each known workload with an identity."""
+        return self.labels.get((namespace_of(caller), caller.rpartition("/")[2]), [])
 
     def is_gateway(self, caller: str) -> bool:
         """Whether gateways use an identity."""
@@ -139,56 +150,82 @@ class CallConfiguration:
         return self.config.with_mesh(attrs.evolve(self.config.mesh, virtual_services=(), destination_rules=()))
 
     def outcome(
-        self, kind: CallKind, request: PossibleRequest, recorded: CallConfiguration | None = None
+        self,
+        kind: CallKind,
+        request: PossibleRequest,
+        recorded: CallConfiguration | None = None,
+        *,
+        further: bool = False,
     ) -> CallOutcome:
-        """What happens to one request of a kind. ``recorded``: the configuration of the real calls, if it is another one.
+        """What happens to one request of a kind.
+
+        Args:
+            kind: The record.
+            request: One of its requests.
+            recorded: The configuration of the real calls, if it is another one.
+            further: Follow a request to a gateway to its destination.
 
         Raises:
             ConfigError: The configuration does not have enough data for this call.
         """
-        options = _request_options(request)
         if kind.gateway:
-            return _outcome((self._at_gateway(kind.gateway, kind.service, kind.port, kind.method, request),))
+            hops = self._at_gateway(kind.gateway, kind.service, kind.port, kind.method, request)
+            return _outcome(_with_arrival(self.config, hops, _addresses(request)) if further else hops[:1])
         from_gateway = self.callers.is_gateway(kind.caller)
-        path = self.arrived_path(kind, request) if from_gateway else request.path
-        method, suffix = kind.method or "GET", f":{kind.port}{path}"
-        scheme = "http" if kind.method else "tcp"
+        target = request.target
+        if from_gateway:
+            target = self.arrived_path(kind, request) + target.removeprefix(request.path)
         self._check_workloads(kind.service)
         proxy = self.callers.view(kind.caller, self.config.trust_domain)
-        if kind.caller and not from_gateway:
-            call = Call.of(method, f"{scheme}://{self._called_host(kind)}{suffix}", options)
-            return self._at_every_destination(kind, proxy, call)
-        hops = _hops(self.without_routes, proxy, Call.of(method, f"{scheme}://{kind.service}{suffix}", options))
-        arrived = next((each for each in hops if each.view.mode is Direction.INBOUND), None)
-        if arrived is not None and not kind.caller:
-            anonymous = attrs.evolve(arrived.call, tls=Tls.PLAINTEXT, alpn=(), sni="", peer="", caller=None)
-            server = arrived.view.scope
-            if (recorded or self).config.mtls_mode(server.namespace, server.labels, anonymous.port).local_only:
+        if request.labels is not None:
+            proxy = attrs.evolve(proxy, scope=attrs.evolve(proxy.scope, labels=request.labels))
+        has_sidecar = bool(kind.caller) and not from_gateway
+        host = self._called_host(kind) if has_sidecar else kind.service
+        # The caller's sidecar routes by a Host header only if it knows the host.
+        is_routed = has_sidecar and kind.host in {"", host}
+        url = f"{'http' if kind.method else 'tcp'}://{host}:{kind.port}{target}"
+        call = Call.of(kind.method or "GET", url, _options(request, is_tls=not kind.method, has_host=is_routed))
+        arrival = _addresses(request)
+        if not is_routed and (authority := request.value(Place.HOST) or kind.host):
+            arrival["authority"] = authority
+        if has_sidecar:
+            return self._at_every_destination(kind, proxy, call, arrival)
+        hops = _hops(self.without_routes, proxy, call)
+        if hops[-1].view.mode is not Direction.INBOUND:
+            # Without a known workload with a sidecar, nothing decides about the call.
+            return CallOutcome()
+        if not kind.caller:
+            arrival |= {"tls": call.tls, "alpn": call.alpn, "sni": call.sni, "peer": "", "caller": None}
+            server = hops[-1].view.scope
+            if (recorded or self).config.mtls_mode(server.namespace, server.labels, hops[-1].call.port).local_only:
                 # The record has no address, but the sidecar has refused all other machines.
-                anonymous = attrs.evolve(anonymous, client="127.0.0.1")
-            arrived = decide_hop(self.without_routes, arrived.view, anonymous)
-        # Without a known workload with a sidecar, nothing decides about the call.
-        return CallOutcome() if arrived is None else _outcome((arrived,))
+                arrival.setdefault("client", "127.0.0.1")
+        return _outcome(_with_arrival(self.without_routes, hops, arrival)[-1:])
 
-    def _at_every_destination(self, kind: CallKind, proxy: DecidingProxy, call: Call) -> CallOutcome:
+    def _at_every_destination(
+        self, kind: CallKind, proxy: DecidingProxy, call: Call, arrival: Mapping[str, Any]
+    ) -> CallOutcome:
         """The outcome of a call from a sidecar. An explanation alone follows only the largest share of a split."""
-        hops = _hops(self.config, proxy, call)
+
+        def hops_with(config: MeshConfiguration) -> tuple[Hop, ...]:
+            return _with_arrival(config, _hops(config, proxy, call), arrival)
+
+        hops = hops_with(self.config)
         first = hops[0].decision
         shares = [each for each in first.shares if each.percent and each.cluster not in dict(first.missing)]
         if len(shares) < 2 or first.verdict not in SERVED_VERDICTS:
             return _outcome(hops)
         # The calls to the other services of a split have their own kinds.
         shares = [each for each in shares if each.cluster.endswith(f"|{kind.service}")] or shares
-        outcomes = [
-            _outcome((hops[0], *_hops(self._without_splits_to(each.cluster), proxy, call)[1:])) for each in shares
-        ]
+        outcomes = [_outcome((hops[0], *hops_with(self._without_splits_to(each.cluster))[1:])) for each in shares]
+        all_hops = tuple(hop for each in outcomes for hop in each.hops)
         served = next((each for each in outcomes if each.served), None)
         if served is None:
-            return outcomes[0]
+            return attrs.evolve(outcomes[0], hops=all_hops)
         refused = [(share, each) for share, each in zip(shares, outcomes, strict=True) if not each.served]
         failing = 100 * sum(share.percent for share, _ in refused) / sum(share.percent for share in shares)
         rules = (*(rule for _, each in refused for rule in each.rules), *served.rules)
-        return attrs.evolve(served, failing=min(100.0, served.failing + failing), rules=rules)
+        return attrs.evolve(served, failing=min(100.0, served.failing + failing), rules=rules, hops=all_hops)
 
     def _without_splits_to(self, cluster: str) -> MeshConfiguration:
         """The configuration in which each split with this destination has no other one."""
@@ -206,14 +243,14 @@ class CallConfiguration:
         """
         if not self.callers.is_gateway(kind.caller):
             proxy = self.callers.view(kind.caller, self.config.trust_domain)
-            url = f"http://{self._called_host(kind)}:{kind.port}{request.path}"
-            first = _hops(self.config, proxy, Call.of(kind.method, url, _request_options(request)))[0]
+            url = f"http://{self._called_host(kind)}:{kind.port}{request.target}"
+            first = _hops(self.config, proxy, Call.of(kind.method, url, request.options))[0]
             return first.decision.rewritten.path.partition("?")[0] or request.path
         if not kind.method or kind.service not in self.callers.rewritten:
             return request.path
         gateway = "/".join((namespace_of(kind.caller), self.callers.name_of(kind.caller)))
         ports = {server.port.number for each in self.config.mesh.gateways for server in each.resource.servers}
-        hops = [self._at_gateway(gateway, kind.host or kind.service, port, kind.method, request) for port in ports]
+        hops = [self._at_gateway(gateway, kind.host or kind.service, port, kind.method, request)[0] for port in ports]
         paths = {
             each.decision.rewritten.path.partition("?")[0] or request.path
             for each in hops
@@ -223,19 +260,20 @@ class CallConfiguration:
             raise ConfigError("a gateway changes the paths of this service, and the route of these calls is not known")
         return paths.pop()
 
-    def _at_gateway(self, gateway: str, host: str, port: int, method: str, request: PossibleRequest) -> Hop:
-        """The decision of a gateway. The record does not show whether the client used TLS, but the port does."""
+    def _at_gateway(self, gateway: str, host: str, port: int, method: str, request: PossibleRequest) -> tuple[Hop, ...]:
+        """The hops from a gateway on. The record does not show whether the client used TLS, but the port does."""
         namespace, _, name = gateway.partition("/")
-        hops = []
+        attempts = []
         for scheme in ("http", "https") if method else ("tcp", "https"):
-            url = f"{scheme}://{host or 'unknown.invalid'}:{port}{request.path}"
-            explain_request = ExplainRequest(
-                method or "GET", url, through=name, namespace=namespace, options=_request_options(request)
-            )
-            hops.append(explain(self.config, explain_request).hops[0])
-            if hops[-1].decision.status or hops[-1].decision.verdict in SERVED_VERDICTS:
-                return hops[-1]
-        return hops[0]
+            url = f"{scheme}://{host or 'unknown.invalid'}:{port}{request.target}"
+            options = _options(request, is_tls=scheme != "http", has_host=True)
+            options = attrs.evolve(options, address=request.value(Place.DESTINATION))
+            explain_request = ExplainRequest(method or "GET", url, through=name, namespace=namespace, options=options)
+            attempts.append(explain(self.config, explain_request).hops)
+            decision = attempts[-1][0].decision
+            if decision.status or decision.verdict in SERVED_VERDICTS:
+                return attempts[-1]
+        return attempts[0]
 
     def _check_workloads(self, host: str) -> None:
         """Policies apply to workloads. Without them, it is not known which policies apply to a call."""
@@ -287,8 +325,27 @@ def _without_splits(rule: NamedResource[VirtualService], host: str, subset: str)
     return attrs.evolve(rule, resource=attrs.evolve(spec, **sections))
 
 
-def _request_options(request: PossibleRequest) -> RequestOptions:
-    return RequestOptions(headers=(*request.headers, *token_header(dict(request.claims) or None)))
+def _options(request: PossibleRequest, *, is_tls: bool, has_host: bool) -> RequestOptions:
+    options = request.options
+    host = request.value(Place.HOST) if has_host else ""
+    headers = (*options.headers, ("host", host)) if host else options.headers
+    return attrs.evolve(options, headers=headers, sni=request.value(Place.SERVER_NAME) if is_tls else "")
+
+
+def _addresses(request: PossibleRequest) -> dict[str, Any]:
+    """The fields of a ``Call`` for the addresses that a request has."""
+    fields = {"client": request.value(Place.CLIENT), "address": request.value(Place.DESTINATION)}
+    return {name: value for name, value in fields.items() if value}
+
+
+def _with_arrival(config: MeshConfiguration, hops: tuple[Hop, ...], fields: Mapping[str, Any]) -> tuple[Hop, ...]:
+    """The hops if the call reaches the sidecars of its destination with other values in some fields."""
+    last = hops[-1]
+    if not fields or last.view.mode is not Direction.INBOUND:
+        return hops
+    siblings = [decide_hop(config, each.view, attrs.evolve(each.call, **fields)) for each in last.siblings or (last,)]
+    worst = next((each for each in siblings if each.decision.verdict not in SERVED_VERDICTS), siblings[0])
+    return (*hops[:-1], attrs.evolve(worst, siblings=tuple(siblings)))
 
 
 def _outcome(hops: tuple[Hop, ...]) -> CallOutcome:
@@ -296,12 +353,14 @@ def _outcome(hops: tuple[Hop, ...]) -> CallOutcome:
     explanation = Explanation(ExplainRequest(), hops)
     first, deciding = hops[0].decision, explanation.deciding.decision
     served = explanation.verdict in SERVED_VERDICTS and explanation.status < 400
+    all_hops = tuple(sibling for each in hops for sibling in each.siblings or (each,))
     if not served:
         return CallOutcome(
             served=False,
             status=explanation.status,
             reason=explanation.reason,
             rules=tuple(_deciding_rules([deciding, first])),
+            hops=all_hops,
         )
     missing = dict(first.missing)
     abort = first.fault.abort if first.fault is not None else None
@@ -316,6 +375,7 @@ def _outcome(hops: tuple[Hop, ...]) -> CallOutcome:
         settings=tuple(_decision_settings(first)),
         rules=tuple(_deciding_rules([each.decision for each in hops])),
         arrived=hops[-1].view.mode is Direction.INBOUND,
+        hops=all_hops,
     )
 
 

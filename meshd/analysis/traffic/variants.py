@@ -1,118 +1,205 @@
-"""The requests that one recorded kind of call may stand for, as far as the rules of a mesh treat them differently. Pure.
+"""The requests that one recorded kind of call may stand for, as far as two configurations treat them differently. Pure.
 
-A record does not have query strings, variable parts of paths, and headers that no rule compared at that time. If the
-result of a comparison depends on one of them, the comparison must say so and not guess.
+Requests that take the same branch of every choice have the same result, so one of them is enough. The search assigns
+one part after the other, and merges the partial requests that leave the same clauses open. It therefore does not try
+each combination of values.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from itertools import chain
-from typing import Final
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
 
 import attrs
 
-from meshd.analysis.traffic.examples import ANY_TEXT
-from meshd.analysis.traffic.fields import ISSUER, SUBJECT, ComparedParts
-from meshd.masking import MASK, mask_header, mask_url
-from meshd.protocol.messages.calls import ANY_PATH, CallKind, Pairs
-from meshd.telemetry.calls.paths import PLACEHOLDER, fold_value
+from meshd.analysis.explain.request import RequestOptions
+from meshd.analysis.traffic.choices import BEARER, FORWARDED, TOKEN_PLACE, Choice
+from meshd.analysis.traffic.fields import ISSUER, SUBJECT
+from meshd.analysis.traffic.values import (
+    ANY_TEXT,
+    FOLDED_TEXT,
+    LIST_SEPARATOR,
+    TOKEN,
+    Condition,
+    Part,
+    Place,
+    Value,
+    distinct_values,
+    plain_path,
+    token_claims,
+    token_of,
+)
+from meshd.certs.jwt.tokens import make_unsigned_token
+from meshd.errors import ConfigError
+from meshd.grouping import grouped
+from meshd.masking import MASK
+from meshd.protocol.messages.calls import CallKind
+from meshd.telemetry.calls.paths import PLACEHOLDER
 
-MAX_VARIANTS: Final = 40
-"""The maximum number of different requests for one kind."""
-EXAMPLE_VALUE: Final = "0"
-"""Stands for a folded segment of a path, or a folded value."""
+MAX_VARIANTS: Final = 2_000
+"""The maximum number of different requests for one kind. Each takes about a millisecond."""
+TOO_MANY: Final = "the rules compare too many values that were not recorded"
+PATH: Final = Part(Place.PATH)
+HOST: Final = Part(Place.HOST)
+LABELS: Final = Part(Place.LABELS)
+_FORWARDING_PROXIES: Final = 8
+"""Proxies count trusted hops from the end of ``x-forwarded-for``, so an address is repeated this often."""
 
 
 @attrs.frozen
 class PossibleRequest:
-    """One request. ``assumed`` describes what is not in the record, such as ``header end-user: jason``."""
+    """One request of a kind."""
 
-    path: str
-    headers: Pairs = ()
-    claims: Pairs = ()
-    assumed: str = ""
+    values: Mapping[Part, Value]
 
+    @property
+    def path(self) -> str:
+        """The path without a query."""
+        return self.values.get(PATH) or "/"
 
-def possible_requests(kind: CallKind, parts: ComparedParts) -> tuple[PossibleRequest, ...]:
-    """The requests of a kind. The first one has nothing that is not in the record."""
-    # A masked value of an exported record says as little as a header that was not recorded.
-    kind = attrs.evolve(kind, headers=tuple(pair for pair in kind.headers if pair[1] != MASK))
-    headers = tuple((name, value.replace(PLACEHOLDER, EXAMPLE_VALUE)) for name, value in kind.headers if value)
-    claims = tuple((name, value.replace(PLACEHOLDER, EXAMPLE_VALUE)) for name, value in kind.claims if value)
-    first = PossibleRequest(_example_path(kind.path), headers, claims)
-    if not kind.method:
-        return (first,)
-    requests = {first: None}
-    for each in chain(_single_part_variants(kind, parts, first), _combined_variants(kind, parts, first)):
-        if len(requests) >= MAX_VARIANTS:
-            break
-        requests.setdefault(each)
-    return tuple(requests)
+    def value(self, place: Place) -> str:
+        """The value of a part without a name; "" if the request has none."""
+        return self.values.get(Part(place)) or ""
 
+    @property
+    def labels(self) -> tuple[tuple[str, str], ...] | None:
+        """The labels of the caller; None for those of any workload with its identity."""
+        labels = self.values.get(LABELS)
+        return tuple(json.loads(labels).items()) if labels else None
 
-def _example_path(path: str) -> str:
-    if path == ANY_PATH or not path:
-        return "/"
-    return "/".join(EXAMPLE_VALUE if segment == PLACEHOLDER else segment for segment in path.split("/"))
+    @property
+    def target(self) -> str:
+        """The path with the query."""
+        parameters = self._named(Place.QUERY) | self._token_in("parameter")
+        query = "&".join(f"{name}={value}" for name, value in parameters.items())
+        return f"{self.path}?{query}" if query else self.path
 
+    @property
+    def options(self) -> RequestOptions:
+        """The headers and the client."""
+        headers = self._named(Place.HEADER) | self._token_in("header")
+        for name, token in self._token_in("cookie").items():
+            headers["cookie"] = "; ".join(filter(None, (headers.get("cookie"), f"{name}={token}")))
+        if forwarded := self.values.get(FORWARDED):
+            headers["x-forwarded-for"] = ",".join([forwarded] * _FORWARDING_PROXIES)
+        return RequestOptions(tuple(headers.items()), client=self.value(Place.CLIENT))
 
-def _single_part_variants(kind: CallKind, parts: ComparedParts, first: PossibleRequest) -> Iterator[PossibleRequest]:
-    for path in _matching_paths(kind.path, parts.paths):
-        if path != first.path:
-            yield attrs.evolve(first, path=path, assumed=f"path {path}")
-    for name, value in _unrecorded_examples(kind.headers, parts.headers.items()):
-        yield attrs.evolve(first, headers=(*first.headers, (name, value)), assumed=_header_text(name, value, parts))
-    for name, values in parts.queries.items():
-        for value in values:
-            assumed = f"query parameter {name}={mask_header(name, value)}"
-            yield attrs.evolve(first, path=f"{first.path}?{name}={value}", assumed=assumed)
-    issuer = next(iter(parts.claims.get(ISSUER, ())), ANY_TEXT)
-    for name, value in _unrecorded_examples(kind.claims, parts.claims.items()):
-        claims = {ISSUER: issuer, SUBJECT: ANY_TEXT, **dict(first.claims), name: value}
-        yield attrs.evolve(first, claims=tuple(claims.items()), assumed=f"claim {name}: {value}")
+    def _named(self, place: Place) -> dict[str, str]:
+        return {part.name: value for part, value in self.values.items() if part.place is place and value is not None}
 
-
-def _combined_variants(kind: CallKind, parts: ComparedParts, first: PossibleRequest) -> Iterator[PossibleRequest]:
-    """Requests with all unknown parts, for rules that need several of them together."""
-    headers = dict(reversed(list(_unrecorded_examples(kind.headers, parts.headers.items()))))
-    claims = dict(reversed(list(_unrecorded_examples(kind.claims, parts.claims.items()))))
-    query = "&".join(f"{name}={values[0]}" for name, values in parts.queries.items() if values)
-    assumptions = [_header_text(name, value, parts) for name, value in reversed(headers.items())]
-    assumptions += [f"claim {name}: {value}" for name, value in reversed(claims.items())]
-    assumptions += [f"query {mask_url(f'?{query}')[1:]}"] if query else []
-    all_claims = {ISSUER: ANY_TEXT, SUBJECT: ANY_TEXT, **dict(first.claims), **claims} if claims else dict(first.claims)
-    for path in dict.fromkeys((first.path, *_matching_paths(kind.path, parts.paths))):
-        assumed = assumptions if path == first.path else [f"path {path}", *assumptions]
-        if len(assumed) > 1:
-            target = f"{path}?{query}" if query else path
-            all_headers = tuple({**dict(first.headers), **headers}.items())
-            yield PossibleRequest(target, all_headers, tuple(all_claims.items()), " and ".join(assumed))
+    def _token_in(self, place_type: str) -> dict[str, str]:
+        token = self.values.get(TOKEN)
+        used_type, name, prefix = (self.values.get(TOKEN_PLACE) or BEARER).split(" ", 2)
+        if token is None or used_type != place_type:
+            return {}
+        claims: dict[str, Any] = dict(token_claims(token))
+        for path, value in self._named(Place.CLAIM).items():
+            *parents, last = path.split("][")
+            inner = claims
+            for parent in parents:
+                if not isinstance(inner.get(parent), dict):
+                    inner[parent] = {}
+                inner = inner[parent]
+            inner[last] = value.split(LIST_SEPARATOR) if LIST_SEPARATOR in value else value
+        return {name: prefix + make_unsigned_token(claims)}
 
 
-def _header_text(name: str, value: str, parts: ComparedParts) -> str:
-    return f"header {name}: {mask_header(name, value, parts.secrets)}"
+def plain_request(kind: CallKind) -> PossibleRequest:
+    """The request that has nothing that is not in the record."""
+    values: dict[Part, Value] = {PATH: plain_path(kind.path)}
+    for place, pairs in ((Place.HEADER, kind.headers), (Place.CLAIM, kind.claims)):
+        recorded = ((name, value) for name, value in pairs if value and MASK not in value)
+        values |= {Part(place, name): FOLDED_TEXT if value == PLACEHOLDER else value for name, value in recorded}
+    if any(value for _, value in kind.claims):
+        issuer, subject = (values.pop(Part(Place.CLAIM, name), None) or ANY_TEXT for name in (ISSUER, SUBJECT))
+        values[TOKEN] = token_of(issuer, subject)
+    return PossibleRequest(values)
 
 
-def _unrecorded_examples(recorded: Pairs, compared: Iterable[tuple[str, tuple[str, ...]]]) -> Iterator[tuple[str, str]]:
-    """The examples for parts that are not in the record, or only as a folded value."""
-    values = dict(recorded)
-    for name, examples in compared:
-        for example in examples:
-            if name not in values or (values[name] == PLACEHOLDER and fold_value(example) == PLACEHOLDER):
-                yield name, example
+def recorded_values(kind: CallKind, part: Part, *, has_verified_tokens: bool) -> tuple[Value, ...]:
+    """What the record says about a part, for ``distinct_values``."""
+    claims = dict(kind.claims)
+    if part == TOKEN:
+        if any(claims.values()):
+            return claims.get(ISSUER) or MASK, claims.get(SUBJECT)
+        # Only a proxy that verifies tokens sees their claims.
+        return claims.get(ISSUER) if has_verified_tokens else None, None
+    if part.place is Place.CLAIM:
+        # A claim that is a list is recorded like a missing one.
+        return (claims.get(part.name) or None,)
+    return (dict(kind.headers).get(part.name) if part.place is Place.HEADER else None,)
 
 
-def _matching_paths(folded: str, examples: Iterable[str]) -> Iterator[str]:
-    """The paths of a folded path that some rule mentions."""
-    if folded == ANY_PATH:
-        yield from examples
-        return
-    segments = folded.split("/")
-    for example in examples if PLACEHOLDER in segments else ():
-        parts = example.partition("?")[0].split("/")
-        pairs = tuple(zip(segments, parts, strict=False))
-        if all(recorded in {PLACEHOLDER, part} for recorded, part in pairs[:-1]):
-            variables = [part for recorded, part in pairs if recorded == PLACEHOLDER]
-            values = iter([each if fold_value(each) == PLACEHOLDER else EXAMPLE_VALUE for each in variables])
-            yield "/".join(next(values, EXAMPLE_VALUE) if segment == PLACEHOLDER else segment for segment in segments)
+@attrs.frozen
+class _Clauses:
+    """All clauses of some choices, each with one bit. A set of bits stands for the clauses that can still match."""
+
+    conditions: Sequence[Sequence[Condition]]
+    branches: Sequence[Sequence[int]]
+    """For each choice, the bits of its branches. The highest bit of a branch means that it is taken."""
+
+    @classmethod
+    def of(cls, choices: Iterable[Choice]) -> _Clauses:
+        conditions: list[Sequence[Condition]] = []
+        branches: list[list[int]] = []
+        for choice in choices:
+            branches.append([])
+            for branch in choice:
+                branches[-1].append((2 ** (len(branch.clauses) + 1) - 1) << len(conditions))
+                conditions += [*(each.conditions for each in branch.clauses), ()]
+        return cls(conditions, branches)
+
+    @property
+    def initial(self) -> int:
+        return sum(bits ^ _highest(bits) for choice in self.branches for bits in choice)
+
+    def settled(self, possible: int, undecided: int) -> int:
+        """The same state without the clauses that no longer matter, because an earlier or equal branch is taken."""
+        for choice in self.branches:
+            taken = next((index for index, bits in enumerate(choice) if possible & bits & ~undecided), None)
+            if taken is not None:
+                possible = possible & ~sum(choice[taken:]) | _highest(choice[taken])
+        return possible
+
+
+def _highest(bits: int) -> int:
+    return 1 << bits.bit_length() - 1
+
+
+def distinct_requests(
+    start: PossibleRequest, choices: Iterable[Choice], kind: CallKind, *, has_verified_tokens: bool
+) -> Iterator[PossibleRequest]:
+    """One request for each possible combination of branches.
+
+    Args:
+        start: Has the values that no condition compares.
+        choices: The rest of each clause must be known to match.
+        kind: The record.
+        has_verified_tokens: Whether the proxy that made the record has verified tokens.
+
+    Raises:
+        ConfigError: There are too many combinations.
+    """
+    clauses = _Clauses.of(choices)
+    uses = grouped((each.part, (1 << bit, each)) for bit, listed in enumerate(clauses.conditions) for each in listed)
+    if any(part.place is Place.CLAIM for part in uses):
+        uses.setdefault(TOKEN, [])
+    # The token comes first, because a request without one has no claims.
+    parts = sorted(uses, key=lambda part: part != TOKEN)
+    requests: dict[tuple[int, bool], dict[Part, Value]] = {(clauses.initial, False): dict(start.values)}
+    for position, part in enumerate(parts):
+        undecided = sum({bit for later in parts[position + 1 :] for bit, _ in uses[later]})
+        conditions = tuple(dict.fromkeys(each for _, each in uses[part]))
+        recorded = recorded_values(kind, part, has_verified_tokens=has_verified_tokens)
+        values = distinct_values(part, conditions, recorded)
+        failed = {value: sum({bit for bit, each in uses[part] if not each.holds(value)}) for value in (None, *values)}
+        longer: dict[tuple[int, bool], dict[Part, Value]] = {}
+        for (possible, has_token), request in requests.items():
+            for value in values if has_token or part.place is not Place.CLAIM else (None,):
+                state = clauses.settled(possible & ~failed[value], undecided)
+                longer.setdefault((state, value is not None if part == TOKEN else has_token), request | {part: value})
+            if len(longer) > MAX_VARIANTS:
+                raise ConfigError(TOO_MANY)
+        requests = longer
+    return map(PossibleRequest, requests.values())

@@ -427,7 +427,9 @@ class ControlPlane:
 
         silent = tuple(node.scope for node in self.components.nodes.local_and_remote if not node.counts_calls)
         clock, builder = self._deps.wall_clock, self.pipeline.mesh_builder.copy()
-        return await explainer.evaluate(partial(evaluate, calls, silent, request, clock=clock, builder=builder))
+        lost = [each.name for each in self.components.api_context.peers.lost]
+        task = partial(evaluate, calls, silent, request, clock=clock, builder=builder, lost=lost)
+        return await explainer.evaluate(task)
 
     async def drain(self) -> None:
         """Answer waiting requests, and close connections."""

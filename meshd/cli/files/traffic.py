@@ -14,11 +14,10 @@ import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.repository.lists import with_lists
-from meshd.analysis.traffic.changes import ChangedResources
 from meshd.analysis.traffic.comparison import Comparison, compare
 from meshd.analysis.traffic.fields import ComparedParts
+from meshd.analysis.traffic.gaps import GapSearch
 from meshd.analysis.traffic.logs import AccessLogReader
-from meshd.analysis.traffic.names import short_service
 from meshd.analysis.traffic.proposals.registry import Gaps
 from meshd.cli.files.logs import MAX_LINE_LENGTH, read_lines
 from meshd.cli.progress import ProgressLine
@@ -26,9 +25,9 @@ from meshd.config.documents.input import STDIN, standard_input
 from meshd.config.documents.offline import load
 from meshd.config.yaml.document import Document
 from meshd.errors import UNUSABLE, ConfigError, StartError, describe_os_error
-from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from meshd.protocol.messages.calls import RecordedCalls
 from meshd.telemetry.calls.file import read_call
-from meshd.text import first_names
+from meshd.unknown import Unknown
 
 
 def compare_with_files(
@@ -48,15 +47,18 @@ def compare_with_files(
     before, new = (read_documents(each, namespace) for each in (current, paths))
     after = MeshConfiguration.of({each.key: each for each in (*before, *new)}.values())
     config = MeshConfiguration.of(before)
-    headers = frozenset(ComparedParts.of(config.mesh, after.mesh).headers)
+    headers = ComparedParts.of(config.mesh, after.mesh).headers
     with ProgressLine() as progress:
         traffic = RecordedTraffic.of([record], config, progress.show, headers)
         after.trust_domain = config.trust_domain
         comparison = compare(config, after, traffic.calls, progress=progress.evaluated)
-    changed = ChangedResources.between(config.documents, after.documents, config.mesh.root_namespace)
-    hosts = [host for host in sorted(traffic.gaps.services) if changed.may_affect(CallKind(host, 0), config.mesh)]
-    note = f"the change may affect {first_names(map(short_service, hosts))}, but the log is not from their own sidecars"
-    return comparison, (*traffic.notes, *([note] if hosts else ()))
+    search = GapSearch(config, after)
+    unknown = list(comparison.unknown)
+    if name := search.endangered(sorted(traffic.gaps.services)):
+        reason = f"the change may refuse calls to {name}, but the log is not from its own sidecars"
+        unknown.append(Unknown(reason, "add their logs to the file"))
+    unknown = unknown or list(search.without_calls(traffic.calls))
+    return attrs.evolve(comparison, unknown=tuple(unknown)), traffic.notes
 
 
 @attrs.frozen

@@ -14,12 +14,14 @@ import typer
 from meshd.cli.options import parsers
 from meshd.cli.output import emit_data, print_message
 from meshd.text import first_names, printable
+from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
+    from meshd.protocol.messages.evaluation import TrafficResponse
     from meshd.protocol.messages.operator import ChangeRequest
 
 WOULD_FAIL = 3
-"""The exit code if calls that succeed now would fail, or if the time limit left some calls out."""
+"""The exit code if calls that succeed now would fail."""
 
 
 def traffic_source(text: str) -> Path | float:
@@ -60,13 +62,13 @@ CheckTrafficOption = Annotated[
     typer.Option(
         "--traffic",
         metavar="DURATION",
-        help="First replay the recorded calls of a time range such as 1h. Apply the change only if it breaks none of them.",
+        help="First replay the recorded calls of a time range such as 1h. Apply the change only if it certainly breaks none of them.",
     ),
 ]
 
 
-def check_traffic(request: ChangeRequest, traffic: str, control: str) -> None:
-    """Print what a change would do to the calls of the last hours. Exit with 3 if calls would fail, unless forced."""
+def check_traffic(request: ChangeRequest, traffic: str, control: str) -> TrafficResponse:
+    """Print what a change would do to the calls of the last hours. Unless forced, exit if calls would or may fail."""
     seconds = recorded_seconds(traffic)
     from meshd.cli.clients.traffic import evaluate_traffic
     from meshd.protocol.messages.evaluation import TrafficRequest
@@ -74,10 +76,21 @@ def check_traffic(request: ChangeRequest, traffic: str, control: str) -> None:
     response = evaluate_traffic(TrafficRequest(int(seconds), request.texts, request.namespace), control)
     print(response.text, file=sys.stderr)
     print_notes(response.notes, response.silent)
-    if (response.failing or response.left_out) and not request.force:
-        reason = "calls would fail" if response.failing else "not all calls were evaluated"
-        print_message(f"nothing is applied, because {reason}; use --force to apply it")
+    if response.failing and not request.force:
+        print_message("nothing is applied, because calls would fail; use --force to apply it")
         raise typer.Exit(WOULD_FAIL)
+    reasons = unknown_of(response)
+    if reasons and not request.force:
+        raise UnknownResult(reasons, "nothing is applied (--force applies it)")
+    print_notes([str(each) for each in reasons])
+    return response
+
+
+def unknown_of(response: TrafficResponse) -> tuple[Unknown, ...]:
+    """Why more calls may fail. A control plane of release 0.8 only counts the calls that it has left out."""
+    if response.left_out and not response.unknown:
+        return (Unknown("not all calls were evaluated", "use a shorter time"),)
+    return response.unknown
 
 
 def print_notes(notes: Sequence[str], silent: Sequence[str] = (), effect: str = "their calls are missing here") -> None:
@@ -93,7 +106,7 @@ def print_notes(notes: Sequence[str], silent: Sequence[str] = (), effect: str = 
 def show_effect_on_traffic(
     paths: Sequence[Path], traffic: str, current: Sequence[Path] | None, *, namespace: str, control: str, output: str
 ) -> None:
-    """Print what the resources of ``paths`` would do to recorded calls. Exit with 3 if calls that succeed now would fail."""
+    """Print what the resources of ``paths`` would do to recorded calls, and exit as ``print_comparison``."""
     if not traffic:
         raise typer.BadParameter("--current and --output need --traffic", param_hint="--traffic")
     record = traffic_source(traffic)
@@ -109,7 +122,7 @@ def show_effect_on_traffic(
 
         response = evaluate_traffic(TrafficRequest(int(record), read_texts(paths), namespace), control)
         print_notes(response.notes, response.silent)
-        print_comparison(response.text, json.loads(response.data), output, failing=response.failing + response.left_out)
+        print_comparison(response.text, json.loads(response.data), output, response.failing, unknown_of(response))
         return
     if not current:
         raise typer.BadParameter("give the files of the current configuration", param_hint="--current")
@@ -119,14 +132,17 @@ def show_effect_on_traffic(
     comparison, notes = compare_with_files(paths, current, record, namespace)
     print_notes(notes)
     text = "\n".join(comparison_text(comparison))
-    print_comparison(text, comparison_to_json(comparison, notes), output, failing=comparison.failing)
+    print_comparison(text, comparison_to_json(comparison, notes), output, comparison.failing, comparison.unknown)
 
 
-def print_comparison(text: str, data: object, output: str, *, failing: int) -> None:
-    """Print a comparison. Exit with 3 if calls that succeed now would fail."""
+def print_comparison(text: str, data: object, output: str, failing: int, unknown: Sequence[Unknown]) -> None:
+    """Print a comparison. Exit with 3 if calls that succeed now would fail, and else with 4 if they may."""
     if output == "table":
         print(text)
     else:
         emit_data(output, data)
     if failing:
+        print_notes([str(each) for each in unknown])
         raise typer.Exit(WOULD_FAIL)
+    if unknown:
+        raise UnknownResult(unknown)

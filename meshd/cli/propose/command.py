@@ -16,9 +16,11 @@ from meshd.cli.options.traffic import (
     print_notes,
     recorded_seconds,
     traffic_source,
+    unknown_of,
 )
 from meshd.cli.output import OutputOption, print_message
 from meshd.text import format_count, printable
+from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.operator import ChangeResponse
@@ -93,11 +95,12 @@ def policies(
     """
     if dry_run and (flags.file or flags.from_log):
         raise typer.BadParameter("needs the calls and the configuration of a control plane", param_hint="--dry-run")
-    text = print_proposal("policies", flags, control)
+    text, unknown = print_proposal("policies", flags, control)
     if dry_run:
         from meshd.cli.propose.rollout import apply_in_dry_run
 
         print_changes(apply_in_dry_run(text, control))
+    _check_known(unknown)
 
 
 @app.command()
@@ -107,7 +110,7 @@ def sidecars(*, flags: ProposalFlags, control: shared.ControlOrConsoleOption = "
 
     The proxies of a large mesh then need less memory, and get fewer updates. Namespaces with a Sidecar are skipped.
     """
-    print_proposal("sidecars", flags, control)
+    _check_known(print_proposal("sidecars", flags, control).unknown)
 
 
 @app.command()
@@ -117,7 +120,7 @@ def timeouts(*, flags: ProposalFlags, control: shared.ControlOrConsoleOption = "
 
     Services with fewer than 1,000 requests or with a VirtualService are skipped.
     """
-    print_proposal("timeouts", flags, control)
+    _check_known(print_proposal("timeouts", flags, control).unknown)
 
 
 @app.command()
@@ -127,11 +130,23 @@ def outlier_detection(*, flags: ProposalFlags, control: shared.ControlOrConsoleO
 
     Services with a DestinationRule are skipped.
     """
-    print_proposal("outlier-detection", flags, control)
+    _check_known(print_proposal("outlier-detection", flags, control).unknown)
 
 
-def print_proposal(kind: str, flags: ProposalFlags, control: str) -> str:
-    """Print a proposal and what it does not consider. Returns its text."""
+class PrintedProposal(NamedTuple):
+    """The text of a proposal, and why it may refuse calls that succeed now."""
+
+    text: str
+    unknown: Sequence[Unknown]
+
+
+def _check_known(unknown: Sequence[Unknown]) -> None:
+    if unknown:
+        raise UnknownResult(unknown, "the proposal may refuse calls that succeed now")
+
+
+def print_proposal(kind: str, flags: ProposalFlags, control: str) -> PrintedProposal:
+    """Print a proposal and what it does not consider."""
     name, file, traffic, logs = flags
     source = traffic_source(traffic) if traffic else 0.0
     if isinstance(source, float) and not logs:
@@ -143,7 +158,7 @@ def print_proposal(kind: str, flags: ProposalFlags, control: str) -> str:
         response = evaluate_traffic(TrafficRequest(int(source), service=name, proposal=kind), control)
         _print_result(response.text, response.notes, response.outside)
         print_notes((), response.silent, "the proposal is incomplete, and has no policy that refuses their calls")
-        return response.text
+        return PrintedProposal(response.text, unknown_of(response))
     if not file:
         raise typer.BadParameter("give the files with the services and workloads", param_hint="--file")
     if traffic and isinstance(source, float):
@@ -152,7 +167,7 @@ def print_proposal(kind: str, flags: ProposalFlags, control: str) -> str:
 
     proposal = propose_from_files(kind, name, file, [*([source] if isinstance(source, Path) else ()), *(logs or ())])
     _print_result(proposal.text, proposal.notes, proposal.outside)
-    return proposal.text
+    return PrintedProposal(proposal.text, proposal.unknown)
 
 
 def _print_result(text: str, notes: Sequence[str], outside: int) -> None:
@@ -203,14 +218,15 @@ def record(
 def status(output: OutputOption = "table", control: shared.ControlOrConsoleOption = "") -> None:
     """Show the calls that the dry-run policies would have denied since they were applied.
 
-    Exit code 3: there are such calls, or the evaluation timed out.
+    Exit code 3: there are such calls; 4: the result is unknown.
     """
     from meshd.cli.propose.rollout import evaluate_dry_run
 
     response = evaluate_dry_run(control)
     print_notes(response.notes, response.silent)
-    text = f"{response.text}\nTo enforce the policies: meshd propose enforce"
-    print_comparison(text, json.loads(response.data), output, failing=response.failing + response.left_out)
+    unknown = unknown_of(response)
+    text = response.text if unknown else f"{response.text}\nTo enforce the policies: meshd propose enforce"
+    print_comparison(text, json.loads(response.data), output, response.failing, unknown)
 
 
 @app.command()

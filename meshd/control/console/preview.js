@@ -2,7 +2,7 @@
 
 import { ask, ApiError } from "./api.js";
 import { h, named, renew } from "./dom.js";
-import { failed, withCode } from "./parts.js";
+import { failed, unknown, unknownReasons, withCode } from "./parts.js";
 
 const PASTED = "change.yaml";
 const PATIENCE = 300_000;
@@ -68,11 +68,14 @@ function changes({ changes: found = [], findings = [] }) {
 /** The text of `meshd diff --traffic`. The ID of the example leads to the recorded request. */
 function effect(answer) {
   if (answer instanceof ApiError) return failed("Cannot evaluate the recorded requests", answer);
-  const { text, failing = 0, silent = [] } = answer;
-  return h(`section.card.finding.${failing ? "bad" : "good"}`, {},
-    h("h2", {}, failing ? "Some successful requests would fail" : "No successful request would fail"),
+  const { text, failing = 0, silent = [], unknown: reasons = [] } = answer;
+  const details = [
     text.split("\n").map((line) => h("p", {}, linked(line))),
-    silent.length > 0 && h("p.fair", {}, "Some proxies of ", named(silent.join(", ")), " do not report their requests, so this preview omits them."));
+    silent.length > 0 && h("p.fair", {}, "Some proxies of ", named(silent.join(", ")), " do not report their requests, so this preview omits them."),
+  ];
+  if (failing) return h("section.card.finding.bad", {}, h("h2", {}, "Some successful requests would fail"), details, unknownReasons(reasons));
+  if (reasons.length) return unknown("successful requests may fail", reasons, details);
+  return h("section.card.finding.good", {}, h("h2", {}, "No successful request would fail"), details);
 }
 
 function linked(line) {

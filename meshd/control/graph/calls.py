@@ -33,6 +33,7 @@ from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE
 from meshd.protocol.messages.proxy import read, write
 from meshd.telemetry.calls.history import CallRecord, SavedCalls, dump_entries, restore
 from meshd.text import format_count
+from meshd.unknown import Unknown
 
 log = logging.getLogger(__name__)
 
@@ -147,9 +148,11 @@ class RecordedCallsApi:
         result = await self.evaluate(tuple(calls), request)
         if not request.time_limit and self.record.left_out and self.record.left_out_until >= since:
             response = read(TrafficResponse, result, limit=len(result))
-            note = f"the record was full, so it dropped {format_count(self.record.left_out, 'kind')} of old calls"
+            dropped = f"the record was full, so it dropped {format_count(self.record.left_out, 'kind')} of old calls"
+            unknown = (Unknown(dropped, "use a shorter time"), *response.unknown)
             left_out = response.left_out + self.record.left_out
-            result = write(attrs.evolve(response, left_out=left_out, notes=(note, *response.notes)))
+            data = response.data and json.dumps(json.loads(response.data) | {"unknown": [*map(attrs.asdict, unknown)]})
+            result = write(attrs.evolve(response, data=data, left_out=left_out, unknown=unknown))
         return uncached_response(result)
 
     def load(self) -> None:

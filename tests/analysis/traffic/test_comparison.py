@@ -137,7 +137,7 @@ def test_tokens() -> None:
     )
     anna = attrs.evolve(GET, claims=(("iss", "https://issuer"), ("sub", "anna")))
     nobody = attrs.evolve(GET, claims=(("iss", ""), ("sub", "")))
-    found = changed(policy(rules) + tokens, anna, nobody)
+    found = changed(policy(rules) + tokens, anna, nobody, old=tokens)
     assert [(each.calls.kind.claims, each.assumed) for each in found.affected] == [(nobody.claims, "")]
 
 
@@ -214,24 +214,18 @@ def test_a_policy_for_the_smaller_share_of_a_split() -> None:
     assert (effects(found), found.failing) == ([("would fail", 10, "")], 10)
 
 
-def test_addresses_are_not_recorded() -> None:
-    lines = list(comparison_text(changed(policy("[{from: [{source: {ipBlocks: [10.0.0.0/8]}}]}]", "DENY"))))
-    assert "AuthorizationPolicy default/reviews depends on the addresses of callers" in lines[-2]
-
-
 @pytest.mark.fast_sample(1)
 @pytest.mark.parametrize(
     ("kind", "reason"),
     [
         (attrs.evolve(GET, service="none.default.svc.cluster.local"), "has no service"),
-        (attrs.evolve(GET, path="*"), "paths are not recorded"),
         (attrs.evolve(GET, method="PUT"), "the current configuration does not serve them"),
     ],
 )
 def test_calls_that_the_configuration_does_not_explain(kind: CallKind, reason: str) -> None:
     old = policy("[{to: [{operation: {methods: [GET]}}]}]")
     found = changed(old.replace("[GET]", "[GET], notPaths: [/x]"), kind, old=old)
-    assert any(reason in text for _, text in found.unknown)
+    assert any(reason in text for _, text in found.unevaluated)
 
 
 def test_without_workloads_the_policies_of_a_service_are_not_known() -> None:
@@ -239,7 +233,8 @@ def test_without_workloads_the_policies_of_a_service_are_not_known() -> None:
     before, after = (MeshConfiguration.of(documents(text)) for text in (SERVICE, SERVICE + policy("[]")))
     found = compare(before, after, [RecordedCalls(GET, 100)])
     assert found.affected == ()
-    ((_, reason),) = found.unknown
+    ((_, reason),) = found.unevaluated
+    assert reason in found.unknown[0].missing
     assert reason == f"the configuration has no workload of {HOST}, so its policies are not known"
 
 
@@ -253,7 +248,8 @@ def test_a_list_or_a_password_closes_only_its_scope(kind: str, fields: str, stat
         kind, "reviews", fields, "secret: keys", 'to: [{operation: {paths: ["/admin*"]}}]', api="meshd.dev/v1"
     )
     found = changed(new, attrs.evolve(GET, path="/books"), attrs.evolve(GET, path="/admin/users"))
-    failure, uncertainty = failure_text(found)
-    assert failure.startswith(f"100 would get {status}: page → reviews GET /admin/users, {kind} default/")
-    assert uncertainty.startswith("The result may be wrong")
-    assert list(failure_text(changed(new, attrs.evolve(GET, path="/books")))) == []
+    assert [each.effect.text for each in found.affected] == [f"would get {status}"]
+    assert all(f"(page → reviews GET /admin/users) may fail: {kind} default/" in each.missing for each in found.unknown)
+    assert found.unknown
+    assert list(failure_text(found)) == []
+    assert changed(new, attrs.evolve(GET, path="/books")).unknown == ()

@@ -20,7 +20,7 @@ from meshd.protocol.messages.operator import SentText
 from meshd.protocol.messages.proxy import read
 from meshd.testing import Mesh
 from tests.support.builders.documents import documents
-from tests.support.builders.traffic import GET, HOST, SERVICES, policy
+from tests.support.builders.traffic import GET, HOST, SERVICES, configuration, policy, routes
 
 CALLS = (RecordedCalls(GET, 100, 1.0, 2.0),)
 REVIEWS = ProxyAttributes(labels=(("app", "reviews"),))
@@ -50,7 +50,36 @@ def test_the_time_is_limited() -> None:
     asked = TrafficRequest(files=(SentText("new.yaml", policy("[]")),))
     found = answered(asked, calls=(rare, *CALLS), clock=times.__next__)
     assert (found.failing, found.left_out) == (100, 1)
-    assert "The time limit was reached before 1 request of 1 kind could be evaluated." in found.text
+    assert "the time limit was reached before 1 call (page → reviews GET /rare)" in found.unknown[0].missing
+
+
+DENY_DELETE = policy("[{from: [{source: {namespaces: [shop]}}], to: [{operation: {methods: [DELETE]}}]}]", "DENY")
+HARMLESS = routes("[{timeout: 5s, route: [{destination: {host: reviews}}]}]")
+ELSEWHERE = (RecordedCalls(CallKind("a.other.svc.cluster.local", 80, "", "GET", "/", status=200), 1, 1.0, 2.0),)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "situation", "missing"),
+    [
+        (DENY_DELETE, {}, ""),
+        (DENY_DELETE, {"silent": (REVIEWS,)}, "reviews, whose proxies do not report them"),
+        (HARMLESS, {"silent": (REVIEWS,)}, ""),
+        (DENY_DELETE, {"lost": ["b:15012"]}, "report to b:15012 are missing"),
+        (HARMLESS, {"lost": ["b:15012"]}, ""),
+        (HARMLESS, {"calls": ()}, "no recorded calls"),
+        (DENY_DELETE, {"calls": ELSEWHERE}, "calls to reviews, and none are recorded"),
+        (DENY_DELETE, {"calls": ELSEWHERE, "clock": lambda: 3600.0}, ""),
+        (DENY_DELETE.replace("app: reviews", "app: new"), {"calls": ELSEWHERE}, ""),
+        (HARMLESS, {"calls": ELSEWHERE}, ""),
+    ],
+)
+def test_a_gap_in_the_record_matters_only_if_the_change_may_refuse_its_calls(text, situation, missing) -> None:
+    arguments = {"calls": CALLS, "silent": (), "clock": lambda: 10.0} | situation
+    request = TrafficRequest(3600, (SentText("new.yaml", text),))
+    found = read(TrafficResponse, evaluate(request=request, config=configuration(SERVICES), **arguments))
+    assert [missing in each.missing for each in found.unknown] == [True] * bool(missing), found.unknown
+    assert json.loads(found.data)["unknown"] == [attrs.asdict(each) for each in found.unknown]
 
 
 def test_a_proposal() -> None:

@@ -11,6 +11,7 @@ from typer.testing import Result
 from meshd.errors import StartError
 from meshd.protocol.messages.evaluation import TrafficResponse
 from meshd.telemetry.calls.file import write_calls
+from meshd.unknown import UnknownResult
 from tests.support.builders.exchanges import recorded_calls
 from tests.support.builders.traffic import GET, SERVICES, policy
 from tests.support.system.commands import invoke
@@ -44,7 +45,15 @@ def test_calls_that_the_time_limit_left_out_may_fail(monkeypatch: pytest.MonkeyP
     response = TrafficResponse("The time limit was reached", "{}", left_out=1)
     monkeypatch.setattr("meshd.cli.clients.traffic.evaluate_traffic", lambda *_: response)
     monkeypatch.setattr("meshd.cli.propose.rollout.evaluate_dry_run", lambda _: response)
-    assert (run("-f", "new.yaml", "--traffic", "1h").exit_code, invoke("propose", "status").exit_code) == (3, 3)
+    for found in (run("-f", "new.yaml", "--traffic", "1h"), invoke("propose", "status")):
+        assert isinstance(found.exception, UnknownResult)
+
+
+def test_a_value_that_the_file_does_not_have() -> None:
+    Path("new.yaml").write_text(policy('[{when: [{key: "request.headers[x-tenant]", values: [acme]}]}]'))
+    found = run("-f", "new.yaml", "--traffic", "calls.jsonl", "--current", "mesh.yaml", "-o", "json")
+    assert isinstance(found.exception, UnknownResult)
+    assert "the header x-tenant" in json.loads(found.stdout)["unknown"][0]["missing"]
 
 
 def test_an_unchanged_configuration() -> None:

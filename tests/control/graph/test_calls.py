@@ -117,4 +117,4 @@ async def test_a_comparison_with_a_full_record_is_incomplete_also_after_a_restar
         each.evaluate = evaluate
         for seconds, left_out in ((0, 1), (301, 1), (299, 0)):
             response = read(TrafficResponse, (await each.answer(write(TrafficRequest(seconds)))).body)
-            assert response.left_out == len(response.notes) == left_out
+            assert response.left_out == len(response.unknown) == left_out

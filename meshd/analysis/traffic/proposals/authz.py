@@ -12,12 +12,11 @@ from typing import Final
 import attrs
 
 from meshd.analysis.explain.config import Labels, MeshConfiguration
-from meshd.analysis.traffic.fields import ComparedParts
 from meshd.analysis.traffic.names import calls_text, short_service
 from meshd.analysis.traffic.proposals.paths import SEGMENT, has_pattern, path_patterns, variable_segment_paths
 from meshd.analysis.traffic.proposals.services import hosts_sharing_workloads, target_ports
 from meshd.analysis.traffic.simulation import CallConfiguration, Callers, concerns_hosts, narrow_config
-from meshd.analysis.traffic.variants import possible_requests
+from meshd.analysis.traffic.variants import PATH, PossibleRequest, plain_request
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import Action, AuthorizationPolicy
 from meshd.config.model.discovery.services import Service
@@ -238,10 +237,8 @@ class _Rewrites:
             config = self.config.with_mesh(attrs.evolve(self.config.mesh, authorization_policies=()))
             config.complete = False
             self._configs[hosts] = narrow_config(config, self._callers, hosts)
-        (request, *_) = possible_requests(kind, ComparedParts())
-        path = self._configs[hosts].arrived_path(
-            kind, attrs.evolve(request, path=kind.path.replace(PLACEHOLDER, _SEGMENT_MARKER))
-        )
+        marked = kind.path.replace(PLACEHOLDER, _SEGMENT_MARKER)
+        path = self._configs[hosts].arrived_path(kind, PossibleRequest({**plain_request(kind).values, PATH: marked}))
         return "/".join(PLACEHOLDER if _SEGMENT_MARKER in each else each for each in path.split("/"))
 
 

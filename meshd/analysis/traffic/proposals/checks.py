@@ -11,9 +11,8 @@ import attrs
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.changes import ChangedResources
 from meshd.analysis.traffic.comparison import Progress, calls_to_compare, group_by_host
-from meshd.analysis.traffic.fields import ComparedParts
 from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome, narrow_config
-from meshd.analysis.traffic.variants import possible_requests
+from meshd.analysis.traffic.variants import plain_request
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
 from meshd.config.model.mesh import MeshBuilder
@@ -108,7 +107,8 @@ def check_proposal(
                 cache[kind] = None if simulation.is_expired() else _outcomes(kind, *sides)
             outcomes = cache[kind]
             if outcomes is None:
-                result.unchecked.append(each)
+                if simulation.is_expired() or changed.targets(kind, before.mesh):
+                    result.unchecked.append(each)
             elif each.kind.refused:
                 if outcomes.after.served and outcomes.after.arrived:
                     result.opened.append(each)
@@ -118,7 +118,7 @@ def check_proposal(
 
 
 def _outcomes(kind: CallKind, before: CallConfiguration, after: CallConfiguration) -> _Outcomes | None:
-    (request, *_) = possible_requests(kind, ComparedParts())
+    request = plain_request(kind)
     try:
         present = before.outcome(kind, request)
         if kind.host and not any(name.endswith(f"|{kind.service}") for name, _ in present.destinations):

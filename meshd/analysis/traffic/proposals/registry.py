@@ -18,6 +18,7 @@ from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import RecordedCalls
 from meshd.request.exchange import namespace_of
 from meshd.text import first_names
+from meshd.unknown import Unknown
 
 POLICIES: Final = "policies"
 SIDECARS: Final = "sidecars"
@@ -51,6 +52,8 @@ class Proposal:
     """The number of calls to services without workloads in the mesh, which need no policy."""
     notes: tuple[str, ...] = ()
     """What the proposal leaves out, and where it differs from the recorded calls."""
+    unknown: tuple[Unknown, ...] = ()
+    """Why it may refuse recorded calls that succeed now."""
 
 
 def propose(
@@ -100,14 +103,15 @@ def propose(
     opened = [each for each in result.opened if each.kind.status not in {401, 429}]
     if kind == POLICIES and opened:
         notes.append(f"with the proposal, no policy refuses some calls that were refused: {calls_text(opened)}")
-    if result.unchecked:
-        reason = (
-            "the time limit was reached"
-            if simulation.is_expired()
-            else "the configuration has too little data about them"
-        )
-        notes.append(f"the proposal is not tested with {calls_text(result.unchecked)}: {reason}")
-    return attrs.evolve(draft, notes=tuple(notes))
+    unknown = []
+    if unchecked := [each for each in result.unchecked if each.kind.status < 400 and not each.kind.refused]:
+        missing = f"the proposal is not tested with {calls_text(unchecked)}"
+        if simulation.is_expired():
+            unknown.append(Unknown(f"{missing}: the time limit was reached", "name one service or namespace"))
+        else:
+            reason = "the configuration has too little data about them"
+            unknown.append(Unknown(f"{missing}: {reason}", "add their services, workloads and routes"))
+    return attrs.evolve(draft, notes=tuple(notes), unknown=tuple(unknown))
 
 
 def _draft_proposal(

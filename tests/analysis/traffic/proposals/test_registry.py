@@ -141,7 +141,8 @@ def test_an_invalid_proposal_is_an_error() -> None:
 
 def test_the_time_of_the_simulation_is_over() -> None:
     found = propose("policies", configuration(SERVICES), recorded(GET), "", simulation=Simulation(lambda: True))
-    assert has_note(found, "not tested with 1,000 calls (page → reviews GET /reviews/*): the time limit was reached")
+    (reason,) = found.unknown
+    assert "not tested with 1,000 calls (page → reviews GET /reviews/*): the time limit was reached" in reason.missing
 
 
 def test_a_timeout_replaces_no_route() -> None:

@@ -1,0 +1,347 @@
+"""Finds the results of all requests that a recorded kind of call may stand for, with two configurations. Pure.
+
+The search starts with the plain request. Each proxy on its way has choices, which lead to further requests. These may
+reach other proxies with more choices. The search ends when no request finds a new one.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import product
+from typing import Final
+
+import attrs
+
+from meshd.analysis.explain.hops import Hop
+from meshd.analysis.explain.request import Protocol, Tls, split_authority
+from meshd.analysis.explain.routing import connection_facts, find_listener
+from meshd.analysis.traffic.choices import (
+    CLIENT,
+    FORWARDED,
+    SERVER_NAME,
+    Branch,
+    Check,
+    Choice,
+    Clause,
+    address_choice,
+    changes_requests,
+    checks_of,
+    filter_choices,
+    route_clause,
+)
+from meshd.analysis.traffic.simulation import CallConfiguration, CallOutcome
+from meshd.analysis.traffic.values import Condition, Part, Place, Value, distinct_paths, plain_path
+from meshd.analysis.traffic.variants import (
+    HOST,
+    LABELS,
+    MAX_VARIANTS,
+    PATH,
+    TOO_MANY,
+    PossibleRequest,
+    distinct_requests,
+    plain_request,
+)
+from meshd.errors import ConfigError
+from meshd.net.address import Address
+from meshd.net.http.headers import Headers, RequestHead
+from meshd.protocol.messages.calls import CallKind
+from meshd.protocol.snapshot.chains import select_chain
+from meshd.protocol.snapshot.filters import FilterSpec, HeaderPolicies, InsertedFilter, TokenRequirements, TokenRules
+from meshd.protocol.snapshot.listener import FilterChain, Listener
+from meshd.protocol.snapshot.matches import Direction, MatchKind, StringMatch
+from meshd.protocol.snapshot.route import Route
+from meshd.request.exchange import ConnectionInfo, Exchange, namespace_of
+from meshd.telemetry.calls.paths import PLACEHOLDER
+
+_LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
+_TOKEN_PARTS: Final = frozenset({Place.TOKEN, Place.CLAIM})
+
+
+class TimeLimitReached(Exception):
+    """The time was over before the search had ended."""
+
+
+@attrs.frozen
+class Variant:
+    """One possible request with its results."""
+
+    request: PossibleRequest
+    before: CallOutcome
+    after: CallOutcome
+    new_checks: tuple[Check, ...] = ()
+    """The checks that it must pass with the change, and that do not follow from those without it."""
+
+
+@attrs.frozen(eq=False)
+class _Rules:
+    """The choices of one proxy for the calls of one filter chain and route."""
+
+    chain: FilterChain | None
+    choices: tuple[Choice, ...]
+    """Only those with a condition or a check."""
+    paths: tuple[StringMatch, ...]
+    hosts: tuple[StringMatch, ...]
+    verifies_tokens: bool
+    changes_requests: bool
+
+    @classmethod
+    def of(cls, hop: Hop, listener: Listener | None, chain: FilterChain | None) -> _Rules:
+        assert hop.snapshot is not None
+        decision, taken = hop.decision, hop.decision.route
+        tables = (each for each in hop.snapshot.route_tables if each.name == decision.route_config)
+        hosts = (host for table in tables for host in table.virtual_hosts if host.name == decision.virtual_host)
+        routes = [route for host in hosts for route in host.routes]
+        key = taken and (taken.name, taken.resource, taken.rule)
+        route = next((each for each in routes if (each.name, each.origin.resource, each.origin.rule) == key), None)
+        manager = chain.http if chain is not None else None
+        listed = (*(chain.filters if chain else ()), *(manager.filters if manager else ()))
+        filters = tuple(_active_filters((*listed, *(route.filters if route else ())), route))
+        choices = [tuple(Branch((route_clause(each.match),)) for each in routes)]
+        choices += filter_choices(filters, http=manager is not None)
+        if chain is not None and chain.local_only is not None:
+            choices.append(address_choice(_LOOPBACK))
+        if listener is not None and manager is None:
+            choices += _server_name_choices(listener)
+        clauses = [clause for choice in choices for branch in choice for clause in branch.clauses]
+        header_rules = (rule for each in filters if isinstance(each, HeaderPolicies) for rule in each.rules)
+        return cls(
+            chain,
+            tuple(filter(_can_matter, choices)),
+            tuple(dict.fromkeys(match for each in clauses for match in each.paths)),
+            tuple(dict.fromkeys(match for each in clauses for match in each.hosts)),
+            any(isinstance(each, TokenRules | TokenRequirements) for each in filters),
+            any(map(changes_requests, header_rules)),
+        )
+
+
+def _active_filters(filters: Iterable[FilterSpec], route: Route | None) -> Iterator[FilterSpec]:
+    for each in filters:
+        if isinstance(each, InsertedFilter):
+            key = dict(route.variants).get(each.name) if route is not None else None
+            yield from next((variant.filters for variant in each.variants if variant.key == key), each.filters)
+        else:
+            yield each
+
+
+def _server_name_choices(listener: Listener) -> Iterator[Choice]:
+    for name in dict.fromkeys(name for chain in listener.every_chain for name in chain.match.server_names):
+        kind = MatchKind.SUFFIX if name.startswith("*") else MatchKind.EXACT
+        yield (Branch((Clause((Condition(SERVER_NAME, (StringMatch(kind, name.lstrip("*")),)),)),)),)
+
+
+def _can_matter(choice: Choice) -> bool:
+    return any(branch.checks or any(each.conditions for each in branch.clauses) for branch in choice)
+
+
+@attrs.frozen
+class _Arrival:
+    """What is known about a call at one proxy, whatever its unrecorded values are."""
+
+    rules: _Rules
+    method: str
+    authority: str
+    path: str
+    port: int
+    principal: str
+    is_encrypted: bool
+    server_name: Value
+    """None if the client chooses it."""
+    set_headers: frozenset[tuple[str, Value]]
+    """The headers that earlier proxies have set or removed."""
+
+    def choices(self) -> tuple[Choice, ...]:
+        """The choices of the proxy with only the clauses that can match this call."""
+        scheme = b"https" if self.is_encrypted else b"http"
+        head = RequestHead(self.method.encode(), self.path.encode(), self.authority.encode(), Headers(), scheme=scheme)
+        nowhere, namespace = Address("", 0), namespace_of(self.principal)
+        connection = ConnectionInfo(
+            Direction.INBOUND,
+            nowhere,
+            nowhere,
+            destination_port=self.port,
+            principal=self.principal,
+            namespace=namespace,
+        )
+        exchange = Exchange(connection, head, 0.0)
+        choices = [tuple(self._open_branches(each, exchange)) for each in self.rules.choices]
+        if self.rules.changes_requests:
+            # Later rules see another request, so each of their clauses may be the one that decides.
+            clauses = (clause for choice in self.rules.choices for branch in choice for clause in branch.clauses)
+            choices += [(Branch((each,)),) for each in map(self._open_clause, clauses) if each is not None]
+        return tuple(filter(_can_matter, choices))
+
+    def _open_branches(self, choice: Choice, exchange: Exchange) -> Iterator[Branch]:
+        for branch in choice:
+            reduced = (self._open_clause(each) for each in branch.clauses if each.matches_rest(exchange))
+            clauses = tuple(dict.fromkeys(each for each in reduced if each is not None))
+            if Clause() in clauses:
+                yield Branch(checks=branch.checks)
+                return
+            if clauses:
+                yield Branch(clauses, branch.checks)
+
+    def _open_clause(self, clause: Clause) -> Clause | None:
+        """The clause without the conditions whose result is known; None if one of them fails."""
+        manager = self.rules.chain.http if self.rules.chain is not None else None
+        known: dict[Part, Value] = {Part(Place.HEADER, name): value for name, value in self.set_headers}
+        if self.server_name is not None:
+            known[SERVER_NAME] = self.server_name or None
+        conditions = []
+        for each in clause.conditions:
+            place = each.part.place
+            if manager is None and (place is Place.HEADER or place in _TOKEN_PARTS):
+                continue
+            if each.part in known or (place in _TOKEN_PARTS and not self.rules.verifies_tokens):
+                if not each.holds(known.get(each.part)):
+                    return None
+            elif each.part == FORWARDED and (not manager or (manager.use_remote_address and not manager.trusted_hops)):
+                conditions.append(attrs.evolve(each, part=CLIENT))
+            elif each.part == SERVER_NAME and manager is not None:
+                conditions.append(attrs.evolve(each, missing=split_authority(self.authority)[0]))
+            else:
+                conditions.append(each)
+        return Clause(tuple(conditions))
+
+
+@attrs.define(eq=False)
+class VariantSearch:
+    """Evaluates the calls to some hosts. Their kinds share what is read from the snapshots."""
+
+    before: CallConfiguration
+    after: CallConfiguration
+    is_expired: Callable[[], bool] = lambda: False
+    _rules: dict[object, tuple[Hop, _Rules]] = attrs.field(factory=dict, init=False)
+    """The hop keeps its snapshot alive, whose ID is in the key."""
+    _choices: dict[_Arrival, tuple[Choice, ...]] = attrs.field(factory=dict, init=False)
+
+    def variants(self, kind: CallKind) -> list[Variant]:
+        """At least one request for each pair of results that the calls of a kind may have.
+
+        Raises:
+            ConfigError: A configuration has too little data about them, or there are too many requests.
+            TimeLimitReached: The time is over.
+        """
+        self._choices.clear()
+        plain = plain_request(kind)
+        options: dict[Part, dict[Value, None]] = {
+            PATH: {plain.path: None},
+            HOST: {None: None},
+            LABELS: dict.fromkeys(self._caller_labels(kind)),
+        }
+        variants: list[Variant] = []
+        done: set[tuple[Value, ...]] = set()
+        while pending := [each for each in product(*options.values()) if each not in done]:
+            for values in pending:
+                done.add(values)
+                start = PossibleRequest({**plain.values, **dict(zip(options, values, strict=True))})
+                found, arrivals = self._variants_of(kind, start)
+                variants += found
+                if len(variants) > MAX_VARIANTS:
+                    raise ConfigError(TOO_MANY)
+                if start.path == plain.path:
+                    options[PATH] |= dict.fromkeys(_paths(kind, arrivals))
+                options[HOST] |= dict.fromkeys(_hosts(kind, arrivals))
+        return variants
+
+    def _variants_of(self, kind: CallKind, start: PossibleRequest) -> tuple[list[Variant], list[_Arrival]]:
+        """The requests with one path, host and caller."""
+        evaluated: dict[object, Variant] = {}
+        arrivals: dict[_Arrival, None] = {}
+        choices: dict[Choice, None] = {}
+        has_verified_tokens = False
+        requests = [start]
+        while True:
+            variants = []
+            for request in requests:
+                key = frozenset(pair for pair in request.values.items() if pair[1] is not None)
+                if key not in evaluated:
+                    if evaluated and self.is_expired():
+                        raise TimeLimitReached
+                    evaluated[key], old, new = self._evaluate(kind, request)
+                    has_verified_tokens |= any(each.rules.verifies_tokens for each in old)
+                    arrivals |= dict.fromkeys((*old, *new))
+                variants.append(attrs.evolve(evaluated[key], request=request))
+            count = len(choices)
+            choices |= dict.fromkeys(choice for each in arrivals for choice in self._choices_at(each))
+            if len(choices) == count:
+                return variants, list(arrivals)
+            requests = list(distinct_requests(start, choices, kind, has_verified_tokens=has_verified_tokens))
+
+    def _evaluate(self, kind: CallKind, request: PossibleRequest) -> tuple[Variant, list[_Arrival], list[_Arrival]]:
+        sides = (self.before, self.after)
+        before, after = (side.outcome(kind, request, self.before) for side in sides)
+        if kind.gateway and after.served and before.destinations != after.destinations:
+            # The record has the gateway's calls only to its present destinations.
+            further = [side.outcome(kind, request, further=True) for side in sides]
+            before, after = further if further[0].served == before.served else (before, after)
+        old, new = ([self._arrival(hop, request) for hop in each.hops if hop.snapshot] for each in (before, after))
+        passed, needed = (self._checks(each, request.values) for each in (old, new))
+        new_checks = tuple(each for each in needed if not any(map(each.follows_from, passed)))
+        return Variant(request, before, after, new_checks), old, new
+
+    def _checks(self, arrivals: Iterable[_Arrival], values: Mapping[Part, Value]) -> list[Check]:
+        choices = (choice for each in arrivals for choice in self._choices_at(each))
+        return [check for each in choices if any(branch.checks for branch in each) for check in checks_of(each, values)]
+
+    def _choices_at(self, arrival: _Arrival) -> tuple[Choice, ...]:
+        if arrival not in self._choices:
+            self._choices[arrival] = arrival.choices() if arrival.rules.choices else ()
+        return self._choices[arrival]
+
+    def _arrival(self, hop: Hop, request: PossibleRequest) -> _Arrival:
+        assert hop.snapshot is not None
+        call, decision = hop.call, hop.decision
+        route = decision.route
+        key = (id(hop.snapshot), hop.view.mode, decision.listener, connection_facts(call), decision.virtual_host, route)
+        if key not in self._rules:
+            listener = find_listener(hop.snapshot, hop.view.mode, call)
+            chain = select_chain(listener, connection_facts(call)) if listener is not None else None
+            self._rules[key] = hop, _Rules.of(hop, listener, chain)
+        sent, received = dict(request.options.headers), dict(call.headers)
+        changed = ((name, received.get(name)) for name in {*sent, *received} if sent.get(name) != received.get(name))
+        is_chosen = call.tls is Tls.TLS or (call.tls is Tls.PLAINTEXT and call.protocol is Protocol.TCP)
+        return _Arrival(
+            self._rules[key][1],
+            call.method,
+            call.authority,
+            call.target.partition("?")[0],
+            call.port,
+            call.peer.removeprefix("spiffe://"),
+            call.tls is not Tls.PLAINTEXT,
+            None if is_chosen else call.sni,
+            frozenset(changed),
+        )
+
+    def _caller_labels(self, kind: CallKind) -> list[Value]:
+        """The record has the identity of a caller, which workloads with different labels may share."""
+        services = (each.resource for side in (self.before, self.after) for each in side.config.mesh.virtual_services)
+        rules = (rule for each in services for rule in (*each.http, *each.tls, *each.tcp))
+        compared = [dict(match.sourceLabels) for rule in rules for match in rule.match if match.sourceLabels]
+        if not compared or not kind.caller:
+            return [None]
+        by_matches: dict[object, Value] = {}
+        for labels in self.before.callers.labels_of(kind.caller) or [{}, *compared]:
+            by_matches.setdefault(tuple(each.items() <= labels.items() for each in compared), json.dumps(labels))
+        return list(by_matches.values())
+
+
+def _paths(kind: CallKind, arrivals: Sequence[_Arrival]) -> Iterator[str]:
+    for path in dict.fromkeys(each.path for each in arrivals) if PLACEHOLDER in kind.path else ():
+        matches = dict.fromkeys(match for each in arrivals if each.path == path for match in each.rules.paths)
+        yield from distinct_paths(kind.path, path, tuple(matches)) if matches else [plain_path(kind.path)]
+
+
+def _hosts(kind: CallKind, arrivals: Sequence[_Arrival]) -> Iterator[str]:
+    """The record has no port, and does not tell the names of a service apart."""
+    matches = [match for each in arrivals for match in each.rules.hosts]
+    if not matches or not kind.method:
+        return
+    name = kind.host or kind.service
+    names = [name]
+    if not (kind.host or kind.gateway) and ".svc." in name:
+        names += [".".join(name.split(".")[:count]) for count in (1, 2, 3)]
+    yield from (host for each in names for host in (each, f"{each}:{kind.port}"))
+    yield from (
+        each.value for each in matches if each.kind is MatchKind.EXACT and split_authority(each.value)[0] in names
+    )

@@ -1,0 +1,301 @@
+"""The parts of a call that a record may lack, the conditions on them, and values that tell conditions apart. Pure.
+
+A part has endlessly many values, but a few conditions divide them into a few classes. One value stands for each class.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from enum import StrEnum
+from functools import cached_property, lru_cache
+from ipaddress import ip_address
+from itertools import accumulate, combinations, islice, product
+from typing import Final, NamedTuple
+
+import attrs
+
+from meshd.analysis.protections.examples import match_examples
+from meshd.analysis.traffic.fields import ISSUER, SUBJECT
+from meshd.errors import ConfigError
+from meshd.masking import MASK
+from meshd.policy.cidr import read_block
+from meshd.protocol.messages.calls import ANY_PATH
+from meshd.protocol.snapshot.claims import SLASH
+from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.matching import compile_any
+from meshd.telemetry.calls.paths import PLACEHOLDER, fold_path, fold_value
+
+ANY_TEXT: Final = "x"
+FOLDED_TEXT: Final = "0"
+"""Stands for a folded segment of a path, or a folded value."""
+LIST_SEPARATOR: Final = "\n"
+"""Separates the members of a claim that is a list."""
+MAX_PAIRS: Final = 500
+"""The maximum number of values that are made to meet two conditions at once."""
+
+_FILLERS: Final = (ANY_TEXT, "", "0", "Q_-.~")
+_FOLDED_TEXTS: Final = (FOLDED_TEXT, "9876543210" * 7, "0a1b2c3d-0a1b-4c2d-8e3f-0a1b2c3d4e5f", "Q-1000", "q@q")
+"""One for each form that ``fold_value`` replaces."""
+_OTHER_ADDRESSES: Final = ("192.0.2.1", "2001:db8::1")
+"""Source: RFC 5737 and RFC 3849 reserve them for examples."""
+
+
+class Place(StrEnum):
+    """Where a call has a value. The texts are for messages."""
+
+    TOKEN = "token"  # noqa: S105 - no secret
+    """Its value is ``ISSUER/SUBJECT``."""
+    TOKEN_PLACE = "place of the token"  # noqa: S105 - no secret
+    CLAIM = "claim"
+    HEADER = "header"
+    QUERY = "query parameter"
+    CLIENT = "client address"
+    FORWARDED = "forwarded client address"
+    DESTINATION = "destination address"
+    SERVER_NAME = "server name"
+    PATH = "path"
+    HOST = "Host header"
+    LABELS = "caller labels"
+
+
+ADDRESSES: Final = frozenset({Place.CLIENT, Place.FORWARDED, Place.DESTINATION})
+
+
+class Part(NamedTuple):
+    """One value of a call, such as a header."""
+
+    place: Place
+    name: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.place} {self.name}".rstrip()
+
+
+TOKEN: Final = Part(Place.TOKEN)
+Value = str | None
+"""None: the call does not have the part."""
+
+
+@attrs.frozen(cache_hash=True)
+class Condition:
+    """A part has one of some values. For addresses, ``values`` has blocks."""
+
+    part: Part
+    values: tuple[StringMatch, ...]
+    is_negated: bool = False
+    claim: str = ""
+    """For the token: compare only its issuer or its subject."""
+    missing: Value = None
+    """The value that a missing part counts as."""
+
+    @cached_property
+    def _matches(self) -> Callable[[str], object]:
+        if self.part.place in ADDRESSES:
+            return _address_test(each.value for each in self.values)
+        matches = compile_any(self.values)
+        return lambda value: any(matches(each.encode()) for each in value.split(LIST_SEPARATOR))
+
+    def holds(self, value: Value) -> bool:
+        """Whether a value meets the condition."""
+        if value is not None and self.claim:
+            value = token_claims(value)[self.claim]
+        value = self.missing if value is None else value
+        return (value is not None and bool(self._matches(value))) != self.is_negated
+
+
+def _address_test(blocks: Iterable[str]) -> Callable[[str], bool]:
+    """A binary search, because a list with thousands of blocks is tested with as many addresses."""
+    networks = sorted(map(read_block, blocks), key=lambda each: (each.version, each.network_address))
+    starts = [(each.version, int(each.network_address)) for each in networks]
+    ends = list(accumulate(((each.version, int(each.broadcast_address)) for each in networks), max))
+
+    def contains(text: str) -> bool:
+        address = ip_address(text)
+        position = (address.version, int(address))
+        index = bisect_right(starts, position)
+        return index > 0 and position <= ends[index - 1]
+
+    return contains
+
+
+def exactly(values: Iterable[str]) -> tuple[StringMatch, ...]:
+    """The matches for these texts."""
+    return tuple(StringMatch(MatchKind.EXACT, each) for each in values)
+
+
+def token_claims(token: str) -> dict[str, str]:
+    """The issuer and the subject in a value of ``TOKEN``."""
+    issuer, _, subject = token.rpartition("/")
+    return {ISSUER: issuer, SUBJECT: subject.replace(SLASH, "/")}
+
+
+def token_of(issuer: str, subject: str) -> str:
+    """The opposite of ``token_claims``."""
+    return f"{issuer}/{subject.replace('/', SLASH)}"
+
+
+@lru_cache(maxsize=256)
+def distinct_values(part: Part, conditions: tuple[Condition, ...], recorded: tuple[Value, ...]) -> tuple[Value, ...]:
+    """One value for each class that agrees with the record. The first one assumes the least.
+
+    Args:
+        part: The part.
+        conditions: All conditions on it.
+        recorded: Its value in the record, None if there is none. For the token, those of the issuer and the subject.
+    """
+    matches = [match for each in conditions for match in each.values]
+    candidates: Iterable[Value]
+    if part.place in ADDRESSES:
+        candidates = _addresses(each.value for each in matches)
+    elif part == TOKEN:
+        candidates = _tokens(conditions, *recorded)
+    elif part.place is Place.TOKEN_PLACE:
+        candidates = [each.value for each in matches]
+    else:
+        candidates = _texts(matches, recorded[0])
+        if part.place is Place.CLAIM and recorded[0] is None:
+            members = _one_of_each_class(candidates, conditions)[1:]
+            pairs = islice(combinations(filter(None, members), 2), MAX_PAIRS)
+            candidates = [*candidates, *map(LIST_SEPARATOR.join, pairs)]
+    return _one_of_each_class(candidates, conditions)
+
+
+def _one_of_each_class(candidates: Iterable[Value], conditions: Sequence[Condition]) -> tuple[Value, ...]:
+    by_results: dict[object, Value] = {}
+    for value in dict.fromkeys(candidates):
+        by_results.setdefault((value is None, *(each.holds(value) for each in conditions)), value)
+    return tuple(by_results.values())
+
+
+def _addresses(blocks: Iterable[str]) -> Iterator[str]:
+    """Each class begins at the start of a block, or just after the end of one."""
+    yield from _OTHER_ADDRESSES
+    for network in map(read_block, blocks):
+        first, last = network.network_address, network.broadcast_address
+        yield str(first)
+        if int(first):
+            yield str(first - 1)
+        if int(last) + 1 < 2**network.max_prefixlen:
+            yield str(last + 1)
+
+
+def _tokens(conditions: Sequence[Condition], issuer: Value, subject: Value) -> Iterator[Value]:
+    if not issuer:
+        yield None
+    if issuer == "":
+        return
+    principals = [match for each in conditions if not each.claim for match in each.values]
+    named = [token_claims(each) for each in _examples(principals)]
+    values = {}
+    for claim, recorded in ((ISSUER, issuer), (SUBJECT, subject or None)):
+        matches = [match for each in conditions if each.claim == claim for match in each.values]
+        matches += exactly(dict.fromkeys(each[claim] for each in named))
+        values[claim] = [each for each in _texts(matches, recorded) if each]
+    for pair in product(values[ISSUER], values[SUBJECT]):
+        yield token_of(*pair)
+
+
+def _texts(matches: Sequence[StringMatch], recorded: Value) -> list[Value]:
+    if recorded is None:
+        return [None, ANY_TEXT, *_examples(matches)]
+    if MASK in recorded:
+        return [ANY_TEXT, *filter(None, _examples(matches))]
+    if recorded == PLACEHOLDER:
+        return [*_FOLDED_TEXTS, *(folded for each in _examples(matches) for folded in _folded_forms(each))]
+    return [recorded or None]
+
+
+def _folded_forms(text: str) -> list[str]:
+    """Texts that a record shows as ``*``, and that equal, begin with or end with this one."""
+    forms = (text, f"{text}0", f"0{text}", f"{text}000", f"{text}@q", f"q@{text}")
+    return [each for each in forms if fold_value(each) == PLACEHOLDER]
+
+
+def _examples(matches: Sequence[StringMatch]) -> Iterator[str]:
+    """Texts that match, and texts that are close to them."""
+    for match in matches:
+        yield from _examples_of(match)
+    prefixes, suffixes = (
+        [each.value for each in matches if each.kind is kind] for kind in (MatchKind.PREFIX, MatchKind.SUFFIX)
+    )
+    for prefix, suffix in islice(product(prefixes, suffixes), MAX_PAIRS):
+        yield f"{prefix}{FOLDED_TEXT}{suffix}"
+
+
+@lru_cache(maxsize=4096)
+def _examples_of(match: StringMatch) -> tuple[str, ...]:
+    """Raises ConfigError if no text is found for an expression."""
+    if match.kind is MatchKind.EXACT:
+        return (match.value, match.value.swapcase()) if match.ignore_case else (match.value,)
+    texts = dict.fromkeys(each for filler in _FILLERS for each in match_examples(match, filler))
+    endings = ("", ANY_TEXT, _FILLERS[-1])
+    examples = [text + ending for ending in endings for text in texts]
+    if match.kind is MatchKind.REGEX:
+        examples += [text + text[-1:] * count for text in texts for count in (1, 40)]
+        matches = compile_any([match])
+        if not any(matches(each.encode()) for each in examples):
+            raise ConfigError("meshd finds no text that matches a regular expression of the rules")
+    return tuple(dict.fromkeys(examples))
+
+
+def plain_path(folded: str) -> str:
+    """A path that a record shows as ``folded``."""
+    if folded == ANY_PATH or not folded:
+        return "/"
+    return "/".join(FOLDED_TEXT if segment == PLACEHOLDER else segment for segment in folded.split("/"))
+
+
+@lru_cache(maxsize=1024)
+def distinct_paths(folded: str, arrived: str, matches: tuple[StringMatch, ...]) -> tuple[str, ...]:
+    """One path for each class that a record shows as ``folded``.
+
+    Args:
+        folded: The recorded path.
+        arrived: What ``plain_path(folded)`` has become when it reaches the proxy with these matches.
+        matches: The conditions on paths.
+    """
+    tests = [compile_any([each]) for each in matches]
+    if folded == ANY_PATH:
+        pairs = [(each, each) for each in ("/", "/other", *_examples(matches)) if each.startswith("/")]
+    else:
+        template = _with_placeholders(arrived, folded.count(PLACEHOLDER))
+        fillings = dict.fromkeys(_fillings(template.split("/"), folded.count(PLACEHOLDER), matches))
+        pairs = [(_filled(folded, each), _filled(template, each)) for each in fillings]
+    by_results: dict[object, str] = {}
+    for path, compared in pairs:
+        if folded in {ANY_PATH, fold_path(path)}:
+            by_results.setdefault(tuple(bool(test(compared.encode())) for test in tests), path)
+    return tuple(by_results.values())
+
+
+def _with_placeholders(path: str, count: int) -> str:
+    """A rewrite usually keeps the end of a path, so the last variable segments are those of the record."""
+    segments = path.split("/")
+    for index in [index for index, each in enumerate(segments) if each == FOLDED_TEXT][-count:]:
+        segments[index] = PLACEHOLDER
+    return "/".join(segments)
+
+
+def _filled(template: str, filling: Sequence[str]) -> str:
+    values = iter(filling[len(filling) - template.count(PLACEHOLDER) :])
+    return "/".join(next(values, FOLDED_TEXT) if each == PLACEHOLDER else each for each in template.split("/"))
+
+
+def _fillings(template: Sequence[str], count: int, matches: Sequence[StringMatch]) -> Iterator[tuple[str, ...]]:
+    """Values for the variable segments of a path."""
+    indexes = [index for index, each in enumerate(template) if each == PLACEHOLDER]
+    options: list[dict[str, None]] = [dict.fromkeys(_FOLDED_TEXTS) for _ in range(count)]
+    yield (FOLDED_TEXT,) * count
+    for example in _examples(matches):
+        segments = example.split("/")
+        padding = [""] * (len(template) - len(segments))
+        for aligned in (segments + padding, (padding + segments)[-len(template) :]):
+            forms = [_folded_forms(aligned[index]) for index in indexes]
+            forms = [[FOLDED_TEXT]] * (count - len(indexes)) + forms
+            yield tuple(next(iter(each), FOLDED_TEXT) for each in forms)
+            for known, more in zip(options, forms, strict=True):
+                known.update(dict.fromkeys(more))
+    for position, texts in enumerate(options):
+        yield from ((FOLDED_TEXT,) * position + (each,) + (FOLDED_TEXT,) * (count - position - 1) for each in texts)
+    yield from islice(product(*options), MAX_PAIRS)

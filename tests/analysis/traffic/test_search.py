@@ -1,0 +1,259 @@
+"""Calls that depend on unrecorded values fail for all of them, pass for all of them, or are unknown."""
+
+from __future__ import annotations
+
+import itertools
+import random
+
+import attrs
+import pytest
+
+from meshd.analysis.traffic.comparison import Comparison, compare
+from meshd.analysis.traffic.simulation import Callers, narrow_config
+from meshd.analysis.traffic.values import TOKEN, Part, Place
+from meshd.analysis.traffic.variants import PossibleRequest
+from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from tests.support.builders.resources import app_policy, deployment, resource
+from tests.support.builders.traffic import GET, HOST, INGRESS, PAGE, SERVICES, configuration, policy, routes
+from tests.support.seeds import more_seeds
+
+pytestmark = pytest.mark.slow
+
+V1, V2, MISSING = (f"route: [{{destination: {{host: reviews, subset: {name}}}}}]" for name in ("v1", "v2", "v9"))
+AT_DOOR = CallKind(
+    "shop.example.com", 443, "", "GET", "/api/a", gateway="istio-system/istio-ingressgateway", status=200
+)
+
+
+def compared(old: str, new: str, kind: CallKind = GET) -> Comparison:
+    before, after = (configuration(*filter(None, (SERVICES, text))) for text in (old, new))
+    return compare(before, after, [RecordedCalls(kind, 100, 1.0, 2.0, (100.0,), (100,))])
+
+
+def result_of(comparison: Comparison) -> str:
+    return "fails" if comparison.failing else "unknown" if comparison.unknown else "passes"
+
+
+def joined(*texts: str) -> str:
+    return "\n---\n".join(texts)
+
+
+def named(text: str, name: str) -> str:
+    return text.replace("{name: reviews}", f"{{name: {name}}}")
+
+
+def when(key: str, *values: str, field: str = "values") -> str:
+    return f'{{when: [{{key: "{key}", {field}: {list(values)}}}]}}'
+
+
+def allow(*rules: str) -> str:
+    return policy(f"[{', '.join(rules)}]")
+
+
+def deny(*rules: str) -> str:
+    return named(policy(f"[{', '.join(rules)}]", "DENY"), "denied")
+
+
+def source(field: str, *values: str) -> str:
+    return f"{{from: [{{source: {{{field}: {list(values)}}}}}]}}"
+
+
+def operation(field: str, *values: str) -> str:
+    return f"{{to: [{{operation: {{{field}: {list(values)}}}}}]}}"
+
+
+def own(kind: str, *fields: str) -> str:
+    return app_policy(kind, "reviews", *fields, api="meshd.dev/v1")
+
+
+def tokens(*issuers: str, more: str = "") -> str:
+    rules = ", ".join(f"{{issuer: {each}, jwksUri: 'https://{each}.example/keys'{more}}}" for each in issuers)
+    return app_policy("RequestAuthentication", "reviews", f"jwtRules: [{rules}]")
+
+
+def authorizer(path: str) -> str:
+    providers = "extensionProviders: [{name: login, envoyExtAuthzHttp: {service: page, port: 80}}]"
+    providers = providers.replace("service: page, port: 80", f"service: {HOST}, port: 5432")
+    mesh = f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: istio, namespace: istio-system}}\ndata: {{mesh: '{providers}'}}"
+    return joined(mesh, policy(f"[{operation('paths', path)}]", "CUSTOM, provider: {name: login}"))
+
+
+def at_door(text: str) -> str:
+    selected = text.replace("app: reviews", "istio: ingressgateway")
+    return joined(INGRESS, selected.replace("{name: reviews}", "{name: door, namespace: istio-system}"))
+
+
+def limit(requests: int) -> str:
+    return own("RateLimit", f"limits: [{{requests: {requests}, per: second}}]")
+
+
+TENANT = when("request.headers[x-tenant]", "acme")
+OTHER_TENANT = when("request.headers[x-tenant]", "acme", field="notValues")
+GROUP = when("request.auth.claims[groups]", "staff")
+PAIRS = [
+    TENANT.replace("[{key", f'[{{key: "request.headers[a{n}]", values: [a]}}, {{key').replace("x-tenant", f"b{n}")
+    for n in range(20)
+]
+PASSWORD = own("Password", "secret: users")
+CANARY = "{match: [{headers: {canary: {exact: 'yes'}}}], %s}"
+IN_HEADER = ", fromHeaders: [{name: x-jwt}], audiences: [shop]"
+DRY_RUN = "{name: reviews, annotations: {istio.io/dry-run: 'true'}}"
+SECOND_VERSION = deployment("reviews-v2", "app: reviews, version: v2", "serviceAccountName: reviews")
+SECOND_CALLER = deployment("page-v2", "app: page, version: v2", "serviceAccountName: page")
+CASES = {
+    "a new header": ("", allow(TENANT), "unknown"),
+    "every value of a header": ("", deny(TENANT, OTHER_TENANT), "fails"),
+    "no value of a header": ("", allow(TENANT, OTHER_TENANT), "passes"),
+    "the value that was needed": (allow(TENANT), allow(OTHER_TENANT), "fails"),
+    "a renamed policy": (allow(TENANT), named(allow(TENANT), "other"), "passes"),
+    "a wider policy": (allow(TENANT), allow(TENANT, source("ipBlocks", "10.0.0.0/8")), "passes"),
+    "a dry run": ("", allow(TENANT).replace("{name: reviews}", DRY_RUN), "passes"),
+    "forty headers as before": (allow(*PAIRS), joined(allow(*PAIRS[::-1]), deny(operation("methods", "PUT"))), "passes"),
+    "one rule less of twenty": (allow(*PAIRS), allow(*PAIRS[1:]), "unknown"),
+    "one of two workloads": (SECOND_VERSION, joined(SECOND_VERSION, allow(TENANT).replace("app: reviews", "version: v2")), "unknown"),
+    "a canary": ("", routes(f"[{CANARY % V2}, {{{V1}}}]"), "passes"),
+    "a missing canary": ("", routes(f"[{CANARY % MISSING}, {{{V1}}}]"), "unknown"),
+    "two ways to fail": ("", routes(f"[{CANARY % MISSING}]"), "fails"),
+    "a query": ("", routes(f"[{{match: [{{queryParams: {{a: {{regex: '[0-9]+'}}}}}}], {V1}}}]"), "unknown"),
+    "labels of callers": (SECOND_CALLER, joined(SECOND_CALLER, routes(f"[{{match: [{{sourceLabels: {{version: v2}}}}], {V1}}}, {{{MISSING}}}]")), "unknown"),
+    "a timeout among the durations": ("", routes(f"[{{timeout: 0.09s, {V1}}}]"), "unknown"),
+    "addresses": ("", deny(source("ipBlocks", "10.0.0.0/8")), "unknown"),
+    "more addresses": (allow(source("ipBlocks", "10.1.0.0/16")), allow(source("ipBlocks", "10.0.0.0/8")), "passes"),
+    "other addresses": (allow(source("ipBlocks", "10.1.0.0/16")), allow(source("ipBlocks", "10.2.0.0/16")), "fails"),
+    "forwarded addresses": ("", allow(source("remoteIpBlocks", "10.0.0.0/8")), "unknown"),
+    "destination addresses": ("", allow(when("destination.ip", "10.0.0.0/8")), "unknown"),
+    "a folded segment": ("", deny(operation("paths", "*.png")), "unknown"),
+    "all folded segments": ("", allow(operation("paths", "/reviews/{*}")), "passes"),
+    "a name in the place of a folded segment": ("", deny(operation("paths", "/reviews/admin")), "passes"),
+    "one name of the service": ("", allow(operation("hosts", "reviews:9080")), "unknown"),
+    "all names of the service": ("", allow(operation("hosts", "reviews*")), "passes"),
+    "new tokens": ("", tokens("a"), "unknown"),
+    "a second issuer": (tokens("a"), tokens("a", "b"), "passes"),
+    "a removed issuer": (tokens("a", "b"), tokens("a"), "unknown"),
+    "other keys": (tokens("a"), tokens("a").replace("/keys", "/new"), "unknown"),
+    "a claim": (tokens("a"), joined(tokens("a"), allow(GROUP)), "unknown"),
+    "a claim without tokens": ("", allow(GROUP), "fails"),
+    "a second member of a claim": (joined(tokens("a"), allow(GROUP)), joined(tokens("a"), allow(GROUP), deny(GROUP.replace("staff", "guests"))), "unknown"),
+    "a token in another header": (joined(tokens("a", more=IN_HEADER), allow(source("requestPrincipals", "*"))), joined(tokens("a", more=IN_HEADER), allow(TENANT.replace("acme", "*")), deny(TENANT.replace("acme", "*"))), "fails"),
+    "a new password": ("", PASSWORD, "unknown"),
+    "a password as before": (PASSWORD, joined(PASSWORD, routes(f"[{{timeout: 5s, {V1}}}]")), "passes"),
+    "a password as before, and a denial": (PASSWORD, joined(PASSWORD, allow()), "fails"),
+    "other passwords": (PASSWORD, PASSWORD.replace("users", "others"), "unknown"),
+    "a list": ("", own("AccessList", "action: DENY, entries: [10.0.0.0/8]"), "unknown"),
+    "a shorter list": (own("AccessList", "action: DENY, entries: [10.0.0.1, 10.0.0.2]"), own("AccessList", "action: DENY, entries: [10.0.0.1]"), "passes"),
+    "a list at a URL": ("", own("AccessList", "action: DENY, url: 'https://lists.example/a'"), "unknown"),
+    "an authorizer": ("", authorizer("/reviews/*"), "unknown"),
+    "an authorizer for other paths": ("", authorizer("/admin/*"), "passes"),
+    "an authorizer for fewer paths": (authorizer("/*"), authorizer("/reviews/*"), "passes"),
+    "an adapter": ("", own("Adapter", "file: hours.py, name: Hours"), "unknown"),
+    "a rate limit": ("", limit(10), "unknown"),
+    "a higher rate limit": (limit(5), limit(10), "passes"),
+    "a rate limit above all calls": ("", limit(100), "passes"),
+}  # fmt: skip
+STRICT = resource("PeerAuthentication", "default", "{mtls: {mode: STRICT}}")
+SECRET, FOLDED = (attrs.evolve(GET, headers=(("x-tenant", value),)) for value in ("***", "*"))
+OTHER_KINDS = {
+    "a masked header": ("", allow(TENANT), "unknown", SECRET),
+    "a masked header is present": ("", allow(TENANT.replace("acme", "*")), "passes", SECRET),
+    "a folded header": ("", allow(TENANT.replace("acme", "1234")), "unknown", FOLDED),
+    "a folded header is no name": ("", allow(TENANT), "fails", FOLDED),
+    "too many paths": ("", deny(operation("paths", "/admin")), "unknown", attrs.evolve(GET, path="*")),
+    "addresses of connections": ("", deny(source("remoteIpBlocks", "10.0.0.0/8")), "unknown", CallKind(HOST, 5432, PAGE)),
+    "addresses at a gateway": (INGRESS, at_door(allow(source("remoteIpBlocks", "10.0.0.0/8"))), "unknown", AT_DOOR),
+    "the server name of the site": (INGRESS, at_door(allow(when("connection.sni", "shop.example.com"))), "passes", AT_DOOR),
+    "another server name": (INGRESS, at_door(allow(when("connection.sni", "blog.example.com"))), "fails", AT_DOOR),
+    "an unrelated change for a removed service": ("", STRICT.replace("default}", "default, namespace: other}"), "passes", attrs.evolve(GET, service="gone.default.svc.cluster.local")),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("name", [*CASES, *OTHER_KINDS])
+def test_the_result_of_a_change(name: str) -> None:
+    old, new, expected, *kind = CASES.get(name) or OTHER_KINDS[name]
+    comparison = compared(old, new, *kind)
+    assert result_of(comparison) == expected, comparison
+    assert not comparison.unevaluated
+
+
+def test_the_message_names_the_missing_value_but_no_secret() -> None:
+    comparison = compared("", allow(TENANT))
+    (reason,) = comparison.unknown
+    assert reason.missing == (
+        "100 calls (page → reviews GET /reviews/*) may fail: AuthorizationPolicy default/reviews depends on the header"
+        " x-tenant, which the record does not have"
+    )
+    assert "acme" not in repr(comparison)
+
+
+UNIVERSE = {
+    "x-a": (Part(Place.HEADER, "x-a"), (None, "a", "b", "az", "zb", "azb", "z")),
+    "x-b": (Part(Place.HEADER, "x-b"), (None, "a", "z")),
+    "locks": (Part(Place.CLIENT), ("10.1.2.3", "10.2.0.1", "11.0.0.1")),
+    "/reviews": (Part(Place.PATH), ("/reviews/7", "/reviews/42", "/reviews/43")),
+    "queryParams": (Part(Place.QUERY, "q"), (None, "1", "2")),
+    "rincipals": (TOKEN, (None, "a/anna", "a/ben")),
+}
+"""For each word of a resource, a part with a value of each class that the random rules can tell apart."""
+
+
+def random_rule(rng: random.Random) -> str:
+    def negated(field: str) -> str:
+        return rng.choice((field, field, f"not{field[0].upper()}{field[1:]}"))
+
+    sources = [
+        f"{negated('ipBlocks')}: [{rng.choice(('10.0.0.0/8', '10.1.0.0/16'))}]",
+        f"{negated('requestPrincipals')}: ['{rng.choice(('*', 'a/anna'))}']",
+        f"namespaces: [{rng.choice(('default', 'other'))}]",
+    ]
+    conditions = [
+        f"{{key: 'request.headers[x-a]', {negated('values')}: {rng.sample(['a', 'b', 'a*', '*b', '*'], rng.randint(1, 2))}}}",
+        f"{{key: 'request.headers[x-b]', {negated('values')}: ['{rng.choice('a*')}']}}",
+    ]
+    fields = [
+        f"from: [{', '.join(f'{{source: {{{each}}}}}' for each in rng.sample(sources, rng.randint(1, 2)))}]",
+        f"to: [{{operation: {{{negated('paths')}: ['/reviews/{rng.choice(('42', '4*', '*'))}']}}}}]",
+        f"when: [{', '.join(rng.sample(conditions, rng.randint(1, 2)))}]",
+    ]
+    return f"{{{', '.join(rng.sample(fields, rng.randint(1, 2)))}}}"
+
+
+def random_route(rng: random.Random) -> str:
+    conditions = [
+        f"{rng.choice(('headers', 'withoutHeaders'))}: {{x-a: {{{rng.choice(('exact', 'prefix'))}: a}}}}",
+        "queryParams: {q: {exact: '1'}}",
+        "uri: {prefix: /reviews/4}",
+    ]
+    match = ", ".join(rng.sample(conditions, rng.randint(1, 2)))
+    return f"{{match: [{{{match}}}], {rng.choice((V1, V2, MISSING))}}}"
+
+
+def random_change(rng: random.Random) -> list[str]:
+    """Two configurations that differ in one or two rules."""
+    makers = (random_rule, random_rule, random_route)
+    lists = [[make(rng) for _ in range(rng.randint(0, most))] for make, most in zip(makers, (3, 1, 2), strict=True)]
+    texts = []
+    for _ in range(2):
+        allowed, denied, matched = lists
+        resources = (tokens("a"), allowed and allow(*allowed), denied and deny(*denied))
+        texts.append(joined(*filter(None, resources), routes(f"[{', '.join([*matched, f'{{{V1}}}'])}]")))
+        for index in rng.sample(range(3), rng.randint(1, 2)):
+            kept = rng.sample(lists[index], max(0, len(lists[index]) - rng.randint(0, 1)))
+            lists[index] = kept + [makers[index](rng)] * rng.randint(0, 1)
+    return texts
+
+
+def result_by_brute_force(old: str, new: str) -> str:
+    configs = (configuration(SERVICES, text) for text in (old, new))
+    before, after = (narrow_config(each, Callers.of(each), frozenset([HOST])) for each in configs)
+    domains = {UNIVERSE["/reviews"][0]: ("/reviews/7",)} | dict(
+        each for word, each in UNIVERSE.items() if word in old + new
+    )
+    requests = (PossibleRequest(dict(zip(domains, each, strict=True))) for each in itertools.product(*domains.values()))
+    served = {after.outcome(GET, each).served for each in requests if before.outcome(GET, each).served}
+    return "unknown" if len(served) == 2 else "fails" if served == {False} else "passes" if served else ""
+
+
+@pytest.mark.parametrize("seed", [*range(4), *more_seeds()])
+def test_random_changes_have_the_result_of_brute_force(seed: int) -> None:
+    old, new = random_change(random.Random(seed))
+    if expected := result_by_brute_force(old, new):
+        assert result_of(compared(old, new)) == expected, f"{old}\n=====\n{new}"
