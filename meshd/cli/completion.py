@@ -193,7 +193,7 @@ def _proxies() -> Iterator[str]:
 def _services() -> Iterator[str]:
     from meshd.cli.proxy_status.rows import proxy_rows
 
-    rows, hosts = proxy_rows()
+    rows, hosts, _ = proxy_rows()
     yield from (row["service"] for row in rows if row["service"])
     yield from hosts
 

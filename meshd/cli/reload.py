@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from meshd.errors import StartError
+from meshd.unknown import Unknown, UnknownResult
 
 
 def reload(
@@ -20,7 +21,8 @@ def reload(
     """Reload a running process's files, as SIGHUP does, and wait for the result.
 
     Exit code 1: a file has an error, so its last valid content stays in use. In `ExecReload=` of a systemd unit, the
-    command also fails if the unit's environment variables have changed, because they need a restart.
+    command also fails if the unit's environment variables have changed, because they need a restart. Exit code 4:
+    the process reports no result.
     """
     import trio
 
@@ -34,10 +36,8 @@ def reload(
             os.kill(pid, signal.SIGHUP)
         except OSError as error:
             raise StartError(f"the process {pid} cannot be reloaded: {error.strerror}", exit_code=1) from error
-        journal.report(
-            f"meshd: the process {pid} received SIGHUP, but reported no result: see its log", journal.WARNING
-        )
-    for each in errors or ():
+        raise UnknownResult([Unknown(f"the process {pid} received SIGHUP, but reported no result", "read its log")])
+    for each in errors:
         journal.report(f"meshd: {each}", journal.ERROR)
     if errors:
         raise typer.Exit(1)

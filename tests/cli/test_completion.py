@@ -63,7 +63,7 @@ def test_names_of_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
     "command", ["forget", "describe", "publish", "rollout status", "rollout abort", "propose policies"]
 )
 def test_commands_offer_the_services(monkeypatch: pytest.MonkeyPatch, command: str) -> None:
-    monkeypatch.setattr("meshd.cli.proxy_status.rows.proxy_rows", lambda: ([{"service": "reviews"}], ("ratings",)))
+    monkeypatch.setattr("meshd.cli.proxy_status.rows.proxy_rows", lambda: ([{"service": "reviews"}], ("ratings",), ()))
     assert names(*command.split(), "r") == ["reviews", "ratings"]
 
 

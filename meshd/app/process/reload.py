@@ -19,6 +19,7 @@ import trio
 
 from meshd.errors import ConnectionLost
 from meshd.net.handover import Channel
+from meshd.unknown import Unknown, UnknownResult
 
 logger = logging.getLogger(__name__)
 
@@ -82,6 +83,9 @@ async def request_reload(pid: int, environ: Mapping[str, str] | None) -> list[st
     Args:
         pid: The process.
         environ: The variables that the process should have; None: they are not compared.
+
+    Raises:
+        UnknownResult: the process does not respond.
     """
     sock = socket.socket(socket.AF_UNIX)
     sock.settimeout(0)
@@ -95,7 +99,8 @@ async def request_reload(pid: int, environ: Mapping[str, str] | None) -> list[st
         with trio.move_on_after(RELOAD_TIMEOUT), suppress(ConnectionLost):
             message = await channel.receive()
     if message is None:
-        return [f"the process {pid} has not confirmed the reload: it hangs, or belongs to another user"]
+        missing = f"the process {pid} has not confirmed the reload: it hangs, or belongs to another user"
+        raise UnknownResult([Unknown(missing, "read its log, or run this command as its user")])
     result = json.loads(message.data)
     return [
         *result["errors"],

@@ -31,7 +31,7 @@ from meshd.cli.output import print_message
 from meshd.errors import StartError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.messages.operator import OrderHosts
-from meshd.unknown import UnknownResult
+from meshd.unknown import Unknown, UnknownResult
 
 T = TypeVar("T")
 
@@ -93,17 +93,24 @@ def list_control_certificates(control: str) -> list[dict[str, str]]:
     return [complete_row(row, "control plane") for row in rows]
 
 
-def list_certificates(names: Sequence[str], control: str = "") -> list[dict[str, str]]:
+def _warn(reason: Unknown) -> None:
+    print_message(f"warning: {reason}")
+
+
+def list_certificates(
+    names: Sequence[str], control: str = "", on_unknown: Callable[[Unknown], None] = _warn
+) -> list[dict[str, str]]:
     """The automatic certificates of the control plane, and of the gateways on this machine.
 
     Args:
         names: Gateways, or addresses of their admin interfaces. Then the control plane is not asked.
         control: As for ``resolve_control_plane``. Then no gateways are asked.
+        on_unknown: Gets the reason if only the gateways respond.
 
     Raises:
         StartError: there is neither a control plane nor a proxy, or it does not respond.
     """
-    rows = _ask_all(names, control, list_control_certificates, partial(run_async, _fetch_gateway_rows))
+    rows = _ask_all(names, control, list_control_certificates, partial(run_async, _fetch_gateway_rows), on_unknown)
     return sorted(rows, key=lambda row: (row["host"], row["ordered_by"]))
 
 
@@ -133,6 +140,7 @@ def _ask_all(
     control: str,
     ask_control: Callable[[str], list[T]],
     ask_gateways: Callable[[Sequence[str]], list[T]],
+    on_unknown: Callable[[Unknown], None] = _warn,
 ) -> list[T]:
     if names or control:
         return ask_gateways(names) if names else ask_control(control)
@@ -148,7 +156,7 @@ def _ask_all(
         # An empty result would say that there are no automatic certificates.
         if not local or isinstance(error, UnknownResult):
             raise
-        print_message(f"warning: {error}")
+        on_unknown(Unknown(str(error), "its certificates are missing here; `meshd check` shows why"))
         return local
 
 
@@ -179,13 +187,18 @@ async def _retry_at_gateways(hosts: Sequence[str], names: Sequence[str]) -> list
         return [host for retried in await map_concurrently(proxies, retry) for host in retried]
 
 
+def is_unfinished(row: Mapping[str, str]) -> bool:
+    """Whether the order of a host is in progress, or has not begun."""
+    return row["state"] == ORDERING or not (row["expires"] or row["error"])
+
+
 def wait_for_orders(
     fetch: Callable[[], list[dict[str, str]]], is_open: Callable[[Mapping[str, str]], bool], timeout: float
 ) -> list[dict[str, str]]:
     """Fetch rows until no order is in progress and no row ``is_open``, or until the timeout. Returns the last rows."""
     for _ in range(int(timeout / POLL_INTERVAL)):
         rows = fetch()
-        if not any(row["state"] == ORDERING or not (row["expires"] or row["error"]) or is_open(row) for row in rows):
+        if not any(is_unfinished(row) or is_open(row) for row in rows):
             return rows
         time.sleep(POLL_INTERVAL)  # noqa: TID251 - a one-shot command has no event loop here
     return fetch()

@@ -15,6 +15,8 @@ from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.options.state import ControlOption, StateOption, remote_control_plane
 from meshd.cli.output import OutputOption, cell, emit, emit_data, print_message
 from meshd.errors import MeshdError
+from meshd.text import first_names
+from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
     from meshd.certs.tls.diagnosis import Diagnosis, Fault
@@ -162,7 +164,7 @@ def verify(
 ) -> None:
     """Verify a certificate as a proxy does. If it is not valid, show the reason and how to fix it.
 
-    Exit code 0: valid; 1: not valid.
+    Exit code 0: valid; 1: not valid; 4: the bans and revocation lists of the mesh are not available.
 
     Example: meshd cert verify chain.pem --id spiffe://cluster.local/ns/default/sa/reviews
     """
@@ -173,7 +175,8 @@ def verify(
         emit_data(
             output,
             {
-                "believed": not result.faults,
+                "believed": not (result.faults or result.unknown),
+                "unknown": [attrs.asdict(reason) for reason in result.unknown],
                 "faults": _faults_json(result.faults),
                 "certificate": certificate_json(result.leaf),
             },
@@ -181,10 +184,12 @@ def verify(
     elif result.faults:
         print(f"{cell(result.leaf.name)} is not valid with the roots of {result.where}:")
         _print_faults(result.faults)
-    else:
+    elif not result.unknown:
         print(f"{cell(result.leaf.name)} is valid with the roots of {result.where}")
     if result.faults:
         raise typer.Exit(PROBLEMS_FOUND)
+    if result.unknown:
+        raise UnknownResult(result.unknown)
 
 
 ProxyStateOption = Annotated[
@@ -345,10 +350,13 @@ def list_(
 
     if gateway and control:
         raise typer.BadParameter("name gateways, or give --control", param_hint="--control")
-    rows = list_certificates(gateway or (), control)
+    unknown: list[Unknown] = []
+    rows = list_certificates(gateway or (), control, unknown.append)
     _print_orders(rows, output)
     if any(not row["expires"] and row["error"] for row in rows):
         raise typer.Exit(PROBLEMS_FOUND)
+    if unknown:
+        raise UnknownResult(unknown)
 
 
 @app.command("local-ca")
@@ -406,11 +414,11 @@ def retry(
     """Retry failed ACME orders now, and show the result.
 
     Correct the cause first, because a CA allows only a few failures. If the CA has rate-limited you, wait until the limit expires. Exit
-    code 1: an order failed again, or has not finished.
+    code 1: an order failed again; 4: it has not finished.
 
     Example: meshd cert retry shop.example.com
     """
-    from meshd.cli.cert.acme import list_certificates, retry_orders, wait_for_orders
+    from meshd.cli.cert.acme import is_unfinished, list_certificates, retry_orders, wait_for_orders
 
     if gateway and control:
         raise typer.BadParameter("give --gateway or --control, not both", param_hint="--control")
@@ -428,8 +436,12 @@ def retry(
     old = {(host, failed[host]) for host in retried if failed.get(host)}
     rows = wait_for_orders(fetch, lambda row: (row["host"], row["failed"]) in old, timeout)
     _print_orders(rows, output)
-    if any(row["error"] or not row["expires"] for row in rows):
+    unfinished = [row["host"] for row in rows if is_unfinished(row) or (row["host"], row["failed"]) in old]
+    if any(row["error"] and row["host"] not in unfinished for row in rows):
         raise typer.Exit(PROBLEMS_FOUND)
+    if unfinished:
+        missing = f"the orders of {first_names(unfinished)} have not finished"
+        raise UnknownResult([Unknown(missing, "`meshd cert list` shows their result later")])
 
 
 def _print_orders(rows: list[dict[str, str]], output: str) -> None:

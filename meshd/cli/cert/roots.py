@@ -21,10 +21,12 @@ from meshd.certs.x509.crypto import load_certificates, summarize
 from meshd.certs.x509.inspection import MAX_FILE_SIZE, CertificateFileContents, read_certificate_file
 from meshd.certs.x509.roots import check_pin_format
 from meshd.cli.clients.logins import modification_time
+from meshd.cli.clock import wall_clock
 from meshd.control import discovery
 from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.errors import WRONG_USAGE, IdentityError, MeshdError, StartError
 from meshd.protocol.messages.proxy import BundleResponse
+from meshd.unknown import Unknown
 
 MAX_STATE_DIRECTORIES = 64
 """State directories to search for CAs that explain an unknown certificate."""
@@ -41,6 +43,8 @@ class TrustedRoots:
     revocations: str = attrs.field(default="", repr=False)
     foreign: str = attrs.field(default="", repr=False)
     banned: str = ""
+    unknown: tuple[Unknown, ...] = ()
+    """Why the bans and revocation lists are missing."""
 
 
 def read_certificates(path: Path | str) -> CertificateFileContents:
@@ -130,8 +134,11 @@ def local_mesh_roots() -> TrustedRoots | None:
         where = f"the control plane at {running.url}"
         try:
             response = query_control_plane(api_service(running), BundleResponse, "bundle")
-        except MeshdError:
-            return TrustedRoots(tuple(load_certificates(running.bundle)), where, (running.trust_domain,))
+        except MeshdError as error:
+            missing = f"the bans and revocation lists are not checked: {error}"
+            unknown = Unknown(missing, "run `meshd check`, or check only the chain with --trust-bundle FILE")
+            roots = tuple(load_certificates(running.bundle))
+            return TrustedRoots(roots, where, (running.trust_domain,), unknown=(unknown,))
         return TrustedRoots(
             tuple(load_certificates(response.bundle)),
             where,
@@ -144,7 +151,13 @@ def local_mesh_roots() -> TrustedRoots | None:
         return None
     state = state_home(os.environ) / "control"
     roots = tuple(_roots_of(state))
-    return TrustedRoots(roots, f"the control plane in {state}") if roots else None
+    if not roots:
+        return None
+    # These modules load the CA, which a running control plane makes unnecessary.
+    from meshd.control.ca.authority import BANS_DIRECTORY
+    from meshd.control.ca.bans import Bans
+
+    return TrustedRoots(roots, f"the control plane in {state}", banned=Bans(state / BANS_DIRECTORY, wall_clock).text())
 
 
 def proxy_trusted_roots(identity: Identity) -> TrustedRoots:
@@ -156,7 +169,7 @@ def proxy_trusted_roots(identity: Identity) -> TrustedRoots:
     domain = identity.spiffe_id.removeprefix(SCHEME).partition("/")[0]
     lists = (identity.crl_pem, identity.foreign_pem, identity.banned)
     local_roots = local_mesh_roots()
-    if local_roots is not None and local_roots.roots[0] in roots:
+    if local_roots is not None and local_roots.roots[0] in roots and not local_roots.unknown:
         lists = (local_roots.revocations, local_roots.foreign, local_roots.banned)
     return TrustedRoots(roots, "the proxy", (domain,), *lists)
 

@@ -48,6 +48,7 @@ from meshd.net.address import Address, is_ip_literal
 from meshd.net.clients.dialer import Dialer
 from meshd.net.tls.connection import wrap_client
 from meshd.protocol.snapshot.names import HTTP1_OFFER
+from meshd.unknown import Unknown
 
 T = TypeVar("T")
 
@@ -93,6 +94,7 @@ class VerificationResult:
     faults: tuple[Fault, ...]
     where: str
     """The origin of the roots that were used."""
+    unknown: tuple[Unknown, ...] = ()
 
 
 @contextlib.contextmanager
@@ -127,7 +129,7 @@ def verify(target: str, server_name: str, requirements: CertificateRequirements)
     )
     faults = [*faults_of(contents.certificates, _expected_certificate(requirements, trust))]
     faults += [Fault("other-key", text, "give a matching --cert and --key") for text in _key_problems(contents)]
-    return VerificationResult(describe_certificate(contents.certificates[0]), tuple(faults), trust.where)
+    return VerificationResult(describe_certificate(contents.certificates[0]), tuple(faults), trust.where, trust.unknown)
 
 
 @suppress_serial_number_warnings()

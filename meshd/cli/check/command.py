@@ -14,23 +14,23 @@ from meshd.cli.options import parsers, shared
 from meshd.cli.output import emit_data, output_option, use_colour
 from meshd.errors import MeshdError
 from meshd.text import printable
+from meshd.unknown import UnknownResult
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.health import Line
 
 
 PROBLEMS_FOUND = 1
-MARKS = {"ok": ("√", "32"), "warning": ("!", "33"), "error": ("×", "31")}  # noqa: RUF001 - as linkerd has them
-ASCII_MARKS = {"ok": "+", "warning": "!", "error": "x"}
-UNOBSERVED_MARK = "?"
+MARKS = {"ok": ("√", "32"), "warning": ("!", "33"), "error": ("×", "31"), "unknown": ("?", "1")}  # noqa: RUF001 - as in linkerd
+ASCII_MARKS = {"ok": "+", "warning": "!", "error": "x", "unknown": "?"}
 """Replacements for terminals that do not support these characters."""
+UNOBSERVED_MARK = "-"
 
 
 LEVELS = ("Warning", "Error")
 NAGIOS = "nagios"
-NAGIOS_STATES = {"ok": ("OK", 0), "warning": ("WARNING", 1), "error": ("CRITICAL", 2)}
+NAGIOS_STATES = {"ok": ("OK", 0), "warning": ("WARNING", 1), "error": ("CRITICAL", 2), "unknown": ("UNKNOWN", 3)}
 """The word and the exit code of each state. Source: Monitoring Plugins Development Guidelines, "Plugin Return Codes"."""
-NAGIOS_UNKNOWN = 3
 
 
 def check(
@@ -56,7 +56,8 @@ def check(
     """Check the health of a mesh: its control plane, configuration, CA and proxies.
 
     For each problem it prints how to fix it. Exit code 0: there are no errors, but there may be warnings; 1: there
-    are errors, or with --failure-threshold Warning also warnings, for example a certificate that expires soon.
+    are errors, or with --failure-threshold Warning also warnings, for example a certificate that expires soon; 4: a
+    part of the mesh could not be checked.
     """
     from meshd.cli.check.mesh import check_mesh
 
@@ -68,13 +69,22 @@ def check(
             _print_line(line, first=not lines or lines[-1].part != line.part)
         lines.append(line)
     if output != "table":
-        from meshd.protocol.snapshot.codec import key_of
-
-        emit_data(
-            output, [{key_of(each): getattr(line, each.name) for each in attrs.fields(type(line))} for line in lines]
-        )
+        emit_data(output, [_line_data(line) for line in lines])
     if any(line.state in ("error", failure_threshold.lower()) for line in lines):
         raise typer.Exit(PROBLEMS_FOUND)
+    if unknown := [reason for line in lines for reason in line.unknown]:
+        raise UnknownResult(unknown)
+
+
+def _state_of(line: Line) -> str:
+    return "unknown" if line.unknown else line.state
+
+
+def _line_data(line: Line) -> dict[str, object]:
+    from meshd.protocol.snapshot.codec import key_of
+
+    values = attrs.asdict(line) | {"state": _state_of(line)}
+    return {key_of(field): values[field.name] for field in attrs.fields(type(line))}
 
 
 def _check_for_nagios(control: str) -> NoReturn:
@@ -83,8 +93,9 @@ def _check_for_nagios(control: str) -> NoReturn:
     try:
         lines = list(check_mesh(control, wall_clock()))
     except MeshdError as error:
-        print(f"MESHD UNKNOWN - {_nagios_line(str(error))}")
-        raise typer.Exit(NAGIOS_UNKNOWN) from error
+        word, code = NAGIOS_STATES["unknown"]
+        print(f"MESHD {word} - {_nagios_line(str(error))}")
+        raise typer.Exit(code) from error
     text, code = nagios_report(lines)
     print(text)
     raise typer.Exit(code)
@@ -96,9 +107,8 @@ def nagios_report(lines: Sequence[Line]) -> tuple[str, int]:
     Messages and overviews contain only the first line. So it names all problems, the worst ones first. The next lines
     contain the hints.
     """
-    states = ("error", "warning")
-    problems = sorted((line for line in lines if line.state in states), key=lambda line: states.index(line.state))
-    word, code = NAGIOS_STATES[problems[0].state if problems else "ok"]
+    problems = [line for state in ("error", "unknown", "warning") for line in lines if _state_of(line) == state]
+    word, code = NAGIOS_STATES[_state_of(problems[0]) if problems else "ok"]
     texts = [f"{line.text} ({'; '.join(line.details)})" if line.details else line.text for line in problems]
     first = f"MESHD {word} - {'; '.join(texts) or 'no problems'}"
     hints = [f"{line.text}: {line.hint}" for line in problems if line.hint]
@@ -113,9 +123,9 @@ def _nagios_line(text: str) -> str:
 def _print_line(line: Line, *, first: bool) -> None:
     if first:
         print(line.part)
-    mark, colour = MARKS[line.state]
+    mark, colour = MARKS[_state_of(line)]
     if not (sys.stdout.encoding or "").lower().startswith("utf"):
-        mark = ASCII_MARKS[line.state]
+        mark = ASCII_MARKS[_state_of(line)]
     if line.unobserved:
         mark = UNOBSERVED_MARK
     elif use_colour(sys.stdout):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import attrs
@@ -13,7 +13,7 @@ from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.parser import certificates_of
 from meshd.control.ca.signing.expiry import expired_line
 from meshd.control.health.configuration import check_findings
-from meshd.control.health.lines import Predicate, first_details, predicate, report
+from meshd.control.health.lines import Predicate, as_unknown, first_details, predicate, report
 from meshd.control.health.outages import OUTAGES
 from meshd.control.health.proxies import UNSERVED_GATEWAYS
 from meshd.control.health.requests import SAMPLE_SIZE, RecentRequests
@@ -378,7 +378,7 @@ def check_proxy_readiness(reasons: Mapping[str, str]) -> Line:
     return Line(HERE, OK, f"{format_count(len(reasons), 'local proxy', 'local proxies')}, ready for traffic")
 
 
-def check_local_proxies(machine: Machine, reported: Container[str], *, reachable: bool) -> Iterator[Line]:
+def check_local_proxies(machine: Machine, reported: Collection[str], *, reachable: bool) -> Iterator[Line]:
     """Check the programs of this machine.
 
     Args:
@@ -405,7 +405,7 @@ def check_local_proxies(machine: Machine, reported: Container[str], *, reachable
         text = f"{old_proxy.name} is {TOO_OLD}, and cannot be checked"
         yield Line(HERE, ERROR, text, (f"it runs meshd {old_proxy.release}",), UPGRADE_HINT)
     if machine.unseen:
-        yield Line(HERE, OK, f"{format_count(machine.unseen, 'proxy', 'proxies')} with --admin off, not checked here")
+        yield _unseen_line(machine, has_reports=bool(reported))
     problems: dict[tuple[Predicate, str], list[str]] = {}
     for proxy in proxies:
         for summary, detail, hint in _proxy_problems(proxy, reported=proxy.node in reported, reachable=reachable):
@@ -422,6 +422,14 @@ def check_local_proxies(machine: Machine, reported: Container[str], *, reachable
         yield Line(HERE, ERROR, "the node agent is not running", (machine.agent_problem,), hint)
     elif machine.agent:
         yield Line(HERE, OK, f"the node agent listens at {machine.agent}")
+
+
+def _unseen_line(machine: Machine, *, has_reports: bool) -> Line:
+    """Only a control plane can check a proxy without an admin interface."""
+    text = f"{format_count(machine.unseen, 'proxy', 'proxies')} with --admin off, not checked here"
+    if has_reports or any(member.health for member in machine.members):
+        return Line(HERE, OK, text)
+    return as_unknown(Line(HERE, OK, text, hint="remove --admin off, or run this check as an operator of the mesh"))
 
 
 class _Problem(NamedTuple):

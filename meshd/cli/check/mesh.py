@@ -45,7 +45,7 @@ from meshd.cli.clock import wall_clock
 from meshd.control.api.served_certs import merge_statuses
 from meshd.control.ca.signing.expiry import expired_line
 from meshd.control.health.certificates import check_served_certificates
-from meshd.control.health.lines import sort_lines
+from meshd.control.health.lines import as_unknown, sort_lines
 from meshd.control.health.proxies import check_nodes, is_changing
 from meshd.control.health.requests import check_requests
 from meshd.control.health.rows import status_rows
@@ -59,6 +59,7 @@ from meshd.protocol.messages.health import (
     INCIDENTS,
     OK,
     TRAFFIC,
+    WARNING,
     HealthResponse,
     Line,
 )
@@ -135,7 +136,7 @@ def _check_as_operator(control: str, now: float, reported: _ReportedState) -> It
         verdict = query_control_plane(service, HealthResponse, "verdict")
     except StartError as error:
         yield from check_nodes(nodes, now)
-        yield Line(CONTROL, ERROR, str(error), hint=LOG_HINT)
+        yield as_unknown(Line(CONTROL, WARNING, str(error), hint=LOG_HINT))
         return
     reported.restarted = verdict.restarted
     yield from verdict.lines

@@ -38,7 +38,7 @@ from meshd.cli.options.traffic import (
 )
 from meshd.cli.output import OutputOption, cell, emit_data, print_message, table, terminal_width
 from meshd.errors import ConfigError, MeshdError, StartError
-from meshd.text import format_count, printable
+from meshd.text import format_count, printable, similar_names
 from meshd.unknown import UnknownResult
 
 if TYPE_CHECKING:
@@ -78,6 +78,8 @@ def get(
     from meshd.cli.config.client import find_resources
 
     resources = find_resources(control, selection, namespace, selector, texts=output != "table")
+    if not resources:
+        _check_namespace(control, namespace)
     for row in resources:
         if row.note:
             print_message(printable(f"{row.kind} {row.namespace}/{row.name}: {row.note}"))
@@ -93,6 +95,19 @@ def get(
         print(_resource_table(resources, one_kind=bool(kind) and len({row.kind for row in resources}) == 1))
     else:
         print_message("no resources found")
+
+
+def _check_namespace(control: str, namespace: str) -> None:
+    """A mistyped namespace must not look like an empty one."""
+    from meshd.cli.config.client import find_resources
+
+    if namespace in {"", "default", "istio-system"}:
+        return
+    rows = find_resources(control, {"": ()}, "", "")
+    namespaces = {row.name if row.kind == "Namespace" else row.namespace for row in rows}
+    if namespace not in namespaces:
+        suggestion = "".join(f"; did you mean {name}?" for name in similar_names(namespace, namespaces))
+        raise MeshdError(f"the mesh has nothing in the namespace {namespace!r}{suggestion}")
 
 
 def _resource_table(resources: tuple[ObjectRow, ...], *, one_kind: bool) -> str:

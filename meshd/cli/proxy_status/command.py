@@ -10,6 +10,7 @@ import typer
 from meshd.cli.clock import age, wall_clock
 from meshd.cli.options import shared
 from meshd.cli.output import OutputOption, emit, print_message
+from meshd.unknown import UnknownResult
 
 COLUMNS = ("name", "kind", "status", "health", "seen", "reason")
 
@@ -41,8 +42,8 @@ def proxy_status(
     """
     from meshd.cli.proxy_status.rows import proxy_rows
 
-    rows, hosts_without_proxy = proxy_rows(control, [shared.in_namespace(each, namespace) for each in proxies or ()])
-    rows = [row for row in rows if not namespace or row["name"].endswith(f".{namespace}")]
+    names = [shared.in_namespace(each, namespace) for each in proxies or ()]
+    rows, hosts_without_proxy, unknown = proxy_rows(control, names, namespace or "")
     if output == "table":
         now = wall_clock()
         rows = [_table_row(row, now) for row in rows]
@@ -51,6 +52,8 @@ def proxy_status(
     emit(output, columns, rows, empty="meshd: no proxy is connected to the control plane")
     for host in hosts_without_proxy if output == "table" else ():
         print_message(f"{host} has no proxy left: callers get status 503 (`meshd forget {host}` removes it)")
+    if unknown:
+        raise UnknownResult(unknown)
 
 
 def _table_row(row: dict[str, Any], now: float) -> dict[str, Any]:

@@ -8,9 +8,11 @@ from typing import Any, NamedTuple
 import attrs
 
 from meshd.cli.clients.control import CONTROL_LIMITS, query_control_plane, resolve_control_plane
-from meshd.cli.output import print_message
 from meshd.control.health.rows import status_rows
+from meshd.errors import MeshdError
 from meshd.protocol.messages.proxy import NodesResponse
+from meshd.text import similar_names
+from meshd.unknown import Unknown, UnknownResult
 
 LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
 """Seconds. The control plane has this data in memory, so it hangs if it needs longer."""
@@ -21,23 +23,42 @@ class ProxyRows(NamedTuple):
 
     rows: list[dict[str, Any]]
     hosts_without_proxy: tuple[str, ...]
+    unknown: tuple[Unknown, ...] = ()
+    """Why proxies may be missing."""
 
 
-def proxy_rows(control: str = "", names: Sequence[str] = ()) -> ProxyRows:
+def proxy_rows(control: str = "", names: Sequence[str] = (), namespace: str = "") -> ProxyRows:
     """Ask the control plane for its proxies.
 
     Args:
         control: As for ``resolve_control_plane``.
         names: Return only proxies with these names, and no hosts.
+        namespace: Return only the proxies of this namespace.
 
     Raises:
         StartError: there is no control plane, or it does not respond (exit code 69).
-        MeshdError: no proxy has one of the names.
+        MeshdError: no proxy has one of the names, or the namespace.
+        UnknownResult: such a proxy may be at a control plane that does not respond.
     """
     service = resolve_control_plane(
         control, fallback_hint="run this command as the user of the control plane", limits=LIMITS
     )
     response = query_control_plane(service, NodesResponse, "nodes")
-    for problem in response.incomplete:
-        print_message(f"some proxies may be missing: {problem}")
-    return ProxyRows(status_rows(response, names), () if names else response.gone)
+    hint = "`meshd check` shows the state of the control planes"
+    unknown = tuple(Unknown(f"some proxies may be missing: {problem}", hint) for problem in response.incomplete)
+    try:
+        rows = _rows_of_namespace(status_rows(response, names), namespace)
+    except MeshdError as error:
+        if unknown:
+            raise UnknownResult(unknown, "no known proxy has this name") from error
+        raise
+    return ProxyRows(rows, () if names else response.gone, unknown)
+
+
+def _rows_of_namespace(rows: list[dict[str, Any]], namespace: str) -> list[dict[str, Any]]:
+    selected = [row for row in rows if namespace in {"", row["namespace"]}]
+    if rows and not selected:
+        similar = similar_names(namespace, {row["namespace"] for row in rows})
+        hint = f"did you mean {similar[0]}?" if similar else "`meshd proxy-status` without -n shows all proxies"
+        raise MeshdError(f"there is no proxy in the namespace {namespace!r}; {hint}")
+    return selected

@@ -5,13 +5,17 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import attrs
 import typer
 
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import OutputOption, emit_data, print_message
+from meshd.unknown import UnknownResult
+
+if TYPE_CHECKING:
+    from meshd.cli.tap.text import Hop
 
 HEXADECIMAL = re.compile(r"[0-9A-Fa-f-]+")
 TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
@@ -51,7 +55,8 @@ def why(
 
     It queries all your proxies on this machine. With --mesh it also queries those on other machines. Each proxy keeps
     its last few hundred requests. If an application forwards the header x-request-id, its own requests appear, too.
-    The output ends with the deepest failed hop, or else the slowest one.
+    The output ends with the deepest failed hop, or else the slowest one. Exit code 1: no proxy has a record of it; 4:
+    a proxy that may have one could not be asked.
     """
     if not request.strip():
         raise typer.BadParameter("give the ID of a request; `meshd tap` shows them", param_hint="REQUEST-ID")
@@ -59,20 +64,27 @@ def why(
         raise typer.BadParameter("give names of proxies, or --mesh for all, not both", param_hint="--mesh")
     parsers.reject_console_url(control)
     from meshd.cli.clients.runner import run_async
-    from meshd.cli.tap.positions import ResourcePositions
-    from meshd.cli.tap.text import request_details
-    from meshd.cli.why.conclusion import find_conclusions
     from meshd.cli.why.hops import find_local_hops, find_mesh_hops
 
     request_id = id_of(request)
-    hops = (
+    hops, unknown = (
         find_mesh_hops(request_id, control, print_message)
         if mesh or control
         else run_async(find_local_hops, request_id, tuple(proxies or ()), print_message)
     )
     if output != "table":
         emit_data(output, [{"proxy": hop.proxy, **hop.record} for hop in hops])
-        return
+    else:
+        _print_hops(hops, control)
+    if unknown:
+        raise UnknownResult(unknown, "a part of the request's path is missing")
+
+
+def _print_hops(hops: list[Hop], control: str) -> None:
+    from meshd.cli.tap.positions import ResourcePositions
+    from meshd.cli.tap.text import request_details
+    from meshd.cli.why.conclusion import find_conclusions
+
     positions = ResourcePositions(control)
     hops = [attrs.evolve(hop, record={**hop.record, **_with_positions(hop.record, positions.add_to)}) for hop in hops]
     for line in request_details(hops, shutil.get_terminal_size().columns, None, find_conclusions(hops)):

@@ -60,6 +60,13 @@ def find_conclusions(hops: Sequence[Hop]) -> list[Conclusion]:
     return [_describe_failure(deepest)]
 
 
+def has_gap(hops: Sequence[Hop]) -> bool:
+    """Whether a hop has used mutual TLS with a proxy whose record is missing."""
+    nodes = _build_tree(hops)
+    lacks_receiver = any(node.record["upstream_mtls"] and not node.is_inbound and not node.children for node in nodes)
+    return lacks_receiver or any(node.record["mtls"] and node.is_inbound and node.parent is None for node in nodes)
+
+
 def _build_tree(hops: Sequence[Hop]) -> list[_Node]:
     nodes = [_Node(number, hop) for number, hop in enumerate(hops, 1)]
     # Outbound hops come first, because their parents are certain, and rule out a cycle for the others.

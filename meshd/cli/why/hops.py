@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
+from typing import NamedTuple
 
 import attrs
 
@@ -13,35 +14,55 @@ from meshd.app.process.runtime import open_dependencies
 from meshd.cli.clients.control import hot_restart_directory, query_control_plane, resolve_control_plane
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, fetch_from_proxies, find_proxies
 from meshd.cli.tap.text import Hop, sort_hops
-from meshd.cli.tap.watch import Notify, report_hanging, report_not_recording
+from meshd.cli.tap.watch import Notify, report_hanging
+from meshd.cli.why.conclusion import has_gap
 from meshd.errors import UNREACHABLE, WRONG_USAGE, ConfigError, StartError
+from meshd.grouping import grouped
 from meshd.net.clients.http import ServiceClient
 from meshd.protocol.messages.recorder import NotRecording, RecallRequest, RecallResponse
 from meshd.telemetry.recorder.json import MAX_RESPONSE_RECORDS
-from meshd.text import format_count
+from meshd.text import first_names, format_count
+from meshd.unknown import Unknown, UnknownResult
 
 MAX_LISTED_NAMES = 5
 
 
-async def find_local_hops(request: str, names: Sequence[str], notify: Notify) -> list[Hop]:
-    """The records of all proxies about one request, in the order of its path.
+class FoundHops(NamedTuple):
+    """The records of one request, in the order of its path."""
+
+    hops: list[Hop]
+    unknown: tuple[Unknown, ...]
+    """Why a part of the path is missing."""
+
+
+async def find_local_hops(request: str, names: Sequence[str], notify: Notify) -> FoundHops:
+    """The records of all proxies about one request.
 
     Args:
         request: Its ID or trace ID, or the beginning of one.
         names: The proxies, as for ``find_proxies`` in ``cli/clients/proxy.py``.
-        notify: Gets the proxies that do not respond.
+        notify: Gets the proxies that could not be asked, if the path is complete without them.
 
     Raises:
         StartError: no proxy remembers it, or several requests begin with this text (exit code 1), or no proxy could
             be asked (69).
+        UnknownResult: only a proxy that could not be asked may remember it.
     """
+    hanging: list[str] = []
     async with open_dependencies() as deps, AsyncExitStack() as clients:
-        proxies = await find_proxies(names, hot_restart_directory(os.environ, announce=True), report_hanging(notify))
+        try:
+            proxies = await find_proxies(
+                names, hot_restart_directory(os.environ, announce=True), report_hanging(hanging.append)
+            )
+        except StartError:
+            for problem in hanging:
+                notify(problem)
+            raise
         proxy_clients = {proxy: await clients.enter_async_context(client_of(deps, proxy)) for proxy in proxies}
-        return await collect_request_hops(request, proxy_clients, notify)
+        return await collect_request_hops(request, proxy_clients, notify, hanging)
 
 
-def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
+def find_mesh_hops(request: str, control: str, notify: Notify) -> FoundHops:
     """As ``find_local_hops``, but for all proxies of a mesh through its control plane.
 
     Raises:
@@ -55,35 +76,51 @@ def find_mesh_hops(request: str, control: str, notify: Notify) -> list[Hop]:
     response = query_control_plane(
         service, RecallResponse, "recall", recall_request, make_error=partial(StartError, exit_code=WRONG_USAGE)
     )
-    if response.silent:
-        queried = format_count(response.queried, "proxy", "proxies")
-        notify(f"{response.silent} of {queried} did not respond")
-    report_not_recording(response.not_recording, notify)
-    return _single_request_hops(
-        request,
-        [
-            Hop(f"{each.kind} {each.namespace}/{each.name}", attrs.asdict(record))
-            for each in response.proxies
-            for record in each.requests
-        ],
-        response.queried - response.silent - len(response.not_recording),
-    )
+    queried = format_count(response.queried, "proxy", "proxies")
+    silent = [f"{response.silent} of {queried} did not respond"] if response.silent else []
+    hops = [
+        Hop(f"{each.kind} {each.namespace}/{each.name}", attrs.asdict(record))
+        for each in response.proxies
+        for record in each.requests
+    ]
+    responses = response.queried - response.silent - len(response.not_recording)
+    return _found_hops(request, hops, responses, _missing_records(silent, response.not_recording), notify)
 
 
 async def collect_request_hops(
-    request: str, proxies: Mapping[AdminEndpoint, ServiceClient], notify: Notify
-) -> list[Hop]:
-    """Ask these proxies for their records of one request."""
+    request: str, proxies: Mapping[AdminEndpoint, ServiceClient], notify: Notify, hanging: Sequence[str] = ()
+) -> FoundHops:
+    """Ask these proxies for their records of one request. ``hanging``: the problems of other proxies."""
     query = {"id": request, "limit": str(MAX_RESPONSE_RECORDS)}
     responses, silent = await fetch_from_proxies({proxy: (client, query) for proxy, client in proxies.items()})
-    for problem in silent.values():
-        notify(problem)
+    problems = [*hanging, *silent.values()]
     if not responses:
-        raise StartError("no proxy responds", exit_code=UNREACHABLE)
+        raise StartError("; ".join(("no proxy responds", *problems)), exit_code=UNREACHABLE)
     not_recording = [NotRecording(str(proxy), page.problem) for proxy, page in responses.items() if page.problem]
-    report_not_recording(not_recording, notify)
     hops = [Hop(str(proxy), record) for proxy, response in responses.items() for record in response.requests]
-    return _single_request_hops(request, hops, len(responses) - len(not_recording))
+    missing = _missing_records(problems, not_recording)
+    return _found_hops(request, hops, len(responses) - len(not_recording), missing, notify)
+
+
+def _missing_records(silent: Iterable[str], not_recording: Iterable[NotRecording]) -> tuple[Unknown, ...]:
+    reasons = [Unknown(problem, "`meshd check` shows why") for problem in silent]
+    for reason, proxies in grouped((each.reason, each.proxy) for each in not_recording).items():
+        missing = f"{first_names(sorted(proxies))} cannot record requests, because of {reason}"
+        reasons.append(Unknown(missing, "use the access log instead"))
+    return tuple(reasons)
+
+
+def _found_hops(
+    request: str, unsorted: Sequence[Hop], responses: int, missing: tuple[Unknown, ...], notify: Notify
+) -> FoundHops:
+    if missing and not unsorted:
+        raise UnknownResult(missing, f"no proxy that could be asked has the request {request!r}")
+    hops = _single_request_hops(request, unsorted, responses)
+    if missing and has_gap(hops):
+        return FoundHops(hops, missing)
+    for reason in missing:
+        notify(str(reason))
+    return FoundHops(hops, ())
 
 
 def _single_request_hops(request: str, unsorted: Sequence[Hop], responses: int) -> list[Hop]:

@@ -3,8 +3,8 @@
 import { ask } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import * as format from "./format.js";
-import { withCode } from "./parts.js";
-import { countProblems, levelOf, loadVerdict } from "./verdict.js";
+import { unknown, withCode } from "./parts.js";
+import { countProblems, isUnknown, levelOf, loadVerdict } from "./verdict.js";
 
 const LEVELS = [["Error", "bad"], ["Warning", "fair"], ["Info", "note"]];
 
@@ -24,7 +24,7 @@ export function findings({ names: [service] }) {
         h("header.title", {}, h("h1", {}, "Findings"), h("p", {}, countProblems(lines))),
         lines.map(lineCard),
         found.length > 0 && h("header.title", { "data-key": "configuration" }, h("h2", {}, "Configuration"), h("p", {}, counts(found))),
-        found.length ? found.map((finding, at) => card(finding, advice[finding.code], at)) : well(lines.length),
+        found.length ? found.map((finding, at) => card(finding, advice[finding.code], at)) : !lines.some(isUnknown) && well(lines.length),
       );
       if (wanted) element.querySelector(`[data-service="${CSS.escape(wanted)}"]`)?.focus();
       wanted = "";
@@ -44,6 +44,7 @@ const well = (others) => h("section.card", {},
 
 /** A line of the verdict. */
 function lineCard(line, at) {
+  if (isUnknown(line)) return unknown("the health of the mesh", line.unknown, (line.details ?? []).map((detail) => h("p.hint", {}, named(withCode(detail)))));
   const { word, style } = levelOf(line);
   return h(`section.card.finding.${style}`, { "data-key": `line ${at}`, "data-service": line.service, tabindex: "-1" },
     h("h2", {}, h(`span.level.${style}`, {}, word), " ", named(withCode(line.text))),

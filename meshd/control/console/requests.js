@@ -3,7 +3,7 @@
 import { ask, credential, ApiError } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import * as format from "./format.js";
-import { table, withCode } from "./parts.js";
+import { table, unknown, withCode } from "./parts.js";
 
 const EVERY = 2;
 const LONG = 7 * 86400;
@@ -97,10 +97,29 @@ function list(refresh) {
   };
 }
 
+/** Why the records of some proxies are missing. */
+function missingRecords({ asked, silent, older, not_recording: notRecording = [] }) {
+  const proxies = (number) => format.count(number, "proxy", "proxies");
+  const reasons = [];
+  if (silent + older) reasons.push({ missing: `${silent + older} of ${proxies(asked + older)} did not respond`, hint: "`meshd check` shows why" });
+  if (notRecording.length) {
+    const [{ proxy, reason }] = notRecording;
+    reasons.push({ missing: `${proxies(notRecording.length)} cannot record requests, such as ${proxy} because of ${reason}`, hint: "use the access log instead" });
+  }
+  return reasons;
+}
+
+/** As `has_gap` of `meshd why`: a hop has used mutual TLS with a proxy whose record is missing. */
+function hasGap(hops) {
+  const records = hops.map(({ record }) => record);
+  const senders = records.filter((record) => record.upstream_mtls && record.direction !== "inbound");
+  const receivers = records.filter((record) => record.mtls && record.direction !== "outbound");
+  return senders.length > receivers.length || (records[0].mtls && records[0].direction === "inbound");
+}
+
 function rows(answer) {
   const found = flat(answer).sort((one, other) => other.record.ended - one.record.ended);
-  const missing = answer.silent + answer.older;
-  const { not_recording: notRecording = [] } = answer;
+  const reasons = missingRecords(answer);
   return [
     found.length
       ? table("Last minute", ["Time", "Status", "Request", "Proxy", "Direction", "#Duration"], found.map(({ proxy, record }) => [
@@ -111,8 +130,7 @@ function rows(answer) {
       : h("section.card", {}, h("p", {}, Object.values(chosen).some(Boolean)
         ? "No request in the last minute matches the filters."
         : "No requests in the last minute. Send one through a sidecar or gateway, and it appears here.")),
-    missing > 0 && h("p.hint", {}, `${missing} of ${format.count(answer.asked + answer.older, "proxy", "proxies")} did not respond.`),
-    notRecording.length > 0 && h("p.hint", {}, `${format.count(notRecording.length, "proxy", "proxies")} cannot record requests, such as ${notRecording[0].proxy} because of ${notRecording[0].reason}.`),
+    reasons.length > 0 && unknown("requests may be missing", reasons),
   ];
 }
 
@@ -123,7 +141,8 @@ function requestView(id) {
     try {
       const answer = await ask("debug/requests", { body: { id, since: LONG, limit: 1000 }, signal });
       const hops = flat(answer).sort((one, other) => began(one) - began(other) || (one.record.direction === "inbound") - (other.record.direction === "inbound"));
-      renew(element, hops.length ? hopDetails(hops) : forgotten(id));
+      const reasons = missingRecords(answer);
+      renew(element, hops.length ? hopDetails(hops, hasGap(hops) ? reasons : []) : forgotten(id, reasons));
     } catch (error) {
       if (signal.aborted) throw error;
       renew(element, h("h1", {}, "Request"), refusal(error));
@@ -133,12 +152,12 @@ function requestView(id) {
   return view;
 }
 
-const forgotten = (id) => [
+const forgotten = (id, reasons) => [
   h("h1", {}, "Request"),
-  h("section.card", {}, h("p", {}, "No proxy has a record of ", h("span.code", {}, named(id)), ". Each proxy keeps only its last few hundred requests."), h("a", { href: "#/requests" }, "Show recent requests")),
+  reasons.length ? unknown("no proxy that could be asked has this request", reasons) : h("section.card", {}, h("p", {}, "No proxy has a record of ", h("span.code", {}, named(id)), ". Each proxy keeps only its last few hundred requests."), h("a", { href: "#/requests" }, "Show recent requests")),
 ];
 
-function hopDetails(hops) {
+function hopDetails(hops, missing) {
   const first = hops[0].record;
   const reasons = hops.filter(decides).map(({ proxy, record }) => [proxy.workload || proxy.name, record.reason || record.failure || record.detail]);
   // Retries often fail for the same reason.
@@ -146,9 +165,10 @@ function hopDetails(hops) {
   const whole = { begin: began(hops[0]), end: Math.max(...hops.map(({ record }) => record.ended)) };
   return [
     h("header.title", {}, h("h1", {}, named(what(first))), h("p.code", {}, named(first.id))),
-    h(`section.card.finding.${stateOf(first) || (deciding.length ? "fair" : "good")}`, {},
+    h(`section.card.finding.${stateOf(first) || (deciding.length ? "fair" : missing.length ? "uncertain" : "good")}`, {},
       h("h2", {}, statusOf(first), ` after ${format.milliseconds(first.duration_ms)}`),
       deciding.map(([proxy, reason]) => h("p", {}, h("strong", {}, named(proxy)), ": ", named(format.readable(reason))))),
+    missing.length > 0 && unknown("a part of the request's path is missing", missing),
     h("ol.card.hops", {}, hops.map((hop) => h("li", {}, hopOf(hop, whole)))),
   ];
 }

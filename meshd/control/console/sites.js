@@ -3,11 +3,12 @@
 import { ask } from "./api.js";
 import { h, named, renew } from "./dom.js";
 import * as format from "./format.js";
-import { expiry, table, withCode } from "./parts.js";
+import { expiry, table, unknownReasons, withCode } from "./parts.js";
 import { levelOf } from "./verdict.js";
 
 const HEADS = ["Site", "Service", "Certificate", "Expires", "Password", "Options"];
 const MAX_LISTED_ROUTES = 10;
+const NOT_REPORTED = { missing: "no connected gateway reports this certificate", hint: "start the gateway" };
 
 export function sites() {
   const element = h("div.page", {}, h("h1", {}, "Sites"));
@@ -44,7 +45,7 @@ function address({ url, host }) {
 function certificate({ certificate: source, served }) {
   if (!source) return "none (HTTP)";
   const name = h("span.path", {}, named(source));
-  if (!served) return [name, h("div.hint", {}, "No connected gateway reports it.")];
+  if (!served) return [name, h("div.uncertain", {}, h("strong", {}, "Unknown"), unknownReasons([NOT_REPORTED]))];
   if (served.state === "ok") return name;
   const { word, style } = levelOf(served);
   return [

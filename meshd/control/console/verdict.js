@@ -3,7 +3,7 @@
 import { ask } from "./api.js";
 import { h, icon, named, renew } from "./dom.js";
 import { count } from "./format.js";
-import { withCode } from "./parts.js";
+import { unknownReasons, withCode } from "./parts.js";
 
 const LEVELS = {
   error: { word: "Error", style: "bad", symbol: "failed" },
@@ -11,26 +11,29 @@ const LEVELS = {
 };
 const ENDED = { word: "Ended", style: "note", symbol: "ended" };
 const UNOBSERVED = { word: "Not observed", style: "note", symbol: "unobserved" };
+const UNKNOWN = { word: "Unknown", style: "uncertain", symbol: "unobserved" };
 const BADGE_MAX_AGE_MS = 20_000;
 
 const badge = document.getElementById("badge");
 let loadedAt = 0;
 
 export function levelOf(line) {
+  if (isUnknown(line)) return UNKNOWN;
   if (line.state !== "ok") return LEVELS[line.state] ?? LEVELS.warning;
   if (!isIncident(line)) return UNOBSERVED;
   return line.unobserved ? { ...ENDED, symbol: UNOBSERVED.symbol } : ENDED;
 }
 
+export const isUnknown = (line) => line.unknown?.length > 0;
 const isIncident = (line) => line.part === "incidents";
 const hasEnded = (line) => isIncident(line) && line.state === "ok";
 const isUnobserved = (line) => !isIncident(line) && line.state === "ok" && line.unobserved;
-const inState = (lines, state) => lines.filter((line) => line.state === state);
+const inState = (lines, state) => lines.filter((line) => line.state === state && !isUnknown(line));
 
 /** The IDs of the services and gateways at which an incident continues. */
 export const incidentPlaces = (lines) => new Set(lines.filter((line) => isIncident(line) && !hasEnded(line)).map((line) => line.service));
 
-/** Loads the lines that need attention: incidents, errors, warnings, ended incidents, and what was not observed. Also updates the badge. */
+/** Loads the lines that need attention: incidents, errors, unknown results, warnings, ended incidents, and what was not observed. Also updates the badge. */
 export async function loadVerdict(signal) {
   loadedAt = Date.now();
   const { lines = [] } = await ask("debug/verdict?cached=1", { signal });
@@ -39,6 +42,7 @@ export async function loadVerdict(signal) {
   const shown = [
     ...incidents.filter((line) => !hasEnded(line)),
     ...inState(others, "error"),
+    ...others.filter(isUnknown),
     ...inState(others, "warning"),
     ...incidents.filter(hasEnded),
     ...others.filter(isUnobserved),
@@ -84,7 +88,8 @@ export function verdictPanel(onLines) {
       renew(element, panel(lines));
     } catch (error) {
       // Old lines must not look like current ones.
-      renew(element, h("p", {}, "The health of the mesh is unknown. ", error.message));
+      const reason = { missing: error.message, hint: "run `meshd check`" };
+      renew(element, h("ul", {}, h("li.uncertain", {}, h("p.problem", {}, "Unknown: the health of the mesh"), unknownReasons([reason]))));
     } finally {
       loading = false;
     }
@@ -94,7 +99,7 @@ export function verdictPanel(onLines) {
 }
 
 function panel(lines) {
-  const problems = lines.filter((line) => line.state !== "ok");
+  const problems = lines.filter((line) => line.state !== "ok" || isUnknown(line));
   const ended = lines.filter(hasEnded);
   const unobserved = lines.filter(isUnobserved);
   return [

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from meshd.control.audit import AuditLog
 from meshd.control.ca.signing.upstream import VaultFault, vault_fault
-from meshd.control.health.lines import first_details, label, report
+from meshd.control.health.lines import as_unknown, first_details, label, report
 from meshd.control.health.reports import ProxyProblem, summarize_problems
 from meshd.control.peers.table import Peers
 from meshd.control.registry.status import Node
@@ -148,7 +148,7 @@ def check_unreachable_peers(problems: Iterable[str]) -> Iterator[Line]:
     """Report the other control planes that have not responded to this check."""
     text = "the proxies of another control plane cannot be checked"
     hint = "control planes call each other at the port of their API: check that no NetworkPolicy prevents this"
-    return label(Check.CONTROL_PLANES, report(CONTROL, WARNING, text, problems, hint))
+    return label(Check.CONTROL_PLANES, map(as_unknown, report(CONTROL, WARNING, text, problems, hint)))
 
 
 def check_failed_links(nodes: Iterable[Node], now: float) -> Iterator[Line]:

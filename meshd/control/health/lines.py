@@ -9,10 +9,12 @@ import attrs
 
 from meshd.protocol.messages.health import CONTROL, HERE, INCIDENTS, PROXIES, TRAFFIC, Check, Line
 from meshd.text import format_count
+from meshd.unknown import Unknown
 
 PARTS: Final = (INCIDENTS, CONTROL, PROXIES, TRAFFIC, HERE)
 """The order of the lines."""
 MAX_DETAILS: Final = 3
+RETRY_HINT: Final = "check again in a few seconds"
 _PLURAL_VERBS: Final = {"is": "are", "has": "have", "does": "do"}
 
 
@@ -37,6 +39,11 @@ def report(part: str, state: str, text: str, problems: Iterable[str], hint: str)
     """Yield a line if there are problems. Empty texts are no problems."""
     if details := tuple(filter(None, problems)):
         yield Line(part, state, text, first_details(details), hint)
+
+
+def as_unknown(line: Line) -> Line:
+    """The line of a check that could not be made. Its text says what is missing, and its hint how to get it."""
+    return attrs.evolve(line, unknown=(Unknown(line.text, line.hint),))
 
 
 class Predicate(NamedTuple):

@@ -11,7 +11,7 @@ import attrs
 from meshd.config.model.hosts import service_host
 from meshd.control.health.certificates import check_served_certificates
 from meshd.control.health.containers import check_gone_containers
-from meshd.control.health.lines import Predicate, first_details, label, predicate, report
+from meshd.control.health.lines import RETRY_HINT, Predicate, as_unknown, first_details, label, predicate, report
 from meshd.control.health.rows import status_rows
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Check, Line
 from meshd.protocol.messages.problems import ApplicationFault
@@ -51,7 +51,7 @@ def check_nodes(
         text = (
             f"the control plane has just started, and is waiting for {format_count(len(expected), 'proxy', 'proxies')}"
         )
-        yield Line(PROXIES, OK, text, check=Check.PROXIES.value)
+        yield as_unknown(Line(PROXIES, OK, text, hint=RETRY_HINT, check=Check.PROXIES.value))
     if (rows := status_rows(attrs.evolve(nodes, nodes=others))) or (complete and not expected):
         stuck = {f"{each.name}.{each.namespace}" for each in nodes.stuck}
         updating = {row["name"] for row in rows} - stuck if changed else set()

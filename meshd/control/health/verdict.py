@@ -10,9 +10,10 @@ from typing import Final
 
 import attrs
 
+from meshd.config.model.findings import NOT_ANALYZED
 from meshd.control.health.configuration import check_findings, finding_key
 from meshd.control.health.containers import without_explained_services
-from meshd.control.health.lines import label, sort_lines
+from meshd.control.health.lines import RETRY_HINT, as_unknown, label, sort_lines
 from meshd.control.health.proxies import check_nodes
 from meshd.protocol.messages.health import CONTROL, ERROR, INCIDENTS, OK, PROXIES, WARNING, Check, HealthResponse, Line
 from meshd.protocol.messages.operator import FindingRow
@@ -50,12 +51,15 @@ def _check_configuration(facts: Facts) -> Iterator[Line]:
         explained = (*(container.host for container in facts.nodes.containers), *facts.health.covered_services)
         findings = without_explained_services(findings, explained)
         yield from label(Check.CONFIGURATION, [check_findings(findings)])
+        if any((row.code, row.level) == (NOT_ANALYZED, "Warning") for row in findings):
+            yield as_unknown(Line(CONTROL, OK, "the latest changes are not analyzed yet", hint=RETRY_HINT))
     elif keys:
         # The control plane waits for a source that has its own line.
         text = "the control plane has no configuration yet, so new proxies cannot start"
         yield Line(CONTROL, ERROR, text, hint="fix the configuration source that another line reports")
     elif facts.health.restarted:
-        yield Line(CONTROL, OK, "the control plane has just started, and is still reading the configuration")
+        text = "the control plane has just started, and is still reading the configuration"
+        yield as_unknown(Line(CONTROL, OK, text, hint=RETRY_HINT))
     else:
         yield Line(CONTROL, ERROR, facts.findings_problem, hint=LOG_HINT)
 

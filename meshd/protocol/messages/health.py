@@ -7,6 +7,8 @@ from typing import Final
 
 import attrs
 
+from meshd.unknown import Unknown
+
 OK, WARNING, ERROR = "ok", "warning", "error"
 INCIDENTS, CONTROL, PROXIES, TRAFFIC, HERE = "incidents", "control plane", "proxies", "requests", "this machine"
 
@@ -62,6 +64,8 @@ class Line:
     """For an incident: the host of its service, or the ID of a gateway or of a workload without a service."""
     unobserved: bool = False
     """With the state ``ok``: nothing shows a fault, but nothing shows that it works either."""
+    unknown: tuple[Unknown, ...] = ()
+    """Why this check could not be made. ``state`` then only decides about metrics and notifications."""
 
 
 @attrs.frozen

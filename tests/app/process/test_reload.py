@@ -55,7 +55,7 @@ def accept_hangup():
 def test_a_process_without_a_socket_gets_the_signal(tmp_path):
     with subprocess.Popen(["sleep", "600"], preexec_fn=accept_hangup) as process:  # noqa: PLW1509
         code, text = finished(tmp_path, "reload", str(process.pid))
-        assert (code, process.wait()) == (0, -signal.SIGHUP)
+        assert (code, process.wait()) == (4, -signal.SIGHUP)
     assert "reported no result" in text
     assert finished(tmp_path, "reload", str(process.pid))[0] == 1
 

@@ -9,8 +9,10 @@ import pytest
 
 from meshd.cli.check import mesh
 from meshd.cli.check.command import nagios_report
+from meshd.control.health.lines import as_unknown
 from meshd.errors import MeshdError
 from meshd.protocol.messages.health import Line
+from meshd.unknown import UnknownResult
 from tests.support.system.commands import invoke
 
 
@@ -49,6 +51,19 @@ def test_the_first_line_for_nagios_names_all_problems() -> None:
         f"{SOON}: renew it",
     ]
     assert code == 2
+
+
+def test_a_skipped_check_is_unknown_unless_another_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    lines = [*WARNED, as_unknown(Line("proxies", "ok", "2 proxies are not checked", hint="wait"))]
+    monkeypatch.setattr(mesh, "check_mesh", lambda _control, _now: iter(lines))
+    result = invoke("check", "-o", "json")
+    assert isinstance(result.exception, UnknownResult)
+    row = json.loads(result.stdout)[-1]
+    assert (row["state"], row["unknown"]) == ("unknown", [{"missing": "2 proxies are not checked", "hint": "wait"}])
+    assert invoke("check", "-o", "nagios").exit_code == 3
+    lines.append(Line("proxies", "error", "1 proxy is silent"))
+    assert isinstance(invoke("check").exception, SystemExit)
+    assert invoke("check", "-o", "nagios").exit_code == 2
 
 
 def test_a_check_that_cannot_run_is_unknown_for_nagios(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -128,7 +128,7 @@ async def test_who_remembers_a_request_and_who_does_not_answer(
         await console.harness.get("/b")
         first, second = (entry.request_id.decode() for entry in entries(console.harness.engine.deps.recorder))
         told: list[str] = []
-        (hop,) = await collect_request_hops(first, {PROXY: console.client}, told.append)
+        (hop,), _ = await collect_request_hops(first, {PROXY: console.client}, told.append)
         assert (hop.proxy, hop.record["path"]) == ("gateway default/door", "/b")
         with pytest.raises(StartError, match="no request 'zz' in the records of 1 proxy"):
             await collect_request_hops("zz", {PROXY: console.client}, told.append)

@@ -132,7 +132,7 @@ def test_sites_have_their_services_and_certificates(look: Open, control: FakeCon
     page.get_by_role("table").wait_for()
     wildcard, new, old, shop, api = (" ".join(text.split()) for text in page.locator("tbody tr").all_inner_texts())
     assert wildcard == "http://*.test.example.com/ details:80 none (HTTP)"
-    assert new.endswith("ACME No connected gateway reports it.")
+    assert new.endswith("ACME Unknown no connected gateway reports this certificate; start the gateway")
     assert "/etc/<b>old</b>.pem Error: it has <i>expired</i> → renew it" in old
     assert shop.endswith("(in 60 d) /admin --redirect-www")
     assert api.startswith("https://shop.example.com/api ratings:80 ACME")
@@ -150,8 +150,8 @@ def test_the_map_stays_without_a_verdict(look: Open, control: FakeControl) -> No
     page.locator(".verdict li").first.wait_for()
     del control.answers["/debug/verdict"]
     page.clock.fast_forward(6_000)
-    page.get_by_text("The health of the mesh is unknown.").wait_for()
-    assert page.locator(".verdict li").count() == 0
+    page.get_by_text("Unknown: the health of the mesh").wait_for()
+    assert page.locator(".verdict li").count() == 1
     assert page.locator("a.box").count()
 
 
@@ -235,7 +235,7 @@ def test_destinations_are_shown_as_tap_prints_them(look: Open, control: FakeCont
 def test_a_request_is_explained(look: Open, control: FakeControl) -> None:
     page = look("explain")
     page.get_by_label("URL").fill("http://reviews:9080/reviews/0")
-    page.get_by_label("From").fill("default/web")
+    page.get_by_label("From").fill("default/reviews-v1")
     page.get_by_label("Headers").fill("end-user: jason\n\n")
     page.get_by_role("button", name="Explain").click()
     page.get_by_text("It goes to reviews.default.svc.cluster.local port 9080, subset v2.").wait_for()
@@ -244,7 +244,7 @@ def test_a_request_is_explained(look: Open, control: FakeControl) -> None:
         "method": "GET",
         "url": "http://reviews:9080/reviews/0",
         "headers": ["end-user: jason"],
-        "from": "default/web",
+        "from": "default/reviews-v1",
     }
     assert asked == {"calls": [call], "rows": {"verbose": False}}
     page.locator(".chosen", has_text="header end-user exact 'jason'").wait_for()
@@ -253,10 +253,10 @@ def test_a_request_is_explained(look: Open, control: FakeControl) -> None:
     page.get_by_label("From").fill("ingressgateway")
     page.get_by_label("URL").press("Enter")
     page.get_by_role("heading", name="No route matches (404)").wait_for()
-    page.get_by_text("Decided by the gateway ingressgateway").wait_for()
-    page.get_by_label("From").fill("reviews-v1")
+    page.get_by_text("Decided by the gateway istio-system/ingressgateway").wait_for()
+    page.get_by_label("From").fill("reviews-v2")
     page.get_by_label("URL").press("Enter")
-    page.get_by_role("heading", name="1. sidecar of default/reviews-v1").wait_for()
+    page.get_by_role("heading", name="1. sidecar of default/reviews-v2").wait_for()
 
 
 def test_a_question_that_is_none(look: Open, control: FakeControl) -> None:
@@ -285,7 +285,7 @@ def test_requests_are_for_editors_and_live(look: Open, control: FakeControl) -> 
     page.get_by_label("Editor credential").fill("meshdop1.anna.secret")
     page.get_by_role("button", name="Log in").click()
     page.get_by_role("row", name="403 GET ratings:9080/ratings/0 reviews-v2 out").wait_for()
-    page.get_by_text("1 of 8 proxies did not respond.").wait_for()
+    page.get_by_text("1 of 8 proxies did not respond;").wait_for()
     page.get_by_label("Status").select_option("5xx")
     page.get_by_label("Service or proxy").fill("reviews")
     page.get_by_label("Path").fill("/api")
@@ -306,6 +306,9 @@ def test_the_story_of_a_request(look: Open, control: FakeControl) -> None:
     assert "10.0.0.4:9080, mutual TLS; it responded in 2 ms" in opened.inner_text()
     page.get_by_text("AuthorizationPolicy default/ratings-viewer").first.wait_for()
     control.answers["/debug/requests"] = (200, REQUESTS | {"proxies": []})
+    page.reload()
+    page.get_by_text("Unknown: no proxy that could be asked has this request").wait_for()
+    control.answers["/debug/requests"] = (200, REQUESTS | {"proxies": [], "silent": 0})
     page.reload()
     page.get_by_text("No proxy has a record of").wait_for()
 

@@ -46,8 +46,9 @@ def check(home: Path, *flags: str) -> list[dict[str, Any]]:
     """The lines that are not good."""
     code, text = finished(home, "check", "-o", "json", *flags)
     assert text.startswith("["), text
-    lines = [line for line in json.loads(text) if line["state"] != "ok"]
-    assert code == any(line["state"] == "error" for line in lines), text
+    lines = [line for line in json.JSONDecoder().raw_decode(text)[0] if line["state"] != "ok"]
+    states = {line["state"] for line in lines}
+    assert code == (1 if "error" in states else 4 if "unknown" in states else 0), text
     return lines
 
 
