@@ -82,8 +82,9 @@ class Destination:
     def clear(self) -> None:
         """Begin without a backlog. After a fork, the parent writes it."""
         self._backlog = bytearray()
-        # Its lock is reentrant, because a signal handler may print.
-        self._changed = threading.Condition()
+        # It is reentrant, because a signal handler may print.
+        self._lock = threading.RLock()
+        self._changed = threading.Condition(self._lock)
 
     @property
     def is_full(self) -> bool:
@@ -106,8 +107,8 @@ class Destination:
     def write(self, data: bytes | memoryview) -> None:
         """Write the data, or add it to the backlog."""
         rest = memoryview(data)
-        with self._changed:
-            if not self._wait_for_room():
+        with self._lock:
+            if self._backlog and not self._wait_for_room():
                 return
             if self._backlog:
                 self._backlog += rest
@@ -137,7 +138,7 @@ class Destination:
 
     def wait(self, timeout: float | None) -> None:
         """Block until the backlog is empty, at most for this time."""
-        with self._changed:
+        with self._lock:
             self._changed.wait_for(lambda: not self._backlog, timeout)
 
     def _drain(self) -> None:
@@ -147,7 +148,7 @@ class Destination:
                 size = write_some(self._descriptor, self._backlog[:PIECE_SIZE])
             except OSError as error:
                 self.error = error
-            with self._changed:
+            with self._lock:
                 del self._backlog[: None if self.error else size]
                 is_empty = not self._backlog
                 self._changed.notify_all()

@@ -7,6 +7,7 @@ import math
 import os
 import shlex
 import subprocess
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
@@ -27,6 +28,7 @@ from meshd.app.up.project import find_project
 from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.workload_api.messages import WORKLOAD
 from meshd.certs.x509.crypto import describe
+from meshd.cli.child_output import relay_to
 from meshd.cli.clients.runner import run_async
 from meshd.cli.replaced import keep_replaced
 from meshd.disk.files import read, write
@@ -81,7 +83,8 @@ class IdentityFiles:
 
     def _run(self) -> None:
         try:
-            process = subprocess.run(shlex.split(self.then), check=False)  # noqa: S603 - the user wrote the command
+            with relay_to(sys.stdout, sys.stderr) as (output, errors):
+                process = subprocess.run(shlex.split(self.then), stdout=output, stderr=errors, check=False)  # noqa: S603 - the user wrote the command
         except (OSError, ValueError) as error:
             raise StartError(f"--then {self.then!r} cannot be run: {error}") from error
         if process.returncode:

@@ -13,6 +13,7 @@ import typer
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import print_message
 from meshd.errors import StartError
+from meshd.streams import wait_for_readers
 
 CredentialOption = Annotated[
     Path | None,
@@ -66,6 +67,7 @@ def login(
 
 def _read_credential() -> str:
     """Read the credential from the terminal without echo, or else the first line of standard input."""
+    wait_for_readers()
     with warnings.catch_warnings():
         warnings.simplefilter("error", getpass.GetPassWarning)
         try:
