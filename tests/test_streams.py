@@ -246,3 +246,23 @@ def test_the_reader_does_not_affect_docker(start, tmp_path, kind, leaves):
     if not leaves:
         assert reader.read(len(LINES)) == LINES
     assert (process.wait(PATIENCE), (tmp_path / "terminal").exists()) == (0, kind == "terminal")
+
+
+@pytest.mark.slow
+def test_the_reader_does_not_affect_the_command_after_a_certificate(start):
+    body = """
+    from types import SimpleNamespace
+    from meshd.cli.cert.fetch import IdentityFiles
+
+    IdentityFiles(Path(), then="seq 100000").write(SimpleNamespace(bundle_pem="", key_pem="", chain_pem=""))
+    """
+    process, reader = start(body)
+    reader.close()
+    assert process.wait(PATIENCE) == 0
+
+
+@pytest.mark.slow
+def test_a_closed_connection_is_still_reported(start):
+    process, reader = start("raise BrokenPipeError(32, 'Broken pipe')")
+    assert b"unexpected BrokenPipeError" in reader.readline()
+    assert process.wait(PATIENCE) == 1

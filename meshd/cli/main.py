@@ -106,6 +106,11 @@ def run_command() -> NoReturn:
             sys.stdout.flush()
     except (MeshdError, KeyboardInterrupt, OSError, BaseExceptionGroup) as error:
         exit_for_exception(error)
+    except SystemExit as error:
+        if isinstance(error.__context__, BrokenPipeError):
+            # Typer hides this error. It is about a connection, because the standard streams raise none.
+            raise error.__context__ from None
+        raise
     sys.exit(0)
 
 

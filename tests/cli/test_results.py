@@ -11,7 +11,7 @@ from tests.support.system.programs import needs_linux
 
 COMMAND_CELLS = cells_of("Commands")
 CELLS = COMMAND_CELLS | cells_of("Console")
-SHOWS_A_SECRET = {("token create", "yes"), ("operator add", "yes")}
+SHOWS_A_SECRET = {("token create", "yes"), ("operator add, operator remove", "yes")}
 """These fail without a reader, because nobody can get the secret later."""
 
 
