@@ -230,7 +230,7 @@ def test_a_sidecar_is_ready_once_its_filter_has_loaded(tmp_path, app, workers):
         (tmp_path / "open").touch()
         sidecar.wait_for("INFO ready")
         replace_file(tmp_path / "store/mesh.yaml", adapter("gate", "threaded: true"))
-        until(lambda: re.search("(?s)the previous code remains active.*the only proxy runs", run("wait")[1]))
+        until(lambda: re.search("(?s)the previous code remains active.*a part of it does not run", run("wait")[1]))
         assert fetch(f"http://{admin}/ready").status == 200
 
 

@@ -65,7 +65,7 @@ def test_change_configuration(environ: dict[str, str], tmp_path: Path) -> None:
 def test_recover(environ: dict[str, str], tmp_path: Path) -> None:
     # `meshd wait` prints to standard error, and its version is a hash that other releases may compute differently.
     text = re.sub(r"version [0-9a-f]{12}", "version HASH", read_strictly("operate/recover.md"))
-    text = text.replace("\nmeshd wait\n", "\nmeshd wait 2>&1 | sed -E 's/version [0-9a-f]{12}/version HASH/'\n")
+    text = re.sub(r"(?m)^meshd wait.*", r"{ \g<0>; } 2>&1 | sed -E 's/version [0-9a-f]{12}/version HASH/'", text)
     played = steps(after_playground(text), ("8081", "15006", "15101"))
     assert saved_files(played) == ["policy.yaml"]
     assert "a policy was removed" not in play(played, environ, tmp_path)

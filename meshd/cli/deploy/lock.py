@@ -14,8 +14,9 @@ import trio
 
 from meshd.cli.deploy.docker import Docker, DockerError, Helper
 from meshd.cli.output import print_message
-from meshd.errors import UNREACHABLE, MeshdError, StartError
+from meshd.errors import MeshdError
 from meshd.units import SECONDS
+from meshd.unknown import Unknown, UnknownResult
 
 LEASE_TIME: Final = 60 * SECONDS
 RENEW_INTERVAL: Final = 5 * SECONDS
@@ -87,4 +88,5 @@ async def _renew(helper: Helper) -> None:
         try:
             await helper.exchange(b"renew")
         except DockerError as error:
-            raise StartError(f"the project's lock was lost: {error}", exit_code=UNREACHABLE) from error
+            reason = Unknown(f"the project's lock was lost: {error}", "the same command finishes the job")
+            raise UnknownResult([reason], "the containers keep running") from error

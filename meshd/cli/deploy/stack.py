@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 
+from meshd.app.process.runtime import expected_error
 from meshd.capture.docker.containers import ROLE
 from meshd.capture.docker.gateway import gateway_name
 from meshd.cli.clients.runner import run_async
@@ -68,17 +69,25 @@ async def deploy(
         for index, release in enumerate(releases):
             later = [service.name for service in services[index + 1 :]]
             try:
-                report(release.name, await release.run(started if has_waited else None, later))
+                report(release.name, await _run(release, started if has_waited else None, later))
             except MeshdError as error:
                 if later:
                     print_message(f"not deployed, because {release.name} has failed: {', '.join(later)}")
                 if index and isinstance(error, ConfigError):
                     # The exit code of a refusal says that nothing has changed.
                     raise MeshdError(str(error)) from error
-                if isinstance(error, StartError) and not isinstance(error, UnknownResult):
-                    reason = Unknown(str(error), "the same command finishes the job")
-                    raise UnknownResult([reason], "the containers keep running") from error
                 raise
+
+
+async def _run(release: Release, waited_since: float | None, later: Sequence[str]) -> str:
+    """As ``Release.run``. Without Docker or the control plane, nobody knows how the release ends."""
+    try:
+        result = await release.run(waited_since, later)
+    except* StartError as group:
+        error = expected_error(group)
+        reason = Unknown(str(error), "the same command finishes the job")
+        raise UnknownResult([reason], "the containers keep running") from error
+    return result
 
 
 async def _read_services(docker: Docker, options: Options) -> list[Service]:

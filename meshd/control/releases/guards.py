@@ -51,6 +51,7 @@ from meshd.protocol.messages.operator import ChangeRequest, GuardResponse, Guard
 from meshd.protocol.messages.proxy import read, write
 from meshd.text import first_names
 from meshd.units import MIB
+from meshd.unknown import UNCERTAIN_CODE
 
 log = logging.getLogger(__name__)
 
@@ -190,11 +191,15 @@ class ChangeGuards:
         return [each for each in self._guards.values() if each.state == GuardState.WATCHING]
 
     async def guard(
-        self, change: Callable[[], Awaitable[ChangeResult]], seconds: float, operator: Operator, prediction: str = ""
+        self,
+        change: Callable[[], Awaitable[ChangeResult]],
+        seconds: float,
+        operator: Operator,
+        request: ChangeRequest = ChangeRequest(),
     ) -> tuple[ChangeResult, str]:
         """Make a change, and guard it. Return its result, and the ID of the guard; "" if nothing has changed.
 
-        ``prediction`` is the result of ``predict``.
+        The recorded calls are replayed with the texts of ``request``.
 
         Raises:
             ChangeNotPossible: too many guards run. Otherwise as ``change``.
@@ -205,11 +210,12 @@ class ChangeGuards:
             )
         # A disconnect between the write and the start of the guard would leave the change without one.
         with trio.move_on_after(CHANGE_TIMEOUT, shield=True):
+            prediction = await self._predict(request)
             result = await change()
             return result, await self._start(result, seconds, operator, prediction) if result.plan.texts else ""
-        raise Refusal(503, "uncertain", "the change took too long, and has no guard: check with `meshd history`")
+        raise Refusal(503, UNCERTAIN_CODE, "the change took too long, and has no guard: check with `meshd history`")
 
-    async def predict(self, request: ChangeRequest) -> str:
+    async def _predict(self, request: ChangeRequest) -> str:
         """Return the recent calls that would fail with a change; "" if none is known."""
         if self.record is None:
             return ""

@@ -48,6 +48,7 @@ from meshd.protocol.messages.operator import (
     WaitRequest,
 )
 from meshd.protocol.messages.proxy import read, write
+from meshd.unknown import UNCERTAIN_CODE
 
 MAX_WAIT: Final = 20
 """The longest wait of one request in seconds."""
@@ -114,7 +115,7 @@ class ChangeApi:
         except ConcurrentChange as error:
             raise Refusal(400, "conflict", str(error)) from error
         except UncertainWrite as error:
-            raise Refusal(400, "uncertain", str(error)) from error
+            raise Refusal(400, UNCERTAIN_CODE, str(error)) from error
         except NotWritable as error:
             raise Refusal(400, "not_writable", str(error)) from error
 
@@ -157,7 +158,7 @@ class ChangeApi:
         if not request.guard or request.dry_run:
             return await self._change_response(await change(), options)
         assert self.guards is not None
-        result, guard = await self.guards.guard(change, request.guard, operator, await self.guards.predict(request))
+        result, guard = await self.guards.guard(change, request.guard, operator, request)
         return attrs.evolve(await self._change_response(result, options), guard=guard)
 
     async def _guard(self, body: bytes, _: Operator) -> GuardResponse:

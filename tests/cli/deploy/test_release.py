@@ -140,7 +140,7 @@ async def test_nothing_is_removed_without_the_lock_or_the_control_plane(autojump
 
     engine = Engine()
     nursery.start_soon(lose)
-    assert ((await release(engine, "quiet"))[0], engine.tags) == (69, ["v1", "quiet"])
+    assert ((await release(engine, "quiet"))[0], engine.tags) == (4, ["v1", "quiet"])
 
 
 @pytest.mark.parametrize(
