@@ -291,6 +291,8 @@ class Channel:
             self._headers.append((NODE_HEADER, control.config.node.encode("ascii", "replace")))
         self._trust = trust
         self._address = self._failover.current
+        self.unanswered_path = ""
+        """The path of the last request that was sent, until it has a response."""
         self._client: H1ClientConnection | None = None
         self._opened_with: object = None
         self._peer = ""
@@ -383,7 +385,7 @@ class Channel:
 
     async def _exchange(self, client: H1ClientConnection, request: ControlPlaneRequest) -> Reply:
         stream = client.open()
-        done = False
+        done, self.unanswered_path = False, request.path
         heartbeat = ((HEARTBEAT_HEADER, b"1"),) if request.is_poll and self._has_alternative else ()
         try:
             head = RequestHead(
@@ -399,7 +401,7 @@ class Channel:
             body = b""
             if response.status != 304:
                 body = await self._read_body(stream.body, response, request.limit or self.limits.max_message)
-            done = True
+            done, self.unanswered_path = True, ""
         finally:
             stream.finish()
             if not done:

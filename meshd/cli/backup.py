@@ -135,16 +135,8 @@ def backup(
     if installation.root is not None:
         os.environ.update(store_variables(read_settings(installation.root)) | dict(os.environ))
     created = run_command(partial(create_complete_backup, installation))
-    if previous is not None and (root := lost_root(previous.state, created.state)) not in ("", abandon_root):
-        raise StartError(
-            f"{file} was not overwritten, because it is the backup of another CA (root {root}), and may be its only copy. If the mesh "
-            f"has lost that CA, run `meshd restore {file}`. Otherwise use another name, or add --abandon-root {root}"
-        )
-    if previous is not None and previous.settings and not created.settings and installation.root is not None:
-        raise StartError(
-            f"{file} was not overwritten, because it has settings of the systemd units, and this machine has none: "
-            "restore /etc/meshd, or use another name"
-        )
+    if previous is not None:
+        _check_replaceable(file, previous, created, abandon_root, has_units=installation.root is not None)
     data = pack(created)
     unpack(data)
     if file == STDIN:
@@ -153,6 +145,19 @@ def backup(
     else:
         _write(Path(file), data)
     print_message(f"saved {describe(created)}; keep the file secret, and copy it to another machine")
+
+
+def _check_replaceable(file: str, previous: Backup, created: Backup, abandon_root: str, *, has_units: bool) -> None:
+    if (root := lost_root(previous.state, created.state)) not in ("", abandon_root):
+        raise StartError(
+            f"{file} was not overwritten, because it is the backup of another CA (root {root}), and may be its only copy. If the mesh "
+            f"has lost that CA, run `meshd restore {file}`. Otherwise use another name, or add --abandon-root {root}"
+        )
+    if previous.settings and not created.settings and has_units:
+        raise StartError(
+            f"{file} was not overwritten, because it has settings of the systemd units, and this machine has none: "
+            "restore /etc/meshd, or use another name"
+        )
 
 
 def _check_output(file: str) -> Backup | None:

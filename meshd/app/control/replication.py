@@ -7,6 +7,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import TypeVar
 
@@ -42,6 +43,7 @@ from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.service import Limits, ServiceError
 from meshd.net.owners import run_job
 from meshd.text import NotText, read_text
+from meshd.unknown import Unknown, UnknownResult
 
 logger = logging.getLogger(__name__)
 
@@ -215,13 +217,25 @@ def load_state(state: Path, store: Path, key: Path | ServiceAddress) -> int:
             raise ConfigError("is not the state directory of a control plane", origin=str(state))
         with closing(await open_shared_state(store, key, state, deps)) as shared:
             copy = shared.replica.copy
-            if copy.mark is not None or not await copy.initialize():
+            if copy.mark is not None or not await _initialize(copy):
                 if isinstance(key, ServiceAddress):
                     raise ConfigError(f"{copy.store.place} already has a state: stop the control planes, and delete it")
                 raise ConfigError("etcd already has a state: use another prefix, as in etcd://HOST:PORT/PREFIX")
             return len(copy.folder.known)
 
     return run_command(load)
+
+
+async def _initialize(copy: StateCopy) -> bool:
+    # A store that fails this read has not been changed.
+    await copy.store.read_change_log()
+    try:
+        return await copy.initialize()
+    except ServiceError as error:
+        if error.status and error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise
+        hint = "`meshd state save DIR` shows whether the store has it"
+        raise UnknownResult([Unknown(str(error), hint)], "the state may have been copied") from error
 
 
 def save_state(state: Path, store: Path, key: Path | ServiceAddress) -> int:
@@ -262,6 +276,8 @@ def run_command(command: Callable[[ProcessDependencies], Awaitable[T]]) -> T:
         error = expected_error(group)
         if error is None:
             raise
+        if isinstance(error, UnknownResult):
+            raise error from None
         raise StartError(
             str(error), exit_code=UNREACHABLE if isinstance(error, ServiceError) else CONFIG_EXIT_CODE
         ) from None

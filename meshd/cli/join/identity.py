@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from contextlib import closing
 
 import attrs
 
@@ -26,7 +26,8 @@ from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.cli.clients.control import unreachable_error
 from meshd.cli.clients.runner import run_async
 from meshd.disk import files
-from meshd.errors import StartError
+from meshd.errors import MeshdError, StartError
+from meshd.unknown import Unknown, UnknownResult
 
 
 def redeem_token(access: ControlAccess) -> Identity:
@@ -78,13 +79,26 @@ async def _redeem(access: ControlAccess) -> Identity:
         control = ControlClient(config, agent_deps, failover)
         enrolment = Enrolment(control, save=lambda _: None)
         channel = Channel(control, enrolment.channel_trust)
+        with closing(channel):
+            return await _join_any(enrolment, channel, failover)
+
+
+async def _join_any(enrolment: Enrolment, channel: Channel, failover: ControlPlaneFailover) -> Identity:
+    """Only the control plane that created the token knows it, and those that share its state."""
+    errors: list[MeshdError] = []
+    lost_response = ""
+    for _ in failover.addresses:
+        control_address = failover.current
         try:
-            for _ in failover.addresses[1:]:
-                # Only the control plane that created the token knows it, and those that share its state.
-                control_address = failover.current
-                with suppress(StartError, Unreachable):
-                    return await enrolment.join(channel)
-                failover.leave(control_address)
             return await enrolment.join(channel)
-        finally:
-            channel.close()
+        except (StartError, Unreachable) as error:
+            errors.append(error)
+            if channel.unanswered_path == "/v1/certificates":
+                lost_response = lost_response or str(error)
+        failover.leave(control_address)
+    if lost_response:
+        hint = "run the command again, and if the token is refused as used, create a new one"
+        raise UnknownResult(
+            [Unknown(lost_response, hint)], "the token may be used although this machine has not joined"
+        )
+    raise errors[-1]

@@ -201,3 +201,11 @@ def test_only_a_machine_without_a_control_plane_saves_only_settings(
     with suppress(StartError):
         machine.backup()
     assert machine.file.exists() == ("KUBECONFIG" in os.environ) == (has_systemd and state == "none" and not is_enabled)
+
+
+def test_a_machine_without_its_settings_does_not_replace_their_backup():
+    previous, empty = Backup(0, "1", settings={"etc/meshd/gateway.env": b"A=1"}), Backup(1, "1")
+    with pytest.raises(StartError, match="this machine has none"):
+        commands._check_replaceable("file", previous, empty, "", has_units=True)
+    commands._check_replaceable("file", empty, empty, "", has_units=True)
+    commands._check_replaceable("file", previous, previous, "", has_units=True)
