@@ -227,7 +227,7 @@ def test_tokens_and_bans_hold_for_all(sites: Sites) -> None:
         assert finished(one.home, "cert", "banned")[0] == 0
         until(lambda: "the shared state of the control planes cannot be" in finished(one.home, "ca", "show")[1])
         code, text = finished(one.home, "cert", "ban", "default/shop")
-        assert (code, "as soon as etcd responds" in text) == (69, True), text
+        assert (code, "as soon as etcd responds" in text) == (4, True), text
         server.start()
         until(lambda: "default/sa/shop" in finished(other.home, "cert", "banned")[1])
         assert other.ask(token)[0] == 403

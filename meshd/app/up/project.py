@@ -156,7 +156,18 @@ def _is_project(directory: Path) -> bool:
     """A Procfile alone is not enough, because deployed applications and the checkouts of pipelines have one, too."""
     if (directory / MARK).is_dir():
         return True
-    return (directory / STORE).is_dir() and any((directory / name).is_file() for name in PROCFILES)
+    if not any((directory / name).is_file() for name in PROCFILES):
+        return False
+    return (directory / STORE).is_dir() or _is_worktree_of_project(directory)
+
+
+def _is_worktree_of_project(directory: Path) -> bool:
+    """The file ``.git`` of a linked worktree has ``gitdir: MAIN/.git/worktrees/NAME`` (gitrepository-layout(5))."""
+    if not (directory / ".git").is_file():
+        return False
+    text = os.fsdecode(files.read(directory / ".git") or b"")
+    main, separator, _ = text.removeprefix("gitdir: ").rpartition("/.git/worktrees/")
+    return bool(separator) and os.path.isdir(directory / main / MARK)  # noqa: PTH112 - it raises nothing
 
 
 def _has_used_runtime(directory: Path, runtime: Path) -> bool:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterator
+from contextlib import contextmanager
 from http import HTTPStatus
 from typing import Final
 
 import attrs
 
 from meshd.cli.output import print_message
-from meshd.errors import MeshdError
+from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.clients.service import Service, ServiceError, UntrustedServerError, response_error_message
 from meshd.text import json_object
 from meshd.unknown import UNCERTAIN_CODE, Unknown, UnknownResult
@@ -29,6 +31,8 @@ CHANGES: Final = {
     "quotas/reset": "quota",
 }
 """The paths whose POST changes a mesh, each with the command that shows the result."""
+UNCERTAIN_CODES: Final = (UNCERTAIN_CODE, "not_agreed", "incomplete")
+"""With these errors, the control plane has itself lost the response of its store, or of another control plane."""
 MAY_BE_MADE: Final = "the change may have been made"
 DEFAULT_PORT_SUFFIX: Final = ":15012"
 MAX_REASON_LENGTH: Final = 4000
@@ -73,7 +77,7 @@ def is_outcome_lost(error: MeshdError) -> bool:
     if not isinstance(error, ServiceError) or error.unsent or isinstance(error, UntrustedServerError):
         return False
     code = (json_object(error.body) or {}).get("code")
-    if code == UNCERTAIN_CODE:
+    if code in UNCERTAIN_CODES:
         return True
     if HTTPStatus.BAD_REQUEST <= error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
         return False
@@ -94,3 +98,14 @@ def lost_change_error(service: Service, path: str, error: MeshdError) -> Unknown
 def unconfirmed_change(reason: str, hint: str) -> UnknownResult:
     """The error for a change that was sent, and that nobody has confirmed."""
     return UnknownResult([Unknown(reason, hint)], MAY_BE_MADE)
+
+
+@contextmanager
+def after_change(is_made: bool, consequence: str) -> Iterator[None]:
+    """For the requests that follow a change. The exit code 69 would say that the command has done nothing."""
+    try:
+        yield
+    except StartError as error:
+        if not is_made or error.exit_code != UNREACHABLE:
+            raise
+        raise UnknownResult([Unknown(str(error), "repeat the command")], consequence) from error

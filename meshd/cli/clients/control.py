@@ -173,6 +173,8 @@ def project_error(place: Place) -> ControlPlaneNotFound:
     alternative = "name another mesh with --control HOST"
     if (own := discovery.find_running(os.environ)) is not None:
         alternative = f"add {changes.control_flag(own.url)} for your other control plane"
+    elif (demo := discovery.find(discovery.runtime_directory(os.environ) / DEMO_LINK)) is not None:
+        alternative = f"add {changes.control_flag(demo.url)} for the demo"
     elif (login := find_login()) is not None:
         alternative = f"add {changes.control_flag(login.url)} for the mesh of your last login"
     elif belongs_to_systemd():

@@ -15,6 +15,7 @@ from meshd.certs.acme.records import WAITING
 from meshd.certs.local.names import is_own_machine
 from meshd.certs.local.trust import LOCAL_ISSUER
 from meshd.cli.cert.acme import error_explanation, list_control_certificates, trust_instructions, wait_for_orders
+from meshd.cli.clients.changes import after_change
 from meshd.cli.clock import wall_clock
 from meshd.cli.config.client import findings_of, send_request, wait_for_version
 from meshd.cli.config.output import NOT_DONE, finish_change, print_rejection, send_change, show_findings
@@ -146,7 +147,8 @@ class Change:
             if not (request.texts or request.objects):
                 continue
             sent = attrs.evolve(request, dry_run=self.dry_run, force=self.planner.force, since=version)
-            response = send_change(self.control, path, sent)
+            with after_change(version != self.version, "a part of the change is made"):
+                response = send_change(self.control, path, sent)
             version = response.version
             self._show(plan, request, response)
         for note in plan.notes:

@@ -153,6 +153,7 @@ def publish(
 
     Example: meshd publish shop shop.example.com --password admin --password-path /admin
     """
+    from meshd.cli.clients.changes import after_change
     from meshd.cli.publish import client, plan
 
     if not site:
@@ -176,7 +177,9 @@ def publish(
         password = client.read_site_password(password_flags.password, password_flags.password_path or (), parsed)
         planned = change.planner.publish(parsed, destination, password, options)
     version = change.send(change.planner.check_protection(planned))
-    if not client.report(change, planned, destination, version if wait else "", timeout):
+    with after_change(not dry_run, "the site is stored"):
+        works = client.report(change, planned, destination, version if wait else "", timeout)
+    if not works:
         raise typer.Exit(NOT_DONE)
 
 

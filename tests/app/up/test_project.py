@@ -74,6 +74,16 @@ def test_a_new_checkout_is_a_project_only_with_resources(tmp_path, monkeypatch):
     assert find_project(environ) is None
 
 
+def test_a_worktree_of_a_project_is_one(tmp_path, shop, environ, monkeypatch):
+    (tmp_path / "branch").mkdir()
+    (tmp_path / "branch/Procfile").touch()
+    (tmp_path / "branch/.git").write_text(f"gitdir: {shop}/.git/worktrees/branch\n")
+    monkeypatch.chdir(tmp_path / "branch")
+    assert find_project(environ).directory == tmp_path / "branch"
+    shutil.rmtree(shop)
+    assert find_project(environ) is None
+
+
 def test_the_variable_names_a_mesh_unless_the_project_has_run_with_it(tmp_path, shop, environ):
     assert find_control(ControlAccess(), environ, float) is None
     other = {"MESHD_RUNTIME_DIR": str(publish_control_plane(tmp_path / "other"))}

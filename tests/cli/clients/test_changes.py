@@ -47,11 +47,19 @@ def response(status, code=""):
         (response(403), False),
         (response(500), True),
         (response(503, "not_ready"), False),
+        (response(503, "not_agreed"), True),
         (response(504), True),
     ],
 )
 def test_which_failures_may_follow_the_change(error, is_lost):
     assert changes.is_outcome_lost(error) == is_lost
+
+
+@pytest.mark.parametrize(("is_made", "exit_code"), [(True, 4), (False, 69)])
+def test_a_control_plane_that_stops_between_two_requests(is_made, exit_code):
+    with pytest.raises(StartError) as raised, changes.after_change(is_made, "the site is stored"):
+        control.resolve_control_plane("", fallback_hint="")
+    assert raised.value.exit_code == exit_code
 
 
 def test_a_command_keeps_its_mesh_when_the_control_plane_stops(tmp_path):

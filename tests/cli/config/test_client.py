@@ -2,37 +2,13 @@
 
 from __future__ import annotations
 
-from typing import NoReturn
-
 import pytest
 
 from meshd.cli.config import client
 from meshd.cli.config.client import read_selector
-from meshd.errors import ConfigError, StartError
-from meshd.net.clients.service import Service, ServiceError
+from meshd.errors import ConfigError
+from meshd.net.clients.service import Service
 from meshd.protocol.messages.operator import ChangeRequest, ChangeResponse, SentText
-
-
-@pytest.mark.parametrize(
-    ("question", "error", "unsure"),
-    [
-        ("apply", ServiceError("it", "does not respond"), True),
-        ("apply", ServiceError("it", "does not respond", unsent=True), False),
-        ("apply", ServiceError("it", "responded with status 503", status=503), False),
-        ("objects", ServiceError("it", "does not respond"), False),
-    ],
-)
-def test_a_change_without_an_answer_may_have_been_made(
-    question: str, error: ServiceError, unsure: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def ask(*_: object, **__: object) -> NoReturn:
-        raise StartError(str(error), exit_code=69) from error
-
-    monkeypatch.setattr(client, "resolve_control_plane", lambda *_, **__: Service("it", "http://127.0.0.1:1"))
-    monkeypatch.setattr(client, "query_control_plane", ask)
-    with pytest.raises(StartError) as raised:
-        client.send_request("", ChangeResponse, question)
-    assert ("check with `meshd history`" in str(raised.value), raised.value.exit_code) == (unsure, 69)
 
 
 def test_a_large_request_has_more_time(monkeypatch: pytest.MonkeyPatch) -> None:

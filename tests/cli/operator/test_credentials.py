@@ -61,7 +61,9 @@ def test_an_operators_day(short_path: Path) -> None:
         # Without a control plane of her own here it is the one that she has logged in to; a third machine has another
         # address for it than she has.
         code, text = finished(there, "token", "create", "greeter", "-o", "json")
-        assert (code, "https://127.0.0.1" in json.loads(text)["join"]) == (0, False), text
+        announcement, _, token = text.partition("\n")
+        assert (code, announcement) == (0, f"meshd: changing the mesh at {url}"), text
+        assert "https://127.0.0.1" not in json.loads(token)["join"]
         assert finished(here, "operator", "remove", "anna")[0] == 0
         assert finished(there, "logout")[0] == 0
         assert by_socket(here / ".local/state/meshd/control/control.sock") == {"name": "owner", "role": "admin"}
