@@ -256,7 +256,11 @@ def edit(
         if isinstance(error, RequestRejected):
             show_findings(error.findings)
         raise
-    path.unlink()
+    if all(change.action == "unchanged" for change in response.changes):
+        # The store keeps its own text of an equal resource, so new comments are only in this file.
+        print_message(f"your text is in {path}")
+    else:
+        path.unlink()
     finish_change(response, control, dry_run=False, wait=wait, timeout=timeout)
 
 
