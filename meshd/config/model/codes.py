@@ -93,11 +93,11 @@ NOT_ANALYZED: Final = Code(
     "MD0190",
     "NotAnalyzed",
     Level.WARNING,
-    "`meshd analyze` skipped a Helm chart, a kustomization, a template, a hidden file or a file that SOPS has encrypted, "
-    "so its resources are not checked. The level "
+    "`meshd analyze` skipped a Helm chart, a kustomization, a template, a hidden file or an encrypted file, so its "
+    "resources are not checked. With `--against`, it is also a submodule or a file that Git cannot provide. The level "
     "is Error if the command names this directory itself, or if `--render` cannot render it. Without mesh configuration, "
     "the level is Info, or Warning for a directory that the command names.",
-    "Add --render for a chart or a kustomization. Otherwise render or decrypt the file, and pipe it to `meshd analyze -`.",
+    "Follow the message. If another step checks this input, accept it with -S MD0190.",
 )
 
 CONFIG_CODES: Final = (
