@@ -11,7 +11,7 @@ from tests.support.builders.resources import resource
 
 
 def valid_files(trial):
-    trial.judge("analyze", write(trial.home / "files", SHOP), says="No problems")
+    trial.judge("analyze", write(trial.home / "files", SHOP), says="in 3 documents of 3 files")
 
 
 def route_to_an_absent_port(trial):
