@@ -59,7 +59,9 @@ def test_an_upgrade_and_a_rollback_keep_the_state_and_lose_no_request(node):
         wait_versions(node, __version__, LAST_VERSION, __version__)
         check()
         node.run(blocks("operate", "Upgrade")[2])
-        wait_mesh(node)
+        # The pods of the aborted v2 stay unready, so its Deployment does not replace them.
+        node.run("kubectl -n shop delete pods -l version=v2")
+        node.until("kubectl -n shop rollout status deployment/reviews-v1 deployment/reviews-v3")
         wait_versions(node, __version__, __version__)
         check()
         assert root_hash(node) == root
