@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cached_property
 from typing import Final, NamedTuple
 
 import attrs
@@ -220,6 +221,11 @@ class _Judge:
     """The number of all calls that the change may affect."""
     are_invented: bool
 
+    @cached_property
+    def _secret_names(self) -> frozenset[str]:
+        sides = (self.search.before, self.search.after)
+        return secret_names_of(*(rule for side in sides for rule in comparing_rules(side.config.mesh)))
+
     def add(self, calls: RecordedCalls) -> None:
         """Add the findings about the calls of one kind."""
         try:
@@ -283,8 +289,7 @@ class _Judge:
         request = requests[0]
         other = min(others, key=lambda each: len(_different_parts(request, each)))
         parts = _different_parts(request, other)
-        sides = (self.search.before, self.search.after)
-        secrets = secret_names_of(*(rule for side in sides for rule in comparing_rules(side.config.mesh)))
+        secrets = self._secret_names
         present = [_value_text(each, request, secrets) for each in parts if request.values.get(each) is not None]
         if present:
             return parts, f"with {' and '.join(present)}"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import product
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
@@ -86,14 +86,10 @@ class _Rules:
     changes_requests: bool
 
     @classmethod
-    def of(cls, hop: Hop, listener: Listener | None, chain: FilterChain | None) -> _Rules:
+    def of(cls, hop: Hop, routes: Sequence[Route], route: Route | None) -> _Rules:
         assert hop.snapshot is not None
-        decision, taken = hop.decision, hop.decision.route
-        tables = (each for each in hop.snapshot.route_tables if each.name == decision.route_config)
-        hosts = (host for table in tables for host in table.virtual_hosts if host.name == decision.virtual_host)
-        routes = [route for host in hosts for route in host.routes]
-        key = taken and (taken.name, taken.resource, taken.rule)
-        route = next((each for each in routes if (each.name, each.origin.resource, each.origin.rule) == key), None)
+        listener = find_listener(hop.snapshot, hop.view.mode, hop.call)
+        chain = select_chain(listener, connection_facts(hop.call)) if listener is not None else None
         manager = chain.http if chain is not None else None
         listed = (*(chain.filters if chain else ()), *(manager.filters if manager else ()))
         filters = tuple(_active_filters((*listed, *(route.filters if route else ())), route))
@@ -113,6 +109,17 @@ class _Rules:
             any(isinstance(each, TokenRules | TokenRequirements) for each in filters),
             any(map(changes_requests, header_rules)),
         )
+
+
+def _routes_at(hop: Hop) -> tuple[Sequence[Route], Route | None]:
+    """The routes of a call's virtual host, and the one that it takes."""
+    assert hop.snapshot is not None
+    decision, taken = hop.decision, hop.decision.route
+    tables = (each for each in hop.snapshot.route_tables if each.name == decision.route_config)
+    hosts = (host for table in tables for host in table.virtual_hosts if host.name == decision.virtual_host)
+    routes = next((host.routes for host in hosts), ())
+    key = taken and (taken.name, taken.resource, taken.rule)
+    return routes, next((each for each in routes if (each.name, each.origin.resource, each.origin.rule) == key), None)
 
 
 def _active_filters(filters: Iterable[FilterSpec], route: Route | None) -> Iterator[FilterSpec]:
@@ -290,14 +297,12 @@ class VariantSearch:
         return self._choices[arrival]
 
     def _arrival(self, hop: Hop, request: PossibleRequest) -> _Arrival:
-        assert hop.snapshot is not None
-        call, decision = hop.call, hop.decision
-        route = decision.route
-        key = (id(hop.snapshot), hop.view.mode, decision.listener, connection_facts(call), decision.virtual_host, route)
+        call = hop.call
+        routes, route = _routes_at(hop)
+        chain_key = (id(hop.snapshot), hop.view.mode, hop.decision.listener, connection_facts(call))
+        key = (*chain_key, hop.decision.virtual_host, route and (route.filters, route.variants))
         if key not in self._rules:
-            listener = find_listener(hop.snapshot, hop.view.mode, call)
-            chain = select_chain(listener, connection_facts(call)) if listener is not None else None
-            self._rules[key] = hop, _Rules.of(hop, listener, chain)
+            self._rules[key] = hop, _Rules.of(hop, routes, route)
         sent, received = dict(request.options.headers), dict(call.headers)
         changed = ((name, received.get(name)) for name in {*sent, *received} if sent.get(name) != received.get(name))
         is_chosen = call.tls is Tls.TLS or (call.tls is Tls.PLAINTEXT and call.protocol is Protocol.TCP)
@@ -316,7 +321,7 @@ class VariantSearch:
     def _caller_labels(self, kind: CallKind) -> list[Value]:
         """The record has the identity of a caller, which workloads with different labels may share."""
         services = (each.resource for side in (self.before, self.after) for each in side.config.mesh.virtual_services)
-        rules = (rule for each in services for rule in (*each.http, *each.tls, *each.tcp))
+        rules: Iterable[Any] = (rule for each in services for rule in (*each.http, *each.tls, *each.tcp))
         compared = [dict(match.sourceLabels) for rule in rules for match in rule.match if match.sourceLabels]
         if not compared or not kind.caller:
             return [None]
