@@ -28,6 +28,7 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import MESH, covers, overlaps, resolve
 from meshd.config.model.mesh import Mesh
+from meshd.config.model.providers import authorizer_of
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource, selector_labels
 from meshd.config.model.routing.rules import destination_hosts, gateways_of
@@ -414,12 +415,22 @@ def narrow_config(config: MeshConfiguration, callers: Callers, hosts: frozenset[
     """
     mesh = config.mesh
     rules = tuple(rule for rule in mesh.virtual_services if concerns_hosts(rule, hosts))
-    mesh = _with_services(attrs.evolve(mesh, virtual_services=rules), hosts.union(*map(destination_hosts, rules)))
+    needed = hosts.union(*map(destination_hosts, rules), _deciding_hosts(mesh))
+    mesh = _with_services(attrs.evolve(mesh, virtual_services=rules), needed)
     labels = _workload_labels(config, mesh.services)
     mesh = attrs.evolve(
         mesh, authorization_policies=tuple(each for each in mesh.authorization_policies if _may_apply(each, labels))
     )
     return CallConfiguration(config.with_mesh(mesh), callers)
+
+
+def _deciding_hosts(mesh: Mesh) -> Iterator[str]:
+    """The services that proxies ask about calls. Without them, a proxy would refuse these calls."""
+    for authorizer in filter(None, map(authorizer_of, mesh.config.extensionProviders)):
+        yield authorizer.service.rpartition("/")[2]
+    for each in mesh.extensions:
+        if each.kind == "RateLimit" and (service := each.resource.service) is not None:
+            yield resolve(service.host, each.namespace)
 
 
 def concerns_hosts(rule: NamedResource[VirtualService], hosts: frozenset[str]) -> bool:

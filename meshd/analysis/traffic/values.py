@@ -11,6 +11,7 @@ from enum import StrEnum
 from functools import cached_property, lru_cache
 from ipaddress import ip_address
 from itertools import accumulate, combinations, islice, product
+from os.path import commonprefix
 from typing import Final, NamedTuple
 
 import attrs
@@ -206,10 +207,11 @@ def _texts(matches: Sequence[StringMatch], recorded: Value) -> list[Value]:
     return [recorded or None]
 
 
-def _folded_forms(text: str) -> list[str]:
+@lru_cache(maxsize=4096)
+def _folded_forms(text: str) -> tuple[str, ...]:
     """Texts that a record shows as ``*``, and that equal, begin with or end with this one."""
     forms = (text, f"{text}0", f"0{text}", f"{text}000", f"{text}@q", f"q@{text}")
-    return [each for each in forms if fold_value(each) == PLACEHOLDER]
+    return tuple(each for each in forms if fold_value(each) == PLACEHOLDER)
 
 
 def _examples(matches: Sequence[StringMatch]) -> Iterator[str]:
@@ -233,7 +235,7 @@ def _examples_of(match: StringMatch) -> tuple[str, ...]:
     examples = [text + ending for ending in endings for text in texts]
     if match.kind is MatchKind.REGEX:
         examples += [text + text[-1:] * count for text in texts for count in (1, 40)]
-        matches = compile_any([match])
+        matches = _compiled(match)
         if not any(matches(each.encode()) for each in examples):
             raise ConfigError("meshd finds no text that matches a regular expression of the rules")
     return tuple(dict.fromkeys(examples))
@@ -255,18 +257,36 @@ def distinct_paths(folded: str, arrived: str, matches: tuple[StringMatch, ...]) 
         arrived: What ``plain_path(folded)`` has become when it reaches the proxy with these matches.
         matches: The conditions on paths.
     """
-    tests = [compile_any([each]) for each in matches]
     if folded == ANY_PATH:
         pairs = [(each, each) for each in ("/", "/other", *_examples(matches)) if each.startswith("/")]
     else:
         template = _with_placeholders(arrived, folded.count(PLACEHOLDER))
+        start = template.partition(PLACEHOLDER)[0].lower()
+        matches = tuple(each for each in matches if _may_begin_alike(start, _fixed_start(each)))
         fillings = dict.fromkeys(_fillings(template.split("/"), folded.count(PLACEHOLDER), matches))
         pairs = [(_filled(folded, each), _filled(template, each)) for each in fillings]
+    tests = list(map(_compiled, matches))
     by_results: dict[object, str] = {}
     for path, compared in pairs:
         if folded in {ANY_PATH, fold_path(path)}:
             by_results.setdefault(tuple(bool(test(compared.encode())) for test in tests), path)
     return tuple(by_results.values())
+
+
+@lru_cache(maxsize=4096)
+def _compiled(match: StringMatch) -> Callable[[bytes], object]:
+    return compile_any([match])
+
+
+@lru_cache(maxsize=4096)
+def _fixed_start(match: StringMatch) -> str:
+    """The text with which all matching examples begin, in lower case."""
+    examples = [each.lower() for each in _examples_of(match) if _compiled(match)(each.encode())]
+    return commonprefix(examples)
+
+
+def _may_begin_alike(first: str, second: str) -> bool:
+    return first.startswith(second) or second.startswith(first)
 
 
 def _with_placeholders(path: str, count: int) -> str:
@@ -292,7 +312,7 @@ def _fillings(template: Sequence[str], count: int, matches: Sequence[StringMatch
         padding = [""] * (len(template) - len(segments))
         for aligned in (segments + padding, (padding + segments)[-len(template) :]):
             forms = [_folded_forms(aligned[index]) for index in indexes]
-            forms = [[FOLDED_TEXT]] * (count - len(indexes)) + forms
+            forms = [(FOLDED_TEXT,)] * (count - len(indexes)) + forms
             yield tuple(next(iter(each), FOLDED_TEXT) for each in forms)
             for known, more in zip(options, forms, strict=True):
                 known.update(dict.fromkeys(more))

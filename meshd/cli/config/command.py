@@ -39,7 +39,7 @@ from meshd.cli.options.traffic import (
 from meshd.cli.output import OutputOption, cell, emit_data, print_message, table, terminal_width
 from meshd.errors import ConfigError, MeshdError, StartError
 from meshd.text import format_count, printable, similar_names
-from meshd.unknown import UnknownResult
+from meshd.unknown import Unknown, UnknownResult
 
 if TYPE_CHECKING:
     from meshd.protocol.messages.operator import ObjectRow, PastChange
@@ -176,7 +176,7 @@ def apply(
 
     Exit code 1: the control plane rejected the resources, --wait found that they are not in force, or --guard could
     not finish; 3: --traffic found calls that would fail, or --guard rolled the change back; 4: the result is unknown,
-    as when --guard sees too few calls; 65: the files have errors.
+    as when --traffic lacks a value or --guard sees too few calls; 65: the files have errors.
 
     Example: meshd apply -f routes.yaml --wait
     """
@@ -355,11 +355,11 @@ def diff(
 
     The control plane checks the files as for `meshd apply`, and the output says whether it would reject them.
 
-    Exit code 0: there are no differences; 1: there are some; more than 1: the comparison failed, for example because
-    a resource cannot be compared (2), the files have errors (65) or the control plane is unreachable (69).
+    Exit code 0: there are no differences; 1: there are some; 4: a resource cannot be compared; other codes: the
+    comparison failed, for example because the files have errors (65) or the control plane is unreachable (69).
 
     With --traffic, the output shows instead which recorded calls would have a different result. Exit code 3: calls that
-    succeed now would fail, or the evaluation timed out.
+    succeed now would fail; 4: they may fail, but the record cannot tell.
     """
     paths = shared.input_paths(file, more)
     if traffic or current or output != "table":
@@ -384,16 +384,16 @@ def diff(
     show_findings(findings)
     print_rejection(response.changes, findings)
     left_out = [change.problem for change in response.changes if change.problem and change.action == "unchanged"]
-    for problem in left_out[:MAX_LISTED_PROBLEMS]:
-        print_message(f"not compared: {printable(problem)}")
+    problems = [f"not compared: {printable(problem)}" for problem in left_out[:MAX_LISTED_PROBLEMS]]
     if len(left_out) > MAX_LISTED_PROBLEMS:
-        print_message(f"not compared: {format_count(len(left_out) - MAX_LISTED_PROBLEMS, 'more resource')}")
+        problems.append(f"not compared: {format_count(len(left_out) - MAX_LISTED_PROBLEMS, 'more resource')}")
     if different:
+        for problem in problems:
+            print_message(problem)
         print_message(f"compared with version {response.version}")
         raise typer.Exit(DIFF_FOUND)
-    if left_out:
-        # These resources may have changed.
-        raise typer.Exit(DIFF_FAILED)
+    if problems:
+        raise UnknownResult(Unknown(each, "correct the file, and compare again") for each in problems)
 
 
 MIN_LINE_WIDTH = 80

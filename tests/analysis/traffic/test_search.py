@@ -72,10 +72,11 @@ def tokens(*issuers: str, more: str = "") -> str:
 
 
 def authorizer(path: str) -> str:
-    providers = "extensionProviders: [{name: login, envoyExtAuthzHttp: {service: page, port: 80}}]"
-    providers = providers.replace("service: page, port: 80", f"service: {HOST}, port: 5432")
+    providers = "extensionProviders: [{name: login, envoyExtAuthzHttp: {service: login.example, port: 80}}]"
+    ports = "ports: [{number: 80, name: http, protocol: HTTP}]"
+    entry = resource("ServiceEntry", "login", f"{{hosts: [login.example], resolution: DNS, {ports}}}")
     mesh = f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: istio, namespace: istio-system}}\ndata: {{mesh: '{providers}'}}"
-    return joined(mesh, policy(f"[{operation('paths', path)}]", "CUSTOM, provider: {name: login}"))
+    return joined(mesh, entry, policy(f"[{operation('paths', path)}]", "CUSTOM, provider: {name: login}"))
 
 
 def at_door(text: str) -> str:

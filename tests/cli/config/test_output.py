@@ -177,7 +177,7 @@ def test_diff_never_succeeds_for_a_change_with_hidden_values(tmp_path: Path) -> 
             ("hushA, hushB", 0, ""),
             ("hushA, hushA", 1, "(hidden, changed)"),
             ("hushB, hushA", 1, "only hidden values differ"),
-            ("(hidden-value)", 2, "not compared"),
+            ("(hidden-value)", 4, "not compared"),
         ):
             file.write_text(policy.replace("KEYS", keys))
             code, text = finished(tmp_path, "diff", "-f", file.name)
