@@ -26,7 +26,7 @@ pytestmark = [
 
 ROUTE = """{hosts: ["*"], gateways: [door], http: [{retries: {attempts: 2, retryOn: 5xx},
   route: [{destination: {host: shop, port: {number: 80}}}]}]}"""
-KEYS = ingress_policy("AccessList", "keys", 'action: ALLOW, by: "request.headers[x-api-key]", entries: [abc]')
+ONLY_PUT = ingress_policy("AuthorizationPolicy", "door", "rules: [{to: [{operation: {methods: [PUT]}}]}]")
 
 
 def rate_limit(limit: str) -> str:
@@ -68,7 +68,7 @@ def test_a_bad_change_is_taken_back_or_reported(tmp_path: Path) -> None:
         load.wait_for(30)
 
         def is_reported() -> bool:
-            replayed = re.search(r"  (\d+) would get 403", apply(KEYS, "--dry-run")[1])
+            replayed = re.search(r"  (\d+) would get 403", apply(ONLY_PUT, "--dry-run")[1])
             return replayed is not None and int(replayed[1]) >= 30
 
         until(is_reported)
@@ -84,7 +84,7 @@ def test_a_bad_change_is_taken_back_or_reported(tmp_path: Path) -> None:
 
         def warning() -> str:
             # On a busy machine, the replay can exceed its time. The change must not be in force for the next try.
-            code, text = apply(KEYS)
+            code, text = apply(ONLY_PUT)
             assert code == 0, text
             if "would get 403" not in text:
                 assert finished(home, "rollback")[0] == 0
@@ -92,4 +92,4 @@ def test_a_bad_change_is_taken_back_or_reported(tmp_path: Path) -> None:
             return text
 
         assert f"meshd: to undo the change: meshd rollback {history[0]['version']}\n" in until(warning)
-        assert apply(KEYS, "--guard", "1s")[0] == 2
+        assert apply(ONLY_PUT, "--guard", "1s")[0] == 2

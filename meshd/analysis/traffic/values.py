@@ -282,7 +282,7 @@ def _compiled(match: StringMatch) -> Callable[[bytes], object]:
 def _fixed_start(match: StringMatch) -> str:
     """The text with which all matching examples begin, in lower case."""
     examples = [each.lower() for each in _examples_of(match) if _compiled(match)(each.encode())]
-    return commonprefix(examples)
+    return commonprefix(examples)  # noqa: RUF071 - the texts may end within a segment
 
 
 def _may_begin_alike(first: str, second: str) -> bool:

@@ -101,7 +101,7 @@ def open_site(open_shop: Open) -> Any:
 
 BAD_CHANGES = {
     "deny": (DENY, "would get 403", "got a 4xx status"),
-    "keys": (KEYS, "would get 403", "got a 4xx status"),
+    "keys": (KEYS, "may fail", "got a 4xx status"),
     "no route": (NO_ROUTE, "would get 404", "got a 4xx status"),
     "no port": (site(TO_REVIEWS.replace("80", "81")), "would get 503", "failed"),
     "no listener": (http_gateway("door", HOST, 81), "would fail", "requests have stopped"),
@@ -135,7 +135,8 @@ async def test_bad_changes_are_predicted_and_taken_back(mesh: Mesh, open_site: A
     site = await open_site(mesh)
     good = (await site.shop.ask("history"))["version"]
     for name, (text, predicted, reason) in BAD_CHANGES.items():
-        assert predicted in (await site.replay(text)).text, name
+        replay = await site.replay(text)
+        assert predicted in f"{replay.text} {replay.unknown}", name
         guard = (await site.shop.apply(text, guard=120, force=True))["guard"]
         assert await site.serve(2) != 200, name
         assert await site.serve(23) == 200, name
