@@ -44,6 +44,9 @@ async def skip(seconds: float) -> None:
 async def proxy(nursery: trio.Nursery) -> Proxy:
     """A sidecar that loads the keys of the issuer, which publishes ``OLD``."""
     proxy = await start_proxy(nursery, authentication(jwksUri="http://10.0.0.9/keys") + TOKEN_REQUIRED)
+    # The load at the start fails, so that the first token causes one.
+    await trio.testing.wait_all_tasks_blocked()
+    proxy.login.requests.clear()
     publish(proxy, OLD)
     return proxy
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
 import attrs
@@ -46,10 +46,12 @@ from meshd.protocol.messages.operator import (
     ObjectsRequest,
     ObjectsResponse,
     SentText,
+    WaitResponse,
 )
 from meshd.protocol.messages.problems import ApplicationFault
 from meshd.protocol.messages.proxy import NodesResponse
 from meshd.text import first_names, printable
+from meshd.unknown import Unknown, UnknownResult
 
 _SELECTOR = " ".join(map("=".join, INGRESS_SELECTOR.items()))
 _HOST_WITHOUT_ROUTES = "MD0041"
@@ -188,15 +190,17 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
         if not any(each.kind == "gateway" for each in nodes.nodes):
             print_message(_no_gateway(change))
         return True
-    problems = list(_gateway_problems(change, plan, version, timeout))
+    resources = _awaited_names(plan)
+    progress = wait_for_version(change.control, version, timeout, resources)
+    problems = list(_gateway_problems(change, plan, progress))
     has_own_port = site.server.port and not site.server.gateway
     if has_own_port and set(problems) - {_no_gateway(change)}:
         example = f"{'https' if site.https else 'http'}://{site.host}:PORT{site.path}"
         problems.append(f"if another program has port {site.port}, repeat this command with a free one: {example}")
     if site.https and not problems and site.server.files is None:
-        problems += _certificate_problems(change.control, site.host, timeout)
+        problems += _certificate_problems(change.control, site.host, timeout, resources)
         if plan.alias:
-            problems += _certificate_problems(change.control, plan.alias, timeout)
+            problems += _certificate_problems(change.control, plan.alias, timeout, resources)
         _print_trust(change.control, site.host)
     nodes = send_request(change.control, NodesResponse, "nodes")
     if site.server.files is not None and not problems:
@@ -207,6 +211,7 @@ def report(change: Change, plan: Plan, destination: Destination, version: str, t
     url = site_url(site, listen_ports_of(nodes))
     if is_own_machine(site.host):
         print_message(f"{site.host} responds only to clients of the gateway's machine")
+    _check_no_proxy_missing(progress, url, problems)
     print_message(f"{url} is published, but does not work yet" if problems else f"{url} is published")
     return not problems
 
@@ -233,23 +238,39 @@ def _no_gateway(change: Change) -> str:
     return f"no gateway with the label {_SELECTOR} is connected: {gateway_hint(change.planner.rows)}"
 
 
-def _gateway_problems(change: Change, plan: Plan, version: str, timeout: float) -> Iterator[str]:
+def _written_names(plan: Plan) -> set[str]:
+    return {"{} {namespace}/{name}".format(each["kind"], **each["metadata"]) for each in plan.writes}
+
+
+def _awaited_names(plan: Plan) -> set[str]:
+    """The certificate of a new Gateway has its own wait, with its own messages."""
+    return {name for name in _written_names(plan) if not name.startswith("Gateway ")}
+
+
+def _check_no_proxy_missing(progress: WaitResponse, url: str, problems: Collection[str]) -> None:
+    """A known problem wins over a proxy that may still run without the site."""
+    reasons = [Unknown(printable(f"{part.proxy}: {part.problem}"), printable(part.hint)) for part in progress.missing]
+    if reasons and not problems:
+        raise UnknownResult(reasons, f"{url} is published")
+
+
+def _gateway_problems(change: Change, plan: Plan, progress: WaitResponse) -> Iterator[str]:
     control = change.control
-    waiting = wait_for_version(control, version, timeout).waiting
     nodes = send_request(control, NodesResponse, "nodes")
     if any(each.endswith(f": {_SELECTOR}") for each in nodes.unserved):
         yield _no_gateway(change)
     gateways = {f"{each.name}.{each.namespace}" for each in nodes.nodes if each.kind == "gateway"}
-    for each in waiting:
+    for each in progress.waiting:
         if each.name in gateways:
             yield f"the gateway {each.name} does not run the change: {each.reason or each.status}"
-    names = {"{} {namespace}/{name}".format(each["kind"], **each["metadata"]) for each in plan.writes}
+    yield from (f"{part.proxy}: {part.problem}; {part.hint}" for part in progress.missing if part.is_certain)
+    names = _written_names(plan)
     for finding in send_request(control, tuple[FindingRow, ...], "findings?wait=1"):
         if finding.origin in names and finding.level == "Error":
             yield f"{finding.origin}: {finding.message}"
 
 
-def _certificate_problems(control: str, host: str, timeout: float) -> Iterator[str]:
+def _certificate_problems(control: str, host: str, timeout: float, resources: Collection[str]) -> Iterator[str]:
     def fetch() -> list[dict[str, str]]:
         return [row for row in list_control_certificates(control) if row["host"] == host]
 
@@ -258,7 +279,7 @@ def _certificate_problems(control: str, host: str, timeout: float) -> Iterator[s
     # The control plane needs a moment to notice that a gateway has a new host.
     rows = wait_for_orders(fetch, lambda row: row["state"] == WAITING, timeout)
     if any(row["expires"] for row in rows):
-        wait_for_version(control, "", timeout)
+        wait_for_version(control, "", timeout, resources)
     elif rows and rows[0]["error"]:
         retry = "" if rows[0]["issuer"] == LOCAL_ISSUER else "\n  -> `meshd cert retry` tries again now"
         yield f"there is no certificate for {error_explanation(rows[0])}{retry}"

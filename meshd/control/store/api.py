@@ -46,6 +46,7 @@ from meshd.protocol.messages.operator import (
     RejectedPart,
     RollbackRequest,
     WaitRequest,
+    WaitResponse,
 )
 from meshd.protocol.messages.proxy import read, write
 from meshd.unknown import UNCERTAIN_CODE
@@ -248,6 +249,10 @@ class ChangeApi:
         pending = self.changer.deps.pending()
         if not request.version and pending is not None and trio.current_time() >= started + MAX_WAIT:
             response = attrs.evolve(response, done=False)
+        return await self._with_problems(response, request)
+
+    async def _with_problems(self, response: WaitResponse, request: WaitRequest) -> WaitResponse:
+        """Add what is not in force, although the proxies may have confirmed the version."""
         errors = self.changer.deps.errors()
         # Neither the kept resources nor the errors that keep them may hide the others.
         causes = [str(error) for error in errors if error.code not in (KEPT_WITHOUT_FILE, HELD_BACK)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -16,7 +16,7 @@ from meshd.config.model.hosts import resolve
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.secrets import split_secret_name
 from meshd.config.yaml.document import Document
-from meshd.control.graph.builder import MINUTE, CallReports, Window, complete_window, report_lateness
+from meshd.control.graph.builder import MINUTE, Account, CallReports, Window, complete_window, report_lateness
 from meshd.control.peers.exchange import GRACE_PERIOD
 from meshd.control.peers.table import LOSS_TIMEOUT
 from meshd.control.publisher import Publisher
@@ -24,11 +24,12 @@ from meshd.control.registry.pods import is_injected
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.silent import SilentProxy
 from meshd.control.registry.status import Node, absence_reason, absent_agents, sync_status, workload_of
-from meshd.control.store.absent import EVERY_EFFECT, AbsentProxy, Effect, Life, may_carry_calls, traffic_of
+from meshd.control.store.absent import EVERY_EFFECT, NO_EFFECT, AbsentProxy, Effect, Life, may_carry_calls, traffic_of
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.control.store.changes import Change, ConfigurationHistory
 from meshd.control.store.plan import ChangeNotPossible
 from meshd.errors import ConnectionLost, ConnectionRefused, ProblemKind
+from meshd.grouping import grouped
 from meshd.net.abc import Network
 from meshd.net.address import Address
 from meshd.protocol.messages.operator import (
@@ -204,9 +205,15 @@ class RolloutWaiter:
         """Return what is missing although the connected proxies run a version."""
         parts = [*self._missing_certificates(version), *await self._absent_agents()]
         connected = self._connected_workloads()
-        for proxy in tuple(self._absent_proxies(connected)):
-            if len(parts) < MAX_LISTED_WAITING:
-                parts += await self._missing_at(proxy, has_replicas=proxy.workload in connected)
+        absent = tuple(self._absent_proxies(connected))
+        accounts = _by_participant(self.facts.graph.accounts if absent else ())
+        for proxy in absent:
+            if len(parts) >= MAX_LISTED_WAITING:
+                break
+            workload = proxy.workload
+            own = {*accounts.get(workload.id, ()), *accounts.get(workload.service, ())}
+            parts += await self._missing_at(proxy, own, has_replicas=workload in connected)
+            await trio.lowlevel.checkpoint()
         return tuple(parts[:MAX_LISTED_WAITING])
 
     def _missing_certificates(self, version: str) -> Iterator[MissingPart]:
@@ -246,13 +253,14 @@ class RolloutWaiter:
     def _absent_proxies(self, connected: Collection[GraphNode]) -> Iterator[AbsentProxy]:
         now, wall_time = trio.current_time(), self.facts.wall_clock()
         for node in self.nodes:
-            has_version = sync_status(node.status or PollStatus(), self.version_of(node)) == "SYNCED"
-            if self._is_absent(node) and not has_version and node.key not in self.nodes.remote_connected:
+            if not self._is_absent(node) or node.key in self.nodes.remote_connected:
+                continue
+            if sync_status(node.status or PollStatus(), self.version_of(node)) != "SYNCED":
                 yield _absent_node(node, node.last_seen, node.current_until(now, wall_time))
         for node in self.nodes.stranded():
             last_seen = wall_time - LOSS_TIMEOUT - GRACE_PERIOD
             yield _absent_node(node, last_seen, last_seen)
-        services = {each.service for each in connected} - self._hosts_with_subsets() if connected else set()
+        services = {each.service for each in connected} - self._hosts_with_subsets() - {""} if connected else set()
         for silent in self.nodes.silent:
             yield _absent_silent(
                 silent, has_replicas=silent.workload in connected or silent.workload.service in services
@@ -263,22 +271,23 @@ class RolloutWaiter:
         rules = (each for each in self.changer.deps.documents() if isinstance(each.resource, DestinationRule))
         return {resolve(each.resource.host, each.namespace) for each in rules if each.resource.subsets}
 
-    async def _missing_at(self, proxy: AbsentProxy, *, has_replicas: bool) -> list[MissingPart]:
+    async def _missing_at(
+        self, proxy: AbsentProxy, accounts: Collection[Account], *, has_replicas: bool
+    ) -> list[MissingPart]:
         changed = await self._changed_since(proxy.current_until)
-        if not changed:
+        effects = [(name, self._effect(document, proxy)) for name, document in changed]
+        if all(effect == NO_EFFECT for _, effect in effects):
             return []
         now, graph = self.facts.wall_clock(), self.facts.graph
         lateness = report_lateness(len(self.nodes.local_and_remote), is_relayed=bool(self.nodes.remote))
         # The calls around its last contact may be in reports that are no longer sent.
         since_contact = complete_window(now, MINUTE, lateness if has_replicas else 0.0, proxy.last_seen + lateness)
-        traffic = traffic_of(proxy.workload, graph.accounts, since_contact, _recent_window(now))
+        traffic = traffic_of(proxy.workload, accounts, since_contact, _recent_window(now))
         services = {graph.nodes[name].service for name in traffic.called_hosts if name in graph.nodes}
         traffic = attrs.evolve(traffic, called_hosts=traffic.called_hosts | services)
         life = await self._life_of(proxy)
         resources = {
-            name
-            for name, document in changed
-            if may_carry_calls(proxy, self._effect(document, proxy), traffic, life, has_replicas=has_replicas)
+            name for name, effect in effects if may_carry_calls(proxy, effect, traffic, life, has_replicas=has_replicas)
         }
         if not resources:
             return []
@@ -327,6 +336,13 @@ class RolloutWaiter:
             return [(name, None) for change in history.changes[:count] for _, name in change.objects]
         versions = ((step.key, each) for step in steps for each in (step.before, step.after))
         return [(str(key), each.entry.document) for key, each in versions if each and each.entry.document]
+
+
+def _by_participant(accounts: Iterable[Account]) -> Mapping[str, Sequence[Account]]:
+    """Return the accounts of each workload and of each service."""
+    return grouped(
+        (name, each) for each in accounts for name in (each.key.source, each.key.target, each.key.service) if name
+    )
 
 
 def _recent_window(now: float) -> Window:

@@ -129,6 +129,8 @@ class KeySource:
                 self._is_preloading = False
             if not self.keys:
                 await trio.sleep(RETRY_BACKOFF.bound(attempt))
+            if self._loaded is not None:
+                await self._loaded.wait()
             if self.keys:
                 return
 
