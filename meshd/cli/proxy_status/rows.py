@@ -14,8 +14,8 @@ from meshd.protocol.messages.proxy import NodesResponse
 from meshd.text import similar_names
 from meshd.unknown import Unknown, UnknownResult
 
-LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
-"""Seconds. The control plane has this data in memory, so it hangs if it needs longer."""
+LIMITS = attrs.evolve(CONTROL_LIMITS, answer=7.0, total=7.0)
+"""Seconds. The control plane has this data in memory, and waits 5 seconds for other control planes."""
 
 
 class ProxyRows(NamedTuple):
