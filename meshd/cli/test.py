@@ -15,7 +15,6 @@ import typer
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.output import OutputOption, emit_data, print_message
-from meshd.cli.replaced import keep_replaced
 from meshd.errors import UNUSABLE
 from meshd.unknown import UnknownResult
 
@@ -206,6 +205,8 @@ JUNIT_MARK = b'<testsuites name="meshd test"'
 
 
 def _write_junit(file: Path, text: str) -> None:
+    from meshd.cli.replaced import keep_replaced
+
     try:
         if file.is_file() and JUNIT_MARK not in file.read_bytes():
             keep_replaced(file.parent, {file.name: text.encode()})

@@ -15,6 +15,7 @@ import attrs
 from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.endpoints import ENDPOINT_KINDS
 from meshd.config.model.findings import COPIES_KEPT, Finding
+from meshd.config.yaml.document import Origin
 from meshd.control.store.changes import Change, ConfigurationHistory
 from meshd.control.store.plan import APPLIED_PREFIX, NotWritable, digest_of
 from meshd.disk.copies import keep_copies
@@ -55,7 +56,8 @@ class ReplacedFiles:
         except DirectoryError as error:
             raise NotWritable(f"nothing was changed, because no copy of {names} can be kept: {error}") from error
         log.info("files of the store were copied before a change", extra={"files": names, "directory": str(copies)})
-        self.notes = (Finding(COPIES_KEPT, Level.INFO, f"the previous content of {names} is in {copies}"),)
+        message = f"the previous content of {names} is in {copies}"
+        self.notes = (Finding(COPIES_KEPT, Level.INFO, message, origin=Origin(min(by_hand))),)
 
 
 def _is_applied(name: str, text: bytes, applied: list[Change]) -> bool:

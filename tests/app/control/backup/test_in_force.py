@@ -21,7 +21,7 @@ from meshd.control.sources.reader import FileReader
 from meshd.disk.locks import acquire_lock
 from meshd.errors import ConfigError
 from meshd.unknown import UnknownResult
-from tests.app.control.backup.test_restore import install
+from tests.support.builders.installations import install
 from tests.support.builders.resources import resource
 from tests.support.fakes.process import memory_dependencies
 

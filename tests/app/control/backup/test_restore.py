@@ -8,7 +8,7 @@ import io
 import os
 import tarfile
 from contextlib import contextmanager
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -27,33 +27,16 @@ from meshd.app.control.backup.restore import REPLACEABLE_PARTS, Restore, Restore
 from meshd.app.control.backup.state import DirectoryState, _is_compared
 from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
 from meshd.app.control.replication import run_command
-from meshd.certs.x509.ca_keys import make_root
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError, MeshdError, StartError
+from tests.support.builders.installations import ca_files, install
 from tests.support.fakes.disk import disk_full, record_flushes
 from tests.support.fakes.etcd import FakeEtcd
 from tests.support.fakes.process import memory_dependencies
 from tests.support.system.programs import needs_linux
 
 CONTROL_ENV = "etc/meshd/control.env"
-
-
-@cache
-def ca_files(name):
-    root = make_root(name, 1_700_000_000)
-    certificate = root.certificate_pem.encode()
-    return {"ca/key.pem": root.key_pem.encode(), "ca/root.pem": certificate, "signing-root.pem": certificate}
-
-
-def install(root, ca="", files=()):
-    """A machine with systemd below a directory."""
-    state = {f"var/control/{name}": data for name, data in ca_files(ca).items()} if ca else {}
-    (root / "etc/meshd/store").mkdir(parents=True)
-    for name, data in {**state, **dict(files)}.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_bytes(data)
-    return Installation(root / "var/control", Location(root / "etc/meshd/store"), root)
 
 
 def backup_of(installation):
