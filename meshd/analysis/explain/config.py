@@ -196,6 +196,8 @@ class MeshConfiguration:
     """Banned identities, with the reason."""
     aliases: Mapping[ProxyAttributes, tuple[str, ...]] = attrs.field(factory=dict, kw_only=True)
     """The other names of the running proxies: their services, and their names in `meshd proxy-status`."""
+    former_proxies: Mapping[ProxyAttributes, tuple[str, ...]] = attrs.field(factory=dict, kw_only=True)
+    """The proxies that have stopped, with their other names."""
     places: ResourcePositions = attrs.field(init=False)
     _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
     _snapshots: dict[ProxyAttributes, Snapshot] = attrs.field(factory=dict, init=False)

@@ -309,10 +309,15 @@ def _sender_proxies(config: MeshConfiguration, request: ExplainRequest) -> list[
         return _caller_proxies(config, request, named)
     if not _needs_known_names(config, request):
         return [_assumed_sender(request, callers)]
+    former = [Caller(proxy, proxy.service_account, names) for proxy, names in config.former_proxies.items()]
+    if named := named_callers(config, former, request.sender, request.namespace):
+        note = "its proxy has stopped, so this uses its last labels and identity"
+        return [_with_note(proxy, note) for proxy in _caller_proxies(config, request, named)]
     if _find_gateway(config, request.sender) is not None:
         return _gateway_proxies(config, attrs.evolve(request, sender="", through=request.sender))
     place = f" in namespace {request.namespace!r}" if request.namespace else ""
-    raise _unknown_name(f"the mesh has no caller {request.sender!r}{place}", similar_callers(callers, request.sender))
+    similar = similar_callers((*callers, *former), request.sender)
+    raise _unknown_name(f"the mesh has no caller {request.sender!r}{place}", similar)
 
 
 def _assumed_sender(request: ExplainRequest, callers: Sequence[Caller]) -> DecidingProxy:

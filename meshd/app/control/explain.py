@@ -94,6 +94,7 @@ class Explainer:
     """Returns why instances of a service do not work."""
     aliases: Callable[[], Mapping[ProxyAttributes, tuple[str, ...]]] = dict
     """Returns ``MeshConfiguration.aliases``."""
+    former_proxies: Callable[[], Mapping[ProxyAttributes, tuple[str, ...]]] = dict
     _config: MeshConfiguration | None = attrs.field(default=None, init=False)
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _evaluation_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
@@ -165,7 +166,7 @@ class Explainer:
             config = self._config = await self.work(partial(create, complete=True))
         config.proxies, config.ejecting_proxies = self.proxies(), self.ejecting_proxies()
         config.trust_domain, config.banned = self.trust_domain, self.banned()
-        config.aliases = self.aliases()
+        config.aliases, config.former_proxies = self.aliases(), self.former_proxies()
         return config
 
     async def _explain_calls(self, request: ExplainApiRequest) -> bytes:
@@ -221,6 +222,7 @@ def create_explainer(
         instances=partial(_instances_of, activity),
         faults=incidents.platforms.describe_faults,
         aliases=aliases,
+        former_proxies=lambda: dict(components.nodes.former.values()),
     )
 
 

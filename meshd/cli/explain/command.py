@@ -218,7 +218,8 @@ def explain(*, target: TargetFlags, source: SourceFlags, call: CallFlags, option
             from meshd.cli.explain.remote import fetch_explanations
 
             responses = fetch_explanations(url, requests, text_options)
-        is_refused, unknown = False, []
+        is_refused = False
+        unknown: list[Unknown] = []
         for number, response in enumerate(responses):
             reasons = response["explanation"].get("unknown", ())
             is_refused = is_refused or not (response["served"] or reasons)

@@ -61,6 +61,8 @@ handshake."""
 RECENTLY_GONE = 60.0
 """Seconds for which a policy may wait for its stopped proxy without a warning: twice the start period of a proxy."""
 _MAX_GONE = 4096
+MAX_FORMER = 1024
+"""The workloads whose last stopped proxy is remembered. Each needs about 1 KiB."""
 
 
 @attrs.frozen
@@ -128,6 +130,8 @@ class Nodes:
         self.remote_connected: Collection[NodeKey] = ()
         self.sites = sites or PublishedSites()
         self._gone: dict[NodeKey, tuple[float, ProxyAttributes]] = {}
+        self.former: dict[tuple[str, str], tuple[ProxyAttributes, tuple[str, ...]]] = {}
+        """The last proxy that has left, with its other names, by identity and workload. Jobs run only for a moment."""
         self.service_refusal: Callable[[str], str] = lambda _host: ""
         """Returns why the service with this host can have no sidecars; "" if it can."""
         self.on_leave: Callable[[NodeKey], None] = lambda _key: None
@@ -175,6 +179,8 @@ class Nodes:
         now = trio.current_time()
         self._gone.pop(node.key, None)
         self._gone[node.key] = now, node.scope
+        aliases = (node.key.name, node.workload.registration.service)
+        put_newest(self.former, (node.key.spiffe_id, node.scope.name), (node.scope, aliases), MAX_FORMER)
         while True:
             oldest, (left_at, _) = next(iter(self._gone.items()))
             if left_at > now - RECENTLY_GONE and len(self._gone) <= _MAX_GONE:

@@ -41,9 +41,10 @@ DENY = "{action: DENY, rules: [{from: [{source: {principals: [cluster.local/ns/d
 RUNNING_MESH = joined(DESCRIBED_MESH, resource("AuthorizationPolicy", "no-canary", DENY))
 
 
-def explain_running(aliases=ALIASES, url="http://reviews:9080/", **flags):
+def explain_running(aliases=ALIASES, url="http://reviews:9080/", former=(), **flags):
     mesh = MeshConfiguration.of(documents(RUNNING_MESH), complete=True)
     mesh.proxies, mesh.aliases = tuple(aliases), aliases
+    mesh.former_proxies = dict.fromkeys(former, ())
     return explain(mesh, ExplainRequest.of({"url": url, **{key.rstrip("_"): flags[key] for key in flags}}))
 
 
@@ -107,6 +108,11 @@ def test_a_running_mesh_refuses_a_name_that_it_does_not_know(flags, message: str
 
 def test_labels_describe_a_caller_that_does_not_run() -> None:
     assert explain_running(from_="default/new", labels=["app=new"]).result == "allow"
+
+
+def test_a_stopped_caller_counts_unless_another_runs_with_its_name() -> None:
+    assert explain_running({}, former=[SHOP_V2], from_="shop").result == "deny"
+    assert explain_running({SHOP_V1: ()}, former=[SHOP_V2], from_="shop").result == "allow"
 
 
 def test_a_name_of_several_namespaces_needs_one() -> None:
