@@ -223,7 +223,7 @@ def _check_parts_accepted(changes: Sequence[ObjectChange], response: WaitRespons
         text = printable(f"{part.proxy} {part.status}: {part.resource}: {part.problem}")
         if part.fails_wait or part.resource in changed:
             has_failed = True
-            print(text)
+            print(text, flush=True)
         else:
             print_message(f"warning: {text}")
     if has_failed:

@@ -311,12 +311,12 @@ async def test_a_guard_outlives_its_operator_and_a_restart(mesh: Mesh, open_site
     await mesh.control.restart()
     await mesh.sleep(5)
     state, reason = await site.state(guard)
-    assert (state, "the change stays in force" in reason) == ("failed", True)
+    assert (state, "the change stays in force" in reason) == ("uncertain", True)
     await mesh.sleep(620)
     await mesh.control.restart()
     await mesh.sleep(5)
     assert await site.lines("has failed") == [], "a guard ends only once"
-    assert [each["result"] for each in site.audit() if "result" in each] == ["taken_back", "failed"]
+    assert [each["result"] for each in site.audit() if "result" in each] == ["taken_back", "uncertain"]
 
     file.write_text(json.dumps({**json.loads(file.read_text()), "owner": "another:15012"}))
     await mesh.control.restart()
