@@ -15,6 +15,8 @@ import attrs
 
 from meshd.analysis.traffic.fields import ISSUER, SUBJECT
 from meshd.analysis.traffic.values import TOKEN, Condition, Part, Place, Value, exactly
+from meshd.config.model.mesh import Mesh
+from meshd.config.model.secrets import secret_at, value_of
 from meshd.policy.authz.rules import HEADER_KEY, compile_rule, compile_scope
 from meshd.protocol.snapshot import filters, rules
 from meshd.protocol.snapshot.claims import claim_path
@@ -43,6 +45,22 @@ _ANY_VALUE: Final = (StringMatch(MatchKind.NON_EMPTY),)
 _RATES: Final = "request rates"
 
 
+@attrs.frozen
+class _Secret:
+    """The passwords or list entries that a snapshot only names."""
+
+    name: str
+    attribute: str = ""
+
+    def entries(self, mesh: Mesh) -> list[object]:
+        secret = secret_at(mesh.secrets, self.name, "")
+        if secret is None:
+            return [self]
+        return [
+            (self.attribute, line) for line in value_of(secret, "entries" if self.attribute else "auth").splitlines()
+        ]
+
+
 @attrs.frozen(cache_hash=True)
 class Check:
     """A decision that meshd cannot repeat for a recorded call, such as that of an external authorizer."""
@@ -53,15 +71,26 @@ class Check:
     resource: str = attrs.field(default="", eq=False)
     limits: tuple[float, ...] = ()
     """Higher ones let more calls pass."""
-    accepted: frozenset[object] = frozenset()
+    accepted: frozenset[object] = attrs.field(default=frozenset(), repr=False)
     """More of them let more calls pass."""
+    refused: frozenset[object] = attrs.field(default=frozenset(), repr=False)
+
+    def with_entries(self, mesh: Mesh) -> Check:
+        """The check with the entries of its secrets in the place of their names."""
+        accepted, refused = (
+            frozenset(
+                entry for each in listed for entry in (each.entries(mesh) if isinstance(each, _Secret) else [each])
+            )
+            for listed in (self.accepted, self.refused)
+        )
+        return attrs.evolve(self, accepted=accepted, refused=refused)
 
     def follows_from(self, passed: Check) -> bool:
         """Whether each call that has passed another check passes this one."""
         if (self.needs, self.settings) != (passed.needs, passed.settings):
             return False
         has_room = all(new >= old for new, old in zip(self.limits, passed.limits, strict=True))
-        return has_room and self.accepted >= passed.accepted
+        return has_room and self.accepted >= passed.accepted and self.refused <= passed.refused
 
     def has_room_for(self, count: float) -> bool:
         """Whether it is a limit that so many calls cannot reach, even if they come at once."""
@@ -287,7 +316,8 @@ def _program_choices(specification: filters.FilterSpec) -> Iterator[Choice]:
         clauses = _policy_clauses(specification.policies, http=True, denies=True)
         yield _always(check) if specification.resource else (Branch(clauses, (check,)),)
     elif isinstance(specification, filters.Password):
-        check = Check("the passwords of callers", (specification.secret, specification.file), specification.resource)
+        users = frozenset([specification.file or _Secret(specification.secret)])
+        check = Check("the passwords of callers", (), specification.resource, accepted=users)
         yield _if(_HAS_PASSWORD, checks=(check,))
     elif isinstance(specification, filters.Adapter):
         yield _always(_opaque("the decisions of its code", specification))
@@ -314,23 +344,25 @@ def _list_choices(lists: Sequence[filters.AccessList]) -> Iterator[Choice]:
         lines = (line.partition("#")[0].strip() for line in each.content.splitlines())
         entries = exactly(filter(None, (*each.entries, *lines)))
         clause = Clause((Condition(part, entries),)) if part else Clause((), partial(_is_caller_in, entries))
-        if any(_list_source(each)[1:]) and header and part:
-            yield _if(Condition(part, _ANY_VALUE))
+        sources = _list_sources(each)
+        has_key = [Condition(part, _ANY_VALUE)] if header and part else []
+        if sources:
+            checks = () if each.allows else (Check(needs, (), each.resource, refused=sources),)
+            yield _if(*has_key, checks=checks)
         if each.allows:
             listed.append(clause)
-            loaded += [each] if any(_list_source(each)[1:]) else []
-            continue
-        yield (Branch((clause,)),)
-        if any(_list_source(each)[1:]):
-            has_key = [Condition(part, _ANY_VALUE)] if header and part else []
-            yield _if(*has_key, checks=(Check(needs, _list_source(each), each.resource),))
-    sources = frozenset(map(_list_source, loaded))
-    yield Branch(tuple(listed)), Branch(checks=tuple(Check(needs, (), each.resource, (), sources) for each in loaded))
+            loaded += [each] if sources else []
+        else:
+            yield (Branch((clause,)),)
+    accepted = frozenset().union(*map(_list_sources, loaded))
+    yield Branch(tuple(listed)), Branch(checks=tuple(Check(needs, (), each.resource, (), accepted) for each in loaded))
 
 
-def _list_source(access_list: filters.AccessList) -> tuple[str, ...]:
-    """The attribute, and the places of the entries that only proxies read."""
-    return access_list.by, "" if access_list.content else access_list.file, access_list.url, access_list.secret
+def _list_sources(access_list: filters.AccessList) -> frozenset[object]:
+    """The places of the entries that an explanation does not read."""
+    places = filter(None, ("" if access_list.content else access_list.file, access_list.url))
+    secrets = [_Secret(access_list.secret, access_list.by)] if access_list.secret else []
+    return frozenset([*((access_list.by, each) for each in places), *secrets])
 
 
 def _is_caller_in(entries: Iterable[StringMatch], exchange: Exchange) -> bool:

@@ -247,11 +247,17 @@ class _Judge:
 
     def _is_at_stake(self, kind: CallKind) -> bool:
         """Whether the change concerns calls that cannot be evaluated."""
+        request = plain_request(kind)
         try:
-            self.search.before.outcome(kind, plain_request(kind))
+            before = self.search.before.outcome(kind, request)
         except ConfigError:
             return self.changed.targets(kind, self.search.before.config.mesh)
-        return True
+        try:
+            after = self.search.after.outcome(kind, request, self.search.before)
+        except ConfigError:
+            return True
+        is_targeted = self.changed.targets(kind, self.search.before.config.mesh)
+        return is_targeted or [each.snapshot for each in before.hops] != [each.snapshot for each in after.hops]
 
     def _add_unevaluated(self, calls: RecordedCalls, reason: str, *, matters: bool) -> None:
         self.findings.unevaluated.append((calls, reason))

@@ -91,8 +91,7 @@ class _Rules:
         listener = find_listener(hop.snapshot, hop.view.mode, hop.call)
         chain = select_chain(listener, connection_facts(hop.call)) if listener is not None else None
         manager = chain.http if chain is not None else None
-        listed = (*(chain.filters if chain else ()), *(manager.filters if manager else ()))
-        filters = tuple(_active_filters((*listed, *(route.filters if route else ())), route))
+        filters = tuple(_active_filters(chain, route))
         choices = [tuple(Branch((route_clause(each.match),)) for each in routes)]
         choices += filter_choices(filters, http=manager is not None)
         if chain is not None and chain.local_only is not None:
@@ -122,8 +121,9 @@ def _routes_at(hop: Hop) -> tuple[Sequence[Route], Route | None]:
     return routes, next((each for each in routes if (each.name, each.origin.resource, each.origin.rule) == key), None)
 
 
-def _active_filters(filters: Iterable[FilterSpec], route: Route | None) -> Iterator[FilterSpec]:
-    for each in filters:
+def _active_filters(chain: FilterChain | None, route: Route | None) -> Iterator[FilterSpec]:
+    holders = (chain, chain and chain.http, route)
+    for each in (specification for holder in holders if holder is not None for specification in holder.filters):
         if isinstance(each, InsertedFilter):
             key = dict(route.variants).get(each.name) if route is not None else None
             yield from next((variant.filters for variant in each.variants if variant.key == key), each.filters)
@@ -221,6 +221,7 @@ class VariantSearch:
     _rules: dict[object, tuple[Hop, _Rules]] = attrs.field(factory=dict, init=False)
     """The hop keeps its snapshot alive, whose ID is in the key."""
     _choices: dict[_Arrival, tuple[Choice, ...]] = attrs.field(factory=dict, init=False)
+    _complete_checks: dict[object, Check] = attrs.field(factory=dict, init=False)
 
     def variants(self, kind: CallKind) -> list[Variant]:
         """At least one request for each pair of results that the calls of a kind may have.
@@ -283,13 +284,21 @@ class VariantSearch:
             further = [side.outcome(kind, request, further=True) for side in sides]
             before, after = further if further[0].served == before.served else (before, after)
         old, new = ([self._arrival(hop, request) for hop in each.hops if hop.snapshot] for each in (before, after))
-        passed, needed = (self._checks(each, request.values) for each in (old, new))
+        passed, needed = self._checks(self.before, old, request.values), self._checks(self.after, new, request.values)
         new_checks = tuple(each for each in needed if not any(map(each.follows_from, passed)))
         return Variant(request, before, after, new_checks), old, new
 
-    def _checks(self, arrivals: Iterable[_Arrival], values: Mapping[Part, Value]) -> list[Check]:
+    def _checks(
+        self, side: CallConfiguration, arrivals: Iterable[_Arrival], values: Mapping[Part, Value]
+    ) -> list[Check]:
         choices = (choice for each in arrivals for choice in self._choices_at(each))
-        return [check for each in choices if any(branch.checks for branch in each) for check in checks_of(each, values)]
+        checks = [
+            check for each in choices if any(branch.checks for branch in each) for check in checks_of(each, values)
+        ]
+        for check in checks:
+            if (side, check, check.resource) not in self._complete_checks:
+                self._complete_checks[side, check, check.resource] = check.with_entries(side.config.mesh)
+        return [self._complete_checks[side, each, each.resource] for each in checks]
 
     def _choices_at(self, arrival: _Arrival) -> tuple[Choice, ...]:
         if arrival not in self._choices:

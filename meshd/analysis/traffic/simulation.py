@@ -7,7 +7,7 @@ original request. The gateway itself records that request.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final
 from zlib import crc32
@@ -15,7 +15,7 @@ from zlib import crc32
 import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of
-from meshd.analysis.explain.decision import SERVED_VERDICTS, Decision
+from meshd.analysis.explain.decision import SERVED_VERDICTS, Decision, DestinationShare
 from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses, is_gateway
 from meshd.analysis.explain.hops import Explanation, Hop, decide_hop, explain, trace_hops
 from meshd.analysis.explain.hosts import resolve_call_address
@@ -219,14 +219,7 @@ class CallConfiguration:
         # The calls to the other services of a split have their own kinds.
         shares = [each for each in shares if each.cluster.endswith(f"|{kind.service}")] or shares
         outcomes = [_outcome((hops[0], *hops_with(self._without_splits_to(each.cluster))[1:])) for each in shares]
-        all_hops = tuple(hop for each in outcomes for hop in each.hops)
-        served = next((each for each in outcomes if each.served), None)
-        if served is None:
-            return attrs.evolve(outcomes[0], hops=all_hops)
-        refused = [(share, each) for share, each in zip(shares, outcomes, strict=True) if not each.served]
-        failing = 100 * sum(share.percent for share, _ in refused) / sum(share.percent for share in shares)
-        rules = (*(rule for _, each in refused for rule in each.rules), *served.rules)
-        return attrs.evolve(served, failing=min(100.0, served.failing + failing), rules=rules, hops=all_hops)
+        return _outcome_of_split(shares, outcomes)
 
     def _without_splits_to(self, cluster: str) -> MeshConfiguration:
         """The configuration in which each split with this destination has no other one."""
@@ -324,6 +317,17 @@ def _without_splits(rule: NamedResource[VirtualService], host: str, subset: str)
     spec = rule.resource
     sections = {name: tuple(map(without_split, getattr(spec, name))) for name in ("http", "tls", "tcp")}
     return attrs.evolve(rule, resource=attrs.evolve(spec, **sections))
+
+
+def _outcome_of_split(shares: Sequence[DestinationShare], outcomes: Sequence[CallOutcome]) -> CallOutcome:
+    all_hops = tuple(hop for each in outcomes for hop in each.hops)
+    served = next((each for each in outcomes if each.served), None)
+    if served is None:
+        return attrs.evolve(outcomes[0], hops=all_hops)
+    refused = [(share, each) for share, each in zip(shares, outcomes, strict=True) if not each.served]
+    failing = 100 * sum(share.percent for share, _ in refused) / sum(share.percent for share in shares)
+    rules = (*(rule for _, each in refused for rule in each.rules), *served.rules)
+    return attrs.evolve(served, failing=min(100.0, served.failing + failing), rules=rules, hops=all_hops)
 
 
 def _options(request: PossibleRequest, *, is_tls: bool, has_host: bool) -> RequestOptions:

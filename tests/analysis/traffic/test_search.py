@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import random
 
 import attrs
@@ -84,6 +85,16 @@ def at_door(text: str) -> str:
     return joined(INGRESS, selected.replace("{name: reviews}", "{name: door, namespace: istio-system}"))
 
 
+def users(*names: str, resource_name: str = "reviews") -> str:
+    lines = [f"{name}:$2y$05${'a' * 21}e{'b' * 30}C" for name in names]
+    return own("Password", f"users: {lines}").replace("name: reviews", f"name: {resource_name}")
+
+
+def keys(action: str, *entries: str) -> str:
+    secret = f"apiVersion: v1\nkind: Secret\nmetadata: {{name: keys}}\nstringData: {{entries: {json.dumps(chr(10).join(entries))}}}"
+    return joined(secret, own("AccessList", f"action: {action}, by: 'request.headers[x-api-key]', secret: keys"))
+
+
 def limit(requests: int) -> str:
     return own("RateLimit", f"limits: [{{requests: {requests}, per: second}}]")
 
@@ -140,6 +151,12 @@ CASES = {
     "a password as before": (PASSWORD, joined(PASSWORD, routes(f"[{{timeout: 5s, {V1}}}]")), "passes"),
     "a password as before, and a denial": (PASSWORD, joined(PASSWORD, allow()), "fails"),
     "other passwords": (PASSWORD, PASSWORD.replace("users", "others"), "unknown"),
+    "a new user": (users("ann"), users("ann", "ben", resource_name="renamed"), "passes"),
+    "a removed user": (users("ann", "ben"), users("ann"), "unknown"),
+    "another allowed key": (keys("ALLOW", "a"), keys("ALLOW", "a", "b"), "passes"),
+    "a removed key": (keys("ALLOW", "a", "b"), keys("ALLOW", "a"), "unknown"),
+    "another denied key": (keys("DENY", "a"), keys("DENY", "a", "b"), "unknown"),
+    "a key that is no longer denied": (keys("DENY", "a", "b"), keys("DENY", "a"), "passes"),
     "a list": ("", own("AccessList", "action: DENY, entries: [10.0.0.0/8]"), "unknown"),
     "a shorter list": (own("AccessList", "action: DENY, entries: [10.0.0.1, 10.0.0.2]"), own("AccessList", "action: DENY, entries: [10.0.0.1]"), "passes"),
     "a list at a URL": ("", own("AccessList", "action: DENY, url: 'https://lists.example/a'"), "unknown"),

@@ -103,15 +103,17 @@ def propose(
     opened = [each for each in result.opened if each.kind.status not in {401, 429}]
     if kind == POLICIES and opened:
         notes.append(f"with the proposal, no policy refuses some calls that were refused: {calls_text(opened)}")
-    unknown = []
-    if unchecked := [each for each in result.unchecked if each.kind.status < 400 and not each.kind.refused]:
-        missing = f"the proposal is not tested with {calls_text(unchecked)}"
+    return attrs.evolve(draft, notes=tuple(notes), unknown=tuple(_untested(result.unchecked, simulation)))
+
+
+def _untested(calls: Sequence[RecordedCalls], simulation: Simulation) -> Iterator[Unknown]:
+    if successful := [each for each in calls if each.kind.status < 400 and not each.kind.refused]:
+        missing = f"the proposal is not tested with {calls_text(successful)}"
         if simulation.is_expired():
-            unknown.append(Unknown(f"{missing}: the time limit was reached", "name one service or namespace"))
+            yield Unknown(f"{missing}: the time limit was reached", "name one service or namespace")
         else:
             reason = "the configuration has too little data about them"
-            unknown.append(Unknown(f"{missing}: {reason}", "add their services, workloads and routes"))
-    return attrs.evolve(draft, notes=tuple(notes), unknown=tuple(unknown))
+            yield Unknown(f"{missing}: {reason}", "add their services, workloads and routes")
 
 
 def _draft_proposal(
