@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshd.certs.storage import Keystore
+from meshd.cli.cert.roots import local_mesh_roots
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
 from meshd.errors import StartError
@@ -114,6 +115,7 @@ def test_ban_and_unban_need_no_running_control_plane(home: Path) -> None:
     assert invoke("cert", "ban", "--node", "vm7").exit_code == 0
     assert authority.reload()
     assert authority.bundle.banned == f"{REVIEWS}\nserial ab12"
+    assert local_mesh_roots().banned == authority.bundle.banned
     rows = json.loads(invoke("cert", "banned", "-o", "json").stdout)
     assert [(row["kind"], row["name"]) for row in rows] == [
         ("identity", REVIEWS),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.cli.tap.text import Hop, request_details, sort_hops
-from meshd.cli.why.conclusion import find_conclusions
+from meshd.cli.why.conclusion import find_conclusions, has_gap
 from tests.support.builders.exchanges import finished, recorded
 
 RECORD = {**recorded(finished()), "detail": "via_upstream", "upstream_mtls": False, "service_time_ms": -1}
@@ -34,6 +34,12 @@ def conclude(*hops: Hop) -> str:
 def test_the_deepest_failure_also_with_different_clocks(skew: float) -> None:
     text = conclude(*call("web", "orders", 0, 100, status=500), *call("orders", "stock", 10, 50, skew, status=500))
     assert "sidecar default/stock, instance stock-1:80: its application responded with 500 after 38 ms" in text
+
+
+def test_a_path_has_a_gap_if_one_end_of_mutual_tls_has_no_record() -> None:
+    sender, receiver = call("web", "orders", 0, 100, upstream_mtls=True, mtls=True)
+    assert [has_gap(hops) for hops in ([sender, receiver], [sender], [receiver])] == [False, True, True]
+    assert not has_gap([hop("pay", "api.example", 10, 50)])
 
 
 def test_an_outside_server_that_refuses() -> None:
