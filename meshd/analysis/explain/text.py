@@ -214,10 +214,14 @@ def _deciding_step_index(decision: Decision) -> int:
     return max((index for index, step in enumerate(steps) if not step.matched), default=-1)
 
 
+def _mark(step: DecisionStep) -> str:
+    if step.is_uncertain:
+        return "?"
+    return "" if step.matched else "-"
+
+
 def _step_line(step: DecisionStep, *, deciding: bool, verbose: bool) -> Line:
-    mark = ">" if deciding else "" if step.matched else "-"
-    if step.is_uncertain and not deciding:
-        mark = "?"
+    mark = ">" if deciding else _mark(step)
     reason = printable(step.because)
     block = f" match {step.match}" if step.match > 0 else ""
     match step.at:
