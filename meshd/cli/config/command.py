@@ -79,7 +79,7 @@ def get(
 
     resources = find_resources(control, selection, namespace, selector, texts=output != "table")
     if not resources:
-        _check_namespace(control, namespace)
+        _note_unknown_namespace(control, namespace)
     for row in resources:
         if row.note:
             print_message(printable(f"{row.kind} {row.namespace}/{row.name}: {row.note}"))
@@ -97,7 +97,7 @@ def get(
         print_message("no resources found")
 
 
-def _check_namespace(control: str, namespace: str) -> None:
+def _note_unknown_namespace(control: str, namespace: str) -> None:
     """A mistyped namespace must not look like an empty one."""
     from meshd.cli.config.client import find_resources
 
@@ -107,7 +107,7 @@ def _check_namespace(control: str, namespace: str) -> None:
     namespaces = {row.name if row.kind == "Namespace" else row.namespace for row in rows}
     if namespace not in namespaces:
         suggestion = "".join(f"; did you mean {name}?" for name in similar_names(namespace, namespaces))
-        raise MeshdError(f"the mesh has nothing in the namespace {namespace!r}{suggestion}")
+        print_message(f"the mesh has nothing in the namespace {namespace!r}{suggestion}")
 
 
 def _resource_table(resources: tuple[ObjectRow, ...], *, one_kind: bool) -> str:

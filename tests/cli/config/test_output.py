@@ -83,7 +83,7 @@ def test_objects_are_edited_and_chosen_by_label(tmp_path: Path, monkeypatch: pyt
         assert "is defined in mine.yaml:1:1: edit it there" in finished(tmp_path, "edit", "vs", "default/mine")[1]
         assert finished(tmp_path, "get", "vs", "mien") == (1, 'meshd: there is no vs mien; did you mean "mine"?\n')
         code, text = finished(tmp_path, "get", "vs", "-n", "defalt")
-        assert (code, "did you mean default?" in text) == (1, True)
+        assert (code, "did you mean default?" in text) == (0, True)
         assert (
             "no vs mine in the namespace shop; it exists in default" in finished(tmp_path, "get", "vs", "shop/mine")[1]
         )
