@@ -38,14 +38,8 @@ from tests.support.system.programs import (
 
 pytestmark = [pytest.mark.slow, needs_linux]
 
-SERVICE = "---\napiVersion: v1\nkind: Service\nmetadata: {name: shop}\nspec: {ports: [{name: http, port: 80}]}\n"
 ENCODED = base64.b64encode(b"text").decode()
 TOKEN = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}, "data": {"token": ENCODED, "ca.crt": ENCODED}}
-FILES = {
-    "compose.yaml": "services: {web: {}}",
-    "operator.yaml": "apiVersion: install.istio.io/v1alpha1\nkind: IstioOperator\nspec: {}\n",
-    "secret.json": json.dumps(TOKEN),
-}
 SERVER = f"{sys.executable} {Path(__file__).parents[1] / 'app/up/server.py'} $PORT"
 IGNORES_SIGINT = """
 import pathlib, signal, time
@@ -53,10 +47,8 @@ signal.signal(signal.SIGINT, lambda *_: pathlib.Path("asked").touch())
 pathlib.Path("started").touch()
 time.sleep(600)
 """
-FAILING_HERE = {"cert local-ca": 1, "password": 2} | {
-    f"propose {what}": 65 for what in ("outlier-detection", "policies", "sidecars", "timeouts")
-}
-"""This mesh gives them nothing to show."""
+FAILING_HERE = {"cert local-ca": 1, "password": 2}
+"""There is no local CA, and no password on standard input."""
 FAILING_AT_START = {"capture node": 78, "state mirror": 65}
 """They need a Kubernetes node or cluster."""
 
@@ -79,26 +71,19 @@ READERS = {"closed": closed_pipe, "stalled": stalled_pipe}
 
 @pytest.fixture(scope="module")
 def mesh(tmp_path_factory):
-    """A control plane, a gateway that has served a request, and the input files of the commands."""
+    """A control plane, a gateway that has served a request, and the input file of a command."""
     home = tmp_path_factory.mktemp("mesh")
-    for name, text in FILES.items():
-        (home / name).write_text(text)
+    (home / "secret.json").write_text(json.dumps(TOKEN))
     with (
-        running_control(home, config=answering(8080) + SERVICE) as control,
+        running_control(home, config=answering(8080)) as control,
         running_forked(home, "gateway", "--port", "8080=127.0.0.1:0", *ONLY_ADMIN) as gateway,
         application() as app,
     ):
         status_and_text(f"http://127.0.0.1:{gateway_port(gateway)}/")
-        record = until(
-            lambda: re.search(r"^\{.*", finished_forked(home, "tap", "--since", "1m", "-o", "json")[1], re.MULTILINE)
-        )
-        (home / "root.pem").write_text(next((home / "state").rglob("root*.pem")).read_text())
         yield SimpleNamespace(
             home=home,
             api=control.wait_for(r"api=(\S+)")[1],
             ca_hash=ca_hash(control),
-            admin=gateway.wait_for(r"admin=(\S+)")[1],
-            request=json.loads(record[0])["id"],
             app=app.server_port,
         )
 

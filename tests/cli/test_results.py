@@ -1,18 +1,24 @@
 """Each command and console page has the results that docs/reference/results.md states."""
 
+import re
 from contextlib import ExitStack
+from importlib.resources import files
 
 import pytest
 
 from meshd.unknown import UNKNOWN
-from tests.support.results.table import cells_of, scenarios
+from tests.support.results.table import cells_of, rows_of, scenarios
 from tests.support.results.trial import Trial
+from tests.support.results.without_result import RUNNING, SHOWING, command_tree
 from tests.support.system.programs import needs_linux
 
 COMMAND_CELLS = cells_of("Commands")
 CELLS = COMMAND_CELLS | cells_of("Console")
 SHOWS_A_SECRET = {("token create", "yes"), ("operator add, operator remove", "yes")}
 """These fail without a reader, because nobody can get the secret later."""
+ROWS_OF_VIEWS = {"": "Overview", "table": "Overview", "requests": "Request"}
+"""The other rows have the name of their view."""
+SHOWING_VIEWS = {"service", "call"}
 
 
 def run_scenario(key, home, request, *, has_reader):
@@ -30,6 +36,22 @@ def cell_id(key):
 @pytest.mark.slow
 def test_each_cell_has_a_scenario():
     assert set(scenarios()) == set(CELLS)
+
+
+@pytest.mark.slow
+def test_each_command_has_a_row_or_needs_none():
+    commands = {name for name, is_group in command_tree().items() if not is_group}
+    with_row = {name.partition(" -")[0] for row in rows_of("Commands") for name in row.split(", ")}
+    assert with_row == commands - {*SHOWING, *RUNNING}
+    assert commands >= {*SHOWING, *RUNNING}
+
+
+def test_each_console_view_has_a_row_or_needs_none():
+    script = (files("meshd.control") / "console/main.js").read_text("utf-8")
+    table = script.partition("const VIEWS = {")[2].partition("\n};")[0]
+    views = set(re.findall(r'^  "?([\w-]*)"?:', table, re.MULTILINE))
+    assert views > SHOWING_VIEWS
+    assert set(rows_of("Console")) == {ROWS_OF_VIEWS.get(view, view.capitalize()) for view in views - SHOWING_VIEWS}
 
 
 def test_the_column_decides_the_exit_code():

@@ -5,17 +5,11 @@ import typer
 from meshd.cli.commands import build_application
 
 SHOWING = {
-    "bug-report": "--dry-run",
     "ca show": "--state state",
     "cert banned": "--state state",
-    "cert list": "",
     "cert local-ca": "",
-    "cert show": "root.pem",
     "completion": "bash",
-    "compose": "compose.yaml",
-    "convert": "operator.yaml",
     "create-remote-secret": "--name west --server https://west.example --file secret.json",
-    "describe": "shop store",
     "get": "",
     "graph": "",
     "history": "",
@@ -24,14 +18,12 @@ SHOWING = {
     "password": "ann",
     "propose record": "",
     "proxy-config": "routes istio-ingressgateway",
-    "proxy-status": "",
     "quota": "",
     "schema": "",
     "tap": "--since 1m",
     "token list": "--state state",
     "top": "",
     "version": "",
-    "why": "{request}",
 }
 """They only show something."""
 
