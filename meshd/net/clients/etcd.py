@@ -364,7 +364,9 @@ class EtcdClient:
                     continue
                 failed.add(index)
                 if not (_is_server_failure(error) and await self._change_server(failed)):
-                    raise _add_hint(client, error) from error
+                    with_hint = _add_hint(client, error)
+                    # An error must not be its own cause.
+                    raise with_hint from (error.__cause__ if with_hint is error else error)
 
     async def _change_server(self, failed: set[int]) -> bool:
         """Use the first of the other servers that passes a probe; return False if none does.
