@@ -21,10 +21,10 @@ import attrs
 
 from meshd.analysis.comparison.git import SUBMODULE, SYMLINK, Git, GitEntry
 from meshd.analysis.comparison.needs import Needs, is_in
-from meshd.analysis.repository.documents import mentions_resources
+from meshd.analysis.repository.documents import is_stored_form, mentions_resources
 from meshd.analysis.repository.listing import TOOL_DIRECTORIES, read_bytes
 from meshd.analysis.repository.skipped import SkipReason
-from meshd.config.documents.files import LARGE_FILE_SIZE, begins_with_an_object, has_suffix
+from meshd.config.documents.files import LARGE_FILE_SIZE, YAML_SUFFIXES, begins_with_an_object, has_suffix
 from meshd.config.yaml.parser import parse
 from meshd.grouping import grouped
 
@@ -33,6 +33,11 @@ _OUTSIDE_CHECKOUT: Final = SkipReason(
     "file",
     "it is outside the sparse checkout: add its directory with `git sparse-checkout add`, or name only directories "
     "that are checked out",
+)
+_PARTLY_FILTERED: Final = SkipReason(
+    "file",
+    "one of its two versions is encrypted or a pointer of Git LFS: run `git-crypt unlock`, or `git lfs install` and "
+    "`git lfs pull` without GIT_LFS_SKIP_SMUDGE",
 )
 
 
@@ -56,7 +61,7 @@ class _Tree:
             return cls(git, commit, prefix, entries, {}, entries.keys(), ())
         index, left_out = git.index()
         left_out |= git.outside_sparse_checkout(entries.keys() - index.keys())
-        changed = git.changed(commit) | {entry.path for entry in {*entries.values()} ^ {*index.values()}}
+        changed = git.changed() | {entry.path for entry in {*entries.values()} ^ {*index.values()}}
         return cls(git, commit, prefix, entries, index, changed, left_out)
 
     @property
@@ -123,6 +128,9 @@ class Checkout:
         for entry in entries:
             path = tree.prefix + entry.path
             current = self._root / path
+            if entry.path in tree.changed and _is_partly_filtered(self.target / path, current):
+                (self.target / path).unlink()
+                problems[entry.path] = _PARTLY_FILTERED
             if entry.path in problems and self._may_have_been_configuration(path):
                 self.unread[path] = problems[entry.path]
             if entry.mode == SUBMODULE:
@@ -249,6 +257,12 @@ def _export(tree: _Tree, entries: Sequence[GitEntry], target: Path) -> dict[str,
     hint = f"run `{git.command} fetch --refetch` with access to the remote, or clone the repository again"
     not_stored = SkipReason("file", f"Git does not have its earlier version: {hint}")
     return problems | {entry.path: not_stored for entry in entries if entry.object_id in missing}
+
+
+def _is_partly_filtered(*versions: Path) -> bool:
+    """Whether only one version of a file is readable. Its resources would count as added or as removed."""
+    is_yaml = all(has_suffix(file, YAML_SUFFIXES) and file.is_file() for file in versions)
+    return is_yaml and len({is_stored_form(read_bytes(file)) for file in versions}) > 1
 
 
 def _not_updated(git: Git, path: str) -> SkipReason:

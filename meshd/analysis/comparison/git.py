@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import os
 import re
@@ -160,11 +161,13 @@ class Git:
         output = self._run("check-ignore", "-z", "--stdin", stdin=names, may_fail=True) if paths else b""
         return set(map(os.fsdecode, output.split(b"\0")[:-1]))
 
-    def changed(self, commit: str) -> set[str]:
-        """The paths that may differ between a commit and the working tree."""
-        return set(
-            self._records("diff-index", "-z", "--name-only", "--no-renames", "--ignore-submodules", commit, "--")
-        )
+    def changed(self) -> set[str]:
+        """The paths that may differ between the index and the working tree."""
+        paths = set(self._records("diff-files", "-z", "--name-only", "--ignore-submodules"))
+        # Some only have another time. To compare their content, Git needs their filters, which may fail.
+        with contextlib.suppress(GitError):
+            paths = paths and paths.intersection(self._records("ls-files", "-z", "--modified"))
+        return paths
 
     def renames(self, commit: str) -> Iterator[tuple[str, str]]:
         """The old and the new path of each tracked YAML or JSON file that has moved since a commit."""
