@@ -4,5 +4,5 @@
 to a temporary directory. ``sources.py`` collects the resources of each side, ``inventory.py`` indexes them, and
 ``references.py`` resolves their references, with ``listeners.py`` for those to Gateways. ``changes.py`` decides which
 references broke and which findings are new. ``unread.py`` finds what makes the result unknown, and ``foreign.py``
-recognizes a repository that is not for meshd.
+recognizes a repository that is not for meshd. ``values.py`` finds the changed values files of charts.
 """

@@ -6,6 +6,7 @@ import os
 import tempfile
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -19,11 +20,12 @@ from meshd.analysis.comparison.needs import Needs, is_in, overlaps
 from meshd.analysis.comparison.references import Reference, references_of
 from meshd.analysis.comparison.sources import Source, SourceReader, place_of
 from meshd.analysis.comparison.unread import missing_versions, touched_inputs, unknown_findings, unread_inputs
+from meshd.analysis.comparison.values import ValuesFile, changed_values, merged_report
 from meshd.analysis.repository.content import Content
 from meshd.analysis.repository.packages import Tool
 from meshd.analysis.repository.render import RENDERED, RenderCache
 from meshd.analysis.repository.runner import Analysis, Surroundings, report_of, run_analysis, select_analyzers
-from meshd.analysis.repository.selection import Report, Request, is_unreadable, select_findings
+from meshd.analysis.repository.selection import Extent, Report, Request, is_unreadable, select_findings
 from meshd.analysis.repository.skipped import SkippedInput, SkipReason
 from meshd.config.documents.input import STDIN
 from meshd.config.kinds.problems import SCHEMA_ERROR, Level
@@ -43,11 +45,8 @@ class _Revision:
     suppressions: dict[str, frozenset[str]]
     unread_templates: Counter[str]
     """Their number, by the place of their source."""
-
-    @property
-    def rendered(self) -> set[str]:
-        """The places of the rendered packages."""
-        return {self.places[name] for name, output in self.analysis.content.outputs.items() if output.texts}
+    rendered: set[str]
+    """The places of the rendered packages."""
 
     def side(self, findings: Sequence[Finding]) -> Side:
         unresolved = (reference for reference in self.references if not reference.defined_in)
@@ -74,20 +73,56 @@ def compare(request: Request, surroundings: Surroundings, revision: str) -> Repo
         checkout = Checkout(git.root, needs, root)
         checkout.write(git, commit)
         earlier_request, new_paths = _request_in(root, request, paths)
-        earlier_analysis = run_analysis(earlier_request, surroundings, cache, analysis.extent)
-        earlier = _resolve(earlier_analysis, root, reader.sources(earlier_analysis.content, root), surroundings)
+        comparison = _Comparison(git, checkout, needs.named, revision, surroundings, cache, reader)
+        report = comparison.report(request, analysis, earlier_request)
+        groups = changed_values(analysis.content, partial(_earlier_file, git, commit, root))
+        others = [(files, comparison.with_values(files, request, earlier_request, analysis.extent)) for files in groups]
+    return attrs.evolve(merged_report(report, others), new_paths=new_paths)
+
+
+@attrs.frozen
+class _Comparison:
+    """What stays the same when the revisions are compared again with other values."""
+
+    git: Git
+    checkout: Checkout
+    named: Collection[str]
+    revision: str
+    surroundings: Surroundings
+    cache: RenderCache
+    reader: SourceReader
+
+    def with_values(self, files: Sequence[ValuesFile], request: Request, earlier: Request, extent: Extent) -> Report:
+        request = attrs.evolve(request, values=tuple(file.current for file in files))
+        earlier = attrs.evolve(earlier, values=tuple(file.earlier for file in files if file.earlier))
+        return self.report(request, run_analysis(request, self.surroundings, self.cache, extent), earlier)
+
+    def report(self, request: Request, analysis: Analysis, earlier_request: Request) -> Report:
+        git, checkout, root, surroundings = self.git, self.checkout, self.checkout.target, self.surroundings
+        earlier_analysis = run_analysis(earlier_request, surroundings, self.cache, analysis.extent)
+        earlier = _resolve(earlier_analysis, root, self.reader.sources(earlier_analysis.content, root), surroundings)
+        if request.values and not earlier_request.values:
+            # A new values file is for a new installation, so it breaks nothing that worked with the default values.
+            unresolved = tuple(reference for reference in earlier.references if not reference.defined_in)
+            earlier = attrs.evolve(earlier, references=unresolved, rendered=set())
         disabled = _disabled_paths(earlier_analysis.content, root, analysis.content, git.root)
-        current = _resolve(analysis, git.root, reader.sources(analysis.content, git.root, disabled), surroundings)
-        unread = _unread_changes(earlier, current, checkout, needs.named, revision)
-        new, old = _changes(earlier, current, unread, request, revision)
+        current = _resolve(analysis, git.root, self.reader.sources(analysis.content, git.root, disabled), surroundings)
+        unread = _unread_changes(earlier, current, checkout, self.named, self.revision)
+        new, old = _changes(earlier, current, unread, request, self.revision)
         is_foreign = any(map(is_only_unsupported, new)) and _is_foreign(git, checkout, request, surroundings)
-    unsupported = set(filter(is_only_unsupported, new)) if is_foreign else set()
-    failed = {current.places.get(each.origin.file) for each in new if isinstance(each, SkippedInput)}
-    unread = {place: reason for place, reason in unread.items() if place not in failed}
-    unknown = unknown_findings(unread, git.root, is_absolute=request.paths[0].is_absolute())
-    return attrs.evolve(
-        _report(current, request, new, old, unknown=unknown, unsupported=unsupported), new_paths=new_paths
-    )
+        unsupported = set(filter(is_only_unsupported, new)) if is_foreign else set()
+        failed = {current.places.get(each.origin.file) for each in new if isinstance(each, SkippedInput)}
+        unread = {place: reason for place, reason in unread.items() if place not in failed}
+        unknown = unknown_findings(unread, git.root, is_absolute=request.paths[0].is_absolute())
+        return _report(current, request, new, old, unknown=unknown, unsupported=unsupported)
+
+
+def _earlier_file(git: Git, commit: str, root: Path, file: Path) -> Path:
+    """Where the checkout in ``root`` would have a file of the working tree. One outside the repository is the same."""
+    if not file.is_relative_to(git.root):
+        return file
+    place = str(file.relative_to(git.root))
+    return root / (place if (root / place).exists() else earlier_path(git, commit, place))
 
 
 def _repository_of(paths: tuple[Path, ...]) -> Git:
@@ -176,9 +211,9 @@ def _resolve(analysis: Analysis, root: Path, own_sources: Iterable[Source], surr
     templates: Counter[str] = Counter()
     for source in sources:
         templates[source.place] += source.unread
-    return _Revision(
-        analysis, root, references, {file: place_of(file, root) for file in files}, suppressions, templates
-    )
+    places = {file: place_of(file, root) for file in files}
+    rendered = {places[name] for name, output in content.outputs.items() if output.texts}
+    return _Revision(analysis, root, references, places, suppressions, templates, rendered)
 
 
 def _unread_changes(

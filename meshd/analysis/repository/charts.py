@@ -73,6 +73,11 @@ def _local_charts(chart: Path) -> dict[Dependency, Path]:
     return found
 
 
+def chart_of(file: str | Path) -> str:
+    """The directory of the nearest chart above a file; "" if there is none."""
+    return next((str(parent) for parent in Path(file).parents if os.path.lexists(parent / CHART)), "")
+
+
 def chart_directories(chart: str) -> tuple[str, ...]:
     """The real directory of a chart, and those of its direct and indirect local dependencies."""
     directories = [Path(os.path.realpath(chart))]

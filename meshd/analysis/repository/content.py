@@ -15,7 +15,7 @@ from meshd.analysis.repository.documents import drop_foreign_documents, without_
 from meshd.analysis.repository.files import FileContext, FileResult, Outcome, classify
 from meshd.analysis.repository.installers import Installers, find_installers
 from meshd.analysis.repository.listing import list_files
-from meshd.analysis.repository.packages import Package, Repository, find_packages
+from meshd.analysis.repository.packages import Package, Repository, find_packages, with_values
 from meshd.analysis.repository.render import RenderCache, RenderResult, render
 from meshd.analysis.repository.variants import (
     MAX_VARIANTS,
@@ -85,7 +85,13 @@ def read_store(paths: Sequence[Path], loader: Loader) -> Content:
 
 
 def read_content(
-    paths: Sequence[Path], loader: Loader, *, recursive: bool, rendered: bool, cache: RenderCache | None = None
+    paths: Sequence[Path],
+    loader: Loader,
+    *,
+    recursive: bool,
+    rendered: bool,
+    cache: RenderCache | None = None,
+    values: Sequence[Path] = (),
 ) -> Content:
     """Read files, directories and standard input.
 
@@ -95,9 +101,11 @@ def read_content(
         recursive: Whether to read subdirectories, too.
         rendered: Whether to render charts and kustomizations, instead of skipping them.
         cache: The outputs of another revision.
+        values: The real paths of values files for the charts that contain them.
     """
     local = [path for path in paths if str(path) != STDIN]
     repository = find_packages(local, recursive=recursive)
+    repository = attrs.evolve(repository, packages=tuple(with_values(each, values) for each in repository.packages))
     listing = list_files(local, repository.projects, recursive=recursive)
     packages = {each.directory: each for each in repository.packages}
     installers = find_installers((each.path for each in listing.files), repository.projects)

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
-from meshd.analysis.repository.charts import CHART, chart_directories, chart_inputs
+from meshd.analysis.repository.charts import CHART, chart_directories, chart_inputs, chart_of
 from meshd.analysis.repository.documents import MESH_RESOURCE
 from meshd.analysis.repository.listing import read_bytes, read_fields
 from meshd.analysis.repository.skipped import UNUSED, SkippedInput, SkipReason
@@ -29,6 +29,7 @@ MAX_PROJECT_DIRECTORIES: Final = 20_000
 """The number of directories that are searched around the named ones. A home directory can be a repository, too."""
 _HELM_HINT: Final = "pass the output of `helm template` to `meshd analyze -`"
 _KUSTOMIZE_HINT: Final = "pass the output of `kustomize build` to `meshd analyze -`"
+_ENCRYPTED_VALUES: Final = SkipReason("Helm chart", f"SOPS has encrypted its values: {_HELM_HINT}")
 
 _REMOTE_SCHEMA: Final = re.compile(rb'"\$ref"\s*:\s*"(https?://[^"#]*)')
 _URL: Final = re.compile(r"(?:git::)?(?:[a-z][a-z0-9+]*://|[\w.-]+@[\w.-]+[:/]|github\.com[:/])", re.IGNORECASE)
@@ -80,10 +81,12 @@ class Package:
     """The files under ``resources`` of these kustomizations, each with the namespace that it gets, or ""."""
     generated_secrets: tuple[tuple[str, str], ...] = attrs.field(default=(), repr=False)
     """The same for the names under ``secretGenerator``."""
+    values: tuple[str, ...] = ()
+    """The files with values that a chart gets besides its default ones."""
 
     def inputs(self) -> list[str]:
         """All files that its tool reads."""
-        return chart_inputs(self.directories) if self.tool is Tool.HELM else list(self.files)
+        return [*chart_inputs(self.directories), *self.values] if self.tool is Tool.HELM else list(self.files)
 
     def mesh_resources(self) -> set[bytes]:
         """The texts in its files that show configuration of a mesh."""
@@ -262,6 +265,13 @@ def _chart_files(directory: str, charts: set[str]) -> Iterator[str]:
             yield inner
         elif inner not in charts and os.path.lexists(Path(inner, CHART)):
             yield from _chart_files(inner, charts)
+
+
+def with_values(package: Package, files: Iterable[Path]) -> Package:
+    """A chart with those of some values files that belong to it. Their paths must be real paths."""
+    own = tuple(str(file) for file in files if package.tool is Tool.HELM and chart_of(file) == package.directories[0])
+    is_encrypted = any("sops" in read_fields(Path(file)) for file in own)
+    return attrs.evolve(package, values=own, skip_reason=_ENCRYPTED_VALUES if is_encrypted else package.skip_reason)
 
 
 def _chart_skip_reason(directory: str) -> SkipReason | None:

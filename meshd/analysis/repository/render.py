@@ -172,7 +172,9 @@ def _render_command(package: Package, directory: str, namespace: str) -> list[st
     if package.tool is Tool.HELM:
         release = package.name if _RELEASE.fullmatch(package.name) else "release"
         versions = f"--api-versions={','.join(api_versions())}"
-        commands = [["helm", "template", release, directory, f"--namespace={namespace}", versions]]
+        # Helm reads the value of this flag as a line of CSV.
+        values = ('--values="{}"'.format(file.replace('"', '""')) for file in package.values)
+        commands = [["helm", "template", release, directory, f"--namespace={namespace}", versions, *values]]
     else:
         commands = [["kustomize", "build", directory], ["kubectl", "kustomize", directory]]
     for name, *arguments in commands:

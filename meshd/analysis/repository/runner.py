@@ -121,7 +121,14 @@ def run_analysis(
     """All findings, with their levels. Without ``extent``, the request and the files decide it."""
     loader = offline_loader(request.namespace or DEFAULT_NAMESPACE)
     if request.packages:
-        content = read_content(request.paths, loader, recursive=request.recursive, rendered=request.render, cache=cache)
+        content = read_content(
+            request.paths,
+            loader,
+            recursive=request.recursive,
+            rendered=request.render,
+            cache=cache,
+            values=request.values,
+        )
     else:
         content = read_store(request.paths, loader)
     if extent is None:

@@ -52,6 +52,8 @@ class Request:
     """Whether to assume that all proxies run Envoy."""
     complete: bool | None = None
     """Whether the files have all resources of the mesh. None lets ``extent.py`` decide."""
+    values: tuple[Path, ...] = ()
+    """The real paths of values files for the charts that contain them."""
 
 
 @attrs.frozen

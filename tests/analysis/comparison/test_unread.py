@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.support.builders.git import RENAMED, SHOP, commit, needs_git, needs_helm
+from tests.support.builders.git import RENAMED, SHOP, commit, git, needs_git, needs_helm
 from tests.support.builders.repositories import CERTIFICATE, CHART, OVERLAYS, ROUTE, SERVICE, SOPS, run_analyze, write
 
 pytestmark = [pytest.mark.slow, needs_git]
@@ -117,3 +118,44 @@ def test_a_chart_that_gets_a_missing_dependency_has_not_lost_its_service(tmp_pat
     )
     write(tmp_path, {"chart/Chart.yaml": CHART["chart/Chart.yaml"] + "dependencies: [{name: db, version: 1.0.0}]\n"})
     assert result(tmp_path, "--render") == 4
+
+
+@needs_helm
+@pytest.mark.parametrize("name", ["chart/values-prod.yaml", "chart/ci/a,b-values.yaml", "chart/env/prod.yaml"])
+def test_a_chart_is_compared_with_each_changed_values_file(tmp_path: Path, name: str) -> None:
+    commit(tmp_path, {**CHART, name: "host: shop\n", "chart/values-test.yaml": ""})
+    write(tmp_path, {"chart/README.md": "a", "chart/artifacthub-repo.yml": "owners: []\n"})
+    assert result(tmp_path) == 0
+    write(tmp_path, {name: "host: shop\nreplicas: 2\n", "chart/values-test.yaml": "replicas: 1\n"})
+    assert (result(tmp_path, "--render"), result(tmp_path)) == (0, 4)
+    code, output = run_analyze(write(tmp_path, {name: "host: store\n"}), "--against", "HEAD", "--render")
+    assert (code, name in output) == (1, True)
+
+
+@needs_helm
+@pytest.mark.parametrize(
+    ("earlier", "current", "expected"),
+    [
+        (None, "host: shop.other.test", 0),
+        (None, "host: [", 4),
+        ("host: shop", "host: [", 1),
+        ("host: [[", "host: [", 4),
+        ("host: shop", "{host: 'ENC[a]', sops: {}}", 4),
+    ],
+)
+def test_new_and_unreadable_values(tmp_path: Path, earlier: str | None, current: str, expected: int) -> None:
+    commit(tmp_path, CHART | ({"chart/values-prod.yaml": earlier} if earlier else {}))
+    assert result(write(tmp_path, {"chart/values-prod.yaml": current}), "--render") == expected
+
+
+def test_a_file_with_one_readable_version_is_unknown(tmp_path: Path) -> None:
+    pointer = {"mesh/service.yaml": UNREAD["LFS"][0]["a.yaml"]}
+    assert result(write(commit(tmp_path, SHOP), pointer)) == 4
+    assert result(write(commit(tmp_path, pointer), {"mesh/service.yaml": RENAMED})) == 4
+
+
+def test_a_file_that_only_has_another_time_needs_no_earlier_version(tmp_path: Path) -> None:
+    commit(tmp_path, {**SHOP, ".gitattributes": "service.yaml filter=remote\n"})
+    git(tmp_path, "config", "filter.remote.smudge", "false")
+    os.utime(tmp_path / "mesh/service.yaml", (1, 1))
+    assert result(tmp_path) == 0
