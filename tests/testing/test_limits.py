@@ -22,6 +22,12 @@ CUSTOM = resource(
     "AuthorizationPolicy", "a", f"{{{AT_VAULT}, action: CUSTOM, provider: {{name: login}}, rules: [{{}}]}}"
 )
 PROVIDER = "extensionProviders: [{name: login, envoyExtAuthzHttp: {service: page.default.svc.cluster.local, port: 80}}]"
+ABSENT = {"a.yaml": CUSTOM, "b.yaml": mesh_config(PROVIDER.replace("page.", "login."))}
+LOGIN = resource("Service", "login", "{selector: {app: login}, ports: [{name: http, port: 80}]}", api="v1")
+EXTERNAL = resource(
+    "ServiceEntry", "login", "{hosts: [login.test], resolution: DNS, ports: [{name: http, number: 80, protocol: HTTP}]}"
+)
+OUTSIDE = {"b.yaml": mesh_config(PROVIDER.replace("page.default.svc.cluster.local", "login.test")), "c.yaml": EXTERNAL}
 
 
 @pytest.mark.parametrize(
@@ -33,6 +39,11 @@ PROVIDER = "extensionProviders: [{name: login, envoyExtAuthzHttp: {service: page
         ({"a.yaml": LIST, "blocked.txt": "192.0.2.1\n"}, "verdict: allow", "passed"),
         ({"a.yaml": CUSTOM, "b.yaml": mesh_config(PROVIDER)}, "verdict: allow", "unknown"),
         ({"a.yaml": CUSTOM, "b.yaml": mesh_config(PROVIDER)}, "verdict: allow, status: 200", "passed"),
+        (ABSENT, "status: 403", "unknown"),
+        (ABSENT | {"c.yaml": LOGIN}, "status: 403", "unknown"),
+        (ABSENT | {"c.yaml": LOGIN.replace("app: login", "app: page")}, "status: 200", "passed"),
+        (ABSENT | OUTSIDE, "status: 403", "unknown"),
+        (ABSENT | {"a.yaml": CUSTOM.replace("[{}]", "[{to: [{operation: {paths: [/a]}}]}]")}, "status: 200", "passed"),
     ],
 )
 def test_only_the_cases_that_meet_it_are_unknown(

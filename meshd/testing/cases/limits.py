@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -20,6 +21,7 @@ from meshd.protocol.snapshot.matches import Direction
 from meshd.unknown import Unknown
 
 _HINT = "test this call in a running mesh, or leave the resource out with `config`"
+_UNDEFINED_AUTHORIZER = re.compile(r"provider cannot be called: .*there is no service (\S+)")
 
 
 class Unsimulated(NamedTuple):
@@ -65,6 +67,20 @@ def _for_envoy(documents: Sequence[Document]) -> set[str]:
 def _is_simulated(url: str, hosts: Collection[str]) -> bool:
     host = urlsplit(url).hostname or ""
     return host in hosts or host.partition(".")[0] in hosts
+
+
+def missing_authorizers(hops: Iterable[Hop], servers: Collection[str]) -> Iterator[Unknown]:
+    """The authorizers that these hops call, unless they are among the hosts and addresses of ``servers``."""
+    hint = "add it under `services` with its `answers`, and map a host outside the mesh under `names`"
+    for hop in hops:
+        hosts = _UNDEFINED_AUTHORIZER.findall(hop.decision.reason)
+        calls = " ".join(step.because for step in hop.decision.steps if step.is_uncertain)
+        if calls and hop.snapshot:
+            groups = hop.snapshot.endpoints
+            served = {group.cluster for group in groups if any(each.host in servers for each in group.endpoints)}
+            called = (cluster for cluster in hop.snapshot.clusters if f" at {cluster.name};" in calls)
+            hosts += (cluster.service or cluster.name for cluster in called if cluster.name not in served)
+        yield from (Unknown(f"the simulation has no authorizer {host}", hint) for host in hosts if host not in servers)
 
 
 def reasons_at(hops: Iterable[Hop], resources: Iterable[Unsimulated], root_namespace: str) -> Iterator[Unknown]:

@@ -22,6 +22,7 @@ from meshd.analysis.explain.text import explanation_text
 from meshd.analysis.repository.lists import with_lists
 from meshd.config.documents.offline import load as load_config
 from meshd.config.kinds.conversion import suggestion
+from meshd.config.model.hosts import service_host
 from meshd.config.yaml.document import Document
 from meshd.errors import MeshdError
 from meshd.grouping import grouped
@@ -33,7 +34,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.testing import topology
 from meshd.testing.apps import DEFAULT_RESPONSE, Action, Script, echo, hang, reset, respond
 from meshd.testing.cases.expectations import compare, compare_shares
-from meshd.testing.cases.limits import reasons_at, unsimulated_resources
+from meshd.testing.cases.limits import missing_authorizers, reasons_at, unsimulated_resources
 from meshd.testing.cases.reader import Suite
 from meshd.testing.cases.results import Failure, Outcome, SuiteResult
 from meshd.testing.cases.schema import (
@@ -158,7 +159,7 @@ class _CaseRunner:
             mismatches += _compare_error(case.expect, error) if error else _compare_responses(case.expect, answers)
             mismatches += self._compare_received(case.expect, before)
         decisions: tuple[str, ...] = ()
-        if fields_with_values(case.expect, DECISION_FIELDS) or mismatches or self._unsimulated:
+        if fields_with_values(case.expect, DECISION_FIELDS) or mismatches or self._unsimulated or self._has_proxy(case):
             explained = await self._explain(case)
             if unknown := self._unknown_reasons(case, explained):
                 return attrs.evolve(outcome, unknown=unknown)
@@ -179,10 +180,20 @@ class _CaseRunner:
             decisions=decisions,
         )
 
+    def _has_proxy(self, case: Case) -> bool:
+        """Whether the call begins at a proxy. Only such a call can be explained."""
+        if case.through:
+            return True
+        workload = self._target(case) if case.from_ == OUTSIDE else self._mesh.workload(case.from_)
+        return workload.sidecar is not None
+
     def _unknown_reasons(self, case: Case, explained: Explanation) -> tuple[Unknown, ...]:
         published = self._mesh.control.components.publisher.mesh
         assert published is not None
         reasons = tuple(reasons_at(explained.hops, self._unsimulated, published.config.rootNamespace))
+        servers = {*self._test.names, *(workload.ip for workload in self._mesh.workloads)}
+        servers.update(service_host(service.name, service.namespace) for service in self._mesh.services.values())
+        reasons += tuple(missing_authorizers(explained.hops, servers))
         if reasons or case.expect.verdict is None or fields_with_values(case.expect, BEHAVIOUR_FIELDS):
             return reasons
         # Without a request, no authorizer or script has run.
