@@ -1,7 +1,7 @@
 """The command ``meshd``: it runs a subcommand and turns its result into an exit code.
 
-Exit codes: 0 ok; 1 failed while running; 2 usage; 65 unusable configuration; 69 control plane unreachable; 78 cannot
-start as configured. Every error that a user can cause is one clear line on stderr; a traceback is a bug of meshd.
+docs/reference/cli.md lists the exit codes. Every error that a user can cause is one clear line on stderr; a traceback is
+a bug of meshd.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ CHANGES: Final = {
 UNCERTAIN_CODES: Final = (UNCERTAIN_CODE, "not_agreed", "incomplete")
 """With these errors, the control plane has itself lost the response of its store, or of another control plane."""
 MAY_BE_MADE: Final = "the change may have been made"
-DEFAULT_PORT_SUFFIX: Final = ":15012"
+API_PORT: Final = 15012
 MAX_REASON_LENGTH: Final = 4000
 
 
@@ -50,7 +50,7 @@ class ControlService(Service):
 
 def control_flag(url: str) -> str:
     """The shortest flag that names a control plane."""
-    return f"--control {url.removeprefix('https://').removesuffix(DEFAULT_PORT_SUFFIX)}"
+    return "--control " + url.removeprefix("https://").removesuffix(f":{API_PORT}")
 
 
 def is_change(service: Service, path: str, body: bytes | None) -> bool:
@@ -101,11 +101,11 @@ def unconfirmed_change(reason: str, hint: str) -> UnknownResult:
 
 
 @contextmanager
-def after_change(is_made: bool, consequence: str) -> Iterator[None]:
+def after_change(is_made: bool, consequence: str, hint: str = "repeat the command") -> Iterator[None]:
     """For the requests that follow a change. The exit code 69 would say that the command has done nothing."""
     try:
         yield
     except StartError as error:
         if not is_made or error.exit_code != UNREACHABLE:
             raise
-        raise UnknownResult([Unknown(str(error), "repeat the command")], consequence) from error
+        raise UnknownResult([Unknown(str(error), hint)], consequence) from error

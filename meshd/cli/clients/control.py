@@ -24,6 +24,7 @@ from meshd.app.paths import DEMO_LINK, RUNTIME, SYSTEMD_MARKER
 from meshd.app.state import state_home
 from meshd.app.up.project import Place, find_project
 from meshd.cli.clients import changes
+from meshd.cli.clients.changes import API_PORT
 from meshd.cli.clients.logins import Login, find_login
 from meshd.cli.clients.releases import ReleaseTooOldError, is_unknown_path, require_supported_control_plane
 from meshd.cli.clients.runner import open_client, run_async
@@ -294,7 +295,7 @@ def _address_of(url: str) -> Address:
     """Host and port of a URL. All names for this machine give the same result."""
     parts = urlsplit(url)
     host = parts.hostname or ""
-    return Address("127.0.0.1" if host in {"localhost", "::1", ""} else host, parts.port or 15012)
+    return Address("127.0.0.1" if host in {"localhost", "::1", ""} else host, parts.port or API_PORT)
 
 
 def query_control_plane(

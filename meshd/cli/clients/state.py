@@ -14,6 +14,7 @@ import trio
 
 from meshd.app.up.project import find_project
 from meshd.certs.x509.crypto import describe
+from meshd.cli.clients.changes import API_PORT
 from meshd.cli.clients.control import (
     NO_SERVICE,
     belongs_to_systemd,
@@ -34,8 +35,6 @@ from meshd.errors import UNREACHABLE, IdentityError, StartError
 from meshd.net.address import Address, is_loopback
 from meshd.net.linux import is_listening, own_addresses
 from meshd.unknown import Unknown, UnknownResult
-
-API_PORT = 15012
 
 REPLICATION_TIMEOUT = 15.0
 POLL_INTERVAL = 0.02

@@ -71,7 +71,13 @@ def read_selector(text: str) -> tuple[LabelRequirement, ...]:
     Raises:
         ConfigError: it is not valid.
     """
-    return tuple(_read_requirement(part.strip()) for part in _PART.findall(text)) if text.strip() else ()
+    if not text.strip():
+        return ()
+    parts = _PART.findall(text)
+    if ",".join(parts) != text:
+        # An unset shell variable would otherwise select more resources.
+        raise ConfigError(f"{text[:80]!r} is not a label selector: a condition is empty or incomplete")
+    return tuple(_read_requirement(part.strip()) for part in parts)
 
 
 def _read_requirement(part: str) -> LabelRequirement:

@@ -335,6 +335,8 @@ def delete(
         missing=ignore_not_found,
     )
     response = send_change(control, "delete", request)
+    if file and not ignore_not_found:
+        check_not_empty(response, file)
     finish_change(response, control, dry_run=dry_run, wait=wait, timeout=timeout)
 
 

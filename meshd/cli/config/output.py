@@ -14,7 +14,7 @@ import typer
 
 from meshd.cli.options import parsers
 from meshd.cli.output import print_message, use_colour
-from meshd.errors import UNREACHABLE, StartError
+from meshd.errors import StartError
 from meshd.text import format_count, printable
 from meshd.unknown import Unknown, UnknownResult
 
@@ -127,8 +127,11 @@ def warn_of_old_versions(texts: Sequence[SentText]) -> None:
 
 def check_not_empty(response: ChangeResponse, paths: Sequence[Path], exit_code: int = NOT_DONE) -> None:
     """Reject input without any resource. Usually the file is the wrong one, or the program before a pipe has failed."""
-    if not response.changes and not response.findings:
-        raise StartError(f"there is no resource in {', '.join(map(str, paths))}", exit_code=exit_code)
+    from meshd.cli.config.client import findings_of
+
+    if not response.changes:
+        show_findings(findings_of(response.findings))
+        raise StartError(f"there is no resource for meshd in {', '.join(map(str, paths))}", exit_code=exit_code)
 
 
 def send_change(control: str, path: str, request: object) -> ChangeResponse:
@@ -145,15 +148,12 @@ def send_change(control: str, path: str, request: object) -> ChangeResponse:
 
 def wait_for_proxies(control: str, version: str, timeout: float, changes: Sequence[ObjectChange] = ()) -> None:
     """Wait until a version, or its ``changes``, are in force. Exit with 1 if they are not, and with 4 if that is unknown."""
+    from meshd.cli.clients.changes import after_change
     from meshd.cli.config.client import wait_for_version
 
     consequence = STORED if changes else ""
-    try:
+    with after_change(bool(changes), consequence, "run `meshd wait` later"):
         response = wait_for_version(control, version, timeout, {change.object for change in changes})
-    except StartError as failure:
-        if not changes or failure.exit_code != UNREACHABLE:
-            raise
-        raise UnknownResult([Unknown(str(failure), "run `meshd wait` later")], consequence) from failure
     for error in response.errors:
         print_message(f"warning: this part of the store is not applied: {printable(error)}")
     for error in response.held:
@@ -290,6 +290,10 @@ def parse_selection(words: Sequence[str], namespace: str) -> ResourceSelection:
             by_kind.setdefault(kind, []).append(name)
     else:
         by_kind = {kind: list(words[1:]) for kind in words[0].split(",")}
+    for kind, names in by_kind.items():
+        # An unset shell variable would otherwise select all kinds, or the default namespace.
+        if not kind.strip() or any("" in name.split("/") for name in names):
+            raise typer.BadParameter(f"a kind, namespace or name is empty in {' '.join(words)!r}", param_hint="NAME")
     namespaces = {name.rpartition("/")[0] or namespace for names in by_kind.values() for name in names}
     if len(namespaces) > 1:
         raise typer.BadParameter("name resources of only one namespace", param_hint="NAME")

@@ -9,21 +9,18 @@ from typing import Final
 
 TARGET_PARAMETERS: Final = frozenset({"control", "namespace", "state", "store"})
 """These select what a command acts on. No command accepts an empty one."""
-CHANGING_COMMANDS: Final = frozenset(
+STRICT_COMMANDS: Final = frozenset(
     {
         *("apply", "edit", "delete", "rollback", "publish", "unpublish", "accept-loss", "forget", "rollout", "quota"),
         *("token", "operator", "ca", "cert ban", "cert unban", "cert retry", "login", "logout", "join"),
-        *("propose record", "propose enforce", "backup", "restore", "state"),
+        *("propose record", "propose enforce", "wait", "backup", "restore", "state"),
     }
 )
-"""These commands and groups accept no empty value, except for ``MAY_BE_EMPTY``."""
+"""These commands and groups change a mesh, or confirm a change. They accept no empty value, except for ``MAY_BE_EMPTY``."""
 MAY_BE_EMPTY: Final = frozenset({"host_header", "reason"})
-"""The parameters of ``CHANGING_COMMANDS`` whose empty value has a meaning of its own."""
-
-
-def is_changing(command: str) -> bool:
-    """Whether a command, such as ``token create``, changes a mesh or its state."""
-    return command in CHANGING_COMMANDS or command.partition(" ")[0] in CHANGING_COMMANDS
+"""The parameters of ``STRICT_COMMANDS`` whose empty value has a meaning of its own."""
+SERVERS: Final = frozenset({"control", "sidecar", "gateway", "run", "agent", "capture"})
+"""The environment files of these commands and groups often have empty variables."""
 
 
 def needs_value(command: str, parameter: str) -> bool:
@@ -31,12 +28,13 @@ def needs_value(command: str, parameter: str) -> bool:
     if command.startswith("rollout ") and parameter == "version":
         # This names the instances without a version label.
         return False
-    return parameter in TARGET_PARAMETERS or (is_changing(command) and parameter not in MAY_BE_EMPTY)
+    is_strict = command in STRICT_COMMANDS or command.partition(" ")[0] in STRICT_COMMANDS
+    return parameter in TARGET_PARAMETERS or (is_strict and parameter not in MAY_BE_EMPTY)
 
 
 def variable_needs_value(command: str, parameter: str) -> bool:
-    """The same for a flag's variable. The environment files of services often have empty ones."""
-    return is_changing(command) and parameter in TARGET_PARAMETERS
+    """The same for a flag's variable."""
+    return command.partition(" ")[0] not in SERVERS and parameter in TARGET_PARAMETERS
 
 
 def has_empty(value: object) -> bool:

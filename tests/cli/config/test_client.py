@@ -46,8 +46,5 @@ def test_what_is_chosen(selector: str, chosen: str) -> None:
 
 @pytest.mark.parametrize("selector", ["app=a b", "=web", "app in v1", "app=web,"])
 def test_what_is_no_selector(selector: str) -> None:
-    if selector.endswith(","):
-        assert len(read_selector(selector)) == 1
-        return
     with pytest.raises(ConfigError, match="is not a label selector"):
         read_selector(selector)

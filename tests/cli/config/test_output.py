@@ -88,9 +88,11 @@ def test_objects_are_edited_and_chosen_by_label(tmp_path: Path, monkeypatch: pyt
             "no vs mine in the namespace shop; it exists in default" in finished(tmp_path, "get", "vs", "shop/mine")[1]
         )
         (tmp_path / "empty.yaml").write_text("# nothing\n")
-        for command, code in (("apply", 1), ("diff", 2)):
+        (tmp_path / "claim.yaml").write_text("{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data}}")
+        for command, code in (("apply", 1), ("diff", 2), ("delete", 1)):
             ended = finished(tmp_path, command, "-f", "empty.yaml")
-            assert ended == (code, "meshd: there is no resource in empty.yaml\n")
+            assert ended == (code, "meshd: there is no resource for meshd in empty.yaml\n")
+            assert finished(tmp_path, command, "-f", "claim.yaml")[0] == code
         assert finished(tmp_path, "delete", "vs", "-l", "app!=mine,app!=c")[0] == 0
         assert [each for each in "abc" if f" {each} " in finished(tmp_path, "get", "vs")[1]] == ["c"]
 

@@ -2,7 +2,9 @@
 
 import pytest
 
+from meshd.cli.config.client import read_selector
 from meshd.cli.options.empty import needs_value
+from meshd.errors import ConfigError
 from tests.support.system.commands import invoke
 
 
@@ -17,6 +19,7 @@ from tests.support.system.commands import invoke
         ("delete", "vs", "--all", "-n", ""),
         ("delete", "vs", "--all", "-l", " "),
         ("get", "--control", ""),
+        ("wait", ""),
         ("logout", ""),
         ("token", "create", "shop", "--state", ""),
         ("rollout", "promote", "shop", "-n", ""),
@@ -29,9 +32,23 @@ def test_an_empty_value_is_wrong_usage(arguments):
     assert (result.exit_code, "it is empty" in result.stderr) == (2, True)
 
 
-def test_an_empty_variable_selects_no_mesh_for_a_change():
-    result = invoke("rollback", env={"MESHD_ROLLBACK_CONTROL": ""})
-    assert (result.exit_code, "MESHD_ROLLBACK_CONTROL: it is empty" in result.stderr) == (2, True)
+@pytest.mark.parametrize("command", ["rollback", "wait", "get"])
+def test_an_empty_variable_selects_no_mesh(command):
+    variable = f"MESHD_{command.upper()}_CONTROL"
+    result = invoke(command, env={variable: ""})
+    assert (result.exit_code, f"{variable}: it is empty" in result.stderr) == (2, True)
+
+
+@pytest.mark.parametrize("words", [("dr,", "--all"), ("dr", "/web"), ("dr", "shop/"), ("dr//web",)], ids=" ".join)
+def test_an_empty_part_of_a_name_deletes_nothing(words):
+    result = invoke("delete", *words)
+    assert (result.exit_code, "is empty in" in result.stderr) == (2, True)
+
+
+@pytest.mark.parametrize("selector", [",", "app=web,", ",app=web", "a=b,,c=d", "a=b, "])
+def test_an_empty_condition_selects_nothing(selector):
+    with pytest.raises(ConfigError, match="is not a label selector"):
+        read_selector(selector)
 
 
 def test_some_empty_values_have_a_meaning():
