@@ -263,7 +263,7 @@ class ChangeApi:
         outdated = tuple(failure.resource for failure in filters if failure.is_outdated)
         rejected = self.rollout.rejected_parts(request.version)
         if not request.version:
-            edits = self.changer.invalid_edits()[:MAX_LISTED_ERRORS]
+            edits = self.changer.invalid_edits(with_last_change=True)[:MAX_LISTED_ERRORS]
             rejected += tuple(
                 RejectedPart(CONTROL_PLANE, name, "its last edit has an error", fails_wait=True) for name in edits
             )

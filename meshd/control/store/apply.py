@@ -373,8 +373,11 @@ class ConfigurationChanger:
             then = {name: history.digests.get(name, "") for name in edited} | then
         return {name: self._stored_text(name, digest) for name, digest in then.items()}
 
-    def invalid_edits(self) -> list[str]:
-        """Return the names of the texts that have an error, and were edited after the present version."""
+    def invalid_edits(self, *, with_last_change: bool = False) -> list[str]:
+        """Return the names of the texts that have an error, and were edited after the present version.
+
+        ``with_last_change``: also those that were edited together with the last valid texts.
+        """
         if self.deps.writable is None:
             return []
         content, recorded = self.deps.content(), self.history.recorded.digests
@@ -388,7 +391,10 @@ class ConfigurationChanger:
         defined = {(each.key, each.origin.file) for each in self.deps.definitions() if not each.derived}
         invalid.update(file for _, file in defined - valid)
         names = sorted(map(self.deps.name_of, invalid))
-        return [name for name in names if name in content.digests and content.digests[name] != recorded.get(name)]
+        all_texts = (change.texts for change in self.history.recorded.changes if change.texts)
+        last_edited = next(all_texts, ()) if with_last_change else ()
+        stored = (name for name in names if name in content.digests)
+        return [name for name in stored if name in last_edited or content.digests[name] != recorded.get(name)]
 
     def steps_of(self, change: Change) -> tuple[Step, ...]:
         """Return the effect of a change in the history on each resource. Slow. Raises as ``texts_after``."""
