@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from meshd.net.timers import Timers
     from meshd.policy.limits.leases.ledger import LeaseStore
     from meshd.policy.outages import Outages
-    from meshd.request.exchange import Exchange, Reply
+    from meshd.request.exchange import Exchange, Reply, Subrequest, SubrequestResult
 
 
 class Randomness(Protocol):
@@ -77,6 +77,10 @@ class ServiceClientContext(Protocol):
     @property
     def report_problem(self) -> Callable[[RuntimeProblem], None]:
         """As ``on_problem``, for a problem with a kind of its own."""
+        ...
+
+    def send_subrequest(self, subrequest: Subrequest) -> Awaitable[SubrequestResult]:
+        """As ``Exchange.send_subrequest``, for background work."""
         ...
 
     def on_problem(self, resource: str, part: str, problem: str, /) -> None:
@@ -153,4 +157,4 @@ class FilterContext:
         """Report a problem until a snapshot no longer has it."""
         if self.surroundings is not None:
             report = partial(self.surroundings.on_problem, resource, part)
-            self.kept.find(("problem", resource, part), lambda: report(problem), lambda _: report(""))
+            self.kept.find(("problem", resource, part), lambda: report(problem), lambda _: report(""), drains=False)

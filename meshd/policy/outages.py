@@ -34,10 +34,12 @@ StartTask = Callable[[Callable[[], Awaitable[None]]], Callable[[], None]]
 class Dependency:
     """The recent requests to one service. Each ``begin`` needs one ``end`` or ``cancel``."""
 
-    __slots__ = ("failed_at", "kind", "problem", "running", "waiting_since")
+    __slots__ = ("failed_at", "is_reported", "kind", "problem", "running", "waiting_since")
 
     def __init__(self) -> None:
         self.kind = ProblemKind.NEEDED_SERVICE
+        self.is_reported = True
+        """False if the caller reports the problem itself, so that only the metric shows the outage."""
         self.running = 0
         self.waiting_since = math.inf
         """When the first request after the last success began."""
@@ -105,7 +107,7 @@ class Outages:
                 if each.running or now - each.failed_at < FAILURE_TTL
             }
             outages = {
-                name: (each.kind, f"{name}: {each.problem or 'it does not respond'}")
+                name: (each.kind, f"{name}: {each.problem or 'it does not respond'}" if each.is_reported else "")
                 for name, each in self._dependencies.items()
                 if now - each.waiting_since >= OUTAGE_DELAY
             }

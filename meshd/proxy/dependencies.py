@@ -11,6 +11,7 @@ import attrs
 
 from meshd.errors import ProblemKind, RuntimeProblem
 from meshd.net.abc import Network, Resolver
+from meshd.net.address import Address
 from meshd.net.forward_proxy import ForwardProxy
 from meshd.net.http.limits import HttpLimits, WindowBudget
 from meshd.net.log_limit import LogLimit
@@ -18,12 +19,14 @@ from meshd.net.tcp import Pipes
 from meshd.net.timers import Timers
 from meshd.policy.context import run_inline
 from meshd.policy.outages import Outages
+from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.addresses import Bindings, OwnConnections
 from meshd.proxy.downstream.plaintext import PlaintextClients
 from meshd.proxy.downstream.server_first import ServerFirstHistory
 from meshd.proxy.limits import Memory, NoOtherWorkers, OtherWorkers, ProxyLimits
 from meshd.proxy.tasks import BackgroundTasks
 from meshd.proxy.tls.provider import TlsProvider
+from meshd.request.exchange import ConnectionInfo, Subrequest, SubrequestResult
 from meshd.telemetry.logs.writer import LogWriter
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.observers import Backlog, Observer
@@ -44,6 +47,13 @@ def ignore_ejection(_cluster: str, _host: str, _ejection: Ejection | None) -> No
 
 def ignore_problem(_problem: RuntimeProblem) -> None:
     """The default: does nothing."""
+
+
+@attrs.define(eq=False)
+class BackgroundClient:
+    """Sends the subrequests that belong to no client. The part that runs the clusters sets ``send``."""
+
+    send: Callable[[ConnectionInfo, Subrequest], Awaitable[SubrequestResult]] = attrs.field(init=False, repr=False)
 
 
 @attrs.frozen(eq=False)
@@ -106,6 +116,7 @@ class EngineDependencies:
     """The directory in which filters save loaded lists and keys for the next start, or ""."""
     tasks: BackgroundTasks = attrs.field(factory=BackgroundTasks)
     """The background work of filters. The engine runs it."""
+    background_client: BackgroundClient = attrs.field(factory=BackgroundClient, init=False)
     report_problem: Callable[[RuntimeProblem], None] = ignore_problem
     """Called when a problem begins, changes or ends."""
     outages: Outages = attrs.field(
@@ -135,6 +146,11 @@ class EngineDependencies:
         if writer is not None:
             writer.catch_up = backlog.catch_up
         return backlog
+
+    def send_subrequest(self, subrequest: Subrequest) -> Awaitable[SubrequestResult]:
+        """Send a request of a filter's background work to a cluster."""
+        nowhere = Address("", 0)
+        return self.background_client.send(ConnectionInfo(Direction.OUTBOUND, nowhere, nowhere, 0), subrequest)
 
     def on_problem(self, resource: str, part: str, problem: str, /) -> None:
         """Report why the proxy cannot apply a part of a resource; "" when it can again."""

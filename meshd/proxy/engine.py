@@ -109,6 +109,7 @@ class Engine:
         self._monitor = OverloadMonitor(self._context)
         self._review = ConnectionReview(self._context)
         deps.list_watchers.append(self._review.follow_lists)
+        deps.background_client.send = self._send_in_background
         self._acceptors = Acceptors(self._context, self._monitor, self._review)
         self.certificate_check = CertificateCheck(deps.tls, deps.wall_clock, deps.registry, deps.report_problem)
         """Runs in ``run`` and ``run_filters``. The supervisor of workers must run it itself."""
@@ -153,6 +154,11 @@ class Engine:
             measure_body=measure_body,
             run_subrequest=partial(_run_subrequest, deps.outages),
         )
+
+    async def _send_in_background(self, connection: ConnectionInfo, subrequest: Subrequest) -> SubrequestResult:
+        if self.config is None:
+            return SubrequestResult(failure="the proxy has no configuration yet")
+        return await self.runtime.send_subrequest(self.config, connection, subrequest)
 
     # Applying snapshots.
 

@@ -232,12 +232,13 @@ async def test_keys_of_a_cluster_expire(
     remote = {"http_uri": {"uri": f"https://login{path}", "cluster": LOGIN_CLUSTER}, "cache_duration": "30s"}
     requires = {"requires_all": {"requirements": [A]}}
     proxy = await start_proxy(nursery, jwt_authn(rule("/", requires), providers={"a": {"remote_jwks": remote}}))
-    proxy.login.script(failure, answer(200, OLD.jwks.encode()), answer(200, NEW.jwks.encode()))
+    # The load at the start fails, and so does that for the first token.
+    proxy.login.script(failure, failure, answer(200, OLD.jwks.encode()), answer(200, NEW.jwks.encode()))
     token = bearer(OLD)
     for pause, status in ((0, 401), (2, 200), (61, 401)):
         await trio.sleep(pause)
         assert await proxy.status("/", token) == status
-    assert [each.target for each in proxy.login.requests] == [target] * 3
+    assert [each.target for each in proxy.login.requests] == [target] * 4
 
 
 async def test_a_required_token_needs_no_policy(nursery: trio.Nursery, autojump_clock) -> None:

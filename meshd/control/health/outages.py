@@ -60,6 +60,12 @@ OUTAGES: Final = {
         "cannot use a service that they need to check requests",
         REPAIR_SERVICE,
     ),
+    ProblemKind.MISSING_KEYS: (
+        Check.DEPENDENCIES,
+        ERROR,
+        "cannot load the keys of a token issuer, and refuse its tokens",
+        "check that the issuer runs, and correct `jwksUri` or `issuer` in the RequestAuthentication",
+    ),
     ProblemKind.OPTIONAL_SERVICE: (
         Check.DEPENDENCIES,
         WARNING,

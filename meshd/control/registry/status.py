@@ -21,7 +21,6 @@ from meshd.net.address import is_loopback
 from meshd.protocol.messages.certs import CertificateReport
 from meshd.protocol.messages.health import RESTART_PERIOD
 from meshd.protocol.messages.operator import GraphNode
-from meshd.protocol.messages.problems import KEYS_OF, PREVIOUS_LIST_ACTIVE
 from meshd.protocol.messages.proxy import AbsentNode, EjectingNode, NodeStatus, PollStatus, StartingNode, StuckNode
 from meshd.protocol.messages.reports import (
     NO_EJECTIONS,
@@ -52,6 +51,10 @@ HELD_BACK = "MD0091"
 UNFULFILLED = "MD0105"
 DUPLICATE_NAME = "MD0100"
 PROXY_STATUS_HINT = "`meshd proxy-status` shows which ones"
+NOT_IN_FORCE = frozenset(
+    {ProblemKind.RESOURCE, ProblemKind.NOT_APPLIED, ProblemKind.PREVIOUS_CODE, ProblemKind.MISSING_KEYS}
+)
+"""With these problems, a resource is rejected, or lacks what it needs."""
 
 
 @attrs.frozen
@@ -167,7 +170,7 @@ class Node:
     def record_problems(self, problems: ProblemReport, now: float) -> None:
         """Take the problems of a report (trio's clock)."""
         self.problems = problems
-        rejected = [row for row in problems.rows if _is_not_in_force(row)]
+        rejected = [row for row in problems.rows if row.kind in NOT_IN_FORCE]
         self.rejected_since = {row: self.rejected_since.get(row, now) for row in rejected}
 
     def record_certificates(self, certificates: CertificateReport, now: float) -> None:
@@ -211,14 +214,6 @@ class Node:
             self.duplicate_at = now
         self.moved_from, self.previous_connection, self.moved_at = before, last, now
         return self.duplicate_at == now and now - duplicate_at >= ttl
-
-
-def _is_not_in_force(row: ReportedProblem) -> bool:
-    """Whether a problem means that a resource is rejected, or lacks what it needs."""
-    if row.kind == ProblemKind.RESOURCE:
-        return PREVIOUS_LIST_ACTIVE not in row.problem
-    is_without_keys = row.kind == ProblemKind.NEEDED_SERVICE and row.key.startswith(KEYS_OF)
-    return is_without_keys or row.kind in (ProblemKind.NOT_APPLIED, ProblemKind.PREVIOUS_CODE)
 
 
 def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None) -> ProxyAttributes:

@@ -40,9 +40,9 @@ from meshd.protocol.messages.operator import (
     WaitingProxy,
     WaitResponse,
 )
-from meshd.protocol.messages.problems import KEYS_OF, SUBJECTS
+from meshd.protocol.messages.problems import SUBJECTS
 from meshd.protocol.messages.proxy import NodeStatus, PollStatus
-from meshd.protocol.messages.reports import ReportedProblem
+from meshd.protocol.messages.reports import ReportedProblem, one_line
 from meshd.text import first_names
 from meshd.units import SECONDS
 
@@ -190,16 +190,16 @@ class RolloutWaiter:
 
     def _resources_of(self, row: ReportedProblem, node: Node) -> Sequence[str]:
         """A proxy knows only the issuer of the keys that it cannot load."""
-        if not row.key.startswith(KEYS_OF):
+        if row.kind != ProblemKind.MISSING_KEYS:
             return (row.key,)
         resources = [
             str(document.key)
             for document in self.changer.deps.documents()
             if document.kind == "RequestAuthentication"
-            and any(KEYS_OF + rule.issuer == row.key for rule in getattr(document.resource, "jwtRules", ()))
+            and any(one_line(rule.issuer) == row.key for rule in getattr(document.resource, "jwtRules", ()))
             and self.facts.effect_of(document, node.scope).inbound
         ]
-        return resources or (row.key,)
+        return resources or (f"issuer {row.key}",)
 
     async def missing_parts(self, version: str) -> tuple[MissingPart, ...]:
         """Return what is missing although the connected proxies run a version."""

@@ -42,7 +42,17 @@ from meshd.proxy.http.replies import local_response
 from meshd.proxy.http.request import ProxyExchange
 from meshd.proxy.http.subrequests import SubrequestStream
 from meshd.proxy.upstream.clusters import Upstreams, endpoints_of
-from meshd.request.exchange import Exchange, Next, ReadsResponse, Reply, Response, WaitingConnectionFilter
+from meshd.request.exchange import (
+    ConnectionInfo,
+    Exchange,
+    Next,
+    ReadsResponse,
+    Reply,
+    Response,
+    Subrequest,
+    SubrequestResult,
+    WaitingConnectionFilter,
+)
 from meshd.request.filter_state import FilterStateClaim
 from meshd.telemetry import peers
 from meshd.telemetry.metrics.labels import Callers
@@ -120,6 +130,8 @@ class PolicyServer:
         # The engine has all clusters, and would also resolve their names.
         self._upstreams = Upstreams(engine.deps)
         self._runtime = attrs.evolve(engine.runtime, hold_body=_hold_body, start_task=self._upstreams.start_task)
+        self._background_clusters: set[str] = set()
+        engine.deps.background_client.send = self._send_in_background
         self._ending = trio.Event()
         self._ended = trio.Event()
         self._callers = Callers(())
@@ -139,10 +151,28 @@ class PolicyServer:
                 self._versions[digest] = self._compile(delegated)
             for password in delegated.of_type(Password):
                 self._read_secret(delegated, self._versions[digest].hashes, password.secret)
-        called = _with_called_clusters(config.snapshot, (version.delegated for version in self._versions.values()))
-        self._upstreams.adopt(called, endpoints_of(called))
         self._adopted = config
-        self._config = config.with_upstreams(self._upstreams.by_name, self._engine.upstream)
+        self._adopt_clusters(config.snapshot)
+
+    def _adopt_clusters(self, snapshot: Snapshot) -> None:
+        all_delegated = (version.delegated for version in self._versions.values())
+        called = _with_called_clusters(snapshot, all_delegated, self._background_clusters)
+        self._upstreams.adopt(called, endpoints_of(called))
+        if self._adopted is not None:
+            self._config = self._adopted.with_upstreams(self._upstreams.by_name, self._engine.upstream)
+
+    async def _send_in_background(self, connection: ConnectionInfo, subrequest: Subrequest) -> SubrequestResult:
+        """Envoy does not say whether it has the keys of an issuer, so the engine's filters load them too.
+
+        They begin before the snapshot is translated and adopted.
+        """
+        config = self._engine.config
+        if config is None:
+            return SubrequestResult(failure="the proxy has no configuration yet")
+        self._background_clusters.add(subrequest.cluster)
+        self._adopt_clusters(config.snapshot)
+        config = config.with_upstreams(self._upstreams.by_name, self._upstreams.by_name.get)
+        return await self._runtime.send_subrequest(config, connection, subrequest)
 
     async def run(self) -> None:
         """Run the background work of the filters until ``end``."""
@@ -319,9 +349,9 @@ class PolicyServer:
         return None
 
 
-def _with_called_clusters(snapshot: Snapshot, all_delegated: Iterable[Delegated]) -> Snapshot:
-    """A snapshot with only the clusters of Mixer's external adapters."""
-    names: set[str] = set()
+def _with_called_clusters(snapshot: Snapshot, all_delegated: Iterable[Delegated], others: Iterable[str]) -> Snapshot:
+    """A snapshot with only the clusters of Mixer's external adapters, and these others."""
+    names = set(others)
     for spec in (spec for delegated in all_delegated for spec in delegated.of_type(MixerRules)):
         for rule in spec.rules:
             names.update(action.remote.cluster for action in rule.actions if action.remote is not None)

@@ -356,8 +356,8 @@ def _compile(rule: TokenRule, context: FilterContext) -> _Rule:
                 outages=deps.outages,
             ),
         )
-        if not rule.keys_cluster:
-            context.kept.find(("first", *key), partial(source.preload, rule.timeout), lambda stop: stop())
+        # A corrected rule must not keep the problem of its earlier URL while requests drain.
+        context.kept.find(("first", *key), partial(source.start, rule.timeout), lambda stop: stop(), drains=False)
     inline_keys = read_keys(json.loads(rule.keys)) if rule.keys else ()
     return _Rule(rule, inline_keys, source, frozenset(map(audience, rule.audiences)))
 
@@ -405,7 +405,7 @@ class AsyncTokenCheck:
         """Refresh old keys, and wait for those that the tokens of a request need."""
         for source, timeout in self.sources.items():
             if source.is_due(trio.current_time()):
-                await source.refresh_if_due(exchange, timeout)
+                await source.refresh_if_due(timeout)
         head = exchange.request
         if all((value := location.read(head)) is None or value in location.cache for location in self._check.locations):
             return
@@ -414,7 +414,7 @@ class AsyncTokenCheck:
                 token = read_token(encoded)
                 for rule in rules_for(location, token):
                     if rule.source is not None:
-                        await rule.source.wait_for(exchange, token.key, token.algorithm, rule.rule.timeout)
+                        await rule.source.wait_for(token.key, token.algorithm, rule.rule.timeout)
         except BadToken:
             return  # ``TokenCheck`` finds the same error and refuses the request.
 

@@ -1,12 +1,12 @@
 """Fetches and refreshes the public keys (JWKS) of a token issuer.
 
 Theory of operation. The load begins with the first configuration that names the issuer, so that its errors appear
-without any request. Only a request can load keys through a cluster, so there the first token starts it. After that,
- the keys are loaded again in the background every
-``REFRESH_INTERVAL``, while requests use the existing keys. Existing keys remain active until new ones are loaded, so a failure
-of the issuer's server locks no user out for ``MAX_AGE``. If a token names an unknown key, its request waits for another load, because
-issuers change keys without notice. Clients could send any number of unknown names, so this happens at most every
-``MIN_FETCH_INTERVAL``. If the first load after a restart fails, the saved keys of the previous process are used.
+without any request. It is repeated until it succeeds, and the proxy's readiness does not wait for it. After that,
+requests cause a new load in the background every ``REFRESH_INTERVAL``. Existing keys remain active until new ones are
+loaded, so a failure of the issuer's server locks no user out for ``MAX_AGE``. If a token names an unknown key, its
+request waits for another load, because issuers change keys without notice. Clients could send any number of unknown
+names, so this happens at most every ``MIN_FETCH_INTERVAL``. If the first load after a restart fails, the saved keys of
+the previous process are used.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from itertools import count
 from string import punctuation
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, urlsplit
@@ -35,8 +34,7 @@ from meshd.net.clock_jumps import MIN_CLOCK_JUMP
 from meshd.net.http.client import ClientResponse
 from meshd.net.http.headers import Headers, RequestHead
 from meshd.policy.copies import SavedCopy
-from meshd.protocol.messages.problems import KEYS_OF
-from meshd.request.exchange import Exchange, Subrequest
+from meshd.request.exchange import Subrequest
 from meshd.units import MINUTES, SECONDS
 
 if TYPE_CHECKING:
@@ -77,6 +75,7 @@ class KeySource:
         self._outages = outages
         self._refresh = refresh or REFRESH_INTERVAL
         self._issuer = issuer
+        self._name = f"the keys of {issuer}"
         self._url = url
         self._deps = deps
         self._copy = SavedCopy(deps.copies, "keys", issuer, url, cluster)
@@ -90,55 +89,46 @@ class KeySource:
         self._last_fetch = -MIN_FETCH_INTERVAL
         self._confirmed_at = 0.0
         self._clock_offset = math.inf
-        """The wall clock minus Trio's clock at the last request."""
+        """The wall clock minus Trio's clock at the last request or load."""
         self._failures = 0
         self._loaded: trio.Event | None = None
-        self._is_preloading = False
-        self._is_reported = False
+        self._is_configured = False
+        self._has_tried = False
+        self._problem = ""
+        self._reported = ""
 
     def pending_load(self) -> str:
         """See ``FilterStateStore.pending_load``."""
-        return f"{KEYS_OF}{self._issuer} are loading" if self._is_preloading and not self.keys else ""
+        return f"{self._name} are loading" if self._is_configured and not self._has_tried else ""
 
-    def preload(self, time_limit: float) -> Callable[[], None]:
-        """Load the first keys in the background, until that succeeds. Returns a function that ends this."""
-        self._is_preloading = True
-        stop = self._deps.tasks.start(partial(self._preload, time_limit))
+    def start(self, time_limit: float) -> Callable[[], None]:
+        """Load the first keys, and report while there are none. Returns a function that ends both."""
+        self._is_configured = True
+        self._report()
+        stop = self._deps.tasks.start(partial(self._load_first, time_limit))
 
         def end() -> None:
             stop()
-            self._is_preloading = False
-            self._report("")
+            self._is_configured = False
+            self._report()
 
         return end
 
-    async def _preload(self, time_limit: float) -> None:
-        """A failure here changes nothing for tokens, because the issuer may start before the first one arrives."""
-        for attempt in count(1):
-            try:
-                jwks, keys = await self._download(None, time_limit)
-            except MeshdError as error:
-                if not self.keys and self._copy.read(MAX_JWKS_SIZE) is None:
-                    self._report(mask_url(str(error)))
-            else:
-                now = trio.current_time()
-                self._last_fetch, self.next_fetch = now, now + self._refresh
-                self._clock_offset = self._deps.wall_clock() - now
-                self._adopt(jwks, keys)
-            finally:
-                self._is_preloading = False
-            if not self.keys:
-                await trio.sleep(RETRY_BACKOFF.bound(attempt))
-            if self._loaded is not None:
-                await self._loaded.wait()
-            if self.keys:
-                return
+    async def _load_first(self, time_limit: float) -> None:
+        attempts = 0
+        while self._problem or not self._has_tried:
+            await self.refresh(time_limit, is_for_request=False).wait()
+            attempts += 1
+            if self._problem:
+                await trio.sleep(RETRY_BACKOFF.bound(attempts))
 
-    def _report(self, problem: str) -> None:
-        if problem or self._is_reported:
-            name, self._is_reported = KEYS_OF + self._issuer, bool(problem)
-            text = problem and f"{name}: {problem}"
-            self._deps.report_problem(RuntimeProblem(ProblemKind.NEEDED_SERVICE, name, text, self._url or name))
+    def _report(self) -> None:
+        is_missing = self._is_configured and self._problem and not self.keys
+        text = f"{self._name}: {self._problem}" if is_missing else ""
+        if text != self._reported:
+            self._reported = text
+            part = f"{self._url} {self._cluster} {self._refresh}"
+            self._deps.report_problem(RuntimeProblem(ProblemKind.MISSING_KEYS, self._issuer, text, part))
 
     def is_due(self, now: float) -> bool:
         """Whether the keys must be loaded again. They also age while the machine sleeps and Trio's clock stands still."""
@@ -150,35 +140,39 @@ class KeySource:
             self._confirmed_at -= slept
         return now >= self.next_fetch
 
-    def refresh(self, exchange: Exchange, time_limit: float) -> trio.Event:
-        """Load the keys in the background, unless this is already in progress.
-
-        Args:
-            exchange: The request that needs them.
-            time_limit: The timeout in seconds.
-
-        Returns:
-            An event for the end of the load.
-        """
-        if self._loaded is None:
-            loaded = self._loaded = trio.Event()
-            self.next_fetch = trio.current_time() + self._refresh
-
-            async def fetch() -> None:
-                try:
-                    await self._fetch(exchange, time_limit)
-                finally:
-                    self._loaded = None
-                    loaded.set()
-
-            exchange.start_task(fetch)
-            return loaded
-        return self._loaded
-
-    async def fetch(self, time_limit: float) -> None:
-        """Load the keys without a request, which is not possible with a ``cluster``."""
+    def refresh(self, time_limit: float, *, is_for_request: bool = True) -> trio.Event:
+        """Load the keys in the background, unless this is already in progress. Returns an event for its end."""
+        if self._loaded is not None:
+            return self._loaded
+        loaded = self._loaded = trio.Event()
         self.next_fetch = trio.current_time() + self._refresh
-        await self._fetch(None, time_limit)
+
+        async def load() -> None:
+            try:
+                await self.fetch(time_limit, is_for_request=is_for_request)
+            finally:
+                self._loaded = None
+                loaded.set()
+                stop()
+
+        stop = self._deps.tasks.start(load)
+        return loaded
+
+    async def fetch(self, time_limit: float, *, is_for_request: bool = True) -> None:
+        """Load the keys now, within this number of seconds."""
+        self._last_fetch = trio.current_time()
+        self._clock_offset = self._deps.wall_clock() - self._last_fetch
+        self.next_fetch = self._last_fetch + self._refresh
+        outages = self._outages
+        dependency = None if outages is None else outages.begin(self._name, self._last_fetch, optional=bool(self.keys))
+        try:
+            await self._load(time_limit, is_for_request=is_for_request)
+        finally:
+            self._has_tried = True
+            self._report()
+            if dependency is not None:
+                dependency.is_reported = not self._reported
+                dependency.end(trio.current_time(), self._problem)
 
     @property
     def key_set(self) -> bytes:
@@ -189,16 +183,16 @@ class KeySource:
         listed = self._document.get("keys", [self._document])
         return json.dumps({"keys": [key for key in listed if read_keys({"keys": [key]})]}).encode()
 
-    async def refresh_if_due(self, exchange: Exchange, time_limit: float) -> None:
+    async def refresh_if_due(self, time_limit: float) -> None:
         """Load the existing keys again when it is time."""
         overdue = trio.current_time() - self.next_fetch
         if self.keys and overdue >= 0:
-            loaded = self.refresh(exchange, time_limit)
+            loaded = self.refresh(time_limit)
             if overdue >= self._refresh:
                 # There was no request for a long time, and the issuer may have revoked the keys since.
                 await loaded.wait()
 
-    async def wait_for(self, exchange: Exchange, key: str, algorithm: str, time_limit: float) -> None:
+    async def wait_for(self, key: str, algorithm: str, time_limit: float) -> None:
         """Wait for the keys if there are none, or if this one is missing and a new load may help."""
         now = trio.current_time()
         if matching_keys(self.keys, key, algorithm):
@@ -206,44 +200,37 @@ class KeySource:
         # Without any keys, the pauses after failures define the time of the next attempt.
         may_fetch = now >= self._last_fetch + MIN_FETCH_INTERVAL if self.keys else now >= self.next_fetch
         if may_fetch or self._loaded is not None:
-            await self.refresh(exchange, time_limit).wait()
+            await self.refresh(time_limit).wait()
+        if not self.keys and not self._failures:
+            # The failed load began before this token, and the issuer may have started since.
+            with trio.move_on_at(now + time_limit):
+                await self.refresh(time_limit).wait()
 
-    async def _fetch(self, exchange: Exchange | None, time_limit: float) -> None:
-        self._last_fetch = trio.current_time()
-        if self._outages is None:
-            await self._load(exchange, time_limit)
-            return
-        name = KEYS_OF + self._issuer
-        dependency, problem = self._outages.begin(name, self._last_fetch, optional=bool(self.keys)), ""
+    async def _load(self, time_limit: float, *, is_for_request: bool) -> None:
         try:
-            problem = await self._load(exchange, time_limit)
-        finally:
-            dependency.end(trio.current_time(), problem)
-
-    async def _load(self, exchange: Exchange | None, time_limit: float) -> str:
-        """Return why the keys cannot be loaded, "" after a success."""
-        try:
-            jwks, keys = await self._download(exchange, time_limit)
+            jwks, keys = await self._download(time_limit)
         except MeshdError as error:
-            self._failures += 1
             self._failed.inc()
-            self.next_fetch = trio.current_time() + RETRY_BACKOFF.bound(self._failures)
-            if not self.keys and self._failures == 1:
+            if not self.keys and not self._has_tried:
                 self._use_copy()
             message = "cannot load the keys of an issuer; the proxy continues with the known keys"
             if self.keys and trio.current_time() - self._confirmed_at > MAX_AGE:
                 self.keys = ()
                 message = "cannot load the keys of an issuer; the known keys are too old, so its tokens are rejected"
-            _log.warning(message, extra={"issuer": self._issuer, "url": self._url, "reason": str(error)})
-            return mask_url(str(error))
-        self._adopt(jwks, keys)
-        return ""
+            # Only the failures of requests make tokens pause, because the issuer may start just before the first one.
+            self._failures += is_for_request
+            self.next_fetch = trio.current_time() + (RETRY_BACKOFF.bound(self._failures) if self._failures else 0.0)
+            before, self._problem = self._problem, mask_url(str(error))
+            if is_for_request or self._problem != before:
+                _log.warning(message, extra={"issuer": self._issuer, "url": self._url, "reason": str(error)})
+        else:
+            self._adopt(jwks, keys)
 
-    async def _download(self, exchange: Exchange | None, time_limit: float) -> tuple[Any, tuple[Key, ...]]:
+    async def _download(self, time_limit: float) -> tuple[Any, tuple[Key, ...]]:
         """Return the key set and its usable keys. Raises ``MeshdError``."""
         with trio.move_on_after(time_limit) as scope:
-            url = self._url or await self._discover(exchange, time_limit)
-            jwks = await self._get_json(exchange, url, time_limit)
+            url = self._url or await self._discover(time_limit)
+            jwks = await self._get_json(url, time_limit)
             keys = read_keys(jwks)
             if not keys:
                 raise ConfigError("the response contains no usable public key", origin=url)
@@ -254,7 +241,7 @@ class KeySource:
     def _adopt(self, jwks: Any, keys: tuple[Key, ...]) -> None:
         self._failures = 0
         self._succeeded.inc()
-        self._report("")
+        self._problem = ""
         self.keys, self._confirmed_at = keys, trio.current_time()
         self._document = jwks
         self._copy.write(json.dumps(jwks).encode(), self._deps.wall_clock())
@@ -267,13 +254,13 @@ class KeySource:
                 self.keys = read_keys(self._document)
                 self._confirmed_at = trio.current_time() - abs(self._deps.wall_clock() - written)
 
-    async def _discover(self, exchange: Exchange | None, time_limit: float) -> str:
+    async def _discover(self, time_limit: float) -> str:
         """Return the URL of the keys from the issuer's document.
 
         The document must name the same issuer (OpenID Connect Discovery 1.0, section 4.3). Otherwise another issuer
         could sign tokens for this one. Documents without an issuer are accepted, although the name is required.
         """
-        document = await self._get_json(exchange, self._issuer.rstrip("/") + DISCOVERY_PATH, time_limit)
+        document = await self._get_json(self._issuer.rstrip("/") + DISCOVERY_PATH, time_limit)
         url, issuer = (document.get("jwks_uri"), document.get("issuer")) if isinstance(document, dict) else (None, None)
         if issuer is not None and issuer != self._issuer:
             raise ConfigError(
@@ -284,11 +271,10 @@ class KeySource:
             raise ConfigError("the issuer does not publish the URL of its keys; set jwksUri", origin=self._issuer)
         return url
 
-    async def _get_json(self, exchange: Exchange | None, url: str, time_limit: float) -> Any:
+    async def _get_json(self, url: str, time_limit: float) -> Any:
         # The document of an issuer may name another server for the keys.
         if self._cluster and (self._url or url.split("/")[:3] == self._issuer.split("/")[:3]):
-            assert exchange is not None
-            return await self._fetch_from_cluster(exchange, url)
+            return await self._fetch_from_cluster(url)
         limits = Limits(answer=time_limit, total=time_limit, body=MAX_JWKS_SIZE, connections=1)
         client = ServiceClient(
             Service(f"the issuer's server at {url.partition('?')[0]}", url, limits=limits, external=True),
@@ -305,14 +291,16 @@ class KeySource:
             client.close()
         return _parse_json(response.body, url)
 
-    async def _fetch_from_cluster(self, exchange: Exchange, url: str) -> Any:
+    async def _fetch_from_cluster(self, url: str) -> Any:
         for _ in range(MAX_REDIRECTS + 1):
             parts = urlsplit(url)
             target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
             head = RequestHead(
                 b"GET", quote(target, punctuation, errors="replace").encode(), parts.netloc.encode(), Headers()
             )
-            result = await exchange.send_subrequest(Subrequest(self._cluster, head, most=MAX_JWKS_SIZE, optional=True))
+            result = await self._deps.send_subrequest(
+                Subrequest(self._cluster, head, most=MAX_JWKS_SIZE, optional=True)
+            )
             if result.head is None or result.head.status not in REDIRECTS:
                 break
             response = ClientResponse(result.head.status, result.head.headers, result.body)

@@ -25,7 +25,7 @@ import attrs
 import trio
 
 from meshd.certs.tls.clients import client_context
-from meshd.errors import ConfigError, MeshdError, describe_os_error
+from meshd.errors import ConfigError, MeshdError, ProblemKind, RuntimeProblem, describe_os_error
 from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ServiceClient
@@ -33,7 +33,6 @@ from meshd.net.clients.service import Limits, Service, ServiceError
 from meshd.policy.copies import SavedCopy
 from meshd.policy.lists.parser import MAX_LIST_SIZE, Reader, SearchableList
 from meshd.policy.lists.urls import FILE, HTPASSWD_FILE
-from meshd.protocol.messages.problems import PREVIOUS_LIST_ACTIVE
 from meshd.reloader import COMPLETE, DOWNLOAD, EDIT, REMOVAL, Change, Reloader, last_line
 from meshd.units import SECONDS
 
@@ -182,6 +181,14 @@ class Content:
     """The last time at which the list was equal to its source."""
     started: float = -1.0
     attempted: trio.Event = attrs.field(factory=trio.Event)
+    is_problem_shown: bool = False
+    """Whether a current configuration names the list."""
+    reported: RuntimeProblem | None = None
+
+    @property
+    def failure(self) -> str:
+        """The beginning of the message about a failed load."""
+        return "cannot load a list" + ("" if self.members is None else "; the previous list remains active")
 
     def pending_load(self) -> str:
         """See ``FilterStateStore.pending_load``."""
@@ -214,7 +221,8 @@ class ListRefresher:
     refresh: float
     rng: Randomness
     outcomes: Mapping[str, Counter]
-    on_problem: Callable[[str, str, str], None]
+    on_problem: Callable[[], None]
+    """Called when ``content.problem`` has changed."""
     copy: SavedCopy
     wall_clock: Callable[[], float]
     content_problem: str = ""
@@ -255,7 +263,7 @@ class ListRefresher:
             self.outcomes["unchanged"].inc()
         if self.content.problem:
             self.content.problem = ""
-            self.on_problem(self.owner, self.content.name, "")
+            self.on_problem()
         self.content.confirmed = trio.current_time()
 
     async def _parse(self, data: bytes) -> SearchableList:
@@ -292,11 +300,20 @@ class ListRefresher:
         self.outcomes["failed"].inc()
         content = self.content
         if problem != content.problem:
-            suffix = PREVIOUS_LIST_ACTIVE if content.members is not None else ""
-            fields = {"of": self.owner, "list": content.name, "error": problem}
-            _log.error("cannot load a list%s", suffix, extra=fields)
-            self.on_problem(self.owner, content.name, f"cannot load a list{suffix}: {problem}")
-        content.problem = problem
+            content.problem = problem
+            _log.error(content.failure, extra={"of": self.owner, "list": content.name, "error": problem})
+            self.on_problem()
+
+
+def _report_problem(deps: ServiceClientContext, owner: str, content: Content) -> None:
+    kind = ProblemKind.RESOURCE if content.members is None else ProblemKind.PREVIOUS_LIST
+    text = f"{content.failure}: {content.problem}" if content.problem and content.is_problem_shown else ""
+    problem = RuntimeProblem(kind, owner, text, content.name) if text else None
+    before, content.reported = content.reported, problem
+    if before is not None and (problem is None or problem.key != before.key):
+        deps.report_problem(before._replace(text=""))
+    if problem is not None:
+        deps.report_problem(problem)
 
 
 def keep_list(owner: str, source: str, refresh: float, reader: ListReader, context: FilterContext) -> Content:
@@ -322,9 +339,19 @@ def keep_list(owner: str, source: str, refresh: float, reader: ListReader, conte
 
     def forget(_: Content) -> None:
         entries.follow(lambda: 0.0)
-        deps.on_problem(owner, name, "")
 
     content = context.kept.find(("list", owner, source, reader), make, forget)
+
+    report = partial(_report_problem, deps, owner, content)
+
+    def show_problem(*, is_shown: bool) -> None:
+        content.is_problem_shown = is_shown
+        if content.attempted.is_set():
+            report()
+
+    # A corrected resource must not keep the problem of its earlier list while requests drain.
+    key = ("problem of a list", owner, source, reader)
+    context.kept.find(key, lambda: show_problem(is_shown=True), lambda _: show_problem(is_shown=False), drains=False)
 
     # The task outlasts this context, and must not keep its filters in memory.
     watchers = context.list_watchers
@@ -338,7 +365,7 @@ def keep_list(owner: str, source: str, refresh: float, reader: ListReader, conte
         copy = SavedCopy(deps.copies, "list", owner, source, str(reader.key))
         interval = refresh if remote else CHECK_INTERVAL
         refresher = ListRefresher(
-            owner, reader.read, content, origin, interval, context.rng, outcomes, deps.on_problem, copy, deps.wall_clock
+            owner, reader.read, content, origin, interval, context.rng, outcomes, report, copy, deps.wall_clock
         )
         refresher.on_change = announce
         return deps.tasks.start(refresher.run)

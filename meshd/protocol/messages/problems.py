@@ -20,6 +20,7 @@ SUBJECTS: Final = {
     ProblemKind.LOST_OUTPUT: "the output of the process",
     ProblemKind.OVERLOAD: "an overload of the process",
     ProblemKind.NEEDED_SERVICE: "a service that requests need",
+    ProblemKind.MISSING_KEYS: "a service that requests need",
     ProblemKind.OPTIONAL_SERVICE: "a service that the proxy uses",
     ProblemKind.REFUSED_CALLER: "a caller that STRICT refuses",
     ProblemKind.STALLING_ADAPTER: "a Python filter that stalls the proxy",
@@ -28,7 +29,10 @@ SUBJECTS: Final = {
     ProblemKind.EXPIRING_LIST: "a revocation list that needs renewal",
     ProblemKind.EXPIRED_LIST: "an expired revocation list",
 }
-"""What a report shows in the place of a resource, for the kinds that are not about the configuration."""
+"""What a report shows in the place of a resource, for the kinds that are not about the configuration.
+
+Gate for format 13: 0.8.0 finds an unknown kind by its subject, so ``MISSING_KEYS`` has that of ``NEEDED_SERVICE``.
+"""
 
 
 def known_kind(kinds: type[Kind], value: str) -> Kind | None:
@@ -64,9 +68,6 @@ STOPPING = "it is stopping"
 PAUSED = "it is paused"
 """Gate for format 13: 0.8.0 recognizes a stopped container by these two texts, so they must not change."""
 PREVIOUS_CODE_ACTIVE = "; the previous code remains active"
-PREVIOUS_LIST_ACTIVE = "; the previous list remains active"
-KEYS_OF = "the keys of "
-"""With an issuer after it, the resource of a problem."""
 
 OPEN_APPLICATION_HEADER = b"meshd-open-application"
 """On polls and registrations: 1 if other machines can connect to the application without its sidecar."""

@@ -14,6 +14,7 @@ from meshd.protocol.messages.operator import RollbackRequest, WaitRequest, WaitR
 from meshd.protocol.messages.proxy import read
 from meshd.testing.processes import CONTROL_HOST
 from tests.support.builders.resources import app_policy, http_gateway, resource, subsets
+from tests.support.builders.tokens import Signer
 from tests.support.mesh.shop import open_shop
 
 __all__ = ["open_shop"]
@@ -132,6 +133,7 @@ async def test_a_cut_off_gateway_counts_for_its_own_routes(mesh, open_shop):
         ("AccessList", "action: DENY, url: 'http://10.9.9.9/list'"),
         ("AccessList", "action: DENY, file: blocked.txt"),
         ("RequestAuthentication", "jwtRules: [{issuer: me, jwksUri: 'http://10.9.9.9/keys'}]"),
+        ("RequestAuthentication", "jwtRules: [{issuer: me, jwksUri: 'http://productpage:9080/keys'}]"),
         ("Adapter", "file: keys.py"),
     ],
 )
@@ -143,6 +145,36 @@ async def test_a_policy_without_its_data_is_not_in_force(mesh, open_shop, kind, 
         assert (part.resource, part.status, part.fails_wait) == (f"{kind} default/reviews", "NOT_LOADED", True)
         await shop.apply(deny("productpage"))
         assert [each.fails_wait for each in (await wait(shop)).rejected] == [False]
+
+
+@pytest.mark.parametrize(
+    ("kind", "wrong", "right"),
+    [
+        ("AccessList", "action: DENY, file: blocked.txt", "action: DENY, entries: [10.1.1.1]"),
+        (
+            "RequestAuthentication",
+            "jwtRules: [{issuer: me, jwksUri: 'http://productpage:9080/keys'}]",
+            "jwtRules: [{issuer: me, jwksUri: 'http://login:9080/keys'}]",
+        ),
+    ],
+)
+async def test_a_corrected_policy_is_in_force_at_once(mesh, open_shop, kind, wrong, right):
+    shop = await open_shop(mesh)
+    await mesh.service("login", v1=lambda _: Signer().jwks)
+    await shop.apply(app_policy(kind, "reviews", wrong))
+    assert (await wait(shop)).rejected
+    assert "version" in (answer := await shop.apply(app_policy(kind, "reviews", right))), answer
+    response = await wait(shop)
+    assert (response.done, response.rejected) == (True, ())
+
+
+async def test_an_error_that_arrives_with_a_valid_edit_fails_the_wait(mesh, open_shop):
+    shop = await open_shop(mesh)
+    (shop.store / "typo.yaml").write_text(deny("reviews").replace("action", "actoin"))
+    for name, expected in (("first", ["typo.yaml"]), ("second", [])):
+        (shop.store / f"{name}.yaml").write_text(route(f"{name}.example").replace("name: r", f"name: {name}"))
+        await trio.sleep(5)
+        assert [part.resource for part in (await wait(shop)).rejected if part.fails_wait] == expected
 
 
 async def test_a_gateway_without_its_certificate_is_not_in_force(mesh, open_shop):

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from meshd.certs.jwt.keys import Key, read_keys
+from meshd.errors import ProblemKind
 from meshd.net.clients.http import ServiceClient
 from meshd.policy.copies import SavedCopy
 from meshd.policy.jwt.jwks import MAX_AGE, KeySource, matching_keys
@@ -112,7 +113,7 @@ async def test_the_document_of_the_issuer_names_its_keys(nursery, autojump_clock
     assert (await ask(proxy, SIGNER))[0] == (401 if problem else 200)
     targets = [b"/.well-known/openid-configuration"] + ([] if problem else [b"/there"])
     assert [request.target for request in issuer.requests] == targets
-    assert [problem in each.reason for each in caplog.records if each.name.endswith("jwks")] == [True] * bool(problem)
+    assert not problem or problem in [each.reason for each in caplog.records if each.name.endswith("jwks")][-1]
 
 
 @pytest.mark.parametrize("works", [True, False])
@@ -121,7 +122,8 @@ async def test_metrics_show_the_outcome_and_no_connection_stays(nursery, autojum
     await ask(proxy, SIGNER)
     await trio.sleep(OUTAGE_DELAY + 2)
     metrics = proxy.metrics()
-    assert f'outcome="{"answered" if works else "failed"}"}} 1' in metrics
+    assert f'outcome="answered"}} {works:d}' in metrics
+    assert works or 'outcome="failed"} 0' not in metrics
     assert ('meshd_dependency_down{dependency="the keys of http://10.0.0.9/"} 1' in metrics) != works
     assert issuer.open == 0
 
@@ -138,6 +140,22 @@ async def test_keys_also_age_while_the_machine_sleeps(nursery, autojump_clock, m
     await ask(proxy, SIGNER, exp=10**10)
     await trio.sleep(10)
     assert (await ask(proxy, SIGNER, exp=10**10))[0] == status
+
+
+@pytest.mark.parametrize("cluster", ["", "keys"])
+async def test_keys_load_without_a_token_and_are_reported_until_then(nursery, autojump_clock, cluster):
+    rules = TokenRules((TokenRule("me", keys_url="http://10.0.0.9:81/keys", keys_cluster=cluster),))
+    snapshot = gateway(route(forward("a")), endpoints={"a": [A], "keys": ["10.0.0.9:81"]}, filters=(rules,))
+    problems = []
+    proxy = await RunningProxy.start(nursery, snapshot, report_problem=problems.append)
+    issuer = await proxy.upstream("10.0.0.9:81", behaviour=answer(404))
+    await trio.sleep(30)
+    assert proxy.engine.ready
+    assert {(each.kind, each.resource) for each in problems if each.text} == {(ProblemKind.MISSING_KEYS, "me")}
+    problem = problems[0]
+    issuer.default = keys(SIGNER)
+    await trio.sleep(60)
+    assert problem._replace(text="") in problems
 
 
 async def test_keys_are_also_loaded_without_a_record_of_outages(nursery, autojump_clock, monkeypatch):

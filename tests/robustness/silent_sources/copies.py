@@ -43,6 +43,7 @@ from meshd.net.http.headers import ResponseHead
 from meshd.policy.jwt.jwks import KeySource
 from meshd.policy.lists import loader
 from meshd.protocol.snapshot.filters import AccessList, AccessLists
+from meshd.proxy.tasks import BackgroundTasks
 from meshd.telemetry.metrics.prometheus import Registry
 from tests.robustness.silent_sources.network import PORT, SERVERS, SourceNetwork
 from tests.support.builders.pki import DAY, make_ca
@@ -401,13 +402,13 @@ class KeySet(Copy):
 
         await self.sources.serve(respond)
         self.registry = Registry()
-        deps = SimpleNamespace(**attrs.asdict(self.sources.context, recurse=False), copies="")
+        deps = SimpleNamespace(**attrs.asdict(self.sources.context, recurse=False), copies="", tasks=BackgroundTasks())
+        self.sources.nursery.start_soon(deps.tasks.run)
         self.keys = KeySource("issuer", URL, deps, self.registry, refresh=REFRESH)
 
     async def read_version(self) -> int:
-        request = SimpleNamespace(start_task=self.sources.nursery.start_soon)
-        await self.keys.refresh_if_due(request, 5.0)
-        await self.keys.wait_for(request, "", "ES256", 5.0)
+        await self.keys.refresh_if_due(5.0)
+        await self.keys.wait_for("", "ES256", 5.0)
         return int(self.keys.keys[0].id) if self.keys.keys else 0
 
     async def is_reported(self) -> bool:
