@@ -95,6 +95,6 @@ class Needs:
             names += (dependency.local_path for dependency in dependencies_of(file.parent))
         directory = posixpath.dirname(path)
         self._paths.update(posixpath.normpath(posixpath.join(directory, name)) for name in names if name)
-        if b".Files" in text and "templates" in path.split("/"):
+        if b".Files" in text:
             for chart in self._patterns.keys() & parents_of(path):
                 self._patterns[chart] |= file_patterns(text)

@@ -107,9 +107,14 @@ def chart_inputs(directories: Collection[str]) -> list[str]:
         listing = list_files([directory], [directory], recursive=True)
         paths |= {file.path: os.path.relpath(file.path, directory) for file in listing.files}
     patterns: set[str] = set()
-    for file, path in paths.items():
-        if "templates" in path.split("/"):
+    searched: set[str] = set()
+    # With ``tpl``, values and the content of other files are templates, too.
+    found = {file for file, path in paths.items() if path.endswith((".yaml", ".yml")) or is_chart_input(path, ())}
+    while found:
+        searched |= found
+        for file in found:
             patterns |= file_patterns(read_bytes(file))
+        found = {file for file in paths.keys() - searched if is_chart_input(paths[file], patterns)}
     return [file for file, path in paths.items() if is_chart_input(path, patterns)]
 
 

@@ -13,6 +13,7 @@ import pytest
 from meshd.analysis.comparison.checkout import Checkout
 from meshd.analysis.comparison.git import Git
 from meshd.analysis.comparison.needs import Needs
+from meshd.analysis.repository.charts import chart_inputs
 from tests.support.builders.git import RENAMED, SHOP, commit, git, needs_git
 from tests.support.builders.repositories import CHART, ROUTE, SERVICE, SOPS, run_analyze, write
 from tests.support.builders.resources import resource
@@ -55,6 +56,23 @@ def test_only_needed_files_are_written(tmp_path: Path) -> None:
     target = tmp_path / "earlier"
     Checkout(tmp_path / "repo", Needs({"mesh"}, ()), target).write(Git(tmp_path / "repo"), "HEAD")
     assert {name for name in needed | others if (target / name).exists()} == set(needed)
+
+
+def test_a_chart_reads_the_files_that_its_values_and_its_other_files_name(tmp_path: Path) -> None:
+    """``tpl`` renders any text as a template."""
+    files = {
+        **CHART,
+        "chart/values.yaml": """route: '{{ tpl (.Files.Get "a.txt") . }}'""",
+        "chart/a.txt": '{{ .Files.Get "b.txt" }}',
+        "chart/b.txt": "route",
+        "chart/c.txt": "unused",
+    }
+    commit(tmp_path / "repo", files)
+    inputs = chart_inputs([str(tmp_path / "repo/chart")])
+    assert sorted(Path(file).name for file in inputs if file.endswith(".txt")) == ["a.txt", "b.txt"]
+    target = tmp_path / "earlier"
+    Checkout(tmp_path / "repo", Needs({"chart"}, ()), target).write(Git(tmp_path / "repo"), "HEAD")
+    assert sorted(file.name for file in target.glob("chart/*.txt")) == ["a.txt", "b.txt"]
 
 
 def filtered(root: Path, smudge: str = "sh tools/unpack") -> Path:
