@@ -23,7 +23,8 @@ from meshd.certs.x509.roots import check_pin_format
 from meshd.cli.clients.logins import modification_time
 from meshd.cli.clock import wall_clock
 from meshd.control import discovery
-from meshd.control.ca.authority import SIGNING_ROOT
+from meshd.control.ca.authority import BANS_DIRECTORY, SIGNING_ROOT
+from meshd.control.ca.bans import Bans
 from meshd.errors import WRONG_USAGE, IdentityError, MeshdError, StartError
 from meshd.protocol.messages.proxy import BundleResponse
 from meshd.unknown import Unknown
@@ -153,10 +154,6 @@ def local_mesh_roots() -> TrustedRoots | None:
     roots = tuple(_roots_of(state))
     if not roots:
         return None
-    # These modules load the CA, which a running control plane makes unnecessary.
-    from meshd.control.ca.authority import BANS_DIRECTORY
-    from meshd.control.ca.bans import Bans
-
     return TrustedRoots(roots, f"the control plane in {state}", banned=Bans(state / BANS_DIRECTORY, wall_clock).text())
 
 

@@ -209,6 +209,8 @@ def record(
     response = exported_calls(since, control)
     for line in response.lines:
         print(line)
+    if not response.lines:
+        print_notes(["no calls are recorded: send requests through the mesh, and wait a few seconds"])
     if response.left_out:
         missing = format_count(response.left_out, "kind of old calls is", "kinds of old calls are")
         print_notes([f"the record was full, so {missing} missing"])

@@ -3,7 +3,7 @@
 import pytest
 
 from meshd.cli.deploy.advice import describe_undo
-from tests.cli.deploy.engine import replica, service
+from tests.support.fakes.deployments import replica, service
 
 ADVICE = {"name": "change it back to v1", "image": "`docker tag v1 v1`", "settings": "the new settings"}
 

@@ -7,7 +7,7 @@ from meshd.capture.docker.project import COMPOSE_DIRECTORY
 from meshd.cli.deploy.client import RolloutClient, Target, find_target, may_have_project, run_with_relay
 from meshd.errors import MeshdError
 from meshd.protocol.messages.rollouts import ABORT
-from tests.cli.deploy.engine import Engine, FakeDocker, inspected, replica
+from tests.support.fakes.deployments import Engine, FakeDocker, inspected, replica
 
 
 @pytest.fixture(autouse=True)

@@ -13,7 +13,7 @@ from meshd.cli.deploy import script
 from meshd.cli.deploy.command import parse_probe
 from meshd.cli.deploy.docker import start_helper
 from meshd.cli.deploy.probes import Probe, plan_probe, script_command
-from tests.cli.deploy.engine import HOST
+from tests.support.fakes.deployments import HOST
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from meshd.cli.deploy.project import (
     shared_volumes,
     wanted_count,
 )
-from tests.cli.deploy.engine import LABELS, replica, service
+from tests.support.fakes.deployments import LABELS, replica, service
 
 
 @pytest.mark.parametrize(

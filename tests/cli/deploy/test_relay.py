@@ -8,8 +8,8 @@ import trio
 from meshd.cli.deploy.mesh import ControlPlane
 from meshd.errors import ConfigError, StartError
 from meshd.protocol.messages.rollouts import ABORT, RolloutRequest
-from tests.cli.deploy.engine import Engine, FakeDocker, replica
 from tests.support.builders.resources import resource
+from tests.support.fakes.deployments import Engine, FakeDocker, replica
 from tests.support.system.programs import environment, running_control
 
 

@@ -12,7 +12,7 @@ from meshd.cli.deploy.project import FILE_LABELS
 from meshd.cli.deploy.release import Options
 from meshd.cli.deploy.stack import deploy
 from meshd.errors import MeshdError
-from tests.cli.deploy.engine import LABELS, Engine, FakeDocker, inspected, service
+from tests.support.fakes.deployments import LABELS, Engine, FakeDocker, inspected, service
 
 
 async def release(engine, tag=None, *, consents=False, **options):

@@ -5,7 +5,7 @@ import pytest
 
 from meshd.cli.deploy.steps import Attempt, Failure, Observation, Success, Wait, decide, deploy_request, may_remove_new
 from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRequest, RolloutRow, RunningBuild
-from tests.cli.deploy.engine import HOST, replica, sidecar_of
+from tests.support.fakes.deployments import HOST, replica, sidecar_of
 
 OLD = replica()
 NEW = replica("shop-web-2", "v2", created=100)

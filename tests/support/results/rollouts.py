@@ -10,8 +10,8 @@ from functools import partial
 from tempfile import TemporaryDirectory
 
 from meshd.cli.deploy.docker import DockerError
-from tests.cli.deploy.engine import Engine, service
 from tests.support.builders.resources import resource
+from tests.support.fakes.deployments import Engine, service
 from tests.support.results import docker_client
 from tests.support.results.lost import Remote
 from tests.support.system.http import Handler, ThreadedServer
