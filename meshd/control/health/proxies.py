@@ -104,6 +104,8 @@ class _ProxyCheck:
     """Whether the problem is normal for some seconds after a change."""
     is_in_incidents: bool = False
     """Whether the incident of a proxy's service has the problem."""
+    contradicts_success: Callable[[Row], str] = lambda _row: ""
+    """A problem of another check, with which the success text would be wrong."""
 
 
 def check_proxies(
@@ -132,6 +134,8 @@ def check_proxies(
             judged = [row for row in running if service_host(row["service"], row["namespace"]) not in covered]
         if line := _failure_line(check, judged, len(connected), updating):
             yield line
+        elif any(map(check.contradicts_success, running)):
+            continue
         elif check.success_texts and not (check.is_in_incidents and covered):
             yield Line(PROXIES, OK, check.success_texts[0 if len(running) == len(rows) else 1])
     if gone:
@@ -234,6 +238,7 @@ _PROXY_CHECKS: Final = (
         ("all run their configuration", "the others run their configuration"),
         Predicate("could not apply its configuration", "could not apply their configuration"),
         "fix the reported error (the proxy's log has details); until then a proxy keeps its last configuration, if it has one",
+        contradicts_success=_outdated_version,
     ),
     _ProxyCheck(
         _outdated_version,

@@ -54,6 +54,11 @@ def test_a_mesh_that_is_well() -> None:
     assert check_proxy_readiness({"sidecar shop/web": ""}).text == "1 local proxy, ready for traffic"
 
 
+def test_a_proxy_that_is_behind_does_not_run_its_configuration() -> None:
+    rows = status_rows(NodesResponse((WELL, attrs.evolve(OTHER, status="STALE", published="b"))))
+    assert "all run their configuration" not in [line.text for line in check_proxies(rows, (), NOW)]
+
+
 KEY = ("db.one.80", "shop", "web")
 
 
