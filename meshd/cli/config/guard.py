@@ -54,7 +54,8 @@ def guard_seconds(duration: float) -> int:
 
 def replay_recent_calls(request: ChangeRequest, control: str) -> TrafficResponse:
     """What a change would do to the calls of the last hour. A replay that fails or is late is unknown."""
-    if not request.texts:
+    # The control plane replays the calls for a guard itself.
+    if not request.texts or (request.guard and not request.dry_run):
         return TrafficResponse()
     if sum(len(each.text) for each in request.texts) > MAX_REPLAY_SIZE:
         return NOT_REPLAYED

@@ -45,13 +45,14 @@ from meshd.errors import MeshdError
 from meshd.grouping import grouped
 from meshd.incremental.persistent import difference
 from meshd.net.writes import run_write
+from meshd.protocol.messages.calls import CallKind
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.health import CONTROL, OK, TRAFFIC, WARNING, Line
 from meshd.protocol.messages.operator import ChangeRequest, GuardResponse, GuardState
 from meshd.protocol.messages.proxy import read, write
 from meshd.text import first_names
 from meshd.units import MIB
-from meshd.unknown import UNCERTAIN_CODE
+from meshd.unknown import UNCERTAIN_CODE, Unknown
 
 log = logging.getLogger(__name__)
 
@@ -115,6 +116,8 @@ class Guard:
     """Whether the control plane has seen the change in its store. The watch of a cluster can be late."""
     prediction: str = ""
     """The recorded calls that fail with the change."""
+    undecided: str = ""
+    """What the replay of the recorded calls could not decide."""
 
     def after(self, state: str, reason: str, now: float) -> Guard:
         """Return the guard that has ended in this state."""
@@ -210,26 +213,24 @@ class ChangeGuards:
             )
         # A disconnect between the write and the start of the guard would leave the change without one.
         with trio.move_on_after(CHANGE_TIMEOUT, shield=True):
-            prediction = await self._predict(request)
+            replay = await self._replay(request)
             result = await change()
-            return result, await self._start(result, seconds, operator, prediction) if result.plan.texts else ""
+            return result, await self._start(result, seconds, operator, replay) if result.plan.texts else ""
         raise Refusal(503, UNCERTAIN_CODE, "the change took too long, and has no guard: check with `meshd history`")
 
-    async def _predict(self, request: ChangeRequest) -> str:
-        """Return the recent calls that would fail with a change; "" if none is known."""
-        if self.record is None:
-            return ""
+    async def _replay(self, request: ChangeRequest) -> TrafficResponse:
+        """Return what a change would do to the recent calls."""
+        if self.record is None or not request.texts:
+            return TrafficResponse()
         replay = TrafficRequest(int(HOUR), request.texts, request.namespace, time_limit=REPLAY_TIME)
         try:
             body = (await self.record.answer(write(replay))).body
-        except MeshdError:
-            # The change itself reports invalid files.
-            return ""
-        response = read(TrafficResponse, body, limit=len(body))
-        lines = [line.strip() for line in response.text.splitlines()]
-        return "; ".join(first_details(lines)) if response.failing else ""
+        except MeshdError as error:
+            # With invalid files, the change itself fails too.
+            return TrafficResponse(unknown=(Unknown(f"their replay has failed: {error}", ""),))
+        return read(TrafficResponse, body, limit=len(body))
 
-    async def _start(self, result: ChangeResult, seconds: float, operator: Operator, prediction: str) -> str:
+    async def _start(self, result: ChangeResult, seconds: float, operator: Operator, replay: TrafficResponse) -> str:
         plan = result.plan
         steps = [step for step in plan.steps if step.action is not Action.UNCHANGED]
         old, new = (
@@ -239,7 +240,12 @@ class ChangeGuards:
         watch = await self._begin_watch(result.previous, self.scope_of(old, new), seconds)
         watch = attrs.evolve(watch, routes=await self._route_baselines(watch))
         texts = {name: (plan.expected.get(name, ""), digest_of(text)) for name, text in plan.texts.items()}
-        guard = Guard(token_hex(8), self.name(), operator.name, watch, texts, prediction=prediction)
+        lines = [line.strip() for line in replay.text.splitlines()]
+        prediction = "; ".join(first_details(lines)) if replay.failing else ""
+        undecided = "; ".join(first_details([reason.missing for reason in replay.unknown]))
+        guard = Guard(
+            token_hex(8), self.name(), operator.name, watch, texts, prediction=prediction, undecided=undecided
+        )
         guard = attrs.evolve(guard, is_read_back=not guard.differing(self.changer.deps.content().digests))
         self._audit("guard_started", guard, seconds=seconds)
         await self._store(guard)
@@ -450,12 +456,15 @@ class ChangeGuards:
         assert self.record is not None
         # The first report after the change also has earlier calls.
         repeated_after = watch.started + 2 * self.interval()
+        calls = self.record.record.since(watch.started - HOUR)
+        successful = [each for each in calls if each.kind.status < BAD_REQUEST and not each.kind.refused]
+        repeated = grouped(
+            (_without_values(each.kind), each.kind) for each in successful if each.last >= repeated_after
+        )
         return all(
-            each.last >= repeated_after
-            for each in self.record.record.since(watch.started - HOUR)
-            if each.kind.status < BAD_REQUEST
-            and not each.kind.refused
-            and (each.kind.gateway or watch.scope.includes("", each.kind.service))
+            any(_have_same_values(each.kind, later) for later in repeated.get(_without_values(each.kind), ()))
+            for each in successful
+            if each.last < repeated_after and (each.kind.gateway or watch.scope.includes("", each.kind.service))
         )
 
     def _gaps(self, guard: Guard) -> Iterator[str]:
@@ -466,6 +475,8 @@ class ChangeGuards:
         silent = [name for view, own in self._by_target(guard.watch) for name in view.silent(own, started)]
         if silent:
             yield f"no success was seen for {first_names(silent)}"
+        if guard.undecided and not self._have_all_succeeded(guard.watch):
+            yield f"not all calls of the last hour were repeated, and {guard.undecided}"
 
     async def _problems(self, guard: Guard) -> list[str]:
         """Return the reasons to take a change back."""
@@ -631,3 +642,12 @@ def _resumed(guard: Guard, now: float) -> Guard:
     # The earlier reports are lost. Their successful calls must not count as missing.
     watch = attrs.evolve(guard.watch, started=now, ends=max(guard.watch.ends, now + RESUME_PERIOD))
     return attrs.evolve(guard, watch=watch, is_resumed=True)
+
+
+def _without_values(kind: CallKind) -> CallKind:
+    return attrs.evolve(kind, headers=(), claims=())
+
+
+def _have_same_values(earlier: CallKind, later: CallKind) -> bool:
+    """Proxies record only the headers and claims that the configuration reads, so a change can add more."""
+    return set(earlier.headers) <= set(later.headers) and set(earlier.claims) <= set(later.claims)

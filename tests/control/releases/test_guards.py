@@ -131,6 +131,22 @@ async def test_a_busy_route_does_not_hide_the_predicted_failure_of_a_rare_one(me
     assert (state, "DELETE" in reason) == ("taken_back", True), reason
 
 
+@pytest.mark.parametrize(("has_rare_call", "expected"), [(True, "uncertain"), (False, "passed")])
+async def test_live_calls_must_cover_what_the_replay_leaves_open(
+    mesh: Mesh, open_site: Any, *, has_rare_call: bool, expected: str
+) -> None:
+    site = await open_site(mesh)
+    if has_rare_call:
+        await mesh.call(site.gateway, f"DELETE http://{HOST}/")
+    await site.serve(60)
+    # The record has no headers.
+    rules = "rules: [{when: [{key: 'request.headers[x-old]', values: ['1']}]}]"
+    guard = await site.guard(app_policy("AuthorizationPolicy", "reviews", "action: DENY", rules))
+    await site.serve(70)
+    state, reason = await site.state(guard)
+    assert (state, "may fail" in reason) == (expected, has_rare_call), reason
+
+
 async def test_bad_changes_are_predicted_and_taken_back(mesh: Mesh, open_site: Any) -> None:
     site = await open_site(mesh)
     good = (await site.shop.ask("history"))["version"]
