@@ -17,6 +17,7 @@ from meshd.analysis.analyzers.istio.injection import (
     has_ambient_label,
 )
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, RouteTaken
+from meshd.analysis.explain.routing import RouteSelector, select_with_all_reasons
 from meshd.config.compiler.clusters import rules_of
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.authn import EffectiveMtlsMode, effective_mtls_mode, peer_authentications_for
@@ -198,6 +199,7 @@ class MeshConfiguration:
     """The other names of the running proxies: their services, and their names in `meshd proxy-status`."""
     former_proxies: Mapping[ProxyAttributes, tuple[str, ...]] = attrs.field(factory=dict, kw_only=True)
     """The proxies that have stopped, with their other names."""
+    select_route: RouteSelector = attrs.field(default=select_with_all_reasons, kw_only=True)
     places: ResourcePositions = attrs.field(init=False)
     _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
     _snapshots: dict[ProxyAttributes, Snapshot] = attrs.field(factory=dict, init=False)

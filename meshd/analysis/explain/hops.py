@@ -56,7 +56,12 @@ from meshd.analysis.explain.live_state import (
 )
 from meshd.analysis.explain.names import printed_name
 from meshd.analysis.explain.request import MESH_OFFERS, WEB_ALPN, Call, ExplainRequest, Protocol, Tls
-from meshd.analysis.explain.routing import accept_connection, decide_http_request
+from meshd.analysis.explain.routing import (
+    RouteSelector,
+    accept_connection,
+    decide_http_request,
+    select_with_all_reasons,
+)
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.discovery.kubernetes import KnownWorkload
 from meshd.config.model.discovery.localities import NODE
@@ -74,7 +79,11 @@ from meshd.unknown import Unknown
 
 
 def decide(
-    snapshot: Snapshot, mode: Direction, call: Call, endpoints_known: Callable[[Cluster], bool] = lambda _cluster: True
+    snapshot: Snapshot,
+    mode: Direction,
+    call: Call,
+    endpoints_known: Callable[[Cluster], bool] = lambda _cluster: True,
+    select: RouteSelector = select_with_all_reasons,
 ) -> Decision:
     """The decision of a proxy about a call.
 
@@ -83,6 +92,7 @@ def decide(
         mode: The direction from which the call reaches the proxy.
         call: The call.
         endpoints_known: Whether a cluster with an empty list has no endpoints. If False, its endpoints are unknown.
+        select: Selects the route.
     """
     steps: list[Step] = []
     decision, accepted = accept_connection(snapshot, mode, call, Decision(), steps.append)
@@ -92,7 +102,7 @@ def decide(
             decision = _decide_tcp(accepted.chain.tcp, decision, steps.append)
             forwards_tls = call.tls is not Tls.PLAINTEXT and accepted.chain.tls is None
         else:
-            decision, exchange = decide_http_request(snapshot, call, accepted, decision, steps.append)
+            decision, exchange = decide_http_request(snapshot, call, accepted, decision, steps.append, select=select)
             if accepted.chain.http is not None and accepted.chain.http.route_by_port:
                 decision = send_to_application(snapshot, exchange.request, decision, steps.append)
             decision = explain_blocked_host(snapshot, exchange.request, decision)
@@ -189,7 +199,13 @@ def decide_hop(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> H
     scope = proxy.scope
     if proxy.mode is Direction.INBOUND and config.has_upstream(scope.namespace, scope.labels, call.port):
         scope = attrs.evolve(scope, has_upstream=True, app_ports=scope.app_ports or (call.port,))
-    decision = decide(config.snapshot(scope), proxy.mode, call, lambda cluster: config.endpoints_known(cluster, scope))
+    decision = decide(
+        config.snapshot(scope),
+        proxy.mode,
+        call,
+        lambda cluster: config.endpoints_known(cluster, scope),
+        config.select_route,
+    )
     decision = with_excluded_localities(config, scope, with_unusable_certificates(config, scope, decision))
     decision = with_endpoint_networks(config, decision)
     decision = with_rollout(config, proxy.mode, scope, with_ejections(config, proxy.mode, scope, decision))

@@ -12,7 +12,7 @@ are taken as negative, unless their probability is 100 %.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 import attrs
@@ -309,8 +309,18 @@ def _inbound_tls(chain: FilterChain, call: Call) -> ConnectionSecurity:
 NEW_REQUEST_ID = b"(a new one)"
 
 
+RouteSelector = Callable[[VirtualHost, RequestHead, Recorder], RouteEntry | Reply]
+"""Selects the route of a request, and records the reasons."""
+
+
 def decide_http_request(
-    snapshot: Snapshot, call: Call, accepted: AcceptedConnection, decision: Decision, record: Recorder
+    snapshot: Snapshot,
+    call: Call,
+    accepted: AcceptedConnection,
+    decision: Decision,
+    record: Recorder,
+    *,
+    select: RouteSelector,
 ) -> tuple[Decision, Exchange]:
     """Decides a request on an HTTP filter chain.
 
@@ -329,7 +339,7 @@ def decide_http_request(
     # in the output.
     early = tuple(filter(_precedes_routing, manager.filters))
     late = tuple(each for each in manager.filters if isinstance(each, InsertedFilter) and each.before == "router")
-    reply = _early_reply(snapshot, manager, exchange, decision, record)
+    reply = _early_reply(snapshot, manager, exchange, decision, record, select=select)
     if reply is not None:
         return _with_reply(decision, _verdict_of(reply), reply), exchange
     entry: RouteEntry | Reply
@@ -338,7 +348,7 @@ def decide_http_request(
         record(Step("connection", -1, matched=False, because=misdirected.reason))
         entry = misdirected
     else:
-        entry, decision = _find_route(snapshot, manager, head, decision, record)
+        entry, decision = _find_route(snapshot, manager, head, decision, record, select=select)
     if isinstance(entry, RouteEntry):
         exchange.virtual_host = entry.virtual_host
     _set_route(exchange, entry)
@@ -354,11 +364,17 @@ def decide_http_request(
 
 
 def _early_reply(
-    snapshot: Snapshot, manager: HttpManager, exchange: Exchange, decision: Decision, record: Recorder
+    snapshot: Snapshot,
+    manager: HttpManager,
+    exchange: Exchange,
+    decision: Decision,
+    record: Recorder,
+    *,
+    select: RouteSelector,
 ) -> Reply | None:
     """Run the filters that precede the final selection of the route."""
     if manager.records_headers and manager.filters:
-        first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None)
+        first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None, select=select)
         _set_route(exchange, first)
         ClientFinder().request(exchange)
     early = list(filter(_precedes_routing, manager.filters))
@@ -367,7 +383,7 @@ def _early_reply(
     for group in (first_group, [each for each in early if each not in first_group]):
         if group and reply is None:
             # Filters read the settings and the rewrite of the route.
-            first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None)
+            first, _ = _find_route(snapshot, manager, exchange.request, decision, lambda _step: None, select=select)
             _set_route(exchange, first)
             reply = first_filter_reply(group, exchange, record)
     if reply is None:
@@ -422,7 +438,13 @@ def _create_exchange(call: Call, info: ConnectionInfo, manager: HttpManager) -> 
 
 
 def _find_route(
-    snapshot: Snapshot, manager: HttpManager, head: RequestHead, decision: Decision, record: Recorder
+    snapshot: Snapshot,
+    manager: HttpManager,
+    head: RequestHead,
+    decision: Decision,
+    record: Recorder,
+    *,
+    select: RouteSelector,
 ) -> tuple[RouteEntry | Reply, Decision]:
     """The route from the router, with the reasons from the reference matcher."""
     tables = {table.name: table for table in snapshot.route_tables}
@@ -438,16 +460,43 @@ def _find_route(
     if host is None:
         return Reply(404, reason=no_virtual_host_reason(table, head.authority)), decision
     decision = attrs.evolve(decision, virtual_host=host.name)
-    entry = CompiledVirtualHost(host).select(head)
     if host.require_tls and head.scheme != b"https":
         record(Step("virtual_host", -1, matched=True, because="plaintext is redirected to https", name=host.name))
-        return entry, decision
-    _record_routes(host, head, record)
+        return select(host, head, lambda _step: None), decision
+    entry = select(host, head, record)
     if isinstance(entry, RouteEntry):
         origin = entry.route.origin
         route = RouteTaken(entry.route.name, origin.resource, origin.rule, origin.match)
         decision = attrs.evolve(decision, route=route)
     return entry, decision
+
+
+def select_with_all_reasons(host: VirtualHost, head: RequestHead, record: Recorder) -> RouteEntry | Reply:
+    """The ``RouteSelector`` that records each checked route."""
+    entry = CompiledVirtualHost(host).select(head)
+    _record_routes(host, head, record)
+    return entry
+
+
+class BriefSelector:
+    """The ``RouteSelector`` for many requests. It compiles each host once, and records one route of each resource."""
+
+    def __init__(self) -> None:
+        # A compiled host keeps the host alive, whose ID is the key.
+        self._hosts: dict[int, tuple[CompiledVirtualHost, list[int], dict[int, int]]] = {}
+
+    def __call__(self, host: VirtualHost, head: RequestHead, record: Recorder) -> RouteEntry | Reply:
+        if id(host) not in self._hosts:
+            indexed = list(enumerate(host.routes))
+            starts = {route.origin.resource: index for index, route in reversed(indexed)}
+            indexes = {id(route): index for index, route in indexed}
+            self._hosts[id(host)] = CompiledVirtualHost(host), list(starts.values()), indexes
+        compiled, first_indexes, indexes = self._hosts[id(host)]
+        entry = compiled.select(head)
+        taken = [indexes[id(entry.route)]] if isinstance(entry, RouteEntry) else []
+        routes = tuple(host.routes[index] for index in sorted({*first_indexes, *taken}))
+        _record_routes(attrs.evolve(host, routes=routes), head, record)
+        return entry
 
 
 def _record_routes(host: VirtualHost, head: RequestHead, record: Recorder) -> None:

@@ -26,6 +26,7 @@ from meshd.protocol.snapshot.matching import HEAD_ATTRIBUTES, mismatch_reason
 from meshd.protocol.snapshot.mixer_rules import MixerRules
 from meshd.protocol.snapshot.nginx import NginxLocation
 from meshd.protocol.snapshot.rbac import ConnectionRbac, RbacAttribute, RbacRules
+from meshd.protocol.snapshot.route import Origin, Route
 from meshd.request.exchange import Exchange
 
 CLIENT: Final = Part(Place.CLIENT)
@@ -115,6 +116,8 @@ class Branch:
 
     clauses: tuple[Clause, ...] = (Clause(),)
     checks: tuple[Check, ...] = ()
+    result: int | None = None
+    """Branches of a choice with the same number treat a call alike. None: no other branch does."""
 
 
 Choice = tuple[Branch, ...]
@@ -128,6 +131,19 @@ def checks_of(choice: Choice, values: Mapping[Part, Value]) -> tuple[Check, ...]
             if all(each.holds(values.get(each.part)) for each in clause.conditions):
                 return branch.checks
     return ()
+
+
+def route_choice(routes: Iterable[Route], specifications: Iterable[filters.FilterSpec]) -> Choice:
+    """The choice of a route. ``specifications``: the filters of the proxy."""
+    has_passwords = any(isinstance(each, filters.RoutePasswords) for each in specifications)
+    results: dict[Route, int] = {}
+    branches = []
+    for route in routes:
+        # Passwords belong to single rules, and a rewrite replaces the matched part of the path.
+        origin = route.origin if has_passwords else Origin(route.origin.resource)
+        treatment = attrs.evolve(route, name="", match=RouteMatch(route.match.path), origin=origin)
+        branches.append(Branch((route_clause(route.match),), result=results.setdefault(treatment, len(results))))
+    return tuple(branches)
 
 
 def route_clause(match: RouteMatch) -> Clause:

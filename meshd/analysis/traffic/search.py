@@ -28,7 +28,7 @@ from meshd.analysis.traffic.choices import (
     changes_requests,
     checks_of,
     filter_choices,
-    route_clause,
+    route_choice,
 )
 from meshd.analysis.traffic.simulation import CallConfiguration, CallOutcome
 from meshd.analysis.traffic.values import Condition, Part, Place, Value, distinct_paths, plain_path
@@ -92,7 +92,7 @@ class _Rules:
         chain = select_chain(listener, connection_facts(hop.call)) if listener is not None else None
         manager = chain.http if chain is not None else None
         filters = tuple(_active_filters(chain, route))
-        choices = [tuple(Branch((route_clause(each.match),)) for each in routes)]
+        choices = [route_choice(routes, filters)]
         choices += filter_choices(filters, http=manager is not None)
         if chain is not None and chain.local_only is not None:
             choices.append(address_choice(_LOOPBACK))
@@ -183,10 +183,10 @@ class _Arrival:
             reduced = (self._open_clause(each) for each in branch.clauses if each.matches_rest(exchange))
             clauses = tuple(dict.fromkeys(each for each in reduced if each is not None))
             if Clause() in clauses:
-                yield Branch(checks=branch.checks)
+                yield attrs.evolve(branch, clauses=(Clause(),))
                 return
             if clauses:
-                yield Branch(clauses, branch.checks)
+                yield attrs.evolve(branch, clauses=clauses)
 
     def _open_clause(self, clause: Clause) -> Clause | None:
         """The clause without the conditions whose result is known; None if one of them fails."""

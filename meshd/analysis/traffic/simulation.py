@@ -20,6 +20,7 @@ from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses
 from meshd.analysis.explain.hops import Explanation, Hop, decide_hop, explain, trace_hops
 from meshd.analysis.explain.hosts import resolve_call_address
 from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions
+from meshd.analysis.explain.routing import BriefSelector
 from meshd.analysis.traffic.values import Place
 from meshd.analysis.traffic.variants import PossibleRequest
 from meshd.config.kinds.networking.virtual_service import VirtualService
@@ -425,7 +426,9 @@ def narrow_config(config: MeshConfiguration, callers: Callers, hosts: frozenset[
     mesh = attrs.evolve(
         mesh, authorization_policies=tuple(each for each in mesh.authorization_policies if _may_apply(each, labels))
     )
-    return CallConfiguration(config.with_mesh(mesh), callers)
+    narrowed = config.with_mesh(mesh)
+    narrowed.select_route = BriefSelector()
+    return CallConfiguration(narrowed, callers)
 
 
 def _deciding_hosts(mesh: Mesh) -> Iterator[str]:

@@ -8,9 +8,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import StrEnum
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, reduce
 from ipaddress import ip_address
 from itertools import accumulate, combinations, islice, product
+from operator import or_
 from os.path import commonprefix
 from typing import Final, NamedTuple
 
@@ -97,6 +98,12 @@ class Condition:
         matches = compile_any(self.values)
         return lambda value: any(matches(each.encode()) for each in value.split(LIST_SEPARATOR))
 
+    @property
+    def is_exact(self) -> bool:
+        """Whether it holds only for the texts in ``values``."""
+        is_plain = not (self.is_negated or self.claim or self.missing is not None or self.part.place in ADDRESSES)
+        return is_plain and self.values == exactly(each.value for each in self.values)
+
     def holds(self, value: Value) -> bool:
         """Whether a value meets the condition."""
         if value is not None and self.claim:
@@ -163,10 +170,35 @@ def distinct_values(part: Part, conditions: tuple[Condition, ...], recorded: tup
 
 
 def _one_of_each_class(candidates: Iterable[Value], conditions: Sequence[Condition]) -> tuple[Value, ...]:
+    failed = failed_bits([(1 << index, each) for index, each in enumerate(conditions)])
     by_results: dict[object, Value] = {}
     for value in dict.fromkeys(candidates):
-        by_results.setdefault((value is None, *(each.holds(value) for each in conditions)), value)
+        by_results.setdefault((value is None, failed(value)), value)
     return tuple(by_results.values())
+
+
+def failed_bits(conditions: Sequence[tuple[int, Condition]]) -> Callable[[Value], int]:
+    """A function that returns the bits of the conditions that a value does not meet. They may share bits.
+
+    Hundreds of rules that each compare one text need only one lookup.
+    """
+    by_text: dict[Value, int] = {}
+    exact_bits = 0
+    others = []
+    for bit, each in conditions:
+        if each.is_exact and not bit & exact_bits:
+            exact_bits |= bit
+            for match in each.values:
+                by_text[match.value] = by_text.get(match.value, 0) | bit
+        else:
+            others.append((bit, each))
+
+    def failed(value: Value) -> int:
+        members = () if value is None else value.split(LIST_SEPARATOR)
+        met = reduce(or_, (by_text.get(each, 0) for each in members), 0)
+        return reduce(or_, (bit for bit, each in others if not each.holds(value)), exact_bits & ~met)
+
+    return failed
 
 
 def _addresses(blocks: Iterable[str]) -> Iterator[str]:

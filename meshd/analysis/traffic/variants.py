@@ -26,6 +26,7 @@ from meshd.analysis.traffic.values import (
     Place,
     Value,
     distinct_values,
+    failed_bits,
     plain_path,
     token_claims,
     token_of,
@@ -131,40 +132,38 @@ def recorded_values(kind: CallKind, part: Part, *, has_verified_tokens: bool) ->
     return (dict(kind.headers).get(part.name) if part.place is Place.HEADER else None,)
 
 
-@attrs.frozen
 class _Clauses:
-    """All clauses of some choices, each with one bit. A set of bits stands for the clauses that can still match."""
+    """All clauses of some choices, each with one bit. A set of bits stands for the clauses that can still match.
 
-    conditions: Sequence[Sequence[Condition]]
-    branches: Sequence[Sequence[int]]
-    """For each choice, the bits of its branches. The highest bit of a branch means that it is taken."""
+    After the bits of a choice's clauses, each of its results has one. It is set when a branch with that result matches.
+    """
 
-    @classmethod
-    def of(cls, choices: Iterable[Choice]) -> _Clauses:
-        conditions: list[Sequence[Condition]] = []
-        branches: list[list[int]] = []
+    def __init__(self, choices: Iterable[Choice]) -> None:
+        self.conditions: dict[int, Sequence[Condition]] = {}
+        self._choices: list[int] = []
+        self._if_matched: dict[int, tuple[int, int]] = {}
+        """For each clause, the bits that no longer matter if it matches, and the bit of its result."""
+        bit = 1
         for choice in choices:
-            branches.append([])
-            for branch in choice:
-                branches[-1].append((2 ** (len(branch.clauses) + 1) - 1) << len(conditions))
-                conditions += [*(each.conditions for each in branch.clauses), ()]
-        return cls(conditions, branches)
-
-    @property
-    def initial(self) -> int:
-        return sum(bits ^ _highest(bits) for choice in self.branches for bits in choice)
+            first_result = bit << sum(len(each.clauses) for each in choice)
+            end = first_result << len(choice)
+            self._choices.append(first_result - bit)
+            results: dict[int, int] = {}
+            for index, branch in enumerate(choice):
+                own = first_result << index
+                effect = end - bit, own if branch.result is None else results.setdefault(branch.result, own)
+                for clause in branch.clauses:
+                    self.conditions[bit], self._if_matched[bit] = clause.conditions, effect
+                    bit <<= 1
+            bit = end
 
     def settled(self, possible: int, undecided: int) -> int:
         """The same state without the clauses that no longer matter, because an earlier or equal branch is taken."""
-        for choice in self.branches:
-            taken = next((index for index, bits in enumerate(choice) if possible & bits & ~undecided), None)
-            if taken is not None:
-                possible = possible & ~sum(choice[taken:]) | _highest(choice[taken])
+        for bits in self._choices:
+            if matched := possible & bits & ~undecided:
+                dropped, result = self._if_matched[matched & -matched]
+                possible = possible & ~dropped | result
         return possible
-
-
-def _highest(bits: int) -> int:
-    return 1 << bits.bit_length() - 1
 
 
 def distinct_requests(
@@ -181,24 +180,28 @@ def distinct_requests(
     Raises:
         ConfigError: There are too many combinations.
     """
-    clauses = _Clauses.of(choices)
-    uses = grouped((each.part, (1 << bit, each)) for bit, listed in enumerate(clauses.conditions) for each in listed)
+    clauses = _Clauses(choices)
+    uses = grouped((each.part, (bit, each)) for bit, listed in clauses.conditions.items() for each in listed)
     if any(part.place is Place.CLAIM for part in uses):
         uses.setdefault(TOKEN, [])
     # The token comes first, because a request without one has no claims.
     parts = sorted(uses, key=lambda part: part != TOKEN)
-    requests: dict[tuple[int, bool], dict[Part, Value]] = {(clauses.initial, False): dict(start.values)}
-    for position, part in enumerate(parts):
-        undecided = sum({bit for later in parts[position + 1 :] for bit, _ in uses[later]})
+    requests: dict[tuple[int, bool], dict[Part, Value]] = {(sum(clauses.conditions), False): dict(start.values)}
+    last_parts = {bit: part for part in parts for bit, _ in uses[part]}
+    undecided = sum(last_parts)
+    for part in parts:
+        undecided -= sum({bit for bit, _ in uses[part] if last_parts[bit] == part})
         conditions = tuple(dict.fromkeys(each for _, each in uses[part]))
         recorded = recorded_values(kind, part, has_verified_tokens=has_verified_tokens)
         values = distinct_values(part, conditions, recorded)
-        failed = {value: sum({bit for bit, each in uses[part] if not each.holds(value)}) for value in (None, *values)}
+        failed = dict(zip((None, *values), map(failed_bits(uses[part]), (None, *values)), strict=True))
         longer: dict[tuple[int, bool], dict[Part, Value]] = {}
         for (possible, has_token), request in requests.items():
             for value in values if has_token or part.place is not Place.CLAIM else (None,):
                 state = clauses.settled(possible & ~failed[value], undecided)
-                longer.setdefault((state, value is not None if part == TOKEN else has_token), request | {part: value})
+                key = (state, value is not None if part == TOKEN else has_token)
+                if key not in longer:
+                    longer[key] = request if request.get(part) == value else request | {part: value}
             if len(longer) > MAX_VARIANTS:
                 raise ConfigError(TOO_MANY)
         requests = longer

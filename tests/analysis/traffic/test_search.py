@@ -5,15 +5,20 @@ from __future__ import annotations
 import itertools
 import json
 import random
+from collections.abc import Callable
+from functools import partial
+from unittest.mock import patch
 
 import attrs
 import pytest
 
+from meshd.analysis.explain import routing
 from meshd.analysis.traffic.comparison import Comparison, compare
-from meshd.analysis.traffic.simulation import Callers, narrow_config
+from meshd.analysis.traffic.simulation import CallConfiguration, Callers, narrow_config
 from meshd.analysis.traffic.values import TOKEN, Part, Place
 from meshd.analysis.traffic.variants import PossibleRequest
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from meshd.protocol.snapshot import matching
 from tests.support.builders.resources import app_policy, deployment, resource
 from tests.support.builders.traffic import GET, HOST, INGRESS, PAGE, SERVICES, configuration, policy, routes
 from tests.support.seeds import more_seeds
@@ -200,6 +205,35 @@ def test_the_message_names_the_missing_value_but_no_secret() -> None:
         " x-tenant, which the record does not have"
     )
     assert "acme" not in repr(comparison)
+
+
+def tenant_routes(count: int, header: str = "x-tenant") -> str:
+    matches = (f"{{headers: {{{header.format(n)}: {{exact: t{n}}}}}}}" for n in range(count))
+    rules = "".join(f"{{name: r{n}, match: [{each}], {(V2, V1)[n % 2]}}}, " for n, each in enumerate(matches))
+    return routes(f"[{rules}{{{V1}}}]")
+
+
+def tenant_rules(count: int) -> str:
+    return allow(*(TENANT.replace("acme", f"t{n}") for n in range(count)))
+
+
+@pytest.mark.parametrize("make", [tenant_routes, partial(tenant_routes, header="x-{}"), tenant_rules])
+def test_more_rules_with_the_same_results_need_no_more_evaluations(make: Callable[[int], str]) -> None:
+    def evaluations(count: int) -> int:
+        with patch.object(CallConfiguration, "outcome", autospec=True, side_effect=CallConfiguration.outcome) as spy:
+            assert result_of(compared(make(count), make(count + 1))) == "passes"
+        return spy.call_count
+
+    assert evaluations(40) == evaluations(4)
+
+
+def test_an_evaluation_neither_compiles_nor_explains_all_routes() -> None:
+    compiled = patch.object(routing, "CompiledVirtualHost", wraps=routing.CompiledVirtualHost)
+    explained = patch.object(matching, "mismatch_reason", wraps=matching.mismatch_reason)
+    with compiled as compilations, explained as explanations:
+        assert result_of(compared(tenant_routes(40), tenant_routes(41))) == "passes"
+    assert compilations.call_count <= 6
+    assert explanations.call_count < 40
 
 
 UNIVERSE = {
