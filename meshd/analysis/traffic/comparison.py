@@ -12,13 +12,14 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.changes import ChangedResources
+from meshd.analysis.traffic.expressions import unproven_parts
 from meshd.analysis.traffic.fields import comparing_rules, secret_names_of
 from meshd.analysis.traffic.names import calls_text, destination_name
 from meshd.analysis.traffic.search import TimeLimitReached, Variant, VariantSearch
@@ -230,6 +231,8 @@ class _Judge:
         """Add the findings about the calls of one kind."""
         try:
             variants = self.search.variants(calls.kind)
+            parts = unproven_parts(calls.kind, variants, partial(self.search.variant, calls.kind))
+            unproven = next(parts, None) if _has_succeeded(calls.kind) else None
         except TimeLimitReached:
             self.findings.left_out.append(calls)
             return
@@ -237,10 +240,10 @@ class _Judge:
             self._add_unevaluated(calls, error.message, matters=self._is_at_stake(calls.kind))
             return
         if consistent := _consistent(variants, calls.kind):
-            self._add_effects(calls, consistent)
+            self._add_effects(calls, consistent, unproven)
         elif not self.are_invented:
             # They were recorded with an earlier configuration, or the files are incomplete.
-            self._add_effects(calls, variants)
+            self._add_effects(calls, variants, unproven)
             differs = any(not each.after.served and each.after.status != each.before.status for each in variants)
             reason = f"they succeeded, but the current configuration does not serve them: {variants[0].before.reason}"
             self._add_unevaluated(calls, reason, matters=differs)
@@ -265,9 +268,12 @@ class _Judge:
             hint = "complete the current configuration, test a shorter time, or apply the change with --guard"
             self.findings.doubts.append((_Doubt(reason, hint), calls))
 
-    def _add_effects(self, calls: RecordedCalls, variants: Sequence[Variant]) -> None:
+    def _add_effects(self, calls: RecordedCalls, variants: Sequence[Variant], unproven: Part | None) -> None:
         results = [(each.request, list(self._effects_of(each, calls))) for each in variants]
         failures = [[each for each in effects if each.fails] for _, effects in results]
+        if unproven is not None and (all(failures) or not any(failures)):
+            reason = f"a regular expression compares the {unproven}, whose exact value the record does not have"
+            self.findings.doubts.append((_Doubt(reason, GUARD_HINT), calls))
         if all(failures):
             # The way in which they fail may depend on their values.
             least = min(failures, key=lambda effects: sum(each.percent for each in effects))
@@ -277,6 +283,8 @@ class _Judge:
             parts, assumed = self._condition(requests, others) if others and not effect.needs else ((), "")
             if doubt := None if all(failures) else _doubt(effect, parts):
                 self.findings.doubts.append((doubt, calls))
+            if unproven is not None and effect.fails:
+                assumed = assumed or f"with each {unproven} that meshd has tried"
             if not effect.needs:
                 self.findings.affected.append(
                     AffectedCalls(calls, effect, _affected_count(calls.count, effect.percent), assumed)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import product
 from typing import Any, Final
 
@@ -58,6 +59,10 @@ _LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
 _TOKEN_PARTS: Final = frozenset({Place.TOKEN, Place.CLAIM})
 
 
+Conditions = tuple[tuple[bool, Condition], ...]
+"""In the order of their rules, each with whether it belongs to a route."""
+
+
 class TimeLimitReached(Exception):
     """The time was over before the search had ended."""
 
@@ -69,8 +74,11 @@ class Variant:
     request: PossibleRequest
     before: CallOutcome
     after: CallOutcome
-    new_checks: tuple[Check, ...] = ()
+    new_checks: tuple[Check, ...]
     """The checks that it must pass with the change, and that do not follow from those without it."""
+    old_conditions: tuple[Conditions, ...]
+    """Those of each proxy on its way."""
+    new_conditions: tuple[Conditions, ...]
 
 
 @attrs.frozen(eq=False)
@@ -81,6 +89,7 @@ class _Rules:
     choices: tuple[Choice, ...]
     """Only those with a condition or a check."""
     paths: tuple[StringMatch, ...]
+    route_paths: frozenset[StringMatch]
     hosts: tuple[StringMatch, ...]
     verifies_tokens: bool
     changes_requests: bool
@@ -104,6 +113,7 @@ class _Rules:
             chain,
             tuple(filter(_can_matter, choices)),
             tuple(dict.fromkeys(match for each in clauses for match in each.paths)),
+            frozenset(match for branch in choices[0] for each in branch.clauses for match in each.paths),
             tuple(dict.fromkeys(match for each in clauses for match in each.hosts)),
             any(isinstance(each, TokenRules | TokenRequirements) for each in filters),
             any(map(changes_requests, header_rules)),
@@ -157,8 +167,24 @@ class _Arrival:
     set_headers: frozenset[tuple[str, Value]]
     """The headers that earlier proxies have set or removed."""
 
+    @cached_property
+    def conditions(self) -> Conditions:
+        """The conditions of ``choices``, and those on the path."""
+        branches = (branch for choice in self.choices for branch in choice)
+        listed = ((each.result is not None, clause.conditions) for each in branches for clause in each.clauses)
+        paths = ((each in self.rules.route_paths, Condition(PATH, (each,))) for each in self.rules.paths)
+        return (*((is_route, each) for is_route, conditions in listed for each in conditions), *paths)
+
+    @cached_property
+    def checking_choices(self) -> tuple[Choice, ...]:
+        """The choices with a check."""
+        return tuple(each for each in self.choices if any(branch.checks for branch in each))
+
+    @cached_property
     def choices(self) -> tuple[Choice, ...]:
         """The choices of the proxy with only the clauses that can match this call."""
+        if not self.rules.choices:
+            return ()
         scheme = b"https" if self.is_encrypted else b"http"
         head = RequestHead(self.method.encode(), self.path.encode(), self.authority.encode(), Headers(), scheme=scheme)
         nowhere, namespace = Address("", 0), namespace_of(self.principal)
@@ -220,7 +246,8 @@ class VariantSearch:
     is_expired: Callable[[], bool] = lambda: False
     _rules: dict[object, tuple[Hop, _Rules]] = attrs.field(factory=dict, init=False)
     """The hop keeps its snapshot alive, whose ID is in the key."""
-    _choices: dict[_Arrival, tuple[Choice, ...]] = attrs.field(factory=dict, init=False)
+    _arrivals: dict[_Arrival, _Arrival] = attrs.field(factory=dict, init=False)
+    """Equal ones share their cached properties."""
     _complete_checks: dict[object, Check] = attrs.field(factory=dict, init=False)
 
     def variants(self, kind: CallKind) -> list[Variant]:
@@ -230,7 +257,7 @@ class VariantSearch:
             ConfigError: A configuration has too little data about them, or there are too many requests.
             TimeLimitReached: The time is over.
         """
-        self._choices.clear()
+        self._arrivals.clear()
         plain = plain_request(kind)
         options: dict[Part, dict[Value, None]] = {
             PATH: {plain.path: None},
@@ -264,19 +291,24 @@ class VariantSearch:
             for request in requests:
                 key = frozenset(pair for pair in request.values.items() if pair[1] is not None)
                 if key not in evaluated:
-                    if evaluated and self.is_expired():
-                        raise TimeLimitReached
                     evaluated[key], old, new = self._evaluate(kind, request)
                     has_verified_tokens |= any(each.rules.verifies_tokens for each in old)
                     arrivals |= dict.fromkeys((*old, *new))
                 variants.append(attrs.evolve(evaluated[key], request=request))
             count = len(choices)
-            choices |= dict.fromkeys(choice for each in arrivals for choice in self._choices_at(each))
+            choices |= dict.fromkeys(choice for each in arrivals for choice in each.choices)
             if len(choices) == count:
                 return variants, list(arrivals)
             requests = list(distinct_requests(start, choices, kind, has_verified_tokens=has_verified_tokens))
 
+    def variant(self, kind: CallKind, request: PossibleRequest) -> Variant:
+        """The results of one request. It raises the same errors as ``variants``."""
+        return self._evaluate(kind, request)[0]
+
     def _evaluate(self, kind: CallKind, request: PossibleRequest) -> tuple[Variant, list[_Arrival], list[_Arrival]]:
+        # The caller checks the time before the first request of a kind.
+        if self._arrivals and self.is_expired():
+            raise TimeLimitReached
         sides = (self.before, self.after)
         before, after = (side.outcome(kind, request, self.before) for side in sides)
         if kind.gateway and after.served and before.destinations != after.destinations:
@@ -286,24 +318,18 @@ class VariantSearch:
         old, new = ([self._arrival(hop, request) for hop in each.hops if hop.snapshot] for each in (before, after))
         passed, needed = self._checks(self.before, old, request.values), self._checks(self.after, new, request.values)
         new_checks = tuple(each for each in needed if not any(map(each.follows_from, passed)))
-        return Variant(request, before, after, new_checks), old, new
+        old_conditions, new_conditions = (tuple(each.conditions for each in side) for side in (old, new))
+        return Variant(request, before, after, new_checks, old_conditions, new_conditions), old, new
 
     def _checks(
         self, side: CallConfiguration, arrivals: Iterable[_Arrival], values: Mapping[Part, Value]
     ) -> list[Check]:
-        choices = (choice for each in arrivals for choice in self._choices_at(each))
-        checks = [
-            check for each in choices if any(branch.checks for branch in each) for check in checks_of(each, values)
-        ]
+        choices = (choice for each in arrivals for choice in each.checking_choices)
+        checks = [check for each in choices for check in checks_of(each, values)]
         for check in checks:
             if (side, check, check.resource) not in self._complete_checks:
                 self._complete_checks[side, check, check.resource] = check.with_entries(side.config.mesh)
         return [self._complete_checks[side, each, each.resource] for each in checks]
-
-    def _choices_at(self, arrival: _Arrival) -> tuple[Choice, ...]:
-        if arrival not in self._choices:
-            self._choices[arrival] = arrival.choices() if arrival.rules.choices else ()
-        return self._choices[arrival]
 
     def _arrival(self, hop: Hop, request: PossibleRequest) -> _Arrival:
         call = hop.call
@@ -315,7 +341,7 @@ class VariantSearch:
         sent, received = dict(request.options.headers), dict(call.headers)
         changed = ((name, received.get(name)) for name in {*sent, *received} if sent.get(name) != received.get(name))
         is_chosen = call.tls is Tls.TLS or (call.tls is Tls.PLAINTEXT and call.protocol is Protocol.TCP)
-        return _Arrival(
+        arrival = _Arrival(
             self._rules[key][1],
             call.method,
             call.authority,
@@ -326,6 +352,7 @@ class VariantSearch:
             None if is_chosen else call.sni,
             frozenset(changed),
         )
+        return self._arrivals.setdefault(arrival, arrival)
 
     def _caller_labels(self, kind: CallKind) -> list[Value]:
         """The record has the identity of a caller, which workloads with different labels may share."""

@@ -219,7 +219,7 @@ def _tokens(conditions: Sequence[Condition], issuer: Value, subject: Value) -> I
     if issuer == "":
         return
     principals = [match for each in conditions if not each.claim for match in each.values]
-    named = [token_claims(each) for each in _examples(principals)]
+    named = [token_claims(each) for each in examples(principals)]
     values = {}
     for claim, recorded in ((ISSUER, issuer), (SUBJECT, subject or None)):
         matches = [match for each in conditions if each.claim == claim for match in each.values]
@@ -231,11 +231,11 @@ def _tokens(conditions: Sequence[Condition], issuer: Value, subject: Value) -> I
 
 def _texts(matches: Sequence[StringMatch], recorded: Value) -> list[Value]:
     if recorded is None:
-        return [None, ANY_TEXT, *_examples(matches)]
+        return [None, ANY_TEXT, *examples(matches)]
     if MASK in recorded:
-        return [ANY_TEXT, *filter(None, _examples(matches))]
+        return [ANY_TEXT, *filter(None, examples(matches))]
     if recorded == PLACEHOLDER:
-        return [*_FOLDED_TEXTS, *(folded for each in _examples(matches) for folded in _folded_forms(each))]
+        return [*_FOLDED_TEXTS, *(folded for each in examples(matches) for folded in _folded_forms(each))]
     return [recorded or None]
 
 
@@ -246,7 +246,7 @@ def _folded_forms(text: str) -> tuple[str, ...]:
     return tuple(each for each in forms if fold_value(each) == PLACEHOLDER)
 
 
-def _examples(matches: Sequence[StringMatch]) -> Iterator[str]:
+def examples(matches: Sequence[StringMatch]) -> Iterator[str]:
     """Texts that match, and texts that are close to them."""
     for match in matches:
         yield from _examples_of(match)
@@ -264,13 +264,13 @@ def _examples_of(match: StringMatch) -> tuple[str, ...]:
         return (match.value, match.value.swapcase()) if match.ignore_case else (match.value,)
     texts = dict.fromkeys(each for filler in _FILLERS for each in match_examples(match, filler))
     endings = ("", ANY_TEXT, _FILLERS[-1])
-    examples = [text + ending for ending in endings for text in texts]
+    tried = [text + ending for ending in endings for text in texts]
     if match.kind is MatchKind.REGEX:
-        examples += [text + text[-1:] * count for text in texts for count in (1, 40)]
+        tried += [text + text[-1:] * count for text in texts for count in (1, 40)]
         matches = _compiled(match)
-        if not any(matches(each.encode()) for each in examples):
+        if not any(matches(each.encode()) for each in tried):
             raise ConfigError("meshd finds no text that matches a regular expression of the rules")
-    return tuple(dict.fromkeys(examples))
+    return tuple(dict.fromkeys(tried))
 
 
 def plain_path(folded: str) -> str:
@@ -290,7 +290,7 @@ def distinct_paths(folded: str, arrived: str, matches: tuple[StringMatch, ...]) 
         matches: The conditions on paths.
     """
     if folded == ANY_PATH:
-        pairs = [(each, each) for each in ("/", "/other", *_examples(matches)) if each.startswith("/")]
+        pairs = [(each, each) for each in ("/", "/other", *examples(matches)) if each.startswith("/")]
     else:
         template = _with_placeholders(arrived, folded.count(PLACEHOLDER))
         start = template.partition(PLACEHOLDER)[0].lower()
@@ -313,8 +313,8 @@ def _compiled(match: StringMatch) -> Callable[[bytes], object]:
 @lru_cache(maxsize=4096)
 def _fixed_start(match: StringMatch) -> str:
     """The text with which all matching examples begin, in lower case."""
-    examples = [each.lower() for each in _examples_of(match) if _compiled(match)(each.encode())]
-    return commonprefix(examples)  # noqa: RUF071 - the texts may end within a segment
+    texts = [each.lower() for each in _examples_of(match) if _compiled(match)(each.encode())]
+    return commonprefix(texts)  # noqa: RUF071 - the texts may end within a segment
 
 
 def _may_begin_alike(first: str, second: str) -> bool:
@@ -339,7 +339,7 @@ def _fillings(template: Sequence[str], count: int, matches: Sequence[StringMatch
     indexes = [index for index, each in enumerate(template) if each == PLACEHOLDER]
     options: list[dict[str, None]] = [dict.fromkeys(_FOLDED_TEXTS) for _ in range(count)]
     yield (FOLDED_TEXT,) * count
-    for example in _examples(matches):
+    for example in examples(matches):
         segments = example.split("/")
         padding = [""] * (len(template) - len(segments))
         for aligned in (segments + padding, (padding + segments)[-len(template) :]):

@@ -104,6 +104,13 @@ def limit(requests: int) -> str:
     return own("RateLimit", f"limits: [{{requests: {requests}, per: second}}]")
 
 
+def by_expression(*patterns: str, field: str = "headers: {x-tenant: %s}", last: str = "") -> str:
+    matches = (field % f"{{regex: '{each}'}}" for each in patterns)
+    rules = [f"{{match: [{{{each}}}], {V1}}}" for each in matches]
+    return routes(f"[{', '.join([*rules, f'{{{last}}}'] if last else rules)}]")
+
+
+by_path = partial(by_expression, field="uri: %s")
 TENANT = when("request.headers[x-tenant]", "acme")
 OTHER_TENANT = when("request.headers[x-tenant]", "acme", field="notValues")
 GROUP = when("request.auth.claims[groups]", "staff")
@@ -132,6 +139,23 @@ CASES = {
     "a missing canary": ("", routes(f"[{CANARY % MISSING}, {{{V1}}}]"), "unknown"),
     "two ways to fail": ("", routes(f"[{CANARY % MISSING}]"), "fails"),
     "a query": ("", routes(f"[{{match: [{{queryParams: {{a: {{regex: '[0-9]+'}}}}}}], {V1}}}]"), "unknown"),
+    "a similar expression": (by_expression("[a-z]+"), by_expression("[a-z]{1,50}"), "unknown"),
+    "a similar expression before a missing subset": (by_expression("[a-z]+", last=MISSING), by_expression("[a-p0-9x]+", last=MISSING), "unknown"),
+    "a similar expression before a default": (by_expression("[a-z]+", last=V2), by_expression("[a-z]{1,50}", last=V2), "passes"),
+    "expressions with a rare common value": (by_expression("a.*z"), by_expression(".*bc.*"), "unknown"),
+    "one more alternative": (by_expression("^(ann|ben)$"), by_expression("^(ann|ben|eve)$"), "passes"),
+    "a failing expression that comes first": (by_expression("a.*z", ".*bc.*").replace(f"c.*'}}}}}}], {V1}", f"c.*'}}}}}}], {MISSING}"), by_expression(".*bc.*", "a.*z").replace(V1, MISSING, 1), "unknown"),
+    "working expressions in another order": (by_expression("a.*z", ".*bc.*"), by_expression(".*bc.*", "a.*z"), "passes"),
+    "one more expression": (by_expression("[a-z]+"), by_expression("[a-z]+", "[0-9]+"), "passes"),
+    "an expression as before": (by_expression("[a-z]+"), by_expression("[a-z]+").replace(V1, f"timeout: 5s, {V2}"), "passes"),
+    "a prefix that may hide an expression": (by_expression(".*-eu"), by_expression("ab.*", ".*-eu").replace(V1, MISSING, 1), "unknown"),
+    "an expression in the place of a prefix": (by_expression("a.*"), by_expression("a[^z]*"), "unknown"),
+    "a similar expression for a path": (by_path("/reviews/[0-9]+"), by_path("/reviews/[0-9]{1,99}"), "unknown"),
+    "an expression for most segments": ("", by_path("/reviews/[0-9a-zA-Z@-]+"), "unknown"),
+    "an expression for all segments": ("", by_path("/reviews/[^/]+"), "passes"),
+    "an expression for a path before a default": (by_path("/reviews/[0-9]+", last=V2), by_path("/reviews/[0-9]{1,99}", last=V2), "passes"),
+    "an expression for other paths": (by_path("/reviews/[0-9]+", "/a/[0-9]+"), by_path("/reviews/[0-9]+", "/a/[0-8]+"), "passes"),
+    "a policy beside an expression": (joined(by_path("/reviews/[0-9]+"), allow(operation("paths", "/*"))), joined(by_path("/reviews/[0-9]+"), allow(operation("paths", "/reviews/{*}"))), "passes"),
     "labels of callers": (SECOND_CALLER, joined(SECOND_CALLER, routes(f"[{{match: [{{sourceLabels: {{version: v2}}}}], {V1}}}, {{{MISSING}}}]")), "unknown"),
     "a timeout among the durations": ("", routes(f"[{{timeout: 0.09s, {V1}}}]"), "unknown"),
     "addresses": ("", deny(source("ipBlocks", "10.0.0.0/8")), "unknown"),
@@ -180,6 +204,8 @@ OTHER_KINDS = {
     "a masked header is present": ("", allow(TENANT.replace("acme", "*")), "passes", SECRET),
     "a folded header": ("", allow(TENANT.replace("acme", "1234")), "unknown", FOLDED),
     "a folded header is no name": ("", allow(TENANT), "fails", FOLDED),
+    "an expression for a masked header": ("", by_expression("[^z]+"), "unknown", SECRET),
+    "an expression for a recorded header": (by_expression("[a-z]+"), by_expression("[a-z]{1,50}"), "passes", attrs.evolve(GET, headers=(("x-tenant", "acme"),))),
     "too many paths": ("", deny(operation("paths", "/admin")), "unknown", attrs.evolve(GET, path="*")),
     "addresses of connections": ("", deny(source("remoteIpBlocks", "10.0.0.0/8")), "unknown", CallKind(HOST, 5432, PAGE)),
     "addresses at a gateway": (INGRESS, at_door(allow(source("remoteIpBlocks", "10.0.0.0/8"))), "unknown", AT_DOOR),
