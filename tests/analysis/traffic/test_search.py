@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from unittest.mock import patch
 
@@ -14,7 +14,8 @@ import pytest
 
 from meshd.analysis.explain import routing
 from meshd.analysis.traffic.comparison import Comparison, compare
-from meshd.analysis.traffic.simulation import CallConfiguration, Callers, narrow_config
+from meshd.analysis.traffic.search import VariantSearch
+from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome, narrow_config
 from meshd.analysis.traffic.values import TOKEN, Part, Place
 from meshd.analysis.traffic.variants import PossibleRequest
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
@@ -319,19 +320,36 @@ def random_change(rng: random.Random) -> list[str]:
     return texts
 
 
-def result_by_brute_force(old: str, new: str) -> str:
+Outcomes = set[tuple[tuple[object, ...], ...]]
+
+
+def outcomes_by_brute_force(search: VariantSearch, text: str) -> Outcomes:
+    domains = {UNIVERSE["/reviews"][0]: ("/reviews/7",)} | dict(each for word, each in UNIVERSE.items() if word in text)
+    requests = (PossibleRequest(dict(zip(domains, each, strict=True))) for each in itertools.product(*domains.values()))
+    return summarized((search.before.outcome(GET, each), search.after.outcome(GET, each)) for each in requests)
+
+
+def summarized(pairs: Iterable[tuple[CallOutcome, CallOutcome]]) -> Outcomes:
+    return {tuple((each.served, each.status, each.destinations) for each in pair) for pair in pairs}
+
+
+def assert_agrees_with_brute_force(old: str, new: str) -> None:
     configs = (configuration(SERVICES, text) for text in (old, new))
     before, after = (narrow_config(each, Callers.of(each), frozenset([HOST])) for each in configs)
-    domains = {UNIVERSE["/reviews"][0]: ("/reviews/7",)} | dict(
-        each for word, each in UNIVERSE.items() if word in old + new
-    )
-    requests = (PossibleRequest(dict(zip(domains, each, strict=True))) for each in itertools.product(*domains.values()))
-    served = {after.outcome(GET, each).served for each in requests if before.outcome(GET, each).served}
-    return "unknown" if len(served) == 2 else "fails" if served == {False} else "passes" if served else ""
+    search = VariantSearch(before, after)
+    expected = outcomes_by_brute_force(search, old + new)
+    change = f"{old}\n=====\n{new}"
+    # Most lost requests do not change the result, so the test compares all pairs of outcomes.
+    assert summarized((each.before, each.after) for each in search.variants(GET)) >= expected, change
+    if served := {is_served for (was_served, *_), (is_served, *_) in expected if was_served}:
+        result = "unknown" if len(served) == 2 else "passes" if True in served else "fails"
+        assert result_of(compared(old, new)) == result, change
 
 
 @pytest.mark.parametrize("seed", [*range(4), *more_seeds()])
 def test_random_changes_have_the_result_of_brute_force(seed: int) -> None:
-    old, new = random_change(random.Random(seed))
-    if expected := result_by_brute_force(old, new):
-        assert result_of(compared(old, new)) == expected, f"{old}\n=====\n{new}"
+    assert_agrees_with_brute_force(*random_change(random.Random(seed)))
+
+
+def test_a_value_with_a_prefix_and_a_suffix_is_found() -> None:
+    assert_agrees_with_brute_force(*(allow(when("request.headers[x-a]", each)) for each in ("a*", "*b")))
