@@ -275,16 +275,13 @@ class _Judge:
             reason = f"a regular expression compares the {unproven}, whose exact value the record does not have"
             self.findings.doubts.append((_Doubt(reason, GUARD_HINT), calls))
         if all(failures):
-            # The way in which they fail may depend on their values.
-            least = min(failures, key=lambda effects: sum(each.percent for each in effects))
-            results = [(request, [*least, *(e for e in effects if not e.fails)]) for request, effects in results]
+            results = _with_least_failure(results, failures)
         for effect, requests in grouped((each, request) for request, effects in results for each in effects).items():
             others = [request for request, effects in results if effect not in effects]
             parts, assumed = self._condition(requests, others) if others and not effect.needs else ((), "")
             if doubt := None if all(failures) else _doubt(effect, parts):
                 self.findings.doubts.append((doubt, calls))
-            if unproven is not None and effect.fails:
-                assumed = assumed or f"with each {unproven} that meshd has tried"
+            assumed = assumed or _tried_text(effect, unproven)
             if not effect.needs:
                 self.findings.affected.append(
                     AffectedCalls(calls, effect, _affected_count(calls.count, effect.percent), assumed)
@@ -308,6 +305,14 @@ class _Judge:
         if present:
             return parts, f"with {' and '.join(present)}"
         return parts, f"without {' and '.join(_value_text(each, other, secrets) for each in parts)}"
+
+
+def _with_least_failure(
+    results: Iterable[tuple[PossibleRequest, list[Effect]]], failures: Iterable[list[Effect]]
+) -> list[tuple[PossibleRequest, list[Effect]]]:
+    """The way in which calls fail may depend on their values. Only the smallest share is certain."""
+    least = min(failures, key=lambda effects: sum(each.percent for each in effects))
+    return [(request, [*least, *(each for each in effects if not each.fails)]) for request, effects in results]
 
 
 def _consistent(variants: Sequence[Variant], kind: CallKind) -> Sequence[Variant]:
@@ -337,6 +342,10 @@ def _doubt(effect: Effect, parts: Sequence[Part]) -> _Doubt | None:
     return _Doubt(
         f"{cause} depends on {names}, which the record does not have", RECORD_HINT if is_recordable else GUARD_HINT
     )
+
+
+def _tried_text(effect: Effect, unproven: Part | None) -> str:
+    return f"with each {unproven} that meshd has tried" if unproven is not None and effect.fails else ""
 
 
 def _different_parts(request: PossibleRequest, other: PossibleRequest) -> list[Part]:

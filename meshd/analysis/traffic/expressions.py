@@ -14,14 +14,12 @@ from typing import Final
 from meshd.analysis.protections.examples import MAX_EXAMPLES, regex_examples
 from meshd.analysis.traffic.search import Conditions, Variant
 from meshd.analysis.traffic.simulation import CallOutcome
-from meshd.analysis.traffic.values import ANY_TEXT, Condition, Part, Value, examples
+from meshd.analysis.traffic.values import ANY_TEXT, Condition, Part, Value, examples, may_match
 from meshd.analysis.traffic.variants import PATH, PossibleRequest, recorded_values
-from meshd.config.compiler.policies.authz import PATH_CHARACTERS
 from meshd.grouping import grouped
 from meshd.masking import MASK
 from meshd.protocol.messages.calls import ANY_PATH, CallKind
-from meshd.protocol.snapshot.matches import MatchKind, StringMatch
-from meshd.protocol.snapshot.regex import literal_prefix
+from meshd.protocol.snapshot.matches import PATH_CHARACTERS, MatchKind, StringMatch
 from meshd.telemetry.calls.paths import PLACEHOLDER
 
 _LITERAL: Final = r"(?:[\w/@:=,;~%-]|\\\W)*"
@@ -45,17 +43,27 @@ def unproven_parts(
         matches = (match for each in (*before, *after) for match in each.values)
         if before == after or not any(_is_only_tried(each, part) for each in matches):
             continue
-        kept = set(before) & set(after)
+        kept = set(before)
         added = [each for each in after if each not in kept]
-        only_adds = len(kept) == len(before) and not any(each.is_negated for each in added)
-        is_reordered = is_route and [each for each in after if each in kept] != before
-        for value, probe in _refused_probes(part, _probe_values(kind, part, added), variants, evaluate):
-            # A route that fails as before may now come first, and take values from a working one.
-            suspects = after if is_reordered else added if probe.before != probe.after else []
-            is_new = _failing(probe.after) > _failing(probe.before)
-            if not only_adds or is_new or any(each.holds(value) for each in suspects):
-                yield part
-                break
+        probes = _refused_probes(part, _probe_values(kind, part, added), variants, evaluate)
+        if not all(_is_harmless(probe, value, before, after, has_order=is_route) for value, probe in probes):
+            yield part
+
+
+def _is_harmless(
+    probe: Variant, value: Value, before: Sequence[Condition], after: Sequence[Condition], *, has_order: bool
+) -> bool:
+    """Whether no value that is served now can get the refusal of a probe."""
+    old = set(before)
+    added = [each for each in after if each not in old]
+    if not old.issubset(after) or any(each.is_negated for each in added):
+        return False
+    if _failing(probe.after) > _failing(probe.before):
+        return False
+    if has_order and [each for each in after if each in old] != list(before):
+        # A route that fails as before may now come first, and take values from a working one.
+        return not any(each.holds(value) for each in after)
+    return probe.before == probe.after or not any(each.holds(value) for each in added)
 
 
 def _by_part(lists: Iterable[Conditions], kind: CallKind) -> dict[tuple[bool, Part], list[Condition]]:
@@ -103,12 +111,7 @@ def _is_open(condition: Condition, kind: CallKind) -> bool:
     if condition.part != PATH:
         recorded = recorded_values(kind, condition.part, has_verified_tokens=False)
         return any(each is None or each == PLACEHOLDER or MASK in each for each in recorded)
-    (match,) = condition.values
-    fixed, is_folded, _ = kind.path.lower().partition(PLACEHOLDER)
-    if not is_folded or match.kind is MatchKind.SUFFIX:
-        return bool(is_folded)
-    start = (literal_prefix(match.value) if match.kind is MatchKind.REGEX else match.value).lower()
-    return start.startswith(fixed) or fixed.startswith(start)
+    return PLACEHOLDER in kind.path and may_match(kind.path, condition.values[0])
 
 
 def _is_only_tried(match: StringMatch, part: Part) -> bool:

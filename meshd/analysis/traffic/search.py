@@ -113,11 +113,15 @@ class _Rules:
             chain,
             tuple(filter(_can_matter, choices)),
             tuple(dict.fromkeys(match for each in clauses for match in each.paths)),
-            frozenset(match for branch in choices[0] for each in branch.clauses for match in each.paths),
+            frozenset(_paths_of(choices[0])),
             tuple(dict.fromkeys(match for each in clauses for match in each.hosts)),
             any(isinstance(each, TokenRules | TokenRequirements) for each in filters),
             any(map(changes_requests, header_rules)),
         )
+
+
+def _paths_of(choice: Choice) -> Iterator[StringMatch]:
+    return (match for branch in choice for clause in branch.clauses for match in clause.paths)
 
 
 def _routes_at(hop: Hop) -> tuple[Sequence[Route], Route | None]:

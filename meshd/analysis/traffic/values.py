@@ -12,7 +12,6 @@ from functools import cached_property, lru_cache, reduce
 from ipaddress import ip_address
 from itertools import accumulate, combinations, islice, product
 from operator import or_
-from os.path import commonprefix
 from typing import Final, NamedTuple
 
 import attrs
@@ -26,6 +25,7 @@ from meshd.protocol.messages.calls import ANY_PATH
 from meshd.protocol.snapshot.claims import SLASH
 from meshd.protocol.snapshot.matches import MatchKind, StringMatch
 from meshd.protocol.snapshot.matching import compile_any
+from meshd.protocol.snapshot.regex import literal_prefix
 from meshd.telemetry.calls.paths import PLACEHOLDER, fold_path, fold_value
 
 ANY_TEXT: Final = "x"
@@ -293,8 +293,7 @@ def distinct_paths(folded: str, arrived: str, matches: tuple[StringMatch, ...]) 
         pairs = [(each, each) for each in ("/", "/other", *examples(matches)) if each.startswith("/")]
     else:
         template = _with_placeholders(arrived, folded.count(PLACEHOLDER))
-        start = template.partition(PLACEHOLDER)[0].lower()
-        matches = tuple(each for each in matches if _may_begin_alike(start, _fixed_start(each)))
+        matches = tuple(each for each in matches if may_match(template, each))
         fillings = dict.fromkeys(_fillings(template.split("/"), folded.count(PLACEHOLDER), matches))
         pairs = [(_filled(folded, each), _filled(template, each)) for each in fillings]
     tests = list(map(_compiled, matches))
@@ -312,12 +311,15 @@ def _compiled(match: StringMatch) -> Callable[[bytes], object]:
 
 @lru_cache(maxsize=4096)
 def _fixed_start(match: StringMatch) -> str:
-    """The text with which all matching examples begin, in lower case."""
-    texts = [each.lower() for each in _examples_of(match) if _compiled(match)(each.encode())]
-    return commonprefix(texts)  # noqa: RUF071 - the texts may end within a segment
+    """The text with which all matching ones begin, in lower case."""
+    if match.kind is MatchKind.SUFFIX:
+        return ""
+    return (literal_prefix(match.value) if match.kind is MatchKind.REGEX else match.value).lower()
 
 
-def _may_begin_alike(first: str, second: str) -> bool:
+def may_match(template: str, match: StringMatch) -> bool:
+    """False if the text before the first placeholder of a path already prevents a match."""
+    first, second = template.partition(PLACEHOLDER)[0].lower(), _fixed_start(match)
     return first.startswith(second) or second.startswith(first)
 
 

@@ -8,6 +8,9 @@ from typing import Final
 
 import attrs
 
+PATH_CHARACTERS: Final = r"a-zA-Z0-9\-._~%!$&'()*+,;:@="
+"""The characters that the operators of a path template match, as in Envoy."""
+
 
 class Direction(StrEnum):
     """The direction of a listener's requests, seen from the workload."""

@@ -37,7 +37,7 @@ from meshd.protocol.snapshot.filters import (
     Source,
     WatchedPolicy,
 )
-from meshd.protocol.snapshot.matches import MatchKind, StringMatch
+from meshd.protocol.snapshot.matches import PATH_CHARACTERS, MatchKind, StringMatch
 from meshd.protocol.snapshot.spellings import with_all_spellings, with_target_expressions, without_other_spellings
 
 MESH_DOMAIN_ALIAS: Final = "cluster.local"
@@ -110,10 +110,6 @@ PSEUDO_HEADERS: Final = {f"request.headers[{name}]": name for name in (":method"
 
 HEADER_KEY = re.compile(r"request\.headers\[[!#$%&'*+\-.^_`|~0-9A-Za-z]+\]")
 """The valid names of headers."""
-
-
-PATH_CHARACTERS: Final = r"a-zA-Z0-9\-._~%!$&'()*+,;:@="
-"""The characters that the operators of a path template match, as in Envoy."""
 
 
 class _UnmatchableRule(Exception):
