@@ -9,7 +9,7 @@ from meshd.telemetry.calls.history import HOUR, SavedCalls
 from tests.support.builders.traffic import GET, SERVICES, policy
 from tests.support.results.lost import Remote
 from tests.support.system.browser import chromium
-from tests.support.system.programs import running_control
+from tests.support.system.programs import finished_forked, running_control, until
 
 HARMLESS = policy("[{to: [{operation: {methods: [GET]}}]}]")
 DENYING = policy("[{to: [{operation: {methods: [PUT]}}]}]")
@@ -28,7 +28,10 @@ def write_record(home, *, dropped=0):
 
 def with_calls(trial, *, dropped=0):
     write_record(trial.home, dropped=dropped)
-    return trial.enter(running_control(trial.home, config=SERVICES))
+    control = trial.enter(running_control(trial.home, config=SERVICES))
+    # It serves before it has read the store, and refuses to evaluate calls until then.
+    until(lambda: "has not been read yet" not in finished_forked(trial.home, "propose", "timeouts")[1])
+    return control
 
 
 def compares(text, says):
