@@ -292,7 +292,8 @@ def parse_selection(words: Sequence[str], namespace: str) -> ResourceSelection:
         by_kind = {kind: list(words[1:]) for kind in words[0].split(",")}
     for kind, names in by_kind.items():
         # An unset shell variable would otherwise select all kinds, or the default namespace.
-        if not kind.strip() or any("" in name.split("/") for name in names):
+        is_kind_missing = not kind.strip() and "," in words[0]
+        if is_kind_missing or any("" in name.split("/") for name in names):
             raise typer.BadParameter(f"a kind, namespace or name is empty in {' '.join(words)!r}", param_hint="NAME")
     namespaces = {name.rpartition("/")[0] or namespace for names in by_kind.values() for name in names}
     if len(namespaces) > 1:

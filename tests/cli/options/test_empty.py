@@ -39,7 +39,9 @@ def test_an_empty_variable_selects_no_mesh(command):
     assert (result.exit_code, f"{variable}: it is empty" in result.stderr) == (2, True)
 
 
-@pytest.mark.parametrize("words", [("dr,", "--all"), ("dr", "/web"), ("dr", "shop/"), ("dr//web",)], ids=" ".join)
+@pytest.mark.parametrize(
+    "words", [("dr,", "--all"), (",", "--all"), ("dr", "/web"), ("dr", "shop/"), ("dr//web",)], ids=" ".join
+)
 def test_an_empty_part_of_a_name_deletes_nothing(words):
     result = invoke("delete", *words)
     assert (result.exit_code, "is empty in" in result.stderr) == (2, True)
