@@ -141,6 +141,7 @@ class Components:
             self.nodes.silent.run,
             self.node_agents.workloads.run,
             self.node_file.run,
+            self.node_file.watch_lagging,
             self.services.run,
             self.api_context.counters.run,
             self.calls.run,

@@ -20,6 +20,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.config.model.routing.rules import routed_hosts
+from meshd.config.model.secrets import split_secret_name
 from meshd.config.yaml.document import Document
 from meshd.control.api.context import ApiContext
 from meshd.control.graph.builder import report_interval
@@ -27,7 +28,7 @@ from meshd.control.registry.status import workload_of
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.releases.rises import Scope
 from meshd.control.sources.sidecars.workloads import ORIGIN
-from meshd.control.store.absent import EVERY_EFFECT, NO_EFFECT, Effect
+from meshd.control.store.absent import EVERY_EFFECT, NO_EFFECT, Effect, EffectOnProxy
 from meshd.control.store.changes import Change
 from meshd.protocol.messages.calls import CallKind
 
@@ -40,7 +41,9 @@ GATEWAY_KINDS: Final = frozenset({"Gateway", "ListenerSet"})
 PROXY_KINDS: Final = frozenset({"EnvoyFilter", "Sidecar"})
 """The kinds with a ``workloadSelector``."""
 ROUTE_KINDS: Final = frozenset({"HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute"})
-NAMESPACE_KINDS: Final = ("ConfigMap", "Secret", "Telemetry", "ProxyConfig", "WasmPlugin")
+DATA_KINDS: Final = frozenset({"ConfigMap", "Secret"})
+"""The kinds that resources of other namespaces can refer to."""
+NAMESPACE_KINDS: Final = ("Telemetry", "ProxyConfig", "WasmPlugin")
 """Other kinds that can affect the proxies of their namespace, and in the root namespace all proxies."""
 
 
@@ -63,28 +66,58 @@ def with_guards(context: ApiContext, on_change: Callable[[Sequence[Change], str,
     return attrs.evolve(context, guards=guards, effect_of=partial(_effect_of, context))
 
 
-def _effect_of(context: ApiContext, document: Document, proxy: ProxyAttributes) -> Effect:
+def _effect_of(context: ApiContext, document: Document) -> EffectOnProxy:
     mesh = context.publisher.mesh
-    return effect_of(document, proxy, mesh.root_namespace) if isinstance(mesh, Mesh) else EVERY_EFFECT
+    return effect_of(document, mesh) if isinstance(mesh, Mesh) else lambda _proxy: EVERY_EFFECT
 
 
-def effect_of(document: Document, proxy: ProxyAttributes, root_namespace: str) -> Effect:
-    """Return the calls of a proxy that a resource can change. In doubt, these are more."""
+def effect_of(document: Document, mesh: Mesh) -> EffectOnProxy:
+    """Tell which calls of a proxy a resource can change. In doubt, these are more."""
+    root = mesh.root_namespace
     if _selects_proxies(document):
-        if not _selects(document, proxy, root_namespace):
-            return NO_EFFECT
-        return Effect(inbound=True) if document.kind in INBOUND_KINDS else EVERY_EFFECT
+        effect = Effect(inbound=True) if document.kind in INBOUND_KINDS else EVERY_EFFECT
+        is_selected = _selector_of(document, root)
+        return lambda proxy: effect if is_selected(proxy) else NO_EFFECT
+    if document.kind in DATA_KINDS:
+        return _data_effect(document, mesh)
     if document.kind in (*WORKLOAD_POLICY_KINDS, *NAMESPACE_KINDS):
-        return EVERY_EFFECT if document.namespace in (proxy.namespace, root_namespace) else NO_EFFECT
-    if document.kind == "WorkloadIdentity" or not _is_bound_to(document, proxy):
-        return NO_EFFECT
+        return lambda proxy: EVERY_EFFECT if document.namespace in (proxy.namespace, root) else NO_EFFECT
+    if document.kind == "WorkloadIdentity":
+        return lambda _proxy: NO_EFFECT
+    return _routing_effect(document, root)
+
+
+def _data_effect(document: Document, mesh: Mesh) -> EffectOnProxy:
+    """A gateway can use the Secrets and ConfigMaps of any namespace, and a caller the CA certificates of any service."""
+    key = document.namespace, document.name
+    granted = {namespace for namespace, name in mesh.gateway_secrets if split_secret_name(name, namespace) == key}
+    namespaces = {document.namespace, *granted}
+    is_for_all = document.namespace == mesh.root_namespace
+    names = {*document.resource.data, *getattr(document.resource, "stringData", ())}
+    elsewhere = NO_EFFECT if names.isdisjoint(("ca.crt", "cacert")) else Effect(hosts=("*",))
+    return lambda proxy: (
+        EVERY_EFFECT if is_for_all or proxy.kind == GATEWAY or proxy.namespace in namespaces else elsewhere
+    )
+
+
+def _routing_effect(document: Document, root_namespace: str) -> EffectOnProxy:
     hosts = {*_route_hosts(document), *ChangedResources.between((), (document,), root_namespace).hosts}
+    outbound = Effect(hosts=tuple(sorted(hosts)) or ("*",))
+    at_gateway, at_sidecar = (
+        outbound if _is_bound_to(document, gateways=each) else NO_EFFECT for each in (True, False)
+    )
     # A DestinationRule or a Service can also configure the inbound port of its workloads.
-    is_own = service_host(dict(proxy.labels).get("app", ""), proxy.namespace) in hosts
-    return Effect(is_own and document.kind in ("DestinationRule", "Service"), tuple(sorted(hosts)) or ("*",))
+    has_inbound = document.kind in ("DestinationRule", "Service")
+
+    def effect_on(proxy: ProxyAttributes) -> Effect:
+        if has_inbound and service_host(dict(proxy.labels).get("app", ""), proxy.namespace) in hosts:
+            return attrs.evolve(outbound, inbound=True)
+        return at_gateway if proxy.kind == GATEWAY else at_sidecar
+
+    return effect_on
 
 
-def _is_bound_to(document: Document, proxy: ProxyAttributes) -> bool:
+def _is_bound_to(document: Document, *, gateways: bool) -> bool:
     """Routes are for gateways, for sidecars, or for both."""
     if isinstance(document.resource, VirtualService):
         for_gateways = [name != "mesh" for name in document.resource.gateways]
@@ -97,7 +130,7 @@ def _is_bound_to(document: Document, proxy: ProxyAttributes) -> bool:
         ]
     else:
         return True
-    return (proxy.kind == GATEWAY) in (for_gateways or (False,))
+    return gateways in (for_gateways or (False,))
 
 
 def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Document]) -> Scope:
@@ -154,8 +187,9 @@ def _selected_workloads(context: ApiContext, mesh: Mesh, documents: Sequence[Doc
     """Return the services of the workloads that some resources select, and the workloads whose own calls they affect."""
     hosts: set[str] = set()
     callers: set[str] = set()
+    selectors = [(each.kind, _selector_of(each, mesh.root_namespace)) for each in documents]
     for node in context.nodes.local_and_remote:
-        kinds = {each.kind for each in documents if _selects(each, node.scope, mesh.root_namespace)}
+        kinds = {kind for kind, is_selected in selectors if is_selected(node.scope)}
         if not kinds:
             continue
         workload = workload_of(node)
@@ -167,7 +201,7 @@ def _selected_workloads(context: ApiContext, mesh: Mesh, documents: Sequence[Doc
 
 
 def _selects_proxies(document: Document) -> bool:
-    """Whether ``_selects`` knows to which proxies a resource applies."""
+    """Whether ``_selector_of`` knows to which proxies a resource applies."""
     resource = document.resource
     if isinstance(resource, PeerAuthentication):
         return True
@@ -177,20 +211,22 @@ def _selects_proxies(document: Document) -> bool:
     return document.kind in GATEWAY_KINDS or (document.kind in PROXY_KINDS and hasattr(resource, "workloadSelector"))
 
 
-def _selects(document: Document, proxy: ProxyAttributes, root_namespace: str) -> bool:
-    resource, labels = document.resource, dict(proxy.labels)
+def _selector_of(document: Document, root_namespace: str) -> Callable[[ProxyAttributes], bool]:
+    """Return a function that tells whether a resource selects a proxy."""
+    resource, namespace = document.resource, document.namespace
     if document.kind in GATEWAY_KINDS:
-        return proxy.kind == GATEWAY
-    is_in_namespace = document.namespace in (proxy.namespace, root_namespace)
+        return lambda proxy: proxy.kind == GATEWAY
     if document.kind in PROXY_KINDS:
         wanted = () if resource.workloadSelector is None else tuple(resource.workloadSelector.labels.items())
-        return is_in_namespace and selects(wanted, labels)
-    if isinstance(resource, PeerAuthentication):
-        return is_in_namespace and selects(tuple(selector_labels(resource).items()), labels)
-    if target_refs(resource):
+    elif isinstance(resource, PeerAuthentication):
+        wanted = tuple(selector_labels(resource).items())
+    elif target_refs(resource):
         # A gateway can serve the Gateways of other namespaces, and the workloads enforce the policies of a waypoint.
-        return proxy.kind == GATEWAY or proxy.namespace == document.namespace
-    return applies_to(NamedResource.of(document, resource), proxy.namespace, labels, root_namespace)
+        return lambda proxy: proxy.kind == GATEWAY or proxy.namespace == namespace
+    else:
+        policy = NamedResource.of(document, resource)
+        return lambda proxy: applies_to(policy, proxy.namespace, dict(proxy.labels), root_namespace)
+    return lambda proxy: namespace in (proxy.namespace, root_namespace) and selects(wanted, dict(proxy.labels))
 
 
 def _only_denies(document: Document) -> bool:

@@ -27,7 +27,7 @@ from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.registry.proxies import Nodes
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.sources.sidecars.workloads import Workload
-from meshd.control.store.absent import EVERY_EFFECT, Effect
+from meshd.control.store.absent import EVERY_EFFECT, EffectOnProxy
 from meshd.control.store.apply import ConfigurationChanger
 from meshd.net.abc import Network
 from meshd.net.token_bucket import Rate
@@ -170,8 +170,8 @@ class ApiContext:
     """Changes the configuration for operators."""
     guards: ChangeGuards | None = None
     """Watches the calls after these changes."""
-    effect_of: Callable[[Document, ProxyAttributes], Effect] = lambda _document, _proxy: EVERY_EFFECT
-    """Returns the calls of a proxy that a resource can change."""
+    effect_of: Callable[[Document], EffectOnProxy] = lambda _document: lambda _proxy: EVERY_EFFECT
+    """Tells which calls of a proxy a resource can change."""
     network: Network | None = None
     """Connects to the sidecars of this machine, to find out whether they still run."""
     check_secrets: SecretCheck | None = None

@@ -58,6 +58,10 @@ DEBOUNCE_DELAY = 0.02 * SECONDS
 RETURN_PERIOD = Backoff().maximum + 2 * SECONDS
 """The time in which all running proxies register at a control plane that has started: their longest pause, and a
 handshake."""
+LAG_CHECK_INTERVAL = 5 * SECONDS
+"""The time between two searches for proxies that may miss changes."""
+MIN_LAG = 0.5 * SECONDS
+"""Every proxy is behind for a moment after a change. That is no reason to write the file."""
 RECENTLY_GONE = 60.0
 """Seconds for which a policy may wait for its stopped proxy without a warning: twice the start period of a proxy."""
 _MAX_GONE = 4096
@@ -113,6 +117,10 @@ class Nodes:
         self._scope_counts: Counter[ProxyAttributes] = Counter()
         self.changed = trio.Event()
         """Set at the next change of the registrations. To wait again, read this attribute again."""
+        self.unsaved = trio.Event()
+        """The same, but also set when ``lagging`` changes."""
+        self.lagging: Mapping[NodeKey, PollStatus | None] = {}
+        """The proxies that were behind or not connected at the last ``find_lagging``, with their versions."""
         self._deadline_moved = trio.Event()
         self._expired = 0
         self.is_from_backup = False
@@ -256,7 +264,7 @@ class Nodes:
         if changed:
             self._notify()
 
-    def restore(self, key: NodeKey, workload: Workload, trust_domain: str) -> None:
+    def restore(self, key: NodeKey, workload: Workload, trust_domain: str) -> Node:
         """Restore the registration of a proxy from a previous process.
 
         The proxy must renew it within the usual time.
@@ -264,9 +272,29 @@ class Nodes:
         deadline = trio.current_time() + self.limits.ttl
         self.home = workload.home or self.home
         pod = self._pods.labels_of(workload, None)
-        self._add(Node(key, workload, scope_of(workload, trust_domain, pod), deadline, pod=pod))
+        node = Node(key, workload, scope_of(workload, trust_domain, pod), deadline, pod=pod)
+        self._add(node)
         self._restored.add(key)
         self._restored_trust_domains.add(key.trust_domain)
+        return node
+
+    def find_lagging(self) -> None:
+        """Update ``lagging``, so that the file says which changes these proxies may lack."""
+        now = trio.current_time()
+        lagging = {node.key: node.status for node in self._nodes.values() if self._is_lagging(node, now)}
+        if lagging != self.lagging:
+            self.lagging = lagging
+            self._mark_unsaved()
+
+    def _is_lagging(self, node: Node, now: float) -> bool:
+        without_poll_since = node.next_poll_due - self.limits.grace
+        is_behind = min(node.behind_since, without_poll_since) < now - MIN_LAG or node.missed_since < math.inf
+        return is_behind or bool(absence_reason(node, now, self.limits.ttl))
+
+    def current_until(self, node: Node) -> float:
+        """Return the wall-clock time before which a proxy has got every change."""
+        last_contact = node.last_seen or self.started
+        return min(last_contact, node.current_until(trio.current_time(), self._wall_clock()))
 
     def expect_returns(self) -> None:
         """Begin the time in which the running proxies find this process."""
@@ -350,7 +378,7 @@ class Nodes:
         if node.status is None or node.next_poll_due < math.inf:
             self.expect_poll(node)
         node.certificate_expiry = certificate_expiry
-        node.via = via
+        node.via, node.is_local = via, not via
         node.registered_at = now
         if node.move(workload.address, connection, now, self.limits.ttl):
             log.warning("two machines have the same hostname", extra={"node": key.name, "at": workload.address})
@@ -416,6 +444,8 @@ class Nodes:
             node.start_deadline = trio.current_time() + START_PERIOD
         if node.status is None or node.status.applied != status.applied:
             node.behind_since = math.inf
+        if node.status is not None and node.status.applied != status.applied:
+            node.missed_since = math.inf
         node.status = status
         node.last_seen, node.lost_at, node.next_poll_due = self._wall_clock(), 0.0, math.inf
         node.deadline = max(node.deadline, trio.current_time() + self.limits.ttl)
@@ -551,6 +581,11 @@ class Nodes:
     def _notify(self) -> None:
         self.changed.set()
         self.changed = trio.Event()
+        self._mark_unsaved()
+
+    def _mark_unsaved(self) -> None:
+        self.unsaved.set()
+        self.unsaved = trio.Event()
 
 
 def _log_health_change(key: NodeKey, before: Workload, now: Workload) -> None:
@@ -575,6 +610,11 @@ class SavedNode:
     trust_domain: str
     registration: Registration
     home: str = ""
+    # The question mark lets a release that does not know the field read the file.
+    current_until: float = attrs.field(default=0.0, metadata={"key": "current_until?"})
+    """It may lack the changes after this time; 0 if it was connected and had all."""
+    is_remote: bool = attrs.field(default=False, metadata={"key": "is_remote?"})
+    """Whether it has connected from another machine."""
 
 
 @attrs.frozen(eq=False)
@@ -596,7 +636,8 @@ class NodeFile:
         self._nodes.expect_returns()
         for each in saved:
             workload = Workload(each.namespace, each.service_account, each.name, each.registration, each.home)
-            self._nodes.restore(NodeKey(each.spiffe_id, each.name), workload, each.trust_domain)
+            node = self._nodes.restore(NodeKey(each.spiffe_id, each.name), workload, each.trust_domain)
+            node.missed_since, node.is_local = each.current_until or math.inf, not each.is_remote
         return len(saved)
 
     async def run(self) -> None:
@@ -604,11 +645,19 @@ class NodeFile:
 
         After a crash, proxies with unsaved registrations register again.
         """
-        await save_on_change(lambda: self._nodes.changed, self._prepare_save, "registrations")
+        await save_on_change(lambda: self._nodes.unsaved, self._prepare_save, "registrations")
+
+    async def watch_lagging(self) -> None:
+        """Keep the file informed of the proxies that may miss changes, until cancelled."""
+        while True:
+            await trio.sleep(LAG_CHECK_INTERVAL)
+            self._nodes.find_lagging()
 
     def _prepare_save(self) -> Write:
         # After a rollback, the last release refuses the whole file if a new field is not marked as optional.
-        data = encode_json(tuple[SavedNode, ...], tuple(_to_saved_node(node) for node in self._nodes), FORMAT)
+        data = encode_json(
+            tuple[SavedNode, ...], tuple(_to_saved_node(node, self._nodes) for node in self._nodes), FORMAT
+        )
         is_confirmed = self._nodes.is_from_backup and all(node.last_seen for node in self._nodes)
 
         def write() -> None:
@@ -619,7 +668,7 @@ class NodeFile:
         return write
 
 
-def _to_saved_node(node: Node) -> SavedNode:
+def _to_saved_node(node: Node, nodes: Nodes) -> SavedNode:
     workload = node.workload
     return SavedNode(
         node.key.spiffe_id,
@@ -629,6 +678,8 @@ def _to_saved_node(node: Node) -> SavedNode:
         node.scope.trust_domain,
         workload.registration,
         workload.home,
+        float(nodes.current_until(node)) if node.key in nodes.lagging else 0.0,
+        is_remote=not node.is_local,
     )
 
 

@@ -17,7 +17,7 @@ from meshd.config.model.hosts import matches_pod_of_proxy, service_aliases, serv
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.autosave import Write, encode_json, save_on_change
 from meshd.control.registry.pods import is_injected
-from meshd.control.registry.status import Node, NodeKey, status_row, workload_of
+from meshd.control.registry.status import Node, NodeKey, loopback_place, status_row, workload_of
 from meshd.control.registry.targets import Target, proxy_targets
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.control.state.files import load_or_set_aside
@@ -130,7 +130,7 @@ class SilentNodes:
         if self._path is None:
             return
         saved = load_or_set_aside(self._path, tuple[SilentProxy, ...], MAX_FILE_SIZE) or ()
-        self._silent = {NodeKey(each.spiffe_id, each.node.name): each for each in saved}
+        self._silent = {NodeKey(each.spiffe_id, each.node.name): _migrated(each) for each in saved}
         self.loaded_trust_domains = frozenset(key.trust_domain for key in self._silent)
         self._prune()
 
@@ -149,7 +149,7 @@ class SilentNodes:
             self._wall_clock(),
             tuple(proxy_targets((node,))),
             node.scope.labels,
-            node.current_until(trio.current_time(), self._wall_clock()),
+            min(since, node.current_until(trio.current_time(), self._wall_clock())),
             (node.local_place,) if node.local_place else (),
         )
         self._prune()
@@ -216,6 +216,16 @@ class SilentNodes:
         if self._path is None:
             return lambda: None
         return partial(files.write, self._path, encode_json(tuple[SilentProxy, ...], tuple(self._silent.values())))
+
+
+def _migrated(proxy: SilentProxy) -> SilentProxy:
+    """Migration of data: up to format 13, only its registration tells what selects a proxy, and where it has run."""
+    if proxy.labels or not proxy.endpoint:
+        return proxy
+    workload = proxy.endpoint[0]
+    place = loopback_place(workload)
+    # A pod may have had other labels than its registration.
+    return attrs.evolve(proxy, labels=() if proxy.injected else workload.labels, local_place=(place,) if place else ())
 
 
 def _matches_name(node: NodeStatus, name: str, namespace: str, *, by_pod: bool) -> bool:

@@ -100,6 +100,10 @@ class Node:
     status: PollStatus | None = None
     behind_since: float = attrs.field(default=math.inf, kw_only=True)
     """trio's clock: since when it has lacked the newest configuration, without applying any other one."""
+    missed_since: float = attrs.field(default=math.inf, kw_only=True)
+    """Wall clock: it may lack the changes after this time, as the control plane has found before its restart."""
+    is_local: bool = attrs.field(default=False, kw_only=True)
+    """Whether it has connected from the control plane's machine, perhaps before a restart."""
     sent_bundle: str = ""
     """The version of the trust bundle in the response to its last poll."""
     trusts: str = ""
@@ -114,6 +118,8 @@ class Node:
     """trio's clock: when it has first reported each of the parts in ``problems`` that it rejects or cannot load."""
     unserved_since: Mapping[str, float] = attrs.field(factory=dict, kw_only=True)
     """The same for the ``certificates`` with a problem, by name."""
+    configured_at: float = attrs.field(default=math.inf, kw_only=True)
+    """trio's clock: when its process has reported the problems of its first configuration."""
     differences: DifferenceReport = attrs.field(default=DifferenceReport(), kw_only=True)
     """The resources that have another effect because it runs Envoy, from its last report."""
     recording_problem: str = attrs.field(default="", kw_only=True)
@@ -170,6 +176,7 @@ class Node:
     def record_problems(self, problems: ProblemReport, now: float) -> None:
         """Take the problems of a report (trio's clock)."""
         self.problems = problems
+        self.configured_at = min(self.configured_at, now) if self.status and self.status.applied else math.inf
         rejected = [row for row in problems.rows if row.kind in NOT_IN_FORCE]
         self.rejected_since = {row: self.rejected_since.get(row, now) for row in rejected}
 
@@ -182,18 +189,19 @@ class Node:
     @property
     def local_place(self) -> tuple[str, int] | None:
         """Where it accepts calls, if it has connected from the control plane's machine."""
-        address = self.workload.registration.address
-        is_local = self.last_seen and not self.via and self.workload.serves and is_loopback(address)
-        return (address, self.workload.place[1]) if is_local else None
+        return loopback_place(self.workload) if self.is_local else None
 
     def current_until(self, now: float, wall_time: float) -> float:
         """Return the wall-clock time before which it has got every change. ``now`` is ``wall_time`` on trio's clock."""
-        return min(self.last_seen, wall_time - (now - self.behind_since) - MAX_COMPILE_TIME)
+        last_current = wall_time - (now - self.behind_since) - MAX_COMPILE_TIME
+        return min(self.last_seen or math.inf, self.missed_since, last_current)
 
     def compare_version(self, version: str, now: float) -> None:
         """Record whether it runs ``version``, which is its newest configuration now (trio's clock)."""
         is_behind = bool(version) and self.status is not None and self.status.applied != version
         self.behind_since = min(self.behind_since, now) if is_behind else math.inf
+        if version and self.status is not None and not is_behind:
+            self.missed_since = math.inf
 
     def ejected(self, now: float) -> Ejections:
         """Return the endpoints that it ejects now (trio's clock)."""
@@ -214,6 +222,12 @@ class Node:
             self.duplicate_at = now
         self.moved_from, self.previous_connection, self.moved_at = before, last, now
         return self.duplicate_at == now and now - duplicate_at >= ttl
+
+
+def loopback_place(workload: Workload) -> tuple[str, int] | None:
+    """Return where a sidecar accepts calls, if it has registered a loopback address."""
+    address = workload.registration.address
+    return (address, workload.place[1]) if workload.serves and is_loopback(address) else None
 
 
 def scope_of(workload: Workload, trust_domain: str, pod: PodLabels | None = None) -> ProxyAttributes:

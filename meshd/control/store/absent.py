@@ -7,14 +7,14 @@ its last contact applies to it, and if it may still carry calls.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from typing import Final
 
 import attrs
 
 from meshd.config.model.hosts import covers
-from meshd.config.model.proxy import GATEWAY, ProxyAttributes
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.graph.builder import ERRORS, GIVEN_UP, REQUESTS, Account, Window
 from meshd.protocol.messages.graph import LOST, SERVER
 from meshd.protocol.messages.operator import GraphNode
@@ -36,6 +36,8 @@ class Effect:
 
 NO_EFFECT: Final = Effect()
 EVERY_EFFECT: Final = Effect(inbound=True, hosts=("*",))
+EffectOnProxy = Callable[[ProxyAttributes], Effect]
+"""Returns the effect of one resource on a proxy."""
 
 
 class Life(Enum):
@@ -104,20 +106,30 @@ def _with_counting_error(count: int) -> float:
     return count + max(MIN_COUNTING_ERROR, count * COUNTING_ERROR) if count else 0
 
 
-def may_carry_calls(proxy: AbsentProxy, effect: Effect, traffic: Traffic, life: Life, *, has_replicas: bool) -> bool:
-    """Whether a proxy may handle calls that a resource changes. ``has_replicas``: others of its workload are connected."""
-    if effect == NO_EFFECT or life is Life.ENDED:
-        return False
-    if proxy.workload.kind == GATEWAY:
-        # Nobody reports the clients that reach it.
-        return True
-    is_seen = traffic.has_unreported_calls
-    is_chosen = proxy.is_endpoint and not traffic.is_unreachable
-    if effect.inbound and (is_seen or is_chosen or life is Life.RUNS):
-        return True
-    # The recent calls of a workload with replicas may be theirs.
-    is_caller = is_seen or life is Life.RUNS or not (has_replicas or traffic.is_unreachable)
-    return is_caller and _has_any(effect.hosts, traffic.called_hosts)
+@attrs.frozen
+class Situation:
+    """All that decides which calls an absent proxy may handle. ``has_replicas``: others of its workload are connected."""
+
+    is_gateway: bool
+    is_endpoint: bool
+    has_replicas: bool
+    traffic: Traffic
+    life: Life
+
+    def may_carry_calls(self, effect: Effect) -> bool:
+        """Whether the proxy may handle calls that a resource changes."""
+        if not (effect.inbound or effect.hosts) or self.life is Life.ENDED:
+            return False
+        if self.is_gateway:
+            # Nobody reports the clients that reach it.
+            return True
+        traffic = self.traffic
+        is_running = traffic.has_unreported_calls or self.life is Life.RUNS
+        if effect.inbound and (is_running or (self.is_endpoint and not traffic.is_unreachable)):
+            return True
+        # The recent calls of a workload with replicas may be theirs.
+        is_caller = is_running or not (self.has_replicas or traffic.is_unreachable)
+        return is_caller and bool(traffic.called_hosts) and _has_any(effect.hosts, traffic.called_hosts)
 
 
 def _has_any(patterns: Sequence[str], hosts: Iterable[str]) -> bool:

@@ -24,6 +24,9 @@ MAX_CHANGES: Final = 200
 MAX_OBJECTS_PER_CHANGE: Final = 100
 """The number of resource names in one change."""
 
+FIRST_SEEN: Final = "first seen"
+"""``Change.how`` of the beginning of a history."""
+
 UNKNOWN: Final = "unknown"
 """The digest of a text whose content is unknown."""
 
@@ -127,9 +130,7 @@ def extend_history(
     if history.changes and version == history.version:
         return attrs.evolve(history, digests=digests) if UNKNOWN in history.digests.values() else history
     if not history.changes:
-        return ConfigurationHistory(
-            marks, digests, (Change(version, now, how="first seen", count=len(marks)),), release
-        )
+        return ConfigurationHistory(marks, digests, (Change(version, now, how=FIRST_SEEN, count=len(marks)),), release)
     texts = {
         name: (history.digests.get(name, ""), digests.get(name, ""))
         for name in sorted(changed_keys(history.digests, digests))

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import partial
-from typing import Any, Final
+from functools import cache, partial
+from typing import Any, Final, TypeVar
 
 import attrs
 import trio
 
+from meshd.caches import put_newest
 from meshd.certs.spiffe.svid import utc_text
 from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.model.hosts import resolve
-from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.secrets import split_secret_name
 from meshd.config.yaml.document import Document
 from meshd.control.graph.builder import MINUTE, Account, CallReports, Window, complete_window, report_lateness
@@ -22,11 +23,12 @@ from meshd.control.peers.table import LOSS_TIMEOUT
 from meshd.control.publisher import Publisher
 from meshd.control.registry.pods import is_injected
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.silent import SilentProxy
-from meshd.control.registry.status import Node, absence_reason, absent_agents, sync_status, workload_of
-from meshd.control.store.absent import EVERY_EFFECT, NO_EFFECT, AbsentProxy, Effect, Life, may_carry_calls, traffic_of
+from meshd.control.registry.silent import MAX_SILENT_PROXIES, SilentProxy
+from meshd.control.registry.status import AGENT_TIMEOUT, Node, absence_reason, absent_agents, sync_status, workload_of
+from meshd.control.sources.sidecars.workloads import ORIGIN
+from meshd.control.store.absent import EVERY_EFFECT, AbsentProxy, EffectOnProxy, Life, Situation, Traffic, traffic_of
 from meshd.control.store.apply import ConfigurationChanger
-from meshd.control.store.changes import Change, ConfigurationHistory
+from meshd.control.store.changes import FIRST_SEEN, Change, ConfigurationHistory
 from meshd.control.store.plan import ChangeNotPossible
 from meshd.errors import ConnectionLost, ConnectionRefused, ProblemKind
 from meshd.grouping import grouped
@@ -50,6 +52,9 @@ CHECK_INTERVAL: Final = 0.1 * SECONDS
 CHECK_PAUSE_FACTOR: Final = 20
 """After a slow check, the next one starts after this multiple of its duration."""
 MAX_LISTED_WAITING: Final = 50
+MAX_REPEATED_NAMES: Final = 5000
+"""After this number of resource names, a response names each resource only for one proxy."""
+MAX_CACHED_PROXIES: Final = 2 * MAX_SILENT_PROXIES
 RECENT_PERIOD: Final = 5 * MINUTE
 """The routes of a host concern an absent sidecar that has called the host within this time."""
 CONNECT_TIMEOUT: Final = 0.2 * SECONDS
@@ -57,8 +62,26 @@ CONTROL_PLANE: Final = "the control plane"
 CERTIFICATE_KINDS: Final = ("Gateway ", "ListenerSet ", "Ingress ")
 """The beginnings of the names of resources that make a proxy serve a certificate."""
 
-Changed = Sequence[tuple[str, Document | None]]
-"""The old and the new versions of resources, with their names. None: the content is no longer stored."""
+UNRECORDED: Final = "resources that the history no longer lists"
+
+Key = TypeVar("Key")
+
+
+@attrs.define(eq=False)
+class MissedChanges:
+    """The resources that have changed since some time."""
+
+    effects: Sequence[tuple[str, EffectOnProxy]]
+    """The names of the resources, with the effects of their old and new versions."""
+    _found: dict[tuple[ProxyAttributes | None, Situation], tuple[str, ...]] = attrs.field(factory=dict, init=False)
+
+    def resources_for(self, scope: ProxyAttributes | None, situation: Situation) -> tuple[str, ...]:
+        """Return those that can change the calls of a proxy. Its replicas and the next request get the stored result."""
+        if (found := self._found.get((scope, situation))) is None:
+            effects = ((name, effect_on(scope) if scope else EVERY_EFFECT) for name, effect_on in self.effects)
+            found = tuple(sorted({name for name, effect in effects if situation.may_carry_calls(effect)}))
+            put_newest(self._found, (scope, situation), found, MAX_CACHED_PROXIES)
+        return found
 
 
 @attrs.frozen
@@ -76,7 +99,7 @@ class WaitFacts:
 
     graph: CallReports
     wall_clock: Callable[[], float]
-    effect_of: Callable[[Document, ProxyAttributes], Effect]
+    effect_of: Callable[[Document], EffectOnProxy]
     agents: Callable[[], Sequence[NodeStatus]]
     has_peers: Callable[[], bool]
     network: Network | None
@@ -92,8 +115,8 @@ class RolloutWaiter:
     """Returns the version that a proxy should run now, "" if it should keep its present one."""
     publisher: Publisher[Any, ProxyAttributes]
     facts: WaitFacts
-    _changed: dict[tuple[float, int], Changed] = attrs.field(factory=dict, init=False)
-    """By the time of the newest change, and the number of changes."""
+    _changed: dict[tuple[float, int, bool], MissedChanges] = attrs.field(factory=dict, init=False)
+    """By the time of the newest change, the number of changes, and whether the history has all of them."""
 
     async def wait(self, seconds: float) -> WaitResponse:
         """Wait until all connected proxies run the present version, or the time is over."""
@@ -105,6 +128,8 @@ class RolloutWaiter:
                 if response.done or response.is_final:
                     return response
                 await trio.sleep(max(CHECK_INTERVAL, CHECK_PAUSE_FACTOR * (trio.current_time() - started)))
+        # The file must know who is behind before the operator does, because the next step may be a restart.
+        self.nodes.find_lagging()
         return self._check()
 
     def _check(self) -> WaitResponse:
@@ -113,7 +138,9 @@ class RolloutWaiter:
         waiting = (*self._waiting(connected), *self._waiting_agents(), *self._unknown_proxies())
         done = not waiting and self.changer.deps.settled() and history.settled
         more = max(0, len(waiting) - MAX_LISTED_WAITING)
-        return WaitResponse(history.version, done, len(connected), waiting[:MAX_LISTED_WAITING], more)
+        agents = tuple(row.name for row in self.facts.agents() if row.status == "SYNCED")
+        listed = waiting[:MAX_LISTED_WAITING]
+        return WaitResponse(history.version, done, len(connected), listed, more, current_agents=agents)
 
     def _is_absent(self, node: Node) -> bool:
         # A proxy that was restored from the file gets time to return.
@@ -137,10 +164,7 @@ class RolloutWaiter:
         # An agent with a reason is banned or too old, and gets no identities at all.
         behind = [row for row in self.facts.agents() if row.status != "SYNCED" and not row.reason]
         absent = {each.name for each in absent_agents(behind, self.facts.wall_clock())}
-        if not self.facts.has_peers():
-            yield from (
-                WaitingProxy(row.name, row.status, "it is a node agent") for row in behind if row.name not in absent
-            )
+        return (WaitingProxy(row.name, row.status, "it is a node agent") for row in behind if row.name not in absent)
 
     def _unknown_proxies(self) -> Iterator[WaitingProxy]:
         """A control plane that has lost its registrations knows its proxies only when they have returned."""
@@ -177,29 +201,28 @@ class RolloutWaiter:
     def rejected_parts(self, version: str) -> tuple[RejectedPart, ...]:
         """Return each resource that is rejected or not loaded, with one of its proxies. ``version``: the change to judge."""
         changed, published_at = self._change_of(version)
+        first_reports = _earliest(each for node in self.nodes for each in node.rejected_since.items())
+        authentications = cache(self._authentications)
         parts: dict[str, RejectedPart] = {}
         for node in self.nodes:
             for row, since in () if self._is_absent(node) else node.rejected_since.items():
                 status = "REFUSED" if row.kind == ProblemKind.NOT_APPLIED else "NOT_LOADED"
-                for resource in self._resources_of(row, node):
-                    # A proxy often knows only its listener or cluster, and not the resource that it rejects.
-                    fails_wait = resource in changed or since >= published_at
+                # A proxy often knows only its listener or cluster, and not the resource that it rejects.
+                is_new = first_reports[row] >= published_at and since > node.configured_at
+                for resource in _resources_of(row, node, authentications):
+                    fails_wait = resource in changed or is_new
                     if resource not in parts or fails_wait:
                         parts[resource] = RejectedPart(node.full_name, resource, row.problem, fails_wait, status)
         return tuple(sorted(parts.values(), key=lambda part: not part.fails_wait)[:MAX_LISTED_WAITING])
 
-    def _resources_of(self, row: ReportedProblem, node: Node) -> Sequence[str]:
-        """A proxy knows only the issuer of the keys that it cannot load."""
-        if row.kind != ProblemKind.MISSING_KEYS:
-            return (row.key,)
-        resources = [
-            str(document.key)
+    def _authentications(self) -> Mapping[str, Sequence[tuple[str, EffectOnProxy]]]:
+        """Return the RequestAuthentications by issuer."""
+        return grouped(
+            (one_line(rule.issuer), (str(document.key), self.facts.effect_of(document)))
             for document in self.changer.deps.documents()
             if document.kind == "RequestAuthentication"
-            and any(one_line(rule.issuer) == row.key for rule in getattr(document.resource, "jwtRules", ()))
-            and self.facts.effect_of(document, node.scope).inbound
-        ]
-        return resources or (f"issuer {row.key}",)
+            for rule in getattr(document.resource, "jwtRules", ())
+        )
 
     async def missing_parts(self, version: str) -> tuple[MissingPart, ...]:
         """Return what is missing although the connected proxies run a version."""
@@ -207,38 +230,47 @@ class RolloutWaiter:
         connected = self._connected_workloads()
         absent = tuple(self._absent_proxies(connected))
         accounts = _by_participant(self.facts.graph.accounts if absent else ())
+        taken = (
+            {node.local_place for node in self.nodes if node.last_seen and not self._is_absent(node)} if absent else ()
+        )
+        lateness = report_lateness(len(self.nodes.local_and_remote), is_relayed=bool(self.nodes.remote))
         for proxy in absent:
-            if len(parts) >= MAX_LISTED_WAITING:
-                break
-            workload = proxy.workload
-            own = {*accounts.get(workload.id, ()), *accounts.get(workload.service, ())}
-            parts += await self._missing_at(proxy, own, has_replicas=workload in connected)
+            # The port of a sidecar that has ended may now belong to another one.
+            if proxy.local_place is None or proxy.local_place not in taken:
+                parts += await self._missing_at(proxy, accounts, lateness, has_replicas=proxy.workload in connected)
             await trio.lowlevel.checkpoint()
-        return tuple(parts[:MAX_LISTED_WAITING])
+        return tuple(_shortened(parts))
 
     def _missing_certificates(self, version: str) -> Iterator[MissingPart]:
         changed, published_at = self._change_of(version)
         servers = sorted(name for name in changed if name.startswith(CERTIFICATE_KINDS))
+        first_reports = _earliest(
+            ((node.workload.namespace, name), since)
+            for node in self.nodes
+            for name, since in node.unserved_since.items()
+        )
         for node in self.nodes:
             for row in () if self._is_absent(node) else node.certificates.rows:
                 if not row.problem:
                     continue
                 secret = split_secret_name(row.name, node.workload.namespace)
                 resources = sorted(changed & {f"Secret {'/'.join(secret or ())}"})
-                if node.unserved_since.get(row.name, -math.inf) >= published_at:
+                if first_reports[node.workload.namespace, row.name] >= published_at:
                     resources += servers
                 if resources:
                     problem = f"it cannot serve the certificate {row.name}: {row.problem}"
                     yield MissingPart(node.full_name, tuple(resources), problem, "run `meshd check`", is_certain=True)
 
     async def _absent_agents(self) -> list[MissingPart]:
-        # An agent uses only one of several control planes, and is absent at the others.
-        behind = [] if self.facts.has_peers() else [row for row in self.facts.agents() if row.status != "SYNCED"]
+        behind = [row for row in self.facts.agents() if row.status != "SYNCED"]
         last_seen = {row.name: row.last_seen for row in behind}
         parts = []
         for agent in absent_agents(behind, self.facts.wall_clock()):
-            changed = await self._changed_since(last_seen[agent.name])
-            if resources := sorted({name for name, _ in changed if name.startswith("WorkloadIdentity ")}):
+            # Its last contact may be the response with the change, which it has not confirmed.
+            changed = await self._changed_since(last_seen[agent.name] - AGENT_TIMEOUT)
+            if resources := sorted(
+                {name for name, _ in changed.effects if name.startswith(("WorkloadIdentity ", UNRECORDED))}
+            ):
                 problem = f"this node agent may still issue the earlier identities: {agent.reason}"
                 parts.append(MissingPart(agent.name, tuple(resources), problem, _forget_hint(agent.name)))
         return parts
@@ -251,14 +283,13 @@ class RolloutWaiter:
         return {workload_of(node) for node in (*local, *remote) if node.workload.registration.healthy}
 
     def _absent_proxies(self, connected: Collection[GraphNode]) -> Iterator[AbsentProxy]:
-        now, wall_time = trio.current_time(), self.facts.wall_clock()
         for node in self.nodes:
             if not self._is_absent(node) or node.key in self.nodes.remote_connected:
                 continue
             if sync_status(node.status or PollStatus(), self.version_of(node)) != "SYNCED":
-                yield _absent_node(node, node.last_seen, node.current_until(now, wall_time))
+                yield _absent_node(node, node.last_seen, self.nodes.current_until(node))
         for node in self.nodes.stranded():
-            last_seen = wall_time - LOSS_TIMEOUT - GRACE_PERIOD
+            last_seen = self.facts.wall_clock() - LOSS_TIMEOUT - GRACE_PERIOD
             yield _absent_node(node, last_seen, last_seen)
         services = {each.service for each in connected} - self._hosts_with_subsets() - {""} if connected else set()
         for silent in self.nodes.silent:
@@ -272,70 +303,107 @@ class RolloutWaiter:
         return {resolve(each.resource.host, each.namespace) for each in rules if each.resource.subsets}
 
     async def _missing_at(
-        self, proxy: AbsentProxy, accounts: Collection[Account], *, has_replicas: bool
+        self, proxy: AbsentProxy, accounts: Mapping[str, Sequence[Account]], lateness: float, *, has_replicas: bool
     ) -> list[MissingPart]:
         changed = await self._changed_since(proxy.current_until)
-        effects = [(name, self._effect(document, proxy)) for name, document in changed]
-        if all(effect == NO_EFFECT for _, effect in effects):
+        if not changed.effects:
             return []
-        now, graph = self.facts.wall_clock(), self.facts.graph
-        lateness = report_lateness(len(self.nodes.local_and_remote), is_relayed=bool(self.nodes.remote))
-        # The calls around its last contact may be in reports that are no longer sent.
-        since_contact = complete_window(now, MINUTE, lateness if has_replicas else 0.0, proxy.last_seen + lateness)
-        traffic = traffic_of(proxy.workload, accounts, since_contact, _recent_window(now))
-        services = {graph.nodes[name].service for name in traffic.called_hosts if name in graph.nodes}
-        traffic = attrs.evolve(traffic, called_hosts=traffic.called_hosts | services)
-        life = await self._life_of(proxy)
-        resources = {
-            name for name, effect in effects if may_carry_calls(proxy, effect, traffic, life, has_replicas=has_replicas)
-        }
+        traffic = self._traffic_of(proxy, accounts, lateness, has_replicas=has_replicas)
+        situation = Situation(proxy.workload.kind == GATEWAY, proxy.is_endpoint, has_replicas, traffic, Life.UNCERTAIN)
+        # Its port is tried only if the result can matter.
+        if proxy.local_place and changed.resources_for(proxy.scope, attrs.evolve(situation, life=Life.RUNS)):
+            situation = attrs.evolve(situation, life=await self._life_at(proxy.local_place))
+        resources = changed.resources_for(proxy.scope, situation)
         if not resources:
             return []
-        is_certain = traffic.has_unreported_calls or life is Life.RUNS
+        is_certain = traffic.has_unreported_calls or situation.life is Life.RUNS
         problem = (
-            f"it {'still runs' if is_certain else 'may still run'} without the change of {first_names(sorted(resources))},"
+            f"it {'still runs' if is_certain else 'may still run'} without the change of {first_names(resources)},"
             f" because it has not contacted the control plane since {utc_text(proxy.last_seen)}"
         )
         hint = "restore its connection, or stop it" if is_certain else _forget_hint(proxy.name)
-        return [MissingPart(proxy.name, tuple(sorted(resources)), problem, hint, is_certain)]
+        return [MissingPart(proxy.name, resources, problem, hint, is_certain)]
 
-    def _effect(self, document: Document | None, proxy: AbsentProxy) -> Effect:
-        return EVERY_EFFECT if document is None or proxy.scope is None else self.facts.effect_of(document, proxy.scope)
+    def _traffic_of(
+        self, proxy: AbsentProxy, accounts: Mapping[str, Sequence[Account]], lateness: float, *, has_replicas: bool
+    ) -> Traffic:
+        now, graph, workload = self.facts.wall_clock(), self.facts.graph, proxy.workload
+        own = {*accounts.get(workload.id, ()), *accounts.get(workload.service, ())}
+        # The calls around its last contact may be in reports that are no longer sent.
+        since_contact = complete_window(now, MINUTE, lateness if has_replicas else 0.0, proxy.last_seen + lateness)
+        traffic = traffic_of(workload, own, since_contact, _recent_window(now))
+        services = {graph.nodes[name].service for name in traffic.called_hosts if name in graph.nodes}
+        return attrs.evolve(traffic, called_hosts=traffic.called_hosts | services)
 
-    async def _life_of(self, proxy: AbsentProxy) -> Life:
+    async def _life_at(self, place: tuple[str, int]) -> Life:
         """Only on this machine does a refused connection prove that a sidecar has ended. Elsewhere it may be a firewall."""
-        if proxy.local_place is None or self.facts.network is None:
+        if self.facts.network is None:
             return Life.UNCERTAIN
-        if any(node.local_place == proxy.local_place and not self._is_absent(node) for node in self.nodes):
-            return Life.ENDED
         with trio.move_on_after(CONNECT_TIMEOUT):
             try:
-                (await self.facts.network.connect(Address(*proxy.local_place))).close()
+                (await self.facts.network.connect(Address(*place))).close()
             except ConnectionLost as error:
                 return Life.ENDED if isinstance(error, ConnectionRefused) else Life.UNCERTAIN
             return Life.RUNS
         return Life.UNCERTAIN
 
-    async def _changed_since(self, moment: float) -> Changed:
-        """Return the resources that are different from those at a time."""
+    async def _changed_since(self, moment: float) -> MissedChanges:
+        """Return the resources that are different from those at a time; all, if the history does not reach back to it."""
         history = self.changer.history.recorded
         count = sum(change.time > moment for change in history.changes)
         if not count:
-            return ()
-        key = history.changes[0].time, count
+            return MissedChanges(())
+        is_complete = count < len(history.changes) or history.changes[-1].how == FIRST_SEEN
+        key = history.changes[0].time, count, is_complete
         if (changed := self._changed.get(key)) is None:
-            changed = await self.changer.deps.work(partial(self._read_changes, history, count))
+            present = None if is_complete else self.changer.deps.documents()
+            changed = await self.changer.deps.work(partial(self._read_changes, history, count, present))
             self._changed = {each: known for each, known in self._changed.items() if each[0] == key[0]} | {key: changed}
         return changed
 
-    def _read_changes(self, history: ConfigurationHistory, count: int) -> Changed:
+    def _read_changes(
+        self, history: ConfigurationHistory, count: int, present: Iterable[Document] | None
+    ) -> MissedChanges:
+        """Read the newest changes. ``present``: all resources, if earlier changes were missed too."""
+        documents = [each for each in present or () if each.origin != ORIGIN]
+        without_content = [] if present is None else [UNRECORDED]
         texts = {name: (then, history.digests.get(name, "")) for name, then in history.texts_after(count).items()}
         try:
             steps = self.changer.steps_of(Change("", 0.0, texts=texts))
         except ChangeNotPossible:
-            return [(name, None) for change in history.changes[:count] for _, name in change.objects]
-        versions = ((step.key, each) for step in steps for each in (step.before, step.after))
-        return [(str(key), each.entry.document) for key, each in versions if each and each.entry.document]
+            without_content += (name for change in history.changes[:count] for _, name in change.objects)
+        else:
+            versions = (each for step in steps for each in (step.before, step.after))
+            documents += (each.entry.document for each in versions if each and each.entry.document)
+        effects = [(str(each.key), self.facts.effect_of(each)) for each in documents]
+        return MissedChanges([*effects, *((name, lambda _proxy: EVERY_EFFECT) for name in without_content)])
+
+
+def _earliest(times: Iterable[tuple[Key, float]]) -> Mapping[Key, float]:
+    return {key: min(each) for key, each in grouped(times).items()}
+
+
+def _resources_of(
+    row: ReportedProblem, node: Node, authentications: Callable[[], Mapping[str, Sequence[tuple[str, EffectOnProxy]]]]
+) -> Sequence[str]:
+    """A proxy knows only the issuer of the keys that it cannot load."""
+    if row.kind != ProblemKind.MISSING_KEYS:
+        return (row.key,)
+    resources = [name for name, effect_on in authentications().get(row.key, ()) if effect_on(node.scope).inbound]
+    return resources or (f"issuer {row.key}",)
+
+
+def _shortened(parts: Iterable[MissingPart]) -> Iterator[MissingPart]:
+    """Limit a response. A command looks only at its own resources, so each resource keeps its most certain part."""
+    listed: set[str] = set()
+    name_count = 0
+    for index, part in enumerate(sorted(parts, key=lambda part: not part.is_certain)):
+        if index < MAX_LISTED_WAITING and name_count < MAX_REPEATED_NAMES:
+            yield part
+        elif not listed.issuperset(part.resources):
+            yield attrs.evolve(part, resources=tuple(name for name in part.resources if name not in listed))
+        listed.update(part.resources)
+        name_count += len(part.resources)
 
 
 def _by_participant(accounts: Iterable[Account]) -> Mapping[str, Sequence[Account]]:

@@ -414,6 +414,8 @@ class WaitResponse:
     """The stored resources that the control plane does not apply."""
     missing: tuple[MissingPart, ...] = ()
     """``done`` is only about the connected proxies. These parts may still arrive."""
+    current_agents: tuple[str, ...] = ()
+    """The node agents that have their identities."""
 
     @property
     def is_final(self) -> bool:

@@ -13,6 +13,7 @@ from meshd.config.documents.source import SourceSet
 from meshd.config.model.discovery.workloads import LAST_CHOICE
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.registry.proxies import NodeFile, NodeLimits, Nodes, ProxySource, TooManyNodes
+from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import (
     MAX_OVERLAP_TIME,
     Node,
@@ -416,6 +417,30 @@ async def test_changes_are_published_and_renewals_are_not(autojump_clock: MockCl
     assert [len(each.entries) for each in seen] == [0, 51, 50]
     await trio.sleep(60)
     assert {each.document.annotations[LAST_CHOICE] for each in seen[-1].entries if each.document} == {"true"}
+
+
+@pytest.mark.parametrize(("via", "is_local"), [("", True), ("10.0.0.1", False)])
+async def test_a_restart_keeps_whether_a_sidecar_is_on_this_machine(tmp_path: Path, via: str, is_local: bool) -> None:
+    before, after, path = Nodes(lambda: 1.0), Nodes(lambda: 1.0), tmp_path / "nodes.json"
+    register(before, address="127.0.0.1")
+    (node,) = before
+    before.register(node.key, node.workload, node.scope.trust_domain, 0.0, via=via)
+    NodeFile(path, before)._prepare_save()()
+    NodeFile(path, after).load()
+    assert [bool(each.local_place) for each in after] == [is_local]
+
+
+async def test_a_silent_sidecar_from_format_13_gets_its_labels_and_its_place(tmp_path: Path) -> None:
+    nodes = Nodes(lambda: 1.0, silent=SilentNodes(tmp_path / "silent.json", lambda: 1.0))
+    register(nodes, address="127.0.0.1")
+    (node,) = nodes
+    nodes.silent.note(node, 1.0)
+    nodes.silent._prepare_save()()
+    (saved,) = json.loads((tmp_path / "silent.json").read_text())
+    del saved["labels"], saved["local_place"]
+    (tmp_path / "silent.json").write_text(json.dumps([saved]))
+    nodes.silent.load()
+    assert [(each.labels, each.local_place) for each in nodes.silent] == [(node.scope.labels, (node.local_place,))]
 
 
 async def test_the_address_of_the_metrics_is_stored(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ import attrs
 import pytest
 import trio
 
+from meshd.control.store import changes, waiting
 from meshd.errors import MeshdError
 from meshd.protocol.messages.operator import RollbackRequest, WaitRequest, WaitResponse
 from meshd.protocol.messages.proxy import read
@@ -198,3 +199,104 @@ async def test_a_control_plane_without_its_registrations_waits_for_the_proxies(m
     await mesh.control.restart()
     assert "the control plane" in [each.name for each in (await wait(shop, 0)).waiting]
     assert attrs.astuple(await wait(shop))[1:3] == (True, 2)
+
+
+@pytest.mark.parametrize("restarts", [1, 2])
+async def test_a_restart_keeps_what_a_proxy_has_missed(mesh, open_shop, restarts):
+    shop = await open_shop(mesh)
+    await shop.apply(deny("productpage"))
+    await trio.sleep(30)
+    with mesh.unplugged(mesh.workload("reviews").ip):
+        await shop.apply(deny("reviews"))
+        assert not (await wait(shop, 2)).done
+        # The file is already complete, in case the process is killed.
+        await trio.sleep(0.5)
+        assert b"current_until?" in (mesh.control.state / "nodes.json").read_bytes()
+        with mesh.unplugged(mesh.workload("productpage").ip):
+            for _ in range(restarts):
+                await mesh.control.restart()
+            await trio.sleep(40)
+            assert [part.resources for part in (await wait(shop)).missing] == [("AuthorizationPolicy default/reviews",)]
+    await trio.sleep(60)
+    with mesh.unplugged(mesh.workload("reviews").ip):
+        await mesh.control.restart()
+        await trio.sleep(40)
+        assert (await wait(shop)).missing == (), "it has got the change meanwhile"
+
+
+def secret(kind, key):
+    data = "data" if kind == "ConfigMap" else "stringData"
+    return f"apiVersion: v1\nkind: {kind}\nmetadata: {{name: tls, namespace: shop}}\n{data}: {{{key}: text}}\n"
+
+
+async def test_a_secret_of_another_namespace_concerns_the_proxies_that_may_use_it(mesh, open_shop):
+    shop = await open_shop(mesh)
+    gateway = await mesh.gateway()
+    await call(mesh, 6)
+    with mesh.unplugged(gateway.ip), mesh.unplugged(mesh.workload("productpage").ip):
+        await trio.sleep(60)
+        assert await missing_after(shop, secret("Secret", "tls.crt")) == {"istio-ingressgateway": False}
+        assert {*await missing_after(shop, secret("ConfigMap", "ca.crt"))} == {"istio-ingressgateway", "productpage"}
+
+
+async def test_a_proxy_has_missed_everything_before_the_oldest_recorded_change(mesh, open_shop, monkeypatch):
+    monkeypatch.setattr(changes, "MAX_CHANGES", 3)
+    shop = await open_shop(mesh)
+    with mesh.unplugged(mesh.workload("reviews").ip):
+        await trio.sleep(60)
+        for app in ("reviews", "a", "b", "c", "d"):
+            await shop.apply(deny(app))
+        (part,) = (await wait(shop)).missing
+        assert part.resources == ("AuthorizationPolicy default/reviews", waiting.UNRECORDED)
+
+
+async def test_a_new_replica_does_not_make_a_problem_new(mesh, open_shop):
+    shop = await open_shop(mesh)
+    await mesh.service("ratings")
+    rules = "jwtRules: [{issuer: me, jwksUri: 'http://10.9.9.9/keys'}]"
+    with mesh.unplugged("10.9.9.9"):
+        await shop.apply(resource("RequestAuthentication", "all", f"{{{rules}}}"))
+        await shop.apply(app_policy("AccessList", "details", "action: DENY, file: blocked.txt"))
+        await wait(shop)
+        await shop.apply(deny("productpage"))
+        await mesh.service("details")
+        assert [each.fails_wait for each in (await wait(shop)).rejected] == [False, False]
+
+
+async def test_a_new_gateway_does_not_make_a_missing_certificate_new(mesh, open_shop):
+    shop = await open_shop(mesh)
+    await mesh.gateway()
+    server = "{port: {number: 443, name: a, protocol: HTTPS}, hosts: [a.test], tls: {mode: SIMPLE, credentialName: a}}"
+    await shop.apply(resource("Gateway", "old", f"{{selector: {{istio: ingressgateway}}, servers: [{server}]}}"))
+    await wait(shop)
+    await shop.apply(http_gateway("door"))
+    await mesh.gateway("second", labels={"istio": "ingressgateway"})
+    assert (await wait(shop)).missing == ()
+
+
+async def test_the_limit_of_listed_proxies_hides_no_resource(mesh, open_shop, monkeypatch):
+    monkeypatch.setattr(waiting, "MAX_LISTED_WAITING", 1)
+    shop = await open_shop(mesh)
+    with mesh.unplugged(mesh.workload("reviews").ip), mesh.unplugged(mesh.workload("productpage").ip):
+        await trio.sleep(60)
+        await shop.apply(deny("reviews"))
+        await shop.apply(deny("productpage"))
+        assert len((await wait(shop)).missing) == 2
+
+
+async def test_a_repeated_request_compares_no_resource_with_a_proxy_again(mesh, open_shop):
+    shop = await open_shop(mesh)
+    waiter = mesh.control.components.api.operator_handlers.changes.rollout
+    effect_of, compared = waiter.facts.effect_of, []
+
+    def counted(document):
+        return lambda proxy: compared.append(proxy) or effect_of(document)(proxy)
+
+    waiter.facts = attrs.evolve(waiter.facts, effect_of=counted)
+    with mesh.unplugged(mesh.workload("reviews").ip):
+        await trio.sleep(60)
+        await shop.apply(deny("reviews"))
+        assert (await wait(shop)).missing
+        compared.clear()
+        assert (await wait(shop)).missing
+        assert not compared

@@ -60,7 +60,9 @@ def merge_nodes(responses: Sequence[NodesResponse]) -> NodesResponse:
 def merge_waits(responses: Sequence[WaitResponse]) -> WaitResponse:
     """A change has arrived when all control planes have it, and all their proxies run it."""
     version = responses[0].version
-    waiting = tuple(row for each in responses for row in each.waiting)
+    current_agents = {name for response in responses for name in response.current_agents}
+    responses = [_without_agents(each, current_agents) for each in responses]
+    waiting = tuple(dict.fromkeys(row for each in responses for row in each.waiting))
     outdated = {name for response in responses for name in response.outdated}
     return WaitResponse(
         version,
@@ -75,6 +77,14 @@ def merge_waits(responses: Sequence[WaitResponse]) -> WaitResponse:
         responses[0].unapplied,
         tuple({(part.proxy, part.resources): part for each in responses for part in each.missing}.values()),
     )
+
+
+def _without_agents(response: WaitResponse, names: set[str]) -> WaitResponse:
+    """A node agent polls one control plane at a time, so it is behind at those that it has left."""
+    waiting = tuple(row for row in response.waiting if row.name not in names)
+    missing = tuple(part for part in response.missing if part.proxy not in names)
+    done = response.done or (bool(response.waiting) and not waiting and not response.more)
+    return attrs.evolve(response, done=done, waiting=waiting, missing=missing)
 
 
 def merge_recalls(responses: Sequence[RecallResponse]) -> RecallResponse:
