@@ -541,8 +541,10 @@ async def test_a_deleted_rollout_is_forgotten(mesh):
     await shop.start("v2")
     await shop.command("abort")
     await mesh.delete("rollout")
-    assert set(await shop.served()) == {"v1", "v2"}
+    # The abort holds for a moment, because the file may only be replaced.
+    assert set(await shop.served()) == {"v1"}
     await mesh.sleep(15)
+    assert set(await shop.served()) == {"v1", "v2"}
     await mesh.apply(resource("Rollout", "shop", "{stable: v2}"))
     await mesh.sleep(2)
     assert (shop.row.stable, shop.row.canary) == ("v2", "v1")

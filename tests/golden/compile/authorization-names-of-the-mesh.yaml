@@ -122,7 +122,8 @@ listeners:
                   not_values:
                   - {kind: exact, value: bad}
                 operations:
-                - paths:
+                - confines_paths: true
+                  paths:
                   - {kind: regex, value: '/free/[a-zA-Z0-9\-._~%!$&''()*+,;:@=/]*'}
             deny:
             - name: ns[default]-policy[deny]

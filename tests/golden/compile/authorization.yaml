@@ -42,7 +42,8 @@ listeners:
                   not_values:
                   - {kind: exact, value: 10.0.0.0/8}
                 operations:
-                - hosts:
+                - confines_paths: true
+                  hosts:
                   - {ignore_case: true, kind: suffix, value: .Example.com}
                   methods:
                   - {kind: exact, value: GET}

@@ -144,7 +144,8 @@ def test_an_explanation_names_the_script_and_does_not_run_it() -> None:
     script = lua_filter("function envoy_on_request(h) h:respond({[':status'] = '403'}) end")
     explanation = explained(script, from_="default/productpage")
     assert explanation.served
-    assert ", if the script of EnvoyFilter default/script allows it" in explanation_text(explanation)
+    assert "unknown: it goes to reviews" in explanation_text(explanation)
+    assert "its Lua script may change or refuse the request" in explanation_text(explanation)
 
 
 @pytest.mark.parametrize("before", ["", "h:body():setBytes('text')", "for _ in h:bodyChunks() do end"])

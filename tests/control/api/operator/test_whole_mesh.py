@@ -164,7 +164,7 @@ async def test_a_control_plane_that_does_not_respond_is_named(autojump_clock, pa
     await trio.sleep(LOSS_TIMEOUT + 2 * RENEW_INTERVAL)
     assert "right" in one.endpoints, "its proxies need time to come here"
     await trio.sleep(GRACE_PERIOD)
-    assert "right" not in one.endpoints
+    assert "right" in [each.node for each in one.control.nodes.silent.endpoints.values()]
 
 
 @pytest.mark.slow
