@@ -266,9 +266,7 @@ def mask_quotes(message: str, secrets: Collection[str], *, within_names: bool = 
     """
     if not secrets:
         return message
-    # Of ``USER:PASSWORD``, a message may have only the password.
-    parts = {*secrets, *(secret.partition(":")[2] for secret in secrets)} - {""}
-    escaped = [form for secret in parts for form in {secret, repr(secret)[1:-1], json.dumps(secret)[1:-1]}]
+    spellings, long_spellings = _spellings_of(frozenset(secrets))
 
     def mask_quoted(match: re.Match[str]) -> str:
         content = match[2].removesuffix("...")
@@ -276,12 +274,12 @@ def mask_quotes(message: str, secrets: Collection[str], *, within_names: bool = 
         if is_long and content != match[2]:
             # A shortened text may end within a secret.
             content = content[-MIN_UNQUOTED_LENGTH:]
-        if any(content == secret or (is_long and content in secret) for secret in escaped):
+        if content in spellings or (is_long and content in "\0".join(long_spellings)):
             return f"{match[1]}{MASK}{match[1]}"
         return match[0]
 
-    for secret in sorted(escaped, key=len, reverse=True):
-        if len(secret) < MIN_UNQUOTED_LENGTH or secret not in message:
+    for secret in long_spellings:
+        if secret not in message:
             continue
         if within_names:
             message = message.replace(secret, MASK)
@@ -289,6 +287,16 @@ def mask_quotes(message: str, secrets: Collection[str], *, within_names: bool = 
             message = re.sub(rf"(?:(?<![\w./-])|(?<=\\n)){re.escape(secret)}(?![\w/-]|\.\w)", MASK, message)
     # A message may cut off a long value together with its closing quote.
     return re.sub(r"""(?<!\w)(["'])((?:(?!\1).){79}(?= )|(?:(?!\1).)+(?=\1))\1?""", mask_quoted, message)
+
+
+@lru_cache(maxsize=4)
+def _spellings_of(secrets: frozenset[str]) -> tuple[frozenset[str], tuple[str, ...]]:
+    """All forms in which a message can have these secrets, and the long ones with the longest first."""
+    # Of ``USER:PASSWORD``, a message may have only the password.
+    parts = {*secrets, *(secret.partition(":")[2] for secret in secrets)} - {""}
+    spellings = frozenset(form for secret in parts for form in (secret, repr(secret)[1:-1], json.dumps(secret)[1:-1]))
+    long_spellings = [form for form in spellings if len(form) >= MIN_UNQUOTED_LENGTH]
+    return spellings, tuple(sorted(long_spellings, key=len, reverse=True))
 
 
 def mask_error(message: str, arguments: Iterable[str] = ()) -> str:

@@ -82,7 +82,7 @@ class Finding:
 def problem_finding(problem: Problem, document: Document) -> Finding:
     """The finding for a problem in a document."""
     origin = document.origin_of(problem.path, value=problem.at_value)
-    secrets = secrets_in(document.resource)
+    secrets = document.secrets
     return Finding(
         problem.code,
         problem.level,

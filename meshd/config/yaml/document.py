@@ -16,6 +16,7 @@ from meshd.config.kinds.fields import DEFAULT_NAMESPACE, Labels, Map
 from meshd.config.kinds.registry import kind_of
 from meshd.config.yaml.origins import Origin, Path, format_path, parse_path
 from meshd.config.yaml.positions import Positions
+from meshd.masking import secrets_in
 from meshd.text import printable
 
 __all__ = ["CLUSTER_PREFIX", "Document", "Key", "Origin", "Path", "format_path", "parse_path"]
@@ -113,6 +114,11 @@ class Document:
         """The identity of the object."""
         group = self.api_version.rpartition("/")[0]
         return Key(group, self.kind, self.namespace, self.name)
+
+    @cached_property
+    def secrets(self) -> frozenset[str]:
+        """The values that its findings must not show."""
+        return frozenset(secrets_in(self.resource))
 
     @property
     def qualified_name(self) -> str:
