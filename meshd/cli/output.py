@@ -150,4 +150,6 @@ def cell(value: object) -> str:
 
 def print_message(message: str) -> None:
     """Print a message on stderr."""
+    # If both streams go to one file or pipe, the results so far must come first.
+    sys.stdout.flush()
     print(f"meshd: {message}", file=sys.stderr)

@@ -131,17 +131,18 @@ def _copy_permissions(file: Path, old: os.stat_result, staged: Path) -> None:
 def _admit(file: Path, user: int) -> None:
     """Let one more user read and write a file, if its file system has ACLs, and it has none yet."""
     status = file.stat()
-    if sys.platform != "linux" or user in (0, status.st_uid):
-        return
-    with suppress(OSError):
-        if _ACL_ATTRIBUTE in os.listxattr(file):
-            return
-        entries = (
-            (_OWNER, _READ_WRITE, _NO_ID),
-            (_NAMED_USER, _READ_WRITE, user),
-            (_GROUP, (status.st_mode & _GROUP_ACCESS) >> 3, _NO_ID),
-            (_MASK, _READ_WRITE, _NO_ID),
-            (_OTHERS, 0, _NO_ID),
-        )
-        acl = struct.pack("<I", _ACL_VERSION) + b"".join(struct.pack("<HHI", *entry) for entry in entries)
-        os.setxattr(file, _ACL_ATTRIBUTE, acl, follow_symlinks=False)
+    if sys.platform == "linux" and user not in (0, status.st_uid):
+        with suppress(OSError):
+            if _ACL_ATTRIBUTE not in os.listxattr(file):
+                os.setxattr(file, _ACL_ATTRIBUTE, _acl_with(user, status.st_mode), follow_symlinks=False)
+
+
+def _acl_with(user: int, mode: int) -> bytes:
+    entries = (
+        (_OWNER, _READ_WRITE, _NO_ID),
+        (_NAMED_USER, _READ_WRITE, user),
+        (_GROUP, (mode & _GROUP_ACCESS) >> 3, _NO_ID),
+        (_MASK, _READ_WRITE, _NO_ID),
+        (_OTHERS, 0, _NO_ID),
+    )
+    return struct.pack("<I", _ACL_VERSION) + b"".join(struct.pack("<HHI", *entry) for entry in entries)
