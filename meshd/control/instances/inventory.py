@@ -1,0 +1,240 @@
+"""Joins what the platforms and the proxies know about each instance, and keeps the results.
+
+It reads only the memory of the control plane, and only when somebody asks. An instance that works is read again only
+when one of its sources has changed.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import attrs
+import trio
+
+from meshd.config.kinds.registry import CORE
+from meshd.config.model.mesh import Mesh
+from meshd.config.yaml.document import Document
+from meshd.control.graph.builder import HOUR, CallReports, Report
+from meshd.control.instances.docker import Container, container_id, read_container
+from meshd.control.instances.endpoints import read_endpoints
+from meshd.control.instances.instance import Instance, InstanceId, Platform, State, follow_instance
+from meshd.control.instances.kubernetes import pod_id, read_pod, read_unlisted_pod
+from meshd.control.instances.processes import Demand, read_process
+from meshd.control.instances.sidecars import Proxy, silent_proxy
+from meshd.control.instances.starts import StartHistory, record_starts
+from meshd.control.registry.pods import TERMINAL_PHASES, PodIndex, is_injected
+from meshd.control.registry.proxies import Nodes
+from meshd.control.registry.status import Node, NodeKey, absence_reason
+from meshd.control.sources.sidecars.workloads import Workload
+from meshd.grouping import grouped
+from meshd.incremental.persistent import ChunkCache
+from meshd.protocol.messages.docker import ContainerStatus
+from meshd.protocol.messages.graph import SERVER
+
+MAX_AGE: Final = 1.0
+"""Seconds after which the instances are read again, although no source has announced a change."""
+MAX_REPORTERS: Final = 20_000
+"""Further proxies have no starts and restarts, and are forgotten when they leave."""
+
+
+class _Sources(NamedTuple):
+    """All facts about one instance."""
+
+    pod: Document | None = None
+    container: Container | None = None
+    proxy: Proxy | None = None
+
+
+@attrs.define(eq=False)
+class _Reporter:
+    """A proxy that has sent a report."""
+
+    node: Node
+    history: StartHistory = StartHistory()
+    reported_at: float = 0.0
+    called: str = ""
+    """Its service or workload, once it has served a call."""
+
+
+def _live_pods(documents: Iterable[Document]) -> Iterator[Document]:
+    for document in documents:
+        is_pod = document.kind == "Pod" and document.key.group == CORE
+        if is_pod and document.status.get("phase") not in TERMINAL_PHASES:
+            yield document
+
+
+class Inventory:
+    """The instances of a mesh. It reads the reports of proxies from its creation on.
+
+    Args:
+        nodes: The proxies, and the pods.
+        reports: The reports of the proxies, which have their starts.
+        containers: Returns what the agents of Docker machines report, by machine.
+        mesh: Returns the published mesh, once there is one.
+        gone: Returns the hosts of the services that have lost all their proxies, and that nobody has removed.
+        wall_clock: Seconds since the epoch.
+    """
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        reports: CallReports,
+        *,
+        containers: Callable[[], Mapping[str, Sequence[ContainerStatus]]],
+        mesh: Callable[[], Mesh | None],
+        gone: Callable[[], Collection[str]],
+        wall_clock: Callable[[], float],
+    ) -> None:
+        self._nodes = nodes
+        self._containers = containers
+        self._mesh = mesh
+        self._gone = gone
+        self._wall_clock = wall_clock
+        self._reporters: dict[NodeKey, _Reporter] = {}
+        self._pods = ChunkCache(_live_pods)
+        self._pod_index = PodIndex()
+        self._places: dict[NodeKey, tuple[Workload, InstanceId]] = {}
+        self._sources: Mapping[InstanceId, _Sources] = {}
+        self._instances: Mapping[InstanceId, Instance] = {}
+        self._by_service: Mapping[str, Sequence[Instance]] = {}
+        self._read_mesh: Mesh | None = None
+        self._read_inputs: tuple[object, ...] = ()
+        self._read_at = -math.inf
+        reports.readers.append(self._read_report)
+        nodes.on_leave = self._note_leave
+
+    def of(self, service: str) -> tuple[Instance, ...]:
+        """Return the present instances of a service, by its host. Those without a service are under their workload."""
+        self._update()
+        known = self._by_service.get(service, ())
+        endpoints = () if self._read_mesh is None else read_endpoints(self._read_mesh, service, known)
+        return (*known, *endpoints)
+
+    def all(self) -> Collection[Instance]:
+        """Return all pods, containers and processes, also those that are no longer present."""
+        self._update()
+        return self._instances.values()
+
+    def _read_report(self, report: Report) -> None:
+        key = report.key
+        assert isinstance(key, NodeKey)
+        node = self._nodes.get_recent(key) or self._nodes.remote.get(key)
+        if node is not None and key not in self._reporters and len(self._reporters) < MAX_REPORTERS:
+            self._reporters[key] = _Reporter(node)
+        reporter = self._reporters.get(key)
+        if reporter is None:
+            return
+        reporter.node, reporter.reported_at = node or reporter.node, report.now
+        if any(row.way == SERVER or report.reporter.kind == "gateway" for row, _ in report.rows):
+            reporter.called = report.reporter.service or report.reporter.id
+        if report.starts is not None:
+            self._set_history(reporter, record_starts(reporter.history, report.starts, report.now))
+
+    def _note_leave(self, key: NodeKey) -> None:
+        if (reporter := self._reporters.get(key)) is not None:
+            self._set_history(reporter, attrs.evolve(reporter.history, has_unregistered=True))
+
+    def _set_history(self, reporter: _Reporter, history: StartHistory) -> None:
+        if history is not reporter.history:
+            reporter.history, self._read_at = history, -math.inf
+
+    def _update(self) -> None:
+        now, mesh, statuses = self._wall_clock(), self._mesh(), self._containers()
+        inputs = (self._nodes.changed, self._nodes.pods, id(mesh), statuses)
+        if inputs == self._read_inputs and 0 <= now - self._read_at < MAX_AGE:
+            return
+        has_same_services = _services_of(mesh) is _services_of(self._read_mesh)
+        self._read_inputs, self._read_at, self._read_mesh = inputs, now, mesh
+        sources = self._find_sources(statuses, now)
+        demand = Demand({reporter.called for reporter in self._reporters.values()}, frozenset(self._gone()))
+        instances = {}
+        for instance_id, own in sources.items():
+            instance = self._instances.get(instance_id)
+            is_unchanged = has_same_services and own == self._sources.get(instance_id)
+            if instance is None or not (is_unchanged and _is_settled(instance)):
+                instance = follow_instance(instance, _read(instance_id, own, mesh, now, demand), now)
+            instances[instance_id] = instance
+        self._sources, self._instances = sources, instances
+        present = (instance for instance in instances.values() if instance.is_present)
+        self._by_service = grouped((host, each) for each in present for host in each.services or (each.workload,))
+
+    def _find_sources(
+        self, statuses: Mapping[str, Sequence[ContainerStatus]], now: float
+    ) -> dict[InstanceId, _Sources]:
+        sources = {pod_id(pod): _Sources(pod) for pod in self._pods(self._nodes.documents)}
+        for machine, of_machine in statuses.items():
+            for status in of_machine:
+                container = Container(machine, status)
+                sources[container.id] = _Sources(container=container)
+        places = self._places if self._nodes.pods.has_same_pods(self._pod_index) else {}
+        self._places, self._pod_index = {}, self._nodes.pods
+        for proxy in self._proxies(now):
+            workload, instance_id = places.get(proxy.key, (None, None))
+            if instance_id is None or workload != proxy.workload or proxy.has_left:
+                instance_id = _find_place(proxy, self._pod_index)
+            self._places[proxy.key] = proxy.workload, instance_id
+            own = sources.get(instance_id, _Sources())
+            if own.proxy is not None:
+                # A container has the name of the one that it has replaced, or a pod has several proxies.
+                instance_id, own = InstanceId(instance_id.platform, proxy.key.spiffe_id, proxy.key.name), _Sources()
+            sources[instance_id] = _Sources(own.pod, own.container, proxy)
+        return sources
+
+    def _proxies(self, now: float) -> Iterator[Proxy]:
+        """Yield the registered proxies, then the silent ones, then those that have left, the latest first."""
+        nodes, trio_time = self._nodes, trio.current_time()
+        left = dict(self._reporters)
+
+        def history_of(key: NodeKey) -> StartHistory:
+            reporter = left.pop(key, None)
+            return StartHistory() if reporter is None else reporter.history
+
+        for node in nodes.local_and_remote:
+            is_connected = node.key in nodes.remote_connected or not absence_reason(node, trio_time, nodes.limits.ttl)
+            is_starting = trio_time < node.start_deadline
+            yield Proxy(node.key, node.workload, node.scope, history_of(node.key), is_starting, not is_connected)
+        for silent in nodes.silent:
+            key = NodeKey(silent.spiffe_id, silent.node.name)
+            if key not in nodes.remote:
+                yield silent_proxy(silent, history_of(key))
+        for key, reporter in sorted(left.items(), key=lambda pair: -pair[1].reported_at):
+            if reporter.reported_at < now - HOUR:
+                del self._reporters[key]
+            else:
+                yield Proxy(key, reporter.node.workload, reporter.node.scope, reporter.history, has_left=True)
+
+
+def _find_place(proxy: Proxy, pods: PodIndex) -> InstanceId:
+    """Return the ID of the pod, container or process of a proxy."""
+    # The address of a proxy that has left may belong to another pod by now.
+    pod = None if proxy.has_left else pods.pod_of(proxy.workload)
+    if pod is not None:
+        return pod_id(pod)
+    platform = Platform.KUBERNETES if is_injected(proxy.workload) else Platform.PROCESS
+    return container_id(proxy.workload) or InstanceId(platform, proxy.key.spiffe_id, proxy.key.name)
+
+
+def _read(instance_id: InstanceId, sources: _Sources, mesh: Mesh | None, now: float, demand: Demand) -> Instance:
+    pod, container, proxy = sources
+    if pod is not None:
+        return read_pod(pod, proxy, mesh, now)
+    if instance_id.platform is Platform.DOCKER:
+        return read_container(instance_id, container, proxy, mesh)
+    assert proxy is not None
+    if instance_id.platform is Platform.KUBERNETES:
+        return read_unlisted_pod(instance_id, proxy, mesh)
+    return read_process(instance_id, proxy, mesh, now, demand)
+
+
+def _is_settled(instance: Instance) -> bool:
+    """Whether neither the time nor the demand for its service can change it."""
+    if instance.id.platform is Platform.PROCESS:
+        return not instance.crashes
+    return instance.state in (State.SERVING, State.STOPPED) and not instance.is_in_crash_loop
+
+
+def _services_of(mesh: Mesh | None) -> object:
+    """A change of endpoints keeps this object."""
+    return None if mesh is None else mesh.services
