@@ -117,8 +117,8 @@ CONTEXT_SETTINGS: Final[Mapping[str, dict[str, Any]]] = {
 }
 ALIASES: Final[Mapping[str, str]] = {"status": "proxy-status", "ps": "proxy-status", "pc": "proxy-config"}
 """Short names. Those with two letters are from istioctl."""
-INTERACTIVE_COMMANDS: Final = frozenset({*GROUPS["Configure a mesh"], *GROUPS["Observe a mesh"]})
-"""A user waits for these commands, so their time matters more than their memory."""
+SERVER_COMMANDS: Final = frozenset({"demo", "up", "control", "sidecar", "run", "gateway", "agent", "capture"})
+"""These commands can run for months. A user waits for all others, so their time matters more than their memory."""
 INTRO_TEXT: Final = """\
 A service mesh in one program. It uses Istio's configuration.
 

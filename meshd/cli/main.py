@@ -84,21 +84,18 @@ def run_or_report_bug() -> NoReturn:
 def run_command() -> NoReturn:
     """Run the command and exit. Only a bug raises another exception."""
     # No library is imported before this line, so that a failed import gets a report, too.
-    from meshd.cli.commands import COMMANDS, INTERACTIVE_COMMANDS, OPERATOR_COMMANDS, build_application
+    from meshd.cli.commands import COMMANDS, OPERATOR_COMMANDS, SERVER_COMMANDS, build_application
 
     try:
         try:
             sys.argv[1:] = normalize_arguments(sys.argv[1:])
             command = sys.argv[1] if sys.argv[1:] and sys.argv[1] in COMMANDS else ""
+            if command and command != "version":
+                prepare_imports(is_server=command in SERVER_COMMANDS)
             if os.geteuid() == 0 and command in OPERATOR_COMMANDS:
                 switch_to_service_user()
             if command not in ENDLESS_COMMANDS:
                 outlive_terminal()
-            if command and command != "version":
-                BYTECODE.recall(collects=command not in INTERACTIVE_COMMANDS)
-            if command in INTERACTIVE_COMMANDS:
-                # Python would collect the garbage of all modules before it exits, which takes a tenth of the command.
-                atexit.register(gc.freeze)
             build_application([command] if command else ())(prog_name="meshd")
         finally:
             BYTECODE.keep()
@@ -112,6 +109,17 @@ def run_command() -> NoReturn:
             raise error.__context__ from None
         raise
     sys.exit(0)
+
+
+def prepare_imports(*, is_server: bool) -> None:
+    """Make the imports of a command faster."""
+    BYTECODE.recall(collects=is_server)
+    if not is_server:
+        from meshd.internals.classes import defer_classes
+
+        defer_classes()
+        # Python would collect the garbage of all modules before it exits, which takes a tenth of the command.
+        atexit.register(gc.freeze)
 
 
 def outlive_terminal() -> None:

@@ -1,4 +1,4 @@
-"""Caches the bytecode of the methods that attrs generates, like Python caches that of modules.
+"""Caches the bytecode of the methods that attrs generates and of regular expressions, like Python caches that of modules.
 
 attrs generates the source of a class's methods and compiles it when the class is created, at every start. For a
 sidecar this takes a quarter of the start, also with compiled modules. With this module, the methods are compiled only
@@ -6,6 +6,8 @@ once. The module stores the bytecode in one file in ``__pycache__``, and finds i
 cannot be written or found, attrs compiles as usual. ``python -m meshd.internals.bytecode`` creates the file before
 the first start. The module also frees what attrs leaves behind while it creates classes, which saves 5 MB
 in a long-running process.
+
+The same file has the regular expressions that modules compile while they are imported (``patterns.py``).
 
 This module depends on two internals of attrs: ``attr._make`` calls ``compile`` and ``eval`` by these names, and uses
 ``_SALT``. If the probe fails, attrs compiles as usual.
@@ -26,8 +28,9 @@ import struct
 import sys
 from pathlib import Path
 from types import CodeType
-from typing import BinaryIO, Final, cast
+from typing import Any, BinaryIO, Final, cast
 
+from meshd.internals import patterns
 from meshd.internals.switch import Internal
 
 _SALT: Final = re.compile(r"hash\(\(\n +-?[0-9]+,")
@@ -36,8 +39,11 @@ _SALT: Final = re.compile(r"hash\(\(\n +-?[0-9]+,")
 It is replaced by 0. Different classes with equal fields then have equal hashes, but the values are still unequal.
 """
 
-_MAX_CLASSES: Final = 3000
-"""Maximum number of classes in the file, which is about three times those of meshd."""
+_MAX_CLASSES: Final = 6000
+"""Maximum number of classes and regular expressions in the file, which is about twice those of meshd."""
+_IN_FUNCTION: Final = 0x1
+"""``inspect.CO_OPTIMIZED``: the flag that the code of a module or of a class does not have."""
+_COMPILE_PATTERN: Final = re.compile
 _CLASSES_PER_GC: Final = 16
 """Number of classes after which the garbage collector looks at the new objects."""
 _VERSION: Final = importlib.util.MAGIC_NUMBER + b"4"
@@ -103,6 +109,7 @@ class Bytecode:
         self._missed: dict[bytes, bytes] = {}
         """The bytecode that this start has compiled."""
         self._collects = True
+        self._class_count = 0
 
     def recall(self, *, collects: bool = True) -> None:
         """Give attrs the bytecode of earlier starts. Call this before any module with attrs classes is loaded.
@@ -115,6 +122,8 @@ class Bytecode:
             self._path = Path(importlib.util.cache_from_source(__file__)).with_suffix(".classes")
             self._stored = _CacheFile(self._path)
             _attrs_globals().update(compile=self._compile, eval=_define_methods)
+            if patterns.INTERNAL.is_active:
+                vars(re).update(compile=self._compile_pattern)
             # The collections of ``_compile`` need not look at the modules that are already loaded.
             gc.freeze()
 
@@ -122,9 +131,10 @@ class Bytecode:
         # attrs stores the source for debuggers, and replaces each class by one with slots. A process does not get
         # smaller when both are freed after the start, but the next classes can use memory that is freed now.
         linecache.cache.pop(filename, None)
-        if self._collects and self._used and len(self._used) % _CLASSES_PER_GC == 0:
+        if self._collects and self._class_count and self._class_count % _CLASSES_PER_GC == 0:
             # The class under construction survives each collection, so some include the next generation.
-            gc.collect(0 if len(self._used) % (4 * _CLASSES_PER_GC) else 1)
+            gc.collect(0 if self._class_count % (4 * _CLASSES_PER_GC) else 1)
+        self._class_count += 1
         source = _SALT.sub("hash((0,", source)
         digest = hashlib.sha256(f"{filename}\n{source}".encode()).digest()
         self._used.append(digest)
@@ -136,16 +146,31 @@ class Bytecode:
         self._missed[digest] = marshal.dumps(code)
         return code
 
+    def _compile_pattern(self, pattern: Any, flags: int = 0) -> re.Pattern[Any]:
+        # Functions also compile the expressions of users, which must not be stored. A compiled module has no frame, so
+        # its caller is Python's import system.
+        caller = sys._getframe(1).f_code
+        is_constant = not caller.co_flags & _IN_FUNCTION or caller.co_name == "_call_with_frames_removed"
+        if self._stored is None or not is_constant or type(pattern) not in {str, bytes}:
+            return _COMPILE_PATTERN(pattern, flags)
+        digest = hashlib.sha256(f"{sys.hexversion} {int(flags)} {pattern!a}".encode()).digest()
+        self._used.append(digest)
+        with contextlib.suppress(OSError, ValueError, EOFError, TypeError, RuntimeError):
+            return patterns.create_pattern(pattern, self._stored.read(digest))
+        self._missed[digest] = patterns.translate_pattern(pattern, int(flags))
+        return patterns.create_pattern(pattern, self._missed[digest])
+
     def keep(self) -> None:
         """All modules are loaded: store the new bytecode of this start, if there is any.
 
-        From now on attrs compiles itself.
+        From now on attrs and ``re`` compile as usual.
         """
         path, stored, used, missed = self._path, self._stored, self._used, self._missed
         if path is None or stored is None:
             return
         _attrs_globals().pop("compile", None)
         _attrs_globals().pop("eval", None)
+        vars(re).update(compile=_COMPILE_PATTERN)
         stored.close()
         self._path, self._stored, self._used, self._missed = None, None, [], {}
         if missed and not sys.dont_write_bytecode:

@@ -8,7 +8,18 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 VARIABLE: Final = "MESHD_NO_INTERNALS"
-NAMES: Final = ("accept", "bytecode", "clock", "scheduler", "tls_chain", "tls_messages", "tls_records", "watcher")
+NAMES: Final = (
+    "accept",
+    "bytecode",
+    "classes",
+    "clock",
+    "patterns",
+    "scheduler",
+    "tls_chain",
+    "tls_messages",
+    "tls_records",
+    "watcher",
+)
 """The modules of this package that have an ``INTERNAL``."""
 
 

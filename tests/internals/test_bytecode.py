@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -11,6 +12,8 @@ from pathlib import Path
 import pytest
 
 import meshd
+from meshd.internals.bytecode import Bytecode, _CacheFile
+from meshd.internals.patterns import create_pattern, translate_pattern
 
 CODE = """
 import sys
@@ -103,3 +106,20 @@ def test_it_can_be_made_before_the_first_start(tmp_path: Path) -> None:
 def test_where_nothing_can_be_written_nothing_is_missing(tmp_path: Path) -> None:
     tmp_path.joinpath("file").write_text("")
     assert start(tmp_path / "file") == ["True True Point(x=1, y='') Later(z=0.5)", "Last(x=1)"]
+
+
+@pytest.mark.parametrize(
+    ("text", "flags"), [(r"(?P<a>\w)(x)?(?P<b>[ä-ü])", re.IGNORECASE), (rb"[^\r\n]++", 0), ("(?x) a | b ", re.ASCII)]
+)
+def test_a_stored_pattern_is_the_one_that_python_compiles(text, flags: int) -> None:
+    pattern, expected = create_pattern(text, translate_pattern(text, int(flags))), re.compile(text, flags)
+    assert (pattern, pattern.groups, pattern.groupindex) == (expected, expected.groups, expected.groupindex)
+
+
+def test_only_the_patterns_of_modules_are_stored(tmp_path: Path) -> None:
+    cache = Bytecode()
+    cache._stored = _CacheFile(tmp_path / "missing")
+    assert cache._compile_pattern("of a user").pattern == "of a user"
+    assert not cache._missed
+    exec("compile('of a module')", {"compile": cache._compile_pattern})
+    assert len(cache._missed) == 1

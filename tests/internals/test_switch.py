@@ -44,7 +44,9 @@ def test_each_probe_passes(name, fresh):
     [
         ("accept", "socket.socket._accept", lambda self: None),
         ("bytecode", "attr._make._compile_and_eval", lambda script, globs, locs, _: exec(script, globs, locs)),
+        ("classes", "meshd.internals.classes._PLACEHOLDERS", {}),
         ("clock", "meshd.internals.clock._DESCRIPTORS", "/missing"),
+        ("patterns", "_sre.compile", lambda *_: None),
         ("scheduler", "trio._core._run._r", None),
         ("tls_chain", "_ssl.ENCODING_DER", 3),
         ("tls_chain", "ssl.SSLContext.wrap_bio", lambda *_, **__: object()),
