@@ -59,9 +59,9 @@ class Run:
     status: int
 
 
-def documents(number: int, *, usual: bool) -> Iterator[str]:
+def documents(number: int, *, usual: bool, namespaces: int = 20) -> Iterator[str]:
     """What belongs to one service: six documents."""
-    name, space = f"svc{number}", f"ns{number % 20}"
+    name, space = f"svc{number}", f"ns{number % namespaces}"
     head = f"metadata:\n  name: {name}\n  namespace: {space}\n"
     if not usual:
         head = f'metadata: {{name: &name "{name}", namespace: {space}, labels: {{app: *name}}}}  # whose it is\n'
