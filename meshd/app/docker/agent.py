@@ -36,9 +36,16 @@ from meshd.errors import ConnectionLost, MeshdError, StartError
 from meshd.net.abc import Connection
 from meshd.net.network import SocketNetwork
 from meshd.net.owners import run_job
-from meshd.protocol.messages.docker import MAX_REPORTED_PROBLEMS, REPORT_INTERVAL, ProxyTokenRequest, fit_report
+from meshd.protocol.messages.docker import (
+    MAX_REPORTED_PROBLEMS,
+    REPORT_INTERVAL,
+    REPORT_PATH,
+    EngineReport,
+    ProxyTokenRequest,
+    fit_report,
+)
 from meshd.protocol.messages.node import JoinToken
-from meshd.protocol.messages.proxy import read, write
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, read, write
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -50,6 +57,8 @@ STOP_TIMEOUT: Final = 8 * SECONDS
 """Docker kills a container after 10 s."""
 POLL_INTERVAL: Final = 0.05 * SECONDS
 REPORT_RETRY_DELAY: Final = REPORT_INTERVAL / 10
+REPORT_PAUSE: Final = 0.002 * SECONDS
+"""Between two reports, for each container of a large machine."""
 ENGINE_TIMEOUT: Final = 1 * SECONDS
 """At boot, systemd accepts the connections to the engine, but starts it only after the agent."""
 _CONTAINER_ID: Final = re.compile(r"containers/([0-9a-f]{64})/(?:userdata/)?hostname /etc/hostname ")
@@ -225,13 +234,15 @@ class DockerAgent:
                 report = watcher.report
                 if logs.problem:
                     warnings = (logs.problem, *report.warnings)[:MAX_REPORTED_PROBLEMS]
-                    report = fit_report(attrs.evolve(report, warnings=warnings))
-                await agent.request(b"PUT", "/v1/node/containers", write(report))
+                    report = attrs.evolve(report, warnings=warnings)
+                await _send_report(agent, report)
                 watcher.joined.set()
             except MeshdError:
                 # The node agent logs the problems of its link.
                 pause = REPORT_RETRY_DELAY
             with trio.move_on_after(pause):
+                # When many containers change together, each change would send the statuses of all.
+                await trio.sleep(len(watcher.report.more_statuses) * REPORT_PAUSE)
                 await changed.wait()
 
     async def _connect_control(self, index: int, deps: ProcessDependencies) -> Connection:
@@ -240,6 +251,17 @@ class DockerAgent:
             with trio.move_on_after(CONNECT_TIMEOUT), suppress(ConnectionLost):
                 return await deps.network.connect(attrs.evolve(address, host=host))
         raise ConnectionLost(f"the control plane at {address} does not respond")
+
+
+async def _send_report(agent: NodeAgent, report: EngineReport) -> None:
+    body = write(fit_report(report))
+    try:
+        await agent.request(b"PUT", REPORT_PATH, body)
+    except MeshdError:
+        if len(body) <= MAX_MESSAGE_SIZE:
+            raise
+        # Gate for format 13: 0.8.0 refuses a larger report, and may close the connection before its response arrives.
+        await agent.request(b"PUT", REPORT_PATH, write(fit_report(report, MAX_MESSAGE_SIZE)))
 
 
 async def _is_refused(engine: DockerEngine, wait: float) -> bool:

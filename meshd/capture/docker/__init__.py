@@ -6,8 +6,8 @@ unprotected. ``app/docker/`` has the programs that use this package.
 Decisions:
 
 * ``containers.py`` interprets the labels, and ``plan.py`` computes the desired state.
-* ``problems.py`` reports to ``meshd check``. ``exits.py`` tells a crash from a stop, and
-  ``control/health/containers.py`` makes lines of ``meshd check`` from that.
+* ``statuses.py`` describes each container for ``control/instances/docker.py``. ``exits.py`` tells a crash from a stop.
+* ``problems.py`` finds wrong labels and ports, and the limits of the capture.
 
 Kernel rules:
 

@@ -6,6 +6,7 @@ import math
 import re
 import signal
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any, Final, NamedTuple
 
@@ -16,17 +17,20 @@ from meshd.config.documents.passwords import parse_password
 from meshd.config.documents.publish import REDIRECT_WWW_LABEL, parse_site
 from meshd.config.model.hosts import service_host
 from meshd.errors import ConfigError
+from meshd.masking import mask_output
 from meshd.protocol.messages import builds
 from meshd.protocol.messages.docker import (
     ALL_PERMISSIVE,
     BEHIND_PASSWORD,
     MAX_PERMISSIVE_PORTS,
+    MAX_PROBLEM_LENGTH,
     PERMISSIVE_PORTS,
     ContainerService,
     permissive_label,
 )
 from meshd.protocol.messages.long_polls import LONG_POLLS, long_poll_paths
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, MAX_LABELS, MAX_SITES, Registration
+from meshd.text import mask_unprintable
 
 INJECT: Final = "sidecar.istio.io/inject"
 HOST: Final = "meshd.dev/host"
@@ -44,7 +48,7 @@ INTERCEPTION_MODE: Final = "sidecar.istio.io/interceptionMode"
 PORT_LABELS: Final = frozenset({PORTS, PERMISSIVE_PORTS, EXCLUDED_INBOUND, EXCLUDED_OUTBOUND})
 _SERVICE_LABELS: Final = frozenset({HOST, PASSWORD, REDIRECT_WWW_LABEL, ROLLOUT, SERVICE, NAMESPACE, SERVICE_ACCOUNT})
 KNOWN_LABELS: Final = PORT_LABELS | _SERVICE_LABELS | {INTERCEPTION_MODE, INJECT, STICKY, LONG_POLLS}
-"""The labels that users set. ``meshd check`` warns about similar ones."""
+"""The labels that users set. ``meshd check`` reports similar ones."""
 ROLE: Final = "meshd.dev/role"
 """On the containers of meshd: ``agent``, ``control``, ``cleaner``, ``sidecar`` or ``gateway``."""
 OWNER: Final = "meshd.dev/owner"
@@ -66,6 +70,8 @@ DEFAULT_STOP_TIMEOUT: Final = 10
 """Source: ``docker stop``."""
 MAX_RANGE_SIZE: Final = MAX_PERMISSIVE_PORTS
 """Of a range of TCP ports in a label. Each port has rules of its own."""
+MAX_QUOTE_LENGTH: Final = MAX_PROBLEM_LENGTH - 70
+"""Of a text from Docker or a health check. The rest is for the sentence around it."""
 HTTP_PORT: Final = 80
 NON_HTTP_PORTS: Final = frozenset(
     {21, 22, 23, 25, 53, 110, 143, 389, 443, 445, 465, 587, 636, 993, 995, 1025, 1433, 1521, 1883, 1935, 2222, 3306}
@@ -112,6 +118,10 @@ class Container:
     restarts: int = 0
     health: str = ""
     """``starting``, ``healthy``, ``unhealthy`` or ``paused``; "" without a health check."""
+    health_failure: str = attrs.field(default="", eq=False)
+    """How its last health check has failed. The text can change with each check, which concerns no sidecar."""
+    start_error: str = ""
+    """Why Docker could not start it."""
     user: str = ""
     runtime: str = ""
     network_mode: str = ""
@@ -163,6 +173,8 @@ class Container:
             is_restarting=state.get("Restarting", False),
             restarts=plain.get("RestartCount", 0),
             health=_health(state),
+            health_failure=_health_failure(state, config),
+            start_error=_quote(state.get("Error") or "", config),
             user=config.get("User", ""),
             runtime=host.get("Runtime", ""),
             network_mode=host.get("NetworkMode", ""),
@@ -192,6 +204,11 @@ class Container:
     def created(self) -> int:
         """Seconds since the epoch."""
         return builds.epoch_seconds(self.created_at)
+
+    @property
+    def started(self) -> int:
+        """Its last start in seconds since the epoch; 0 if there was none."""
+        return builds.epoch_seconds(self.started_at)
 
     @property
     def finished(self) -> int:
@@ -370,6 +387,26 @@ def _health(state: Mapping[str, Any]) -> str:
     return "paused" if state.get("Paused") else str(_set_fields(state.get("Health")).get("Status", ""))
 
 
+def _health_failure(state: Mapping[str, Any], config: Mapping[str, Any]) -> str:
+    checks = _set_fields(state.get("Health")).get("Log")
+    if not checks or not (code := checks[-1].get("ExitCode")):
+        return ""
+    output = _quote(checks[-1].get("Output") or "", config)
+    # With a negative code, the output is Docker's own: the command could not start, or took too long.
+    return output if code < 0 else f"exit code {code}: {output or 'no output'}"
+
+
+def _quote(output: str, config: Mapping[str, Any]) -> str:
+    """Output from a container as one line without secrets. Programs print their error last, so the end stays."""
+    if not output:
+        return ""
+    environment = dict(each.partition("=")[::2] for each in config.get("Env", ()))
+    line = mask_unprintable(" ".join(mask_output(output, environment).split()))
+    # The runtime wraps its reason in the names of all its layers.
+    line = re.sub(r"^(failed to create|OCI runtime) .*?(starting|start) container process( caused)?: ", "", line)
+    return line if len(line) <= MAX_QUOTE_LENGTH else f"{line[:60]} ... {line[65 - MAX_QUOTE_LENGTH :]}"
+
+
 def _link_local_addresses(endpoints: Iterable[Mapping[str, Any]]) -> Iterator[str]:
     for endpoint in endpoints:
         yield from _set_fields(endpoint.get("IPAMConfig")).get("LinkLocalIPs", ())
@@ -470,15 +507,20 @@ def with_password_label(workload: ContainerWorkload, protecting: Iterable[Contai
     return attrs.evolve(workload, labels=tuple(sorted({*workload.labels, BEHIND_PASSWORD})))
 
 
-def registered_labels(container: Container, workload: ContainerWorkload, machine: str) -> tuple[tuple[str, str], ...]:
-    """The labels of a workload, and those by which a Rollout notices a new build."""
-    labels = dict(workload.labels) | {
+def build_labels(container: Container, service: str, machine: str) -> dict[str, str]:
+    """The labels by which a Rollout notices a new build."""
+    return {
         builds.BUILD: builds.container_build(container.image, container.labels),
         builds.BUILD_TAG: builds.to_label_value(builds.image_tag(container.image_name)),
-        builds.BUILD_OWNER: builds.to_label_value(container.labels.get(COMPOSE_SERVICE, workload.service)),
+        builds.BUILD_OWNER: builds.to_label_value(container.labels.get(COMPOSE_SERVICE, service)),
         builds.BUILD_MACHINE: builds.to_label_value(machine),
         builds.BUILD_CREATED: str(container.created),
     }
+
+
+def registered_labels(container: Container, workload: ContainerWorkload, machine: str) -> tuple[tuple[str, str], ...]:
+    """The labels of a workload, and those of its build."""
+    labels = dict(workload.labels) | build_labels(container, workload.service, machine)
     if container.is_one_off or len(labels) > MAX_LABELS:
         return workload.labels
     return tuple(sorted(labels.items()))
@@ -495,13 +537,13 @@ def stopped_service(container: Container) -> ContainerService:
 
 
 def service_host_of(container: Container) -> str:
-    """The full name of a container's service.
-
-    Raises:
-        ConfigError: it has no valid name.
-    """
-    namespace, service = _service_key(container)
-    return service_host(service, namespace)
+    """The full name of a container's service, or else the one that it has without its labels; "" if both are invalid."""
+    defaults = {name: value for name, value in container.labels.items() if name not in {SERVICE, NAMESPACE}}
+    for labels in (container.labels, defaults):
+        with suppress(ConfigError):
+            namespace, service = _service_key(attrs.evolve(container, labels=labels))
+            return service_host(service, namespace)
+    return ""
 
 
 def _service_key(container: Container) -> tuple[str, str]:

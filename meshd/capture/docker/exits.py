@@ -8,14 +8,13 @@ not seen counts as a failure only if Docker reports a lack of memory, or is rest
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import attrs
 
-from meshd.capture.docker.containers import Container, Summary, service_host_of
-from meshd.errors import ConfigError
-from meshd.protocol.messages.docker import MAX_NAME_LENGTH, ContainerCondition, ContainerStatus
+from meshd.capture.docker.containers import Container, Summary
+from meshd.protocol.messages.docker import MAX_REPORTED_CRASHES, ContainerCondition, ContainerCrash
 from meshd.units import MINUTES, SECONDS
 
 MIN_FAILURES: Final = 2
@@ -26,6 +25,8 @@ MIN_STABLE_TIME: Final = 60 * SECONDS
 """A container has recovered after this time without a failure, and twice the time between its last two."""
 KILL_TIMEOUT: Final = 10 * SECONDS
 """How long the engine may need to kill a container whose time to stop has passed."""
+EVENT_TIMEOUT: Final = 5 * SECONDS
+"""How long the event for an exit may arrive after the engine has described that exit."""
 
 
 @attrs.frozen
@@ -69,7 +70,7 @@ def record_event(history: ExitHistory, container: Container, event: Summary, now
             return attrs.evolve(history, stop_deadline=now + container.stop_timeout + KILL_TIMEOUT)
         case "die" if (code := attributes.get("exitCode", "")).isdecimal():
             ended = Exit(now, int(code), history.is_out_of_memory, is_requested=now < history.stop_deadline)
-            return ExitHistory((*history.exits, ended)[-MIN_FAILURES:], has_exited=True)
+            return ExitHistory((*history.exits, ended)[-MAX_REPORTED_CRASHES:], has_exited=True)
         case "stop" if history.has_exited:
             # This event follows `docker stop` with any signal, but not `docker kill`.
             *earlier, last = history.exits
@@ -80,56 +81,33 @@ def record_event(history: ExitHistory, container: Container, event: Summary, now
     return history
 
 
-def find_exits(
-    members: Sequence[Container], histories: Mapping[str, ExitHistory], now: float
-) -> Iterator[ContainerStatus]:
-    """The containers of services that have ended or have restarted. ``histories`` has IDs as keys."""
-    by_host: dict[str, list[Container]] = {}
-    for container in members:
-        if not container.is_one_off:
-            try:
-                by_host.setdefault(service_host_of(container), []).append(container)
-            except ConfigError:
-                # The agent reports an invalid name as an error of its own.
-                continue
-    for host, containers in by_host.items():
-        newest = max(container.created for container in containers)
-        for container in containers:
-            history = histories.get(container.id, ExitHistory())
-            status = _find_status(host, container, history, now)
-            is_replaced = not container.pid and not container.is_restarting and container.finished < newest
-            if status is not None and not is_replaced:
-                yield status
-
-
-def _find_status(host: str, container: Container, history: ExitHistory, now: float) -> ContainerStatus | None:
-    status = ContainerStatus(
-        host,
-        container.name[:MAX_NAME_LENGTH],
-        ContainerCondition.RESTARTING,
-        exit_code=container.exit_code,
-        is_out_of_memory=container.is_out_of_memory,
-        restarts=container.restarts,
-        finished=container.finished,
-        is_running=bool(container.pid),
-    )
-    restarted = attrs.evolve(status, condition=ContainerCondition.RESTARTED) if container.restarts else None
+def find_condition(container: Container, history: ExitHistory, now: float) -> ContainerCondition:
+    """The condition of a container that has started, as far as its exits decide it."""
     if container.is_restarting:
-        return status if container.exit_code and container.restarts >= MIN_FAILURES else restarted
+        is_repeated = container.exit_code and container.restarts >= MIN_FAILURES
+        return ContainerCondition.RESTARTING if is_repeated else ContainerCondition.RESTARTED
+    if container.pid and not container.restarts:
+        return ContainerCondition.RUNNING
     if container.pid:
-        if not (container.restarts and _is_failing(history.exits, now)):
-            return restarted
-        last = history.exits[-1]
-        return attrs.evolve(status, exit_code=last.code, is_out_of_memory=last.is_out_of_memory)
-    if not container.finished:
-        return None
+        is_failing = _is_failing(history.exits[-MIN_FAILURES:], now)
+        return ContainerCondition.RESTARTING if is_failing else ContainerCondition.RESTARTED
     if history.has_exited and history.exits[-1].is_requested:
-        condition = ContainerCondition.STOPPED
-    elif container.exit_code and (history.has_exited or container.is_out_of_memory):
-        condition = ContainerCondition.FAILED
-    else:
-        condition = ContainerCondition.EXITED
-    return attrs.evolve(status, condition=condition)
+        return ContainerCondition.STOPPED
+    if container.exit_code and (history.has_exited or container.is_out_of_memory):
+        return ContainerCondition.FAILED
+    return ContainerCondition.EXITED
+
+
+def find_crashes(container: Container, history: ExitHistory, now: float) -> tuple[ContainerCrash, ...]:
+    """The last crashes of a container. Each has the same time in all reports."""
+    if history.exits:
+        return tuple(
+            ContainerCrash(each.at, each.code, each.is_out_of_memory) for each in history.exits if each.is_failure
+        )
+    is_unseen = now > container.finished + EVENT_TIMEOUT
+    if is_unseen and container.exit_code and (container.is_restarting or container.is_out_of_memory):
+        return (ContainerCrash(container.finished, container.exit_code, container.is_out_of_memory),)
+    return ()
 
 
 def _is_failing(exits: Sequence[Exit], now: float) -> bool:

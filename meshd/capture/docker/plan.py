@@ -102,6 +102,8 @@ class Plan:
     sidecars: Mapping[str, ContainerWorkload] = attrs.field(factory=dict)
     refused: Mapping[str, str] = attrs.field(factory=dict)
     """Why a running member gets no sidecar."""
+    hosts: Mapping[str, str] = attrs.field(factory=dict)
+    """The services of the members. Some have none, such as those of ``docker compose run``."""
     undecided: Sequence[Summary] = ()
     """The candidates without details. Each new interface in their networks may be theirs."""
     needs_gateway: bool = False
@@ -194,6 +196,7 @@ def make_plan(state: EngineState, history: NameHistory = NameHistory()) -> Plan:
         members=members,
         sidecars={container.id: each for container, each in accepted if container.pid},
         refused=refused,
+        hosts={container.id: each.host for container, each in serving} | dict(_faulty_hosts(faulty, owners)),
         undecided=undecided,
         needs_gateway=any(each["Labels"].get(HOST) for each in state.candidates),
         bridges=bridges,
@@ -212,6 +215,15 @@ def _faulty_services(
         with suppress(ConfigError):
             names.check_namespace(container, owners)
             yield containers.stopped_service(container)
+
+
+def _faulty_hosts(faulty: Iterable[Container], owners: Mapping[str, names.NamespaceOwner]) -> Iterator[tuple[str, str]]:
+    """A container that may not use its namespace must not count as a failure of another project's service."""
+    for container in (each for each in faulty if not each.is_one_off):
+        with suppress(ConfigError):
+            names.check_namespace(container, owners)
+            if host := containers.service_host_of(container):
+                yield container.id, host
 
 
 def _former_members(outsiders: Iterable[Summary], history: NameHistory) -> Iterator[ContainerService]:

@@ -1,8 +1,9 @@
-"""What ``meshd check`` says about a Docker machine: containers that are or can be open, and unused labels. Pure."""
+"""What ``meshd check`` says about a Docker machine: containers that are or can be open, and wrong labels and ports. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 import attrs
@@ -19,27 +20,30 @@ from meshd.capture.docker.containers import (
     OPENED_BY_AGENT,
     PORTS,
     ROLE,
+    ROLLOUT,
+    STICKY,
     Container,
     ContainerWorkload,
-    name_of,
 )
 from meshd.capture.docker.messages import STATS_PORT, Policies, is_findable
 from meshd.capture.docker.plan import EngineState, Failure, Plan
 from meshd.capture.docker.rules import NftFeatures
+from meshd.config.documents.publish import REDIRECT_WWW_LABEL
+from meshd.durations import parse_duration
 from meshd.protocol.messages.docker import (
-    MAX_NAME_LENGTH,
     MAX_REPORTED_PORTS,
     PERMISSIVE_PORTS,
     ContainerCondition,
-    ContainerStatus,
+    ContainerProblem,
     permissive_ports,
 )
 from meshd.protocol.messages.long_polls import LONG_POLLS, long_polls_problem
 from meshd.text import first_names, similar_names
 
-MESH_PREFIXES: Final = ("meshd.dev/", "sidecar.istio.io/", "traffic.sidecar.istio.io/", "proxy.istio.io/")
+MESH_PREFIXES: Final = ("meshd.", "sidecar.istio.", "traffic.sidecar.istio.io/", "proxy.istio.io/")
 KUBERNETES_LABELS: Final = frozenset({"istio-injection", "istio.io/dataplane-mode"})
 """They add a workload to the mesh only in Kubernetes."""
+_SWITCH_VALUES: Final = frozenset({"true", "yes", "on", "false", "no", "off"})
 READY_SERVICE: Final = "mesh-ready"
 """The service of ``deploy/compose.yaml`` that waits for the agent."""
 UNTIL_AGENT: Final = "until the agent runs, as after a reboot"
@@ -79,10 +83,10 @@ def shares_sidecar(container: Container, plan: Plan) -> bool:
 
 
 def describe_failure(failure: Failure, plan: Plan) -> str:
-    """The error for a container that is not captured."""
+    """The error of a container that is not captured."""
     effect = "it runs without the mesh" if is_open(failure, plan) else "it has no network"
     others = ", and new containers in its networks wait" if failure.interfaces is None else ""
-    return f"{failure.container.name}: {effect}{others}: {failure.reason}"
+    return f"{effect}{others}: {failure.reason}"
 
 
 def _bridge_hint(plan: Plan, machine: MachineState) -> str:
@@ -178,8 +182,6 @@ def find_notes(
             yield Note(
                 f"{container.name}: its published port {ports[0]} is open {UNTIL_AGENT}: {hint}", each.checks_callers
             )
-    yield from _find_password_bypasses(members, plan)
-    yield from _find_closed_ports(members, plan)
     for container, each in members if machine.has_ipv6 else ():
         # docker-proxy connects in the place of these visitors.
         if container.published_ipv6 and not (container.has_ipv6 and machine.docker_filters_ipv6):
@@ -193,28 +195,20 @@ def find_notes(
         yield Note(f"{names}: ping reaches only labelled containers, because egress is restricted", is_warning=False)
 
 
-def _find_password_bypasses(members: Iterable[tuple[Container, Policies]], plan: Plan) -> Iterator[Note]:
+def find_password_problems(
+    container: Container, workload: ContainerWorkload, policies: Policies, workloads: Iterable[ContainerWorkload]
+) -> Iterator[str]:
     """Only the gateway checks a password, so the sidecars of the containers that it covers refuse other machines."""
-    protected = [each for each in plan.sidecars.values() if each.password]
-    for container, policies in members:
-        workload = plan.sidecars[container.id]
-        if not container.published or not any(each.protects(workload) for each in protected):
-            continue
+    if container.published and any(each.protects(workload) for each in workloads):
         # The gateway calls only the first port. Others may be public on purpose, such as SSH.
         for port, _ in workload.with_listening(container.published)[:1]:
             if port in container.published and not (policies.requires_mtls(port) or policies.is_local_only(port)):
-                text = f"{container.name}: its published port {port} bypasses the gateway and {containers.PASSWORD}"
-                yield Note(f"{text}: remove the port, or publish it only on 127.0.0.1", is_warning=True)
-
-
-def _find_closed_ports(members: Iterable[tuple[Container, Policies]], plan: Plan) -> Iterator[Note]:
-    """The published ports that a password closes for other machines."""
-    for container, policies in members:
-        captured = _captured_ports(container, plan.sidecars[container.id])
-        if ports := [str(port) for port in container.published if port in captured and policies.is_local_only(port)]:
-            text = f"{container.name}: its published port {first_names(ports)} refuses other machines, because of {containers.PASSWORD}"
-            hint = "remove the port, publish it only on 127.0.0.1, or set it to PERMISSIVE in portLevelMtls"
-            yield Note(f"{text}: {hint}", is_warning=True)
+                text = f"its published port {port} bypasses the gateway and {containers.PASSWORD}"
+                yield f"{text}: remove the port, or publish it only on 127.0.0.1"
+    captured = _captured_ports(container, workload)
+    if ports := [str(port) for port in container.published if port in captured and policies.is_local_only(port)]:
+        text = f"its published port {first_names(ports)} refuses other machines, because of {containers.PASSWORD}"
+        yield f"{text}: remove the port, publish it only on 127.0.0.1, or set it to PERMISSIVE in portLevelMtls"
 
 
 def _captured_ports(container: Container, workload: ContainerWorkload) -> list[int]:
@@ -236,32 +230,58 @@ def _list_names(members: Iterable[Container]) -> str:
     return first_names(sorted(each.name for each in members))
 
 
-def find_unused_labels(state: EngineState, plan: Plan) -> Iterator[str]:
-    """The labels for the mesh that have no effect on a running container."""
-    for summary in state.summaries:
-        labels, member = summary["Labels"], plan.members.get(summary["Id"])
-        if summary["State"] == "running" and ROLE not in labels and state.is_responsible(labels):
-            is_shared = member is not None and shares_sidecar(member, plan)
-            for label in sorted(labels):
-                if reason := _unused_reason(label, labels, is_shared=is_shared):
-                    yield f"{name_of(summary)}: the label {label[:80]} has no effect: {reason}"
+def find_label_problems(labels: Mapping[str, str], *, is_shared: bool = False) -> Iterator[ContainerProblem]:
+    """The labels for the mesh that do not work as written. ``is_shared``: whether it uses another container's sidecar."""
+    is_labelled = containers.is_labelled(labels)
+    for label, value in sorted(labels.items()):
+        unused = f"the label {label[:80]} has no effect"
+        if label == INJECT:
+            continue
+        if label not in KNOWN_LABELS and label not in KUBERNETES_LABELS:
+            if meant := _meant_label(label):
+                is_fatal = meant == INJECT and INJECT not in labels
+                yield ContainerProblem(f"{unused}: did you mean {meant}?", is_error=True, is_fatal=is_fatal)
+            elif label.lower().startswith(MESH_PREFIXES):
+                # The labels of Istio may be there for Kubernetes.
+                text = f"{unused}: meshd does not support it in Docker, so remove it"
+                yield ContainerProblem(text, is_error=label.lower().startswith("meshd."))
+        elif not is_labelled:
+            # A user may have turned the sidecar off for a while.
+            text = f'{unused}: set {INJECT} to "true", or remove the label'
+            yield ContainerProblem(text, is_error=INJECT not in labels and label in KNOWN_LABELS)
+        elif hint := _value_hint(label, value):
+            yield ContainerProblem(f"the label {label} has the invalid value {value[:40]!r}: {hint}", is_error=True)
+        elif is_shared:
+            yield ContainerProblem(f"{unused}: move it to the container whose network and sidecar this one uses")
 
 
-def _unused_reason(label: str, labels: Mapping[str, str], *, is_shared: bool) -> str:
-    if label == INJECT:
-        return ""
-    if label in KNOWN_LABELS or label in KUBERNETES_LABELS:
-        if not containers.is_labelled(labels):
-            return f'set {INJECT} to "true", or remove the label'
-        if label == INTERCEPTION_MODE and labels[label] not in {"TPROXY", "REDIRECT"}:
-            return "write TPROXY or REDIRECT"
-        if label == LONG_POLLS and (problem := long_polls_problem(labels[label])):
-            return problem
-        return "move it to the container whose network and sidecar this one uses" if is_shared else ""
-    if label.lower().startswith((*MESH_PREFIXES, "meshd.", "sidecar.istio.")):
-        similar = similar_names(label, sorted(KNOWN_LABELS), cutoff=0.8)
-        return f"did you mean {similar[0]}?" if similar else "meshd does not support it in Docker, so remove it"
+@lru_cache(maxsize=1024)
+def _meant_label(label: str) -> str:
+    """The known label that this one misspells, or "". With another prefix, it must be nearly the same."""
+    cutoff = 0.8 if label.lower().startswith(MESH_PREFIXES) else 0.9
+    return "".join(similar_names(label.lower()[:80], sorted(KNOWN_LABELS), cutoff=cutoff))
+
+
+def _value_hint(label: str, value: str) -> str:
+    """How to correct a value that does not keep its container out of the mesh; "" if it is valid."""
+    if label == INTERCEPTION_MODE and value not in {"TPROXY", "REDIRECT"}:
+        return "write TPROXY or REDIRECT"
+    if label == LONG_POLLS:
+        return long_polls_problem(value)
+    if label == STICKY and value.lower() not in {*_SWITCH_VALUES, "0", "1"}:
+        return 'write "true" or "false"'
+    if label == REDIRECT_WWW_LABEL and value.lower() not in {*_SWITCH_VALUES, "0", "1", ""}:
+        return 'write "true" or "false"'
+    if label == ROLLOUT and value.lower() not in _SWITCH_VALUES and not _is_step_duration(value):
+        return 'write "true", "false", or the duration of a step, such as 30s'
     return ""
+
+
+def _is_step_duration(text: str) -> bool:
+    try:
+        return parse_duration(text) >= 1
+    except ValueError:
+        return False
 
 
 def find_port_problems(container: Container, workload: ContainerWorkload) -> Iterator[str]:
@@ -280,10 +300,17 @@ def find_port_problems(container: Container, workload: ContainerWorkload) -> Ite
             yield f"port {port.number} bypasses the mesh: remove it from {PORTS} or from {EXCLUDED_INBOUND}"
 
 
-def find_loopback_status(
+class Loopback(NamedTuple):
+    """The ports of a container that listens only on loopback."""
+
+    condition: ContainerCondition
+    ports: tuple[int, ...]
+
+
+def find_loopback(
     container: Container, workload: ContainerWorkload, known: Collection[int], loopback: Collection[int]
-) -> ContainerStatus | None:
-    """The status of a container that listens at no port of its service. ``loopback``: its ports on loopback."""
+) -> Loopback | None:
+    """For a container that listens at no port of its service. ``loopback``: its ports on loopback."""
     # Docker's DNS server and the sidecar listen there, too.
     ports = [port for port in sorted(loopback) if port in known or is_findable(port)]
     if not ports or container.is_one_off:
@@ -291,24 +318,36 @@ def find_loopback_status(
     # Without a sign that it should serve, the port may be for a debugger or a health check.
     should_serve = bool(workload.sites) or any(port in known for port in ports)
     condition = ContainerCondition.UNREACHABLE if should_serve else ContainerCondition.LOOPBACK
-    name = container.name[:MAX_NAME_LENGTH]
-    return ContainerStatus(workload.host, name, condition, ports=tuple(ports[:MAX_REPORTED_PORTS]))
+    return Loopback(condition, tuple(ports[:MAX_REPORTED_PORTS]))
 
 
-def find_site_problem(workload: ContainerWorkload, known: Collection[int], listening: Collection[int]) -> str:
-    """Why the published hosts of a container that has started may lead to the wrong port, or ""."""
-    if not workload.sites:
-        return ""
-    hint = f"name the port for HTTP first in the label {PORTS}, as in 3000/http"
+def find_wrong_port(
+    workload: ContainerWorkload, known: Collection[int], listening: Collection[int]
+) -> ContainerProblem | None:
+    """Why the calls to a container that has started go to the wrong port. Its sidecar reports one that has no open port."""
     ports = workload.with_listening(known)
+    hint = f"name the port for HTTP first in the label {PORTS}, as in 3000/http"
     if not ports:
-        return f"{HOST} finds no port that other containers can reach: {hint}"
-    chosen = ports[0].number
-    others = [each.number for each in ports[1:] if each.number in listening and each.may_be_http]
-    if not ports[0].may_be_http:
-        return f"{HOST} routes to port {chosen}, which is not for HTTP: {hint}"
-    if chosen not in listening:
-        return f"{HOST} routes to port {chosen}, at which no process listens: {hint}"
-    if others and workload.finds_ports and chosen != containers.HTTP_PORT:
-        return f"{HOST} routes to port {chosen}, but the container also listens at {others[0]}: {hint}"
-    return ""
+        return fatal(f"{HOST} finds no port that other containers can reach: {hint}") if workload.sites else None
+    chosen, numbers = ports[0].number, {each.number for each in ports}
+    if workload.sites and not ports[0].may_be_http:
+        return fatal(f"{HOST} routes to port {chosen}, which is not for HTTP: {hint}")
+    opened = sorted(each for each in listening if each in numbers or is_findable(each))
+    others = [each for each in opened if each != chosen and each not in workload.excluded_inbound]
+    web_ports = [each for each in others if each not in containers.NON_HTTP_PORTS]
+    if workload.sites and others and chosen not in listening:
+        text = f"{HOST} routes to port {chosen}, but the application listens at {first_names(map(str, others))}"
+        return fatal(f'{text}: let it listen at {chosen}, or set the label {PORTS}: "{(web_ports or others)[0]}/http"')
+    if others and numbers.isdisjoint(listening):
+        text = f"{PORTS} has port {chosen}, but the application listens at {first_names(map(str, others))}"
+        return fatal(f"{text}: let it listen at {chosen}, or correct the label")
+    if workload.sites and web_ports and workload.finds_ports and chosen != containers.HTTP_PORT:
+        return ContainerProblem(
+            f"{HOST} routes to port {chosen}, but the container also listens at {web_ports[0]}: {hint}"
+        )
+    return None
+
+
+def fatal(text: str) -> ContainerProblem:
+    """An error that keeps a container from serving."""
+    return ContainerProblem(text, is_error=True, is_fatal=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import os
 import signal
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Final
@@ -43,13 +43,15 @@ from meshd.children import RestartBackoff
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.address import Address
 from meshd.net.timers import next_tick
-from meshd.protocol.messages.docker import ContainerCondition, ContainerStatus
+from meshd.protocol.messages.docker import ContainerCondition, ContainerProblem
 from meshd.protocol.messages.problems import HEALTH_PENDING, NEVER_LISTENED, PAUSED, STOPPING, ApplicationFault
 from meshd.protocol.messages.proxy import MAX_CONTAINER_PORTS, ContainerPort
 from meshd.units import SECONDS
 
 START_PERIOD: Final = 10 * SECONDS
 """For this time after its capture, a container may open its first ports."""
+PORT_TIMEOUT: Final = 30 * SECONDS
+"""An application may open other ports before its main one. A sidecar waits as long before it reports a failure."""
 START_SCAN_INTERVAL: Final = 0.1 * SECONDS
 SCAN_INTERVAL: Final = 1 * SECONDS
 STOP_TIMEOUT: Final = 3 * SECONDS
@@ -82,7 +84,7 @@ class CapturedContainer:
     """Whether its process has ended. The engine may not know it yet."""
     problem: str = ""
     """Why it has no sidecar."""
-    loopback_status: ContainerStatus | None = attrs.field(default=None, init=False)
+    loopback: problems.Loopback | None = attrs.field(default=None, init=False)
     """Set if its application listens only on loopback."""
     _link: ProxyLink = attrs.field(init=False)
     _closed_ports: ClosedPorts = attrs.field(init=False)
@@ -132,7 +134,7 @@ class CapturedContainer:
 
     @property
     def _is_unreachable(self) -> bool:
-        return self.loopback_status is not None and self.loopback_status.condition == ContainerCondition.UNREACHABLE
+        return self.loopback is not None and self.loopback.condition == ContainerCondition.UNREACHABLE
 
     def note_creation(self, labels: Mapping[str, str]) -> None:
         """The engine has created another container. If it is the successor, this one is about to stop."""
@@ -147,20 +149,28 @@ class CapturedContainer:
             self._stop_deadline = trio.current_time() + min(self.container.stop_timeout, MAX_STOP_DURATION)
             self.on_change()
 
-    def find_errors(self) -> Iterator[str]:
-        """Why it has no sidecar, and the published ports that refuse all visitors."""
-        yield from filter(None, (self.problem,))
-        yield from problems.find_refused_visitors(self.container, self.workload, self.policies)
+    @property
+    def limits(self) -> tuple[str, ...]:
+        """What the capture cannot do, because the kernel lacks a module."""
+        return tuple(filter(None, (self._closed_ports.problem, self._pings.problem)))
 
-    def find_warnings(self) -> Iterator[str]:
-        """The problems of its sidecar and its ports."""
+    def find_problems(self, workloads: Iterable[ContainerWorkload], now: float) -> Iterator[ContainerProblem]:
+        """The problems of its sidecar and its ports. ``workloads`` are those of all containers."""
+        container, workload = self.container, self.workload
+        if self.problem:
+            yield problems.fatal(self.problem)
+        is_starting = self._is_new or container.health == "starting" or now < container.started + PORT_TIMEOUT
+        is_excused = is_starting or self.is_stopping or self._is_unreachable
+        if not is_excused and (wrong := problems.find_wrong_port(workload, self._known_ports, self._listening)):
+            yield wrong
+        for text in problems.find_refused_visitors(container, workload, self.policies):
+            yield ContainerProblem(text, is_error=True)
+        yield from map(ContainerProblem, problems.find_password_problems(container, workload, self.policies, workloads))
+        yield from map(ContainerProblem, problems.find_port_problems(container, workload))
         if self._status.has_dropped_udp:
-            yield f"UDP packets were dropped, because a sidecar handles only TCP: {self._udp_log.hint}"
-        yield from filter(None, (self._closed_ports.problem, self._pings.problem))
-        yield from problems.find_port_problems(self.container, self.workload)
-        site_problem = problems.find_site_problem(self.workload, self._known_ports, self._listening)
-        if site_problem and not (self._is_new or self.is_stopping or self._is_unreachable):
-            yield site_problem
+            yield ContainerProblem(
+                f"UDP packets were dropped, because a sidecar handles only TCP: {self._udp_log.hint}"
+            )
 
     @property
     def _owner(self) -> str:
@@ -377,13 +387,13 @@ class CapturedContainer:
     async def scan(self) -> None:
         """Report a change of its ports, and the end of its start or its stop."""
         await self._read_ports()
-        self.loopback_status = await self._read_loopback_status()
-        scanned = (self._listening, self.loopback_status, self._is_new, self.is_stopping, self._is_replaced)
+        self.loopback = await self._read_loopback()
+        scanned = (self._listening, self.loopback, self._is_new, self.is_stopping, self._is_replaced)
         before, self._scanned = self._scanned, scanned
         if scanned != before:
             self.on_change()
 
-    async def _read_loopback_status(self) -> ContainerStatus | None:
+    async def _read_loopback(self) -> problems.Loopback | None:
         # Some databases listen only on loopback while they create their data.
         is_starting = self._is_new or self.container.health == "starting"
         is_reachable = any(port in self._known_ports or is_findable(port) for port in self._listening)
@@ -393,7 +403,7 @@ class CapturedContainer:
         if ports is None:
             read = partial(self.context.kernel.listening_ports, self.container, loopback=True)
             ports = await trio.to_thread.run_sync(read)
-        return problems.find_loopback_status(self.container, self.workload, self._known_ports, ports)
+        return problems.find_loopback(self.container, self.workload, self._known_ports, ports)
 
     async def _read_ports(self) -> None:
         self._has_listened |= not self._listening.isdisjoint(self._known_ports)

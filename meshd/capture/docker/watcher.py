@@ -34,7 +34,7 @@ from meshd.capture.docker import plan, problems, rules
 from meshd.capture.docker.addresses import fixed_addresses
 from meshd.capture.docker.containers import COMPOSE_PROJECT, INJECT, ROLE, Container, Summary, name_of, networks_of
 from meshd.capture.docker.engine import refusal_of
-from meshd.capture.docker.exits import ExitHistory, find_exits, record_event
+from meshd.capture.docker.exits import ExitHistory, record_event
 from meshd.capture.docker.firewall import Firewall
 from meshd.capture.docker.gateway import DockerGateway, gateway_name, remove_gateway
 from meshd.capture.docker.kernel import Kernel
@@ -47,18 +47,18 @@ from meshd.capture.docker.proxies import ProxyContext, wait_exit
 from meshd.capture.docker.rules import Hold
 from meshd.capture.docker.settings import DockerSettings
 from meshd.capture.docker.sidecar import SCAN_INTERVAL, CapturedContainer
+from meshd.capture.docker.statuses import Observation, find_statuses
 from meshd.errors import BUG, DeadlineExceeded, MeshdError
 from meshd.net.owners import Contained, Owner, run_job, run_owned
 from meshd.net.timers import next_tick
 from meshd.protocol.messages.docker import (
-    FAULTS,
+    MAX_PROBLEM_LENGTH,
     MAX_REPORTED_CONTAINERS,
     MAX_REPORTED_OUTSIDERS,
     MAX_REPORTED_PROBLEMS,
-    ContainerCondition,
-    ContainerStatus,
+    ContainerProblem,
     EngineReport,
-    fit_report,
+    problem_lines,
 )
 from meshd.units import SECONDS
 
@@ -74,7 +74,7 @@ MAX_PARALLEL_INSPECTIONS: Final = 16
 EXIT_TIMEOUT: Final = 1 * SECONDS
 """How long the engine may need to notice that the process of a container has ended."""
 RETRY_INTERVAL: Final = 0.5 * SECONDS
-MAX_PROBLEM_LENGTH: Final = 400
+PENDING_HEALTH: Final = ("starting", "unhealthy")
 HEALTH_FILE: Final = Path("/run/meshd-agent/health")
 """For the health check of the agent's container: until which second of the epoch it is healthy, or 0 and the reason."""
 
@@ -100,7 +100,6 @@ class EngineWatcher:
     """The creator sets it when the control plane has responded. Until then, applications would wait for sidecars."""
     holds_others: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set when the rules concern a network outside of the agent's project."""
-    _full_report: EngineReport = attrs.field(factory=EngineReport, init=False)
     _firewall: Firewall = attrs.field(init=False)
     _firewall_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _gateway: DockerGateway = attrs.field(init=False)
@@ -326,6 +325,8 @@ class EngineWatcher:
         if is_full := trio.current_time() >= self._next_full_pass:
             self._next_full_pass = trio.current_time() + PASS_INTERVAL
             await self._read_machine()
+            # No event tells the output of a health check that keeps failing.
+            self._changed_ids.update(key for key, each in self._plan.members.items() if each.health in PENDING_HEALTH)
         if self._refusal:
             return
         state = self._state = await self._read_engine()
@@ -341,7 +342,6 @@ class EngineWatcher:
         self._plan_warnings = (
             *find_other_meshes(state),
             *problems.find_gaps(state, wanted, self._machine),
-            *problems.find_unused_labels(state, wanted),
             *find_missing_dependencies(state),
         )
         policies = {key: each.policies for key, each in self._captured.items()}
@@ -417,7 +417,7 @@ class EngineWatcher:
             if reason and (failure := await self._examine_failure(container, reason)) is not None:
                 failures[container.id] = failure
                 if container.run not in reported:
-                    problem = problems.describe_failure(failure, self._plan)
+                    problem = self._describe_failure(failure)
                     await trio.to_thread.run_sync(self._kernel.write_stderr, container, problem)
 
         running = {each.run: each for each in self._plan.members.values() if each.pid}
@@ -521,27 +521,49 @@ class EngineWatcher:
         self._update_report()
 
     def _update_report(self) -> None:
-        errors, warnings = _limited(self._find_errors()), _limited(self._find_warnings())
-        notes = _limited((*self._engine_notes, *(each.text for each in self._notes if not each.is_warning)))
-        report = EngineReport(len(self._captured), errors, warnings, notes=notes)
+        now = self.wall_clock()
+        observations = dict(self._observe(now))
+        statuses = find_statuses(self._state, self._plan, observations, self.settings.advertise, now)
+        errors, warnings = [*self._find_engine_errors(), self._gateway.problem], [*self._find_limits()]
+        for identifier in sorted(observations.keys() - self._plan.hosts.keys()):
+            for problem in observations[identifier].problems:
+                (errors if problem.is_error else warnings).append(
+                    f"{self._plan.members[identifier].name}: {problem.text}"
+                )
+        report = EngineReport(
+            len(self._captured),
+            _limited(errors, problem_lines(statuses, are_errors=True)),
+            _limited(warnings, problem_lines(statuses, are_errors=False)),
+            notes=_limited((*self._engine_notes, *(each.text for each in self._notes if not each.is_warning))),
+            outsiders=self._find_outsiders(),
+            services=self._plan.services,
+        ).with_statuses(statuses)
         names = sorted(each.name for each in self._plan.members.values() if each.pid)
         names += [self._gateway.name] if self._plan.needs_gateway else []
         if self._has_read_engine and len(names) <= MAX_REPORTED_CONTAINERS:
             report = attrs.evolve(report, containers=tuple(names), is_complete=True)
-        report = attrs.evolve(report, services=self._plan.services, outsiders=self._find_outsiders())
-        report = attrs.evolve(report, statuses=self._find_statuses())
-        if report != self._full_report:
-            for problem in sorted({*errors, *warnings} - {*self._full_report.errors, *self._full_report.warnings}):
-                logger.warning("%s", problem)
-            self._full_report, self.report = report, fit_report(report)
+        if report != self.report:
+            for text in sorted({*report.errors, *report.warnings} - {*self.report.errors, *self.report.warnings}):
+                logger.warning("%s", text)
+            self.report = report
             self.reported.set()
             self.reported = trio.Event()
 
-    def _find_statuses(self) -> tuple[ContainerStatus, ...]:
-        statuses = list(find_exits(list(self._plan.members.values()), self._exits, self.wall_clock()))
-        statuses += filter(None, (captured.loopback_status for captured in self._captured.values()))
-        statuses.sort(key=_rank_status)
-        return tuple(statuses[:MAX_REPORTED_PROBLEMS])
+    def _observe(self, now: float) -> Iterator[tuple[str, Observation]]:
+        protected = [each for each in self._plan.sidecars.values() if each.password]
+        for identifier in self._plan.members:
+            history = self._exits.get(identifier, ExitHistory())
+            found: list[ContainerProblem] = []
+            if (failure := self._failures.get(identifier)) is not None:
+                found.append(problems.fatal(problems.describe_failure(failure, self._plan)))
+            if (captured := self._captured.get(identifier)) is None:
+                yield identifier, Observation(history, found)
+            else:
+                found += captured.find_problems(protected, now)
+                yield identifier, Observation(history, found, captured.loopback, has_sidecar=captured.is_ready)
+
+    def _describe_failure(self, failure: Failure) -> str:
+        return f"{failure.container.name}: {problems.describe_failure(failure, self._plan)}"
 
     def _find_outsiders(self) -> tuple[tuple[str, str], ...]:
         outsiders = (each for each in self._state.summaries if each["Id"] not in self._plan.members)
@@ -552,28 +574,24 @@ class EngineWatcher:
 
     def _find_health_errors(self) -> Iterator[str]:
         """The errors that make the agent unhealthy: a labelled container may be open, or other containers wait."""
+        yield from self._find_engine_errors()
+        for each in self._failures.values():
+            if problems.is_open(each, self._plan) or each.interfaces is None:
+                yield self._describe_failure(each)
+
+    def _find_engine_errors(self) -> Iterator[str]:
         yield from filter(None, (self._refusal, self._engine_problem, self._rules_problem))
         yield from problems.find_machine_errors(self._plan, self._machine)
         if self.settings.local_control is not None:
             yield from find_control_errors(self._state, lambda path: os.path.isdir(self._kernel.machine_path(path)))  # noqa: PTH112
-        for each in self._failures.values():
-            if problems.is_open(each, self._plan) or each.interfaces is None:
-                yield problems.describe_failure(each, self._plan)
 
-    def _find_errors(self) -> Iterator[str]:
-        yield from self._find_health_errors()
-        yield from filter(None, (self._gateway.problem,))
-        yield from (problems.describe_failure(each, self._plan) for each in self._failures.values())
-        for captured in self._captured.values():
-            yield from (f"{captured.container.name}: {each}" for each in captured.find_errors())
-
-    def _find_warnings(self) -> Iterator[str]:
+    def _find_limits(self) -> Iterator[str]:
         yield from self._plan_warnings
         yield from (each.text for each in self._notes if each.is_warning)
         for summary in self._plan.undecided:
             yield f"{name_of(summary)}: new containers in its networks wait until it has started: remove it if it hangs"
         for captured in self._captured.values():
-            yield from (f"{captured.container.name}: {each}" for each in captured.find_warnings())
+            yield from (f"{captured.container.name}: {each}" for each in captured.limits)
         if self._has_read_engine and not self._lookups.works:
             yield "the first lookup of a container may miss names of the mesh: let the agent use fanotify"
 
@@ -584,11 +602,6 @@ def _log_failure(repair: str) -> Iterator[None]:
         yield
     except (MeshdError, OSError) as error:
         logger.warning("a repair has failed", extra={"repair": repair, "error": str(error)})
-
-
-def _rank_status(status: ContainerStatus) -> tuple[bool, bool, str]:
-    """A report has room only for the first ones."""
-    return status.condition not in FAULTS, status.condition == ContainerCondition.RESTARTED, status.name
 
 
 def _version_of(summary: Summary) -> object:
@@ -608,5 +621,9 @@ def _write_health(file: Path, problem: str, until: float | None) -> None:
         draft.replace(file)
 
 
-def _limited(found: Iterable[str]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(each[:MAX_PROBLEM_LENGTH] for each in found))[:MAX_REPORTED_PROBLEMS]
+def _limited(found: Iterable[str], repeated: Iterable[str] = ()) -> tuple[str, ...]:
+    """``repeated`` are lines that the report also has in another place, so they get only the remaining room."""
+    lines = list(dict.fromkeys(each[:MAX_PROBLEM_LENGTH] for each in found if each))
+    if len(lines) > MAX_REPORTED_PROBLEMS:
+        lines[MAX_REPORTED_PROBLEMS - 1 :] = [f"and {len(lines) - MAX_REPORTED_PROBLEMS + 1} more"]
+    return tuple(dict.fromkeys((*lines, *repeated)))[:MAX_REPORTED_PROBLEMS]

@@ -4,23 +4,32 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from itertools import islice
 
 import attrs
 
-from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, MAX_SITES, write
+from meshd.protocol.messages.proxy import MAX_SITES, write
 from meshd.protocol.messages.validators import at_most
-from meshd.units import KIB
+from meshd.units import KIB, MIB
 
 MAX_REPORTED_PROBLEMS = 32
 MAX_REPORTED_OUTSIDERS = 128
 """For further containers outside the mesh, `meshd check` shows only the address."""
 MAX_REPORTED_CONTAINERS = 256
 """The names in one report of an agent. With more containers, only `meshd forget` removes their silent proxies."""
+MAX_STATUSES = 2048
+"""The containers of one machine. A bridge of Linux has room for 1,023."""
+MAX_REPORT_SIZE = 2 * MIB
+"""Enough for that many containers if each has a reason of the maximum length."""
+MAX_PROBLEM_LENGTH = 400
+MAX_CONTAINER_PROBLEMS = 8
+MAX_REPORTED_CRASHES = 8
+"""Of one container. An agent reports each crash at once, so the control plane has the earlier ones."""
 MAX_REPORTED_PORTS = 8
 MAX_NAME_LENGTH = 253
+REPORT_PATH = "/v1/node/containers"
 REPORT_INTERVAL = 10.0
 """Seconds between two reports of an agent."""
 MAX_PERMISSIVE_PORTS = 128
@@ -59,14 +68,22 @@ class ContainerService:
 
 
 class ContainerCondition(StrEnum):
-    """Why a container does not serve."""
+    """What a container does now."""
 
+    RUNNING = "running"
+    CREATED = "created"
+    """Nobody has started it yet."""
+    NOT_STARTED = "not_started"
+    """Docker cannot start it, or Compose waits for a dependency that has failed."""
+    UNHEALTHY = "unhealthy"
+    """Its health check fails, or has only failed for too long after its start."""
     FAILED = "failed"
     """It has exited with an error, and nobody has stopped it."""
     RESTARTING = "restarting"
     """It fails repeatedly, and Docker starts it again."""
     UNREACHABLE = "unreachable"
     """It listens only on loopback, although its image or its labels say that it serves."""
+    PAUSED = "paused"
     STOPPED = "stopped"
     """A user or Compose has stopped it."""
     EXITED = "exited"
@@ -74,15 +91,45 @@ class ContainerCondition(StrEnum):
     LOOPBACK = "loopback"
     """It listens only on loopback, and may be a worker with a port for debugging."""
     RESTARTED = "restarted"
-    """Docker has restarted it, and it does not fail repeatedly."""
+    """Docker has restarted it or is about to, and it does not fail repeatedly."""
+    OUTSIDE = "outside"
+    """It runs, and asks for no sidecar of its own. It is reported only because of its labels."""
 
 
-FAULTS = frozenset({ContainerCondition.FAILED, ContainerCondition.RESTARTING, ContainerCondition.UNREACHABLE})
+FAULTS = frozenset(
+    {
+        ContainerCondition.NOT_STARTED,
+        ContainerCondition.UNHEALTHY,
+        ContainerCondition.FAILED,
+        ContainerCondition.RESTARTING,
+        ContainerCondition.UNREACHABLE,
+    }
+)
+
+
+@attrs.frozen
+class ContainerProblem:
+    """Something that the agent has found in the labels, the ports or the sidecar of a container."""
+
+    text: str = attrs.field(validator=at_most(MAX_PROBLEM_LENGTH), converter=lambda text: text[:MAX_PROBLEM_LENGTH])
+    """It ends with the fix."""
+    is_error: bool = False
+    is_fatal: bool = False
+    """Whether the container cannot serve in the mesh because of this error."""
+
+
+@attrs.frozen
+class ContainerCrash:
+    """An exit with an error that nobody has asked for."""
+
+    at: float
+    exit_code: int
+    is_out_of_memory: bool = False
 
 
 @attrs.frozen
 class ContainerStatus:
-    """A container of a service that does not serve, or that Docker has restarted."""
+    """A container of a service. Times are seconds since the epoch, and 0 if they are unknown."""
 
     host: str = attrs.field(validator=at_most(253))
     """The full name of its service."""
@@ -96,8 +143,19 @@ class ContainerStatus:
     ports: tuple[int, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PORTS))
     """Its ports on loopback."""
     finished: int = 0
-    """Its last exit in seconds since the epoch; 0 if it is unknown."""
+    """Its last exit."""
     is_running: bool = False
+    created: int = 0
+    """A container that is created again has the same name, and a later time."""
+    started: int = 0
+    reason: str = attrs.field(default="", validator=at_most(MAX_PROBLEM_LENGTH))
+    """Why it has not started, or why its health check has not succeeded. Secrets are masked."""
+    crashes: tuple[ContainerCrash, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_CRASHES))
+    """The oldest first."""
+    problems: tuple[ContainerProblem, ...] = attrs.field(default=(), validator=at_most(MAX_CONTAINER_PROBLEMS))
+    """The most serious first."""
+    build_labels: tuple[tuple[str, str], ...] = attrs.field(default=(), validator=at_most(8))
+    """Those of ``messages/builds.py``, while it has no sidecar that registers them."""
 
 
 @attrs.frozen
@@ -106,8 +164,9 @@ class EngineReport:
 
     captured: int = 0
     errors: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
-    """Containers that are not in the mesh, and problems of the whole engine."""
+    """Problems of the whole engine, and of containers without a service. ``problem_lines`` follow them."""
     warnings: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
+    """Limits of the capture, in the same way."""
     containers: tuple[str, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_CONTAINERS))
     """The names of the containers that should have a proxy now, if ``is_complete``."""
     is_complete: bool = False
@@ -119,18 +178,45 @@ class EngineReport:
     """None if the agent does not know all of them, or they do not fit into a message."""
     statuses: tuple[ContainerStatus, ...] = attrs.field(default=(), validator=at_most(MAX_REPORTED_PROBLEMS))
     """Those with a fault come first."""
+    more_statuses: tuple[ContainerStatus, ...] = attrs.field(default=(), validator=at_most(MAX_STATUSES))
+    """Gate for format 13: 0.8.0 refuses a report with more ``statuses``."""
+    omitted: int = 0
+    """The number of containers whose statuses do not fit into the report."""
+
+    @property
+    def all_statuses(self) -> tuple[ContainerStatus, ...]:
+        return self.statuses + self.more_statuses
+
+    def with_statuses(self, statuses: Sequence[ContainerStatus], limit: int = MAX_STATUSES) -> EngineReport:
+        """Return the report with the first of these statuses, and the number of the others."""
+        kept = tuple(statuses[:limit])
+        first, more = kept[:MAX_REPORTED_PROBLEMS], kept[MAX_REPORTED_PROBLEMS:]
+        return attrs.evolve(self, statuses=first, more_statuses=more, omitted=self.omitted + len(statuses) - len(kept))
 
 
-def fit_report(report: EngineReport) -> EngineReport:
-    """Shorten a report to the size of a message. The services decide the owners of hosts, so they stay the longest."""
-    short = attrs.evolve(report, outsiders=(), notes=(), errors=report.errors[:4], warnings=report.warnings[:4])
-    short = attrs.evolve(short, statuses=report.statuses[:4])
+def problem_lines(statuses: Iterable[ContainerStatus], *, are_errors: bool) -> list[str]:
+    """The errors or the warnings of containers, for the agent's log.
+
+    Gate for format 13: a report repeats them in ``errors`` and ``warnings``, because 0.8.0 shows only these.
+    """
+    problems = ((status.name, problem) for status in statuses for problem in status.problems)
+    return [f"{name}: {each.text}"[:MAX_PROBLEM_LENGTH] for name, each in problems if each.is_error == are_errors]
+
+
+def fit_report(report: EngineReport, size: int = MAX_REPORT_SIZE) -> EngineReport:
+    """Shorten a report to a size. The services decide the owners of hosts, so they stay the longest."""
+    if len(write(report)) <= size:
+        return report
+    short = attrs.evolve(report, outsiders=())
+    while len(write(short)) > size and len(statuses := short.all_statuses) > 4:
+        short = short.with_statuses(statuses, len(statuses) // 2)
+    shorter = attrs.evolve(short, notes=(), errors=report.errors[:4], warnings=report.warnings[:4])
     warning = (
         "the agent cannot report so many services, so the owners of hosts are not updated: remove unused containers"
     )
-    incomplete = attrs.evolve(short, services=None, warnings=(warning, *short.warnings))
-    for each in (report, attrs.evolve(report, outsiders=()), short, incomplete):
-        if len(write(each)) <= MAX_MESSAGE_SIZE:
+    incomplete = attrs.evolve(shorter, services=None, warnings=(warning, *shorter.warnings))
+    for each in (short, shorter, incomplete):
+        if len(write(each)) <= size:
             return each
     return attrs.evolve(incomplete, containers=(), is_complete=False)
 

@@ -5,15 +5,17 @@ from __future__ import annotations
 import pytest
 
 from meshd.capture.docker.containers import COMPOSE_ONE_OFF, SERVICE
-from meshd.capture.docker.exits import ExitHistory, find_exits, record_event
-from tests.support.builders.containers import LABELLED, container
+from meshd.capture.docker.exits import ExitHistory, record_event
+from meshd.capture.docker.plan import make_plan
+from meshd.capture.docker.statuses import Observation, find_statuses
+from tests.support.builders.containers import LABELLED, container, state_of
 
 CREATED, FINISHED, LATER = (f"2026-01-01T00:0{minute}:00.5Z" for minute in range(3))
 TERM, KILL, START, STOP, OOM = "kill 15", "kill 9", "start", "stop", "oom"
 
 
 def db(name="db", labels=None, **fields):
-    ended = {"pid": 0, "created_at": CREATED, "finished_at": FINISHED}
+    ended = {"pid": 0, "created_at": CREATED, "started_at": CREATED, "finished_at": FINISHED}
     return container(name, LABELLED | {SERVICE: "db"} | (labels or {}), **ended | fields)
 
 
@@ -27,7 +29,9 @@ def statuses(first, *steps, others=()):
         action, _, value = step.partition(" ")
         event = {"Action": action, "Actor": {"Attributes": {"signal": value, "exitCode": value}}}
         history = record_event(history, first, event, now)
-    return list(find_exits([first, *others], {first.id: history}, now))
+    state = state_of(first, *others)
+    found = find_statuses(state, make_plan(state), {first.id: Observation(history)}, "", now)
+    return [status for status in found if status.name == first.name]
 
 
 @pytest.mark.parametrize(
@@ -54,9 +58,7 @@ def test_an_exit(fields, steps, condition):
 
 
 def test_containers_that_need_no_attention():
-    assert not statuses(db(finished_at="0001-01-01T00:00:00Z")), "it has not started yet"
     assert not statuses(db(labels={COMPOSE_ONE_OFF: "True"}, exit_code=1), "die 1")
-    assert not statuses(db(labels={SERVICE: "no name"}, exit_code=1), "die 1")
     assert not statuses(db(exit_code=1), "die 1", others=[db("next", pid=1, created_at=LATER)])
     assert statuses(db(exit_code=1), "die 1", others=[db("second", pid=1)])
 
@@ -85,6 +87,23 @@ def test_a_new_start_does_not_hide_the_lack_of_memory():
     assert status.is_out_of_memory
     (status,) = statuses(db(pid=1, restarts=2), OOM, "die 137", START, "die 137", START)
     assert not status.is_out_of_memory
+
+
+@pytest.mark.parametrize(
+    ("fields", "steps", "crashes"),
+    [
+        ({"pid": 1}, ["die 1", START, 5, OOM, "die 137", START, 5], [(0, 1, False), (5, 137, True)]),
+        ({"pid": 1}, [TERM, "die 143", STOP, START], []),
+        ({"pid": 1}, ["die 0", START], []),
+        ({"exit_code": 255}, [2**31], []),
+        ({"exit_code": 1, "is_restarting": True}, [2**31], [(db().finished, 1, False)]),
+        ({"exit_code": 1, "is_restarting": True}, [db().finished + 1], []),
+    ],
+    ids=["two crashes", "docker restart", "success", "reboot", "before the agent", "before its event"],
+)
+def test_each_crash_is_reported_with_one_time(fields, steps, crashes):
+    (status,) = statuses(db(**fields), *steps)
+    assert [(each.at, each.exit_code, each.is_out_of_memory) for each in status.crashes] == crashes
 
 
 def test_a_container_that_waits_for_its_restart_needs_no_events():

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import nullcontext
+
 import attrs
 import pytest
 
@@ -20,6 +23,8 @@ from meshd.capture.docker.messages import Policies
 from meshd.capture.docker.plan import Failure, Plan, make_plan
 from meshd.capture.docker.problems import MachineState
 from meshd.capture.docker.rules import NftFeatures
+from meshd.config.extensions.rollout import rollout_of_label
+from meshd.errors import ConfigError
 from meshd.protocol.messages.docker import BEHIND_PASSWORD
 from tests.support.builders.containers import LABELLED, container, state_of
 from tests.support.builders.scopes import HASH
@@ -109,44 +114,77 @@ def test_a_container_that_is_neither_captured_nor_held_is_open(mode, expected):
     assert problems.is_open(Failure(failed, ""), wanted) == expected
 
 
+def level_of(problem):
+    return "fatal" if problem.is_fatal else "error" if problem.is_error else "warning"
+
+
 @pytest.mark.parametrize(
-    ("labels", "mode", "expected"),
+    ("labels", "expected"),
     [
-        *(({each: "1"}, "", INJECT) for each in sorted(KNOWN_LABELS - {INJECT})),
-        ({"sidecar.istio.io/injcet": "true"}, "", f"did you mean {INJECT}?"),
-        ({"istio-injection": "enabled"}, "", INJECT),
-        ({**LABELLED, "meshd.dev/hosts": "a.test"}, "", f"did you mean {HOST}?"),
-        ({**LABELLED, "proxy.istio.io/config": "{}"}, "", "does not support"),
-        ({**LABELLED, INTERCEPTION_MODE: "NONE"}, "", "TPROXY"),
-        ({**LABELLED, "meshd.dev/long-polls": "/poll,events"}, "", "'events' does not begin with /"),
-        ({**LABELLED, "meshd.dev/long-polls": "/poll,/events"}, "", ""),
-        ({**LABELLED, HOST: "a.test"}, "container:db", "move it"),
-        ({**LABELLED, HOST: "a.test", "version": "v1"}, "", ""),
-        ({INJECT: "false"}, "", ""),
+        *(({each: "1"}, f"error: .*{INJECT}") for each in sorted(KNOWN_LABELS - {INJECT})),
+        ({"sidecar.istio.io/injcet": "true"}, f"fatal: .*did you mean {INJECT}"),
+        ({"istio-injection": "enabled"}, f"warning: .*{INJECT}"),
+        ({INJECT: "false", HOST: "a.test"}, f"warning: .*{INJECT}"),
+        ({**LABELLED, "meshd.dev/hosts": "a.test"}, f"error: .*did you mean {HOST}"),
+        ({**LABELLED, "mesh.dev/host": "a.test"}, f"error: .*did you mean {HOST}"),
+        ({**LABELLED, "meshd.dev/zzz": ""}, "error: .*does not support"),
+        ({**LABELLED, "proxy.istio.io/config": "{}"}, "warning: .*does not support"),
+        ({**LABELLED, INTERCEPTION_MODE: "NONE"}, "error: .*TPROXY"),
+        ({**LABELLED, "meshd.dev/long-polls": "/poll,events"}, "error: .*'events' does not begin with /"),
+        ({**LABELLED, "meshd.dev/long-polls": "/poll,/events"}, ""),
+        ({**LABELLED, HOST: "a.test", "version": "v1", "example.dev/host": "a"}, ""),
+        ({INJECT: "false"}, ""),
     ],
 )
-def test_a_label_without_effect_has_a_warning(labels, mode, expected):
-    state = state_of(container("db"), container("web", labels, network_mode=mode))
-    assert says(problems.find_unused_labels(state, make_plan(state)), expected)
+def test_a_label_that_does_not_work(labels, expected):
+    found = "".join(f"{level_of(each)}: {each.text}" for each in problems.find_label_problems(labels))
+    assert re.match(expected or "$", found)
+
+
+@pytest.mark.parametrize("label", sorted(each for each in KNOWN_LABELS if each.startswith("meshd.dev/")))
+def test_each_label_of_meshd_has_an_error_for_an_invalid_value(label):
+    web = container("web", LABELLED | {label: "not valid!"})
+    refused = make_plan(state_of(web)).refused
+    assert refused or [each.is_error for each in problems.find_label_problems(web.labels)] == [True]
+
+
+@pytest.mark.parametrize("value", ["true", "Off", "1", "30s", "0.5s", "ture", ""])
+def test_the_agent_accepts_the_same_rollouts_as_the_control_plane(value):
+    is_invalid = bool(list(problems.find_label_problems(LABELLED | {"meshd.dev/rollout": value})))
+    with pytest.raises(ConfigError) if is_invalid else nullcontext():
+        rollout_of_label(value, "web")
 
 
 @pytest.mark.parametrize(
     ("exposed", "labels", "listening", "port", "expected"),
     [
-        ((22, 3000), {}, {22, 3000}, 3000, ""),
-        ((22,), {}, {2222, 3000}, 3000, ""),
-        ((80, 9000), {}, {80, 9000}, 80, ""),
-        ((3000,), {}, {9090}, 3000, "no process listens"),
-        ((), {}, {7000, 8080}, 7000, "also listens at 8080"),
-        ((), {PORTS: "8080,7000"}, {7000, 8080}, 8080, ""),
-        ((), {PORTS: "22,3000"}, {22, 3000}, 22, "not for HTTP"),
-        ((), {}, set(), None, "no port"),
+        ((22, 3000), {HOST: "a.test"}, {22, 3000}, 3000, ""),
+        ((22,), {HOST: "a.test"}, {2222, 3000}, 3000, ""),
+        ((80, 9000), {HOST: "a.test"}, {80, 9000}, 80, ""),
+        (
+            (3000,),
+            {HOST: "a.test"},
+            {9090},
+            3000,
+            'fatal: .*port 3000, but the application listens at 9090.*"9090/http"',
+        ),
+        ((3000,), {HOST: "a.test"}, {15006}, 3000, ""),
+        ((), {HOST: "a.test"}, {7000, 8080}, 7000, "warning: .*also listens at 8080"),
+        ((), {HOST: "a.test", PORTS: "8080,7000"}, {7000, 8080}, 8080, ""),
+        ((), {HOST: "a.test", PORTS: "22,3000"}, {22, 3000}, 22, "fatal: .*not for HTTP"),
+        ((), {HOST: "a.test"}, set(), None, "fatal: .*no port"),
+        ((), {PORTS: "5432/tcp"}, {5433}, 5432, "fatal: .*has port 5432, but the application listens at 5433"),
+        ((), {PORTS: "5432/tcp"}, {5432, 9187}, 5432, ""),
+        ((3000,), {}, {9090}, 3000, ""),
+        ((3000,), {}, set(), 3000, ""),
+        ((), {}, set(), None, ""),
     ],
 )
-def test_a_published_host_gets_the_port_for_http_or_a_warning(exposed, labels, listening, port, expected):
-    workload = workload_of(container("git", {HOST: "git.test", **labels}, exposed=[f"{each}/tcp" for each in exposed]))
+def test_calls_go_to_the_port_at_which_the_application_listens(exposed, labels, listening, port, expected):
+    workload = workload_of(container("git", labels, exposed=[f"{each}/tcp" for each in exposed]))
     assert next((number for number, _ in workload.with_listening(listening)), None) == port
-    assert says(problems.find_site_problem(workload, listening, listening), expected)
+    problem = problems.find_wrong_port(workload, listening, listening)
+    assert re.match(expected or "$", f"{level_of(problem)}: {problem.text}" if problem else "")
 
 
 @pytest.mark.parametrize(
@@ -174,11 +212,11 @@ def test_the_hint_for_an_open_network_fits_its_creator(labels, expected):
 @pytest.mark.parametrize(
     ("site", "published", "policies", "expected"),
     [
-        ("a.test", 80, Policies(), "web: its published port 80 bypasses the gateway"),
+        ("a.test", 80, Policies(), "its published port 80 bypasses the gateway"),
         ("a.test", 22, Policies(), ""),
         ("a.test", 80, Policies(is_strict=True), ""),
-        ("a.test", 80, Policies(local_ports=(0,), open_ports=(80,)), "web: its published port 80 bypasses the gateway"),
-        ("a.test", 80, Policies(local_ports=(0,)), "web: its published port 80 refuses other machines"),
+        ("a.test", 80, Policies(local_ports=(0,), open_ports=(80,)), "its published port 80 bypasses the gateway"),
+        ("a.test", 80, Policies(local_ports=(0,)), "its published port 80 refuses other machines"),
         ("a.test", 22, Policies(is_strict=True, exceptions=(22,), local_ports=(22,)), "port 22 refuses other machines"),
         ("a.test/public", 80, Policies(), ""),
         ("b.test", 80, Policies(), ""),
@@ -193,5 +231,4 @@ def test_a_published_port_bypasses_a_password(site, published, policies, expecte
     sidecars = make_plan(state).sidecars
     assert BEHIND_PASSWORD in sidecars["old"].labels
     assert (BEHIND_PASSWORD in sidecars["web"].labels) is (site == "a.test")
-    notes = problems.find_notes(state, make_plan(state), MACHINE, {"web": policies})
-    assert says((each.text for each in notes if each.is_warning), expected)
+    assert says(problems.find_password_problems(web, sidecars["web"], policies, sidecars.values()), expected)

@@ -266,12 +266,21 @@ async def test_an_application_that_listens_only_on_loopback(tmp_path, labels, ex
         web, workload_of(web), attrs.evolve(CONTEXT, kernel=Kernel(tmp_path)), "", lambda: None
     )
     await captured.scan()
-    assert captured.loopback_status is None, "it is still starting"
+    assert captured.loopback is None, "it is still starting"
     captured._is_new = False
     await captured.scan()
-    status = captured.loopback_status
+    status = captured.loopback
     assert (status and (status.condition, status.ports)) == (condition and (condition, loopback))
-    assert not list(captured.find_warnings())
+    assert not list(captured.find_problems((), 2**31))
+
+
+async def test_a_wrong_port_is_an_error_only_after_the_time_for_a_start():
+    web = container("web", LABELLED | {HOST: "shop.test"}, exposed=("8000/tcp",), started_at="1970-01-01T00:01:00Z")
+    captured = CapturedContainer(web, workload_of(web), CONTEXT, "", lambda: None)
+    captured._is_new, captured._listening = False, frozenset({3000})
+    assert [len(list(captured.find_problems((), now))) for now in (89, 91)] == [0, 1]
+    captured.container = attrs.evolve(web, health="starting")
+    assert not list(captured.find_problems((), 91))
 
 
 async def test_the_sidecar_learns_the_long_polls_of_its_container():

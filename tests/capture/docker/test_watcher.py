@@ -12,6 +12,7 @@ import trio
 
 from meshd.capture.docker import watcher
 from meshd.capture.docker.containers import (
+    COMPOSE_ONE_OFF,
     COMPOSE_PROJECT,
     COMPOSE_SERVICE,
     INTERCEPTION_MODE,
@@ -27,8 +28,8 @@ from meshd.capture.docker.proxies import ProxyContext
 from meshd.capture.docker.rules import Hold, NftFeatures, chain_of, table_of
 from meshd.capture.docker.settings import DockerSettings
 from meshd.errors import ConnectionLost, DeadlineExceeded, StartError
-from meshd.protocol.messages.docker import ContainerService, EngineReport
-from meshd.protocol.messages.proxy import read, write
+from meshd.protocol.messages.docker import ContainerService, EngineReport, fit_report
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, read, write
 from tests.support.builders.containers import LABELLED, NETWORKS, container, state_of
 from tests.support.fakes import bugs
 from tests.support.fakes.docker import FakeMachine
@@ -555,12 +556,12 @@ async def test_an_untested_engine_is_a_note_because_its_user_cannot_change_that(
 async def test_a_report_fits_into_a_message_and_names_what_is_missing(engine, count, problems, has_services):
     agent = engine.create_agent()
     services = tuple(ContainerService("a" * 60, f"{each:060}") for each in range(count))
-    network = {"NetworkSettings": {"Networks": {"back": {"IPAddress": "10.0.0.2"}}}, "Labels": {}}
+    network = {"NetworkSettings": {"Networks": {"back": {"IPAddress": "10.0.0.2"}}}, "Labels": {}, "State": "running"}
     agent._state = attrs.evolve(agent._state, summaries=[network | {"Id": f"{each:040}"} for each in range(128)])
     agent._plan = attrs.evolve(agent._plan, services=services)
     agent._plan_warnings = tuple(f"{each:0400}" for each in range(problems))
     agent._update_report()
-    report = read(EngineReport, write(agent.report))
+    report = read(EngineReport, write(fit_report(agent.report, MAX_MESSAGE_SIZE)))
     assert report.services == (services if has_services else None)
     assert any("owners of hosts" in each for each in report.warnings) != has_services
     assert bool(report.warnings) == bool(problems)
@@ -587,7 +588,16 @@ async def test_a_pass_saves_the_names_and_reports_gaps(engine, autojump_clock, m
     await engine.start("web", LABELLED | {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "web"})
     await engine.start("plain", {"meshd.dev/publish": "a.test"})
     assert (saved[-1], avoided[-1]) == (agent._plan.history, {})
-    assert "plain" in str(agent.report.warnings)
+    assert "plain" in str(agent.report.errors)
+
+
+async def test_a_refused_container_is_a_fact_of_its_service_if_it_has_one(engine, autojump_clock):
+    agent = await engine.start_agent()
+    await engine.start("web", LABELLED | {PORTS: "x"})
+    await engine.start("job", LABELLED | {PORTS: "x", COMPOSE_ONE_OFF: "True"}, network_mode="host")
+    (status,) = agent.report.statuses
+    assert (status.host, [each.is_fatal for each in status.problems]) == ("web.shop.svc.cluster.local", [True])
+    assert [each.partition(": ")[0] for each in agent.report.errors] == ["job", "web"]
 
 
 async def test_a_bug_during_the_capture_counts_as_a_failure(engine, autojump_clock, monkeypatch, expected_bugs):
