@@ -53,7 +53,9 @@ class AuditWriteError(MeshdError):
 class AuditLog:
     """An open audit log file. The control plane opens and closes it. Several processes may append to the same file."""
 
-    def __init__(self, path: Path, wall_clock: Callable[[], float]) -> None:
+    def __init__(
+        self, path: Path, wall_clock: Callable[[], float], share: Callable[[bytes], object] | None = None
+    ) -> None:
         """Open the file for appending. Create it if it does not exist.
 
         Raises:
@@ -69,7 +71,7 @@ class AuditLog:
         self._incomplete = _ends_within_a_line(path)
         self._held: list[bytes] | None = None
         self._failed = False
-        self.share: Callable[[bytes], object] | None = None
+        self.share = share
         """Takes the lines of ``SHARED_EVENTS`` instead of the file, if that is lost with its pod. May raise OSError."""
 
     @contextlib.contextmanager

@@ -172,7 +172,7 @@ async def test_the_steps_after_a_theft_leave_no_stolen_secret_in_use(mesh: Mesh,
     await mesh.sleep(10)
     identity = attrs.evolve(identity, bundle_pem=components.authority.bundle.pem)
     assert (await statuses(mesh, 1, forged), await ask_as(mesh, identity)) == ([401], "refused")
-    token = components.node_agents.tokens.sign(name, ["reviews"]).token
+    token = components.ca.jwt.sign(name, ["reviews"]).token
     assert await statuses(mesh, 1, {"authorization": f"Bearer {token}"}) == [200]
     assert not (state / "local-secret").exists()
 

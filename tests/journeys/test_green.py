@@ -139,7 +139,7 @@ async def test_a_site_with_all_recipes_is_green(mesh: Mesh, tmp_path: Path) -> N
     findings = await mesh.control.program.pipeline.current_findings()
     assert [each for each in findings if each.level is not Level.INFO] == []
     assert [(each.phase, each.canary) for each in components.api_context.rollouts.rows()] == [("progressing", "v2")]
-    await components.api_context.health.update_metrics()
+    await components.check_metrics.update()
     pages = {each.name: b"".join(each.engine.deps.registry.render()).decode() for each in mesh.proxies}
     pages["control"] = b"".join(components.registry.render()).decode()
     states = [line for line in pages["control"].splitlines() if line.startswith("meshd_control_check_state")]

@@ -132,8 +132,8 @@ async def test_a_workload_token_stays_valid(mesh: Mesh, last_part: LastPart) -> 
     numbers = []
 
     async def is_valid() -> None:
-        agents = mesh.control.components.node_agents
-        token = agents.tokens.sign("spiffe://cluster.local/ns/default/sa/orders", ("reviews",)).token
+        agents = mesh.control.components.ca
+        token = agents.jwt.sign("spiffe://cluster.local/ns/default/sa/orders", ("reviews",)).token
         assert await statuses(mesh, 1, {"authorization": f"Bearer {token}"}) == [200]
         numbers.append(json.loads((await agents.published.answer(None)).body)["spiffe_sequence"])
         assert numbers == sorted(numbers)
@@ -152,7 +152,7 @@ async def test_another_domain_is_trusted_while_its_endpoint_fails(mesh: Mesh, la
             raise ConnectionLost("the endpoint is down")
         return bundles.pop()
 
-    monkeypatch.setattr("meshd.app.control.components._fetch_bundle", fetch_once)
+    monkeypatch.setattr("meshd.app.control.ca._fetch_bundle", fetch_once)
     await mesh.control.restart()
     rules = "rules: [{from: [{source: {principals: [other.example/ns/web/sa/shop]}}]}]"
     policy = app_policy("AuthorizationPolicy", "reviews", rules)
@@ -262,7 +262,7 @@ async def test_a_lost_node_agent_stays_listed(mesh: Mesh, last_part: LastPart) -
     await mesh.control.restart()
 
     async def is_listed() -> None:
-        assert [row.name for row in mesh.control.components.api_context.machines()] == ["web-1"]
+        assert [row.name for row in mesh.control.components.api_context.agents.rows()] == ["web-1"]
 
     await last_part.require_finally(is_listed)
 

@@ -61,7 +61,7 @@ async def test_it_is_an_incident_only_if_no_caller_sees_it_work(mesh: Mesh, is_c
     for _ in range(40):
         assert not is_called or await served(mesh) == {"reviews-v1"}
         await mesh.sleep(3)
-    texts = [entry.text for entry in mesh.control.components.api_context.incidents.entries()]
+    texts = [entry.text for entry in mesh.control.components.api_context.health.incidents.entries()]
     assert [text.startswith("reviews: no instance has reported") for text in texts] == [True] * (not is_called)
 
 

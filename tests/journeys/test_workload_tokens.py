@@ -32,7 +32,7 @@ async def test_the_mesh_knows_its_own_tokens(mesh: Mesh) -> None:
 
     async def call(account: str, audience: str = "payments") -> int:
         spiffe_id = f"spiffe://cluster.local/ns/default/sa/{account}"
-        token = mesh.control.components.node_agents.tokens.sign(spiffe_id, (audience,)).token
+        token = mesh.control.components.ca.jwt.sign(spiffe_id, (audience,)).token
         headers = {"authorization": f"Bearer {token}"}
         return (await mesh.call("client", "GET http://payments/", headers=headers)).status
 

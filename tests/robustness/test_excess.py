@@ -95,7 +95,7 @@ async def test_the_identities_that_a_machine_does_not_get_are_reported(mesh, mon
     for names, problems in (("abc", [True]), ("ab", [])):
         mesh.put("\n---\n".join(resource("WorkloadIdentity", name, spec) for name in names), "identities.yaml")
         await mesh.settled()
-        entries = mesh.control.components.node_agents.workloads._current("web-1").entries
+        entries = mesh.control.components.api_context.agents._current("web-1").entries
         assert [each.name for each in entries] == ["default/a", "default/b"]
         assert ["web-1" in each and "default/c" in each for each in limit_findings(mesh)] == problems
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from meshd.app.control.components import _whole_mesh
+from meshd.app.control.api import open_whole_mesh
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.federation import read_banned
 from meshd.certs.spiffe.id import SpiffeId
@@ -105,7 +105,11 @@ async def test_each_request_needs_its_documented_permission(mesh: Mesh) -> None:
 async def test_each_route_has_a_row(mesh: Mesh) -> None:
     await mesh.settled()
     context = mesh.control.components.api_context
-    api = ControlApi(context, _whole_mesh(context, mesh.control.components.identity, memory_dependencies()))
+    api = ControlApi(
+        context,
+        mesh.control.components.api.gate,
+        open_whole_mesh(context, mesh.control.components.ca.identity, memory_dependencies(), bool),
+    )
     routes = {f"{method.decode()} {path}" for method, path in api._by_path}
     assert routes == {each.partition("{")[0] for each in documented_permissions()}
 

@@ -21,15 +21,16 @@ is_recompiling = ContextVar("is_recompiling", default=False)
 class Recompilation:
     """Replaces the last step of a publisher, and checks its result."""
 
-    def __init__(self, pipeline, publisher):
-        self._pipeline, self._write = pipeline, publisher._write
+    def __init__(self, state):
+        publisher = state.publisher
+        self._state, self._write = state, publisher._write
         self._compile, self._publish, self._published = publisher._compile, publisher.publish, None
         self._documents = {}
         publisher.publish, publisher._compile, publisher._write = self.publish, self.compile, self
 
     def publish(self, mesh):
         # The compiler runs in a thread, so the pipeline may already have newer documents.
-        self._documents = {mesh: self._pipeline._components.compiler.documents}
+        self._documents = {mesh: self._state.compiler.documents}
         self._publish(mesh)
 
     def compile(self, mesh, scope):
@@ -39,7 +40,7 @@ class Recompilation:
     def __call__(self, proxy_half, shared, scope):
         joined = self._write(proxy_half, shared, scope)
         published, documents = self._compiled, self._documents.get(self._compiled)
-        if documents is None or self._pipeline._components.compiler.findings([scope]):
+        if documents is None or self._state.compiler.findings([scope]):
             return joined
         token = is_recompiling.set(True)
         try:
@@ -58,7 +59,7 @@ class Recompilation:
             mesh = Mesh.of(documents, jwks=published.jwks, home=published.home)
             self._mesh = attrs.evolve(mesh, ordered_certificates=published.ordered_certificates)
         halves = self._compiler.compile(self._mesh, scope)
-        if (access := self._pipeline._components.secret_access) is not None:
+        if (access := self._state.secret_access) is not None:
             halves = [half and access._restrict(half, self._mesh, scope) for half in halves]
         return self._compiler.write(*halves, scope)
 
@@ -70,10 +71,10 @@ def _other_parts(one, other):
 @functools.cache
 def install():
     """Check all control planes that this process starts from now on."""
-    attach = ConfigPipeline.attach
+    create = ConfigPipeline.__init__
 
-    def attach_with_check(pipeline, components, *others):
-        attach(pipeline, components, *others)
-        Recompilation(pipeline, components.publisher)
+    def create_with_check(pipeline, startup, state, *others):
+        create(pipeline, startup, state, *others)
+        Recompilation(state)
 
-    ConfigPipeline.attach = attach_with_check
+    ConfigPipeline.__init__ = create_with_check

@@ -8,29 +8,33 @@ state, one of them orders, and the others read its results from the state direct
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import attrs
 import trio
 
-from meshd.app.control.components import Components
-from meshd.app.control.settings import ControlSettings
-from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.control.ca import Ca
+from meshd.app.control.startup import Startup
+from meshd.app.control.state import OpenState
 from meshd.app.proxy.certs.acme import create_certificates
+from meshd.app.settings import AcmeSettings
 from meshd.certs.acme.records import WAITING
 from meshd.certs.acme.renewer import AutomaticCertificates
 from meshd.certs.acme.snapshot import OrderedCertificates
 from meshd.certs.acme.storage import ACME
+from meshd.certs.local.issuer import LocalCertificates
 from meshd.certs.spiffe.svid import SecretMaterial, utc_text
 from meshd.certs.x509.paths import first_expiry
 from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.secrets import acme_grants, automatic_hosts, may_have_key
 from meshd.control.autosave import save_json
+from meshd.control.publisher import Publisher
+from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import Agreement, SharedStateUnavailable
 from meshd.control.state.files import StateDirectory, UnreadableState, list_state, load_state
@@ -153,7 +157,10 @@ class GatewayCertificates:
     """The certificates of the gateways that are connected to this control plane."""
 
     certificates: AutomaticCertificates
-    components: Components
+    state: Path
+    publisher: Publisher[Any, ProxyAttributes]
+    nodes: Nodes
+    local_ca: LocalCertificates
     shared: SharedHosts
     on_change: Callable[[OrderedCertificates], None]
     _hosts: dict[ProxyAttributes, tuple[str, ...]] = attrs.field(factory=dict, init=False)
@@ -165,20 +172,23 @@ class GatewayCertificates:
     _generation: int = attrs.field(default=0, init=False)
     """The published configuration for which the owners are stored."""
 
+    def __attrs_post_init__(self) -> None:
+        self.certificates.publish = self.publish
+
     def load(self) -> None:
         """Put the stored certificates into force. This must happen before the first snapshot. Raises UnreadableState."""
         # In a directory that cannot be listed, all certificates would seem to be missing.
-        list_state(self.components.state / ACME)
+        list_state(self.state / ACME)
         self._secrets = {secret.name: secret for secret in self.certificates.stored()}
         self._owners = self._stored_owners()
         self._report()
 
     def _stored_owners(self) -> tuple[tuple[str, str], ...]:
-        return load_state(self.components.state / ACME / OWNERS_FILE, tuple[tuple[str, str], ...]) or ()
+        return load_state(self.state / ACME / OWNERS_FILE, tuple[tuple[str, str], ...]) or ()
 
     def _update_owners(self) -> None:
         """Remember who has the key of each host, so that a Gateway of another namespace cannot take it away."""
-        publisher = self.components.publisher
+        publisher = self.publisher
         if publisher.mesh is None or publisher.generation == self._generation:
             return
         # Another control plane may have seen an earlier configuration.
@@ -200,7 +210,7 @@ class GatewayCertificates:
             self._report()
         try:
             if owners != stored:
-                path = files.ensure_directory(self.components.state / ACME) / OWNERS_FILE
+                path = files.ensure_directory(self.state / ACME) / OWNERS_FILE
                 save_json(path, tuple[tuple[str, str], ...], owners)
             self._generation = publisher.generation
         except (OSError, ConfigError) as error:
@@ -219,8 +229,8 @@ class GatewayCertificates:
             certificate_nursery.start_soon(run_job, self.certificates.run)
             hosts: tuple[str, ...] = ()
             while True:
-                scopes = {node.scope for node in self.components.nodes if node.scope.kind == GATEWAY}
-                await self.components.publisher.catch_up(scopes)
+                scopes = {node.scope for node in self.nodes if node.scope.kind == GATEWAY}
+                await self.publisher.catch_up(scopes)
                 self._hosts = {scope: self._hosts_of(scope) for scope in scopes}
                 self._update_owners()
                 before, hosts = hosts, self.shared.exchange(self._allowed_hosts())
@@ -230,13 +240,19 @@ class GatewayCertificates:
                     self._report()
                 await trio.sleep(POLL_INTERVAL)
 
+    def rows(self) -> Sequence[Mapping[str, str]]:
+        return self.certificates.rows()
+
+    def retry(self, hosts: Sequence[str]) -> tuple[str, ...]:
+        return self.certificates.retry_now(hosts)
+
     def waiting_rows(self) -> list[dict[str, str]]:
         """A row for each host of a Gateway for which nothing is ordered, because no gateway could use the result."""
-        mesh = self.components.publisher.mesh
+        mesh = self.publisher.mesh
         wanted = automatic_hosts(mesh.gateways) if mesh is not None else set()
         served = {host for hosts in self._hosts.values() for host in hosts}
         rows = []
-        for host in sorted(wanted - {row["host"] for row in self.components.api_context.ordered.all_rows()}):
+        for host in sorted(wanted - {row["host"] for row in (*self.rows(), *self.local_ca.rows())}):
             row = {"host": host, "state": WAITING, **(_NO_KEY if host in served else _NO_GATEWAY)}
             if secret := self._secrets.get(f"{ACME_CERTIFICATE}{host}"):
                 row["expires"] = utc_text(first_expiry(secret.certificate_pem, self.shared.wall_clock()))
@@ -254,10 +270,10 @@ class GatewayCertificates:
         return tuple(sorted(allowed))
 
     def _hosts_of(self, scope: ProxyAttributes) -> tuple[str, ...]:
-        published = self.components.publisher.usable(scope)
+        published = self.publisher.usable(scope)
         names = (name for server in (published.servers if published else ()) for name in server.names)
         hosts = (name.removeprefix(ACME_CERTIFICATE) for name in names if name.startswith(ACME_CERTIFICATE))
-        return tuple(host for host in hosts if not self.components.local_ca.serves(host, self._secrets))
+        return tuple(host for host in hosts if not self.local_ca.serves(host, self._secrets))
 
     async def publish(self) -> None:
         """Put the changed certificates and challenges into force, and wait until the gateways have them."""
@@ -267,38 +283,34 @@ class GatewayCertificates:
                 await trio.sleep(0.1)
 
     def _serving(self) -> Iterator[Node]:
-        return (node for node in self.components.nodes if self._hosts.get(node.scope))
+        return (node for node in self.nodes if self._hosts.get(node.scope))
 
     def _is_outdated(self, node: Node) -> bool:
         """Whether a gateway does not run its newest configuration yet."""
-        published = self.components.publisher.usable(node.scope)
+        published = self.publisher.usable(node.scope)
         applied = node.status.applied if node.status is not None else ""
-        is_pending = self.components.publisher.is_pending(node.scope)
+        is_pending = self.publisher.is_pending(node.scope)
         return is_pending or (published is not None and applied != published.version)
 
 
 def open_gateway_certificates(
-    settings: ControlSettings,
-    components: Components,
-    deps: ProcessDependencies,
+    startup: Startup,
+    acme: AcmeSettings,
+    state: OpenState,
+    ca: Ca,
+    nodes: Nodes,
+    *,
     on_change: Callable[[OrderedCertificates], None],
 ) -> GatewayCertificates:
-    """Create the certificates of a control plane, and connect them with its other parts."""
-    assert settings.acme is not None
+    """Create the certificates of a control plane."""
+    settings, deps, directory, publisher = startup.settings, startup.deps, state.directory, state.publisher
     name, delay = settings.instance_name(deps.hostname), PROPAGATION_DELAY if settings.shares_state else 0.0
-    lease = StoredLease(components.state, name, components.authority.agreement, deps.wall_clock, delay)
+    lease = StoredLease(directory, name, ca.authority.agreement, deps.wall_clock, delay)
     certificates = create_certificates(
-        settings.acme,
-        components.state,
-        deps,
-        lambda: components.registry,
-        lambda: components.publisher.mesh,
-        lease=lease,
+        acme, directory, deps, lambda: startup.metrics, lambda: publisher.mesh, lease=lease
     )
-    shared = SharedHosts(components.state, name, deps.wall_clock)
-    gateways = GatewayCertificates(certificates, components, shared, on_change)
-    certificates.publish = gateways.publish
-    ordered = components.api_context.ordered
-    ordered.rows, ordered.waiting, ordered.retry = certificates.rows, gateways.waiting_rows, certificates.retry_now
-    components.required_state.load(gateways.load)
+    shared = SharedHosts(directory, name, deps.wall_clock)
+    gateways = GatewayCertificates(certificates, directory, publisher, nodes, ca.local, shared, on_change)
+    state.required.load(gateways.load)
+    startup.add_jobs(gateways.run)
     return gateways

@@ -3,37 +3,108 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import attrs
 import trio
 
+from meshd.app.control.kubernetes.tokens import TokenReviewer
 from meshd.app.control.settings import CaFiles, ControlSettings
+from meshd.app.control.startup import Startup, as_start_error
+from meshd.app.kubeconfig import read_kubeconfig
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
+from meshd.app.settings import has_private_acme
 from meshd.certs.authority import Lifetimes
+from meshd.certs.local.issuer import LOCAL_CA, LocalCertificates
+from meshd.certs.spiffe.bundle import MAX_BUNDLE_SIZE
+from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.tls.clients import client_context
 from meshd.certs.x509.ca_keys import CaMaterial
 from meshd.certs.x509.crypto import describe
+from meshd.certs.x509.roots import split_pem
+from meshd.control import discovery
+from meshd.control.audit import AuditLog
+from meshd.control.ca.attestation import AttestationMethods, NodeAttestation, NodeTokenReview
 from meshd.control.ca.authority import Authority, RevocationLists, open_authority
-from meshd.control.ca.issuer import Issuer
+from meshd.control.ca.bundle import BundleEndpoint
+from meshd.control.ca.federation import Endpoint, FederatedDomains
+from meshd.control.ca.issuer import ControlIdentity, Issuer
+from meshd.control.ca.jwt import JWT_DIRECTORY, JwtAuthority
 from meshd.control.ca.signing.roots import OwnCa, Roots
 from meshd.control.ca.signing.rotation import Reports, RotationSteps
 from meshd.control.ca.signing.source import Source
 from meshd.control.ca.signing.upstream import PROBE_LIMITS, Renewal, UpstreamCa, Vault
 from meshd.control.ca.signing.vault import VaultSettings
+from meshd.control.ca.tokens import TokenStore
+from meshd.control.state.check import explain_unreadable
+from meshd.control.subscribers import Subscribers
 from meshd.disk.files import ensure_directory, stamp
 from meshd.errors import ConfigError, IdentityError
+from meshd.net.clients.http import ServiceClient
+from meshd.net.clients.service import Limits, Service, Trust
 from meshd.net.owners import run_job
 from meshd.telemetry.metrics.prometheus import Registry
 from meshd.telemetry.metrics.revocations import RevocationListMetrics
+
+if TYPE_CHECKING:
+    from meshd.control.replicas.transactions import Replica
 
 logger = logging.getLogger(__name__)
 
 REVOCATIONS = "ca-crl.pem"
 """Istio's name for the file, next to the CA's certificate."""
+
+
+@attrs.frozen(eq=False)
+class Ca:
+    """The certificate authority, the roots of others, and the parts that decide who gets a certificate."""
+
+    authority: Authority
+    identity: ControlIdentity
+    """The certificate of the control plane itself."""
+    secret: str = attrs.field(repr=False)
+    """The join secret of this user's own proxies on this machine."""
+    tokens: TokenStore
+    issuer: Issuer
+    jwt: JwtAuthority
+    joining: NodeAttestation
+    published: BundleEndpoint
+    local: LocalCertificates
+    domains: FederatedDomains
+    on_trust: Subscribers[[]]
+    """Called when the signing root, the trusted roots or the bans change."""
+    on_root_removed: Subscribers[[]] = attrs.field(factory=Subscribers, init=False)
+
+
+@as_start_error()
+def open_ca(startup: Startup, audit: AuditLog, replica: Replica | None) -> Ca:
+    """Open the CA of the state directory. Raises StartError."""
+    settings, deps = startup.settings, startup.deps
+    state, clock = settings.state_directory, deps.wall_clock
+    with explain_unreadable(state):
+        authority = open_signing_authority(settings, state, clock, replica)
+        authority.check_complete()
+    on_trust: Subscribers[[]] = Subscribers()
+    domains = _open_domains(settings, deps, authority, on_trust)
+    if (trust := domains.stored_trust()) is not None:
+        authority.set_federated_trust(trust, is_saved=True)
+    identity = ControlIdentity(authority, clock, deps.rng)
+    identity.renew()
+    secret, tokens = discovery.ensure_secret(state), TokenStore(state / "tokens", clock)
+    issuer = Issuer(authority, tokens, audit, local_secret=secret)
+    jwt = JwtAuthority(state / JWT_DIRECTORY, settings.trust_domain, clock)
+    methods = _attestation_methods(settings, deps)
+    joining = NodeAttestation(issuer, tokens, audit, clock, methods, agreement=authority.agreement)
+    published = BundleEndpoint(state / "published-bundle.json", authority, jwt, clock)
+    local = LocalCertificates(settings.local_ca or state / LOCAL_CA, clock, has_private_acme(settings.acme))
+    _register_metrics(startup.metrics, authority, issuer)
+    startup.add_jobs(identity.run, domains.run)
+    return Ca(authority, identity, secret, tokens, issuer, jwt, joining, published, local, domains, on_trust)
 
 
 @attrs.frozen
@@ -77,7 +148,9 @@ def read_flag_pem(path: Path, flag: str) -> str:
         ) from error
 
 
-def open_signing_authority(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> Authority:
+def open_signing_authority(
+    settings: ControlSettings, state: Path, wall_clock: Callable[[], float], replica: Replica | None = None
+) -> Authority:
     """The CA of a state directory, with the settings of the control plane.
 
     Raises:
@@ -107,6 +180,8 @@ def open_signing_authority(settings: ControlSettings, state: Path, wall_clock: C
         lifetimes=Lifetimes(default=settings.certificate_ttl),
         lists=lists,
         abandoned=settings.abandon_root,
+        agreement=replica,
+        unwritten_bans=dict if replica is None else replica.copy.folder.unwritten_bans,
     )
 
 
@@ -148,7 +223,7 @@ class Upstream:
             upstream_nursery.start_soon(run_job, self._vault.run)
 
 
-def register_ca_metrics(registry: Registry, authority: Authority, issuer: Issuer) -> None:
+def _register_metrics(registry: Registry, authority: Authority, issuer: Issuer) -> None:
     """The metrics have Istio's names, because dashboards and alerts use them."""
 
     def follow(name: str, text: str, value: Callable[[], float]) -> None:
@@ -182,3 +257,59 @@ def rotation_steps(state: Path, trust_domain: str, wall_clock: Callable[[], floa
     return RotationSteps(
         OwnCa(state, trust_domain, wall_clock), Roots(state, wall_clock), Reports(state, wall_clock, name)
     )
+
+
+def _attestation_methods(settings: ControlSettings, deps: ProcessDependencies) -> AttestationMethods:
+    """The accepted proofs of a machine's identity."""
+    roots = _read_node_ca(settings.node_ca) if settings.node_ca is not None else ""
+    path = settings.node_kubernetes
+    return AttestationMethods(roots, _node_reviewer(path, settings.node_accounts, deps) if path is not None else None)
+
+
+def _node_reviewer(path: Path, accounts: Iterable[str], deps: ProcessDependencies) -> NodeTokenReview:
+    try:
+        access = read_kubeconfig(path.read_text("utf-8", "replace"), path.absolute().parent)
+    except OSError as error:
+        raise ConfigError(f"--node-kubernetes {path} cannot be read: {error.strerror}") from error
+    except ConfigError as error:
+        raise ConfigError(f"--node-kubernetes {path}: {error}") from error
+    return TokenReviewer(access, frozenset(accounts), client_context(deps))
+
+
+def _read_node_ca(path: Path) -> str:
+    try:
+        roots = read_pem(path)
+        split_pem(roots)
+    except OSError as error:
+        raise ConfigError(f"--node-ca {path} cannot be read: {error.strerror}") from error
+    except IdentityError as error:
+        raise ConfigError(f"--node-ca {path}: {error}") from error
+    return roots
+
+
+def _open_domains(
+    settings: ControlSettings, deps: ProcessDependencies, authority: Authority, on_change: Callable[[], None]
+) -> FederatedDomains:
+    """Other trust domains: the control plane gets their trust bundles by HTTPS, and sends them to all proxies."""
+
+    def update(others: FederatedTrust) -> None:
+        if authority.set_federated_trust(others):
+            on_change()
+
+    endpoint_ids = dict(settings.endpoint_ids)
+    return FederatedDomains(
+        authority.state / "domains", authority.trust_domain, endpoint_ids, partial(_fetch_bundle, deps), update
+    )
+
+
+async def _fetch_bundle(deps: ProcessDependencies, endpoint: Endpoint) -> bytes:
+    trust = Trust(endpoint.roots or None, spiffe_id=endpoint.spiffe_id)
+    service = Service(
+        f"the bundle endpoint {endpoint.url}",
+        endpoint.url,
+        trust=trust,
+        limits=Limits(body=MAX_BUNDLE_SIZE),
+        external=True,
+    )
+    with closing(ServiceClient(service, client_context(deps))) as client:
+        return (await client.request("GET")).body

@@ -64,6 +64,10 @@ class ContainedCompiler:
     def _reset(self) -> None:
         self._whole, self._partial = IncrementalCompiler(), _PartialCompiler()
 
+    def follow(self, documents: Documents) -> None:
+        """Note the documents of the mesh that is published next."""
+        self.documents = documents
+
     def findings(self, scopes: Iterable[ProxyAttributes]) -> tuple[Finding, ...]:
         """The rejected resources, if one of these proxies runs without them."""
         is_affected = self._affected and any((each.namespace, each.kind) in self._affected for each in scopes)

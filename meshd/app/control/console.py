@@ -5,46 +5,38 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
 from meshd.analysis.analyzers.registry import CODES
 from meshd.analysis.sites.view import KINDS, sites_view
-from meshd.control.api.context import ApiContext
+from meshd.control.api.context import ApiContext, ExplanationSource, ListNodes
 from meshd.control.api.requests import Refusal
 from meshd.control.api.server import ControlApi
 from meshd.control.store.plan import ChangeNotPossible
 from meshd.protocol.messages.operator import ObjectRow, ObjectsRequest
 
-if TYPE_CHECKING:
-    from meshd.app.control.explain import Explainer
-
 Query = Mapping[str, str]
 
 
-def console_handlers(
-    context: ApiContext, api: ControlApi, explainer: Callable[[], Explainer]
-) -> Mapping[str, Callable[[Query], Awaitable[bytes]]]:
-    """The handlers by path. ``explainer`` may raise Refusal."""
+def console_handlers(context: ApiContext, api: ControlApi) -> Mapping[str, Callable[[Query], Awaitable[bytes]]]:
+    """The handlers by path."""
     return {
-        "/debug/service": partial(describe_service, explainer),
+        "/debug/service": partial(describe_service, context.explanations, api.list_nodes),
         "/debug/sites": partial(list_sites, context, api),
         "/debug/advice": finding_help,
     }
 
 
-async def describe_service(explainer: Callable[[], Explainer], query: Query) -> bytes:
+async def describe_service(explanations: ExplanationSource, list_nodes: ListNodes, query: Query) -> bytes:
     """The configuration of one service or gateway."""
     host = query.get("host", "")
     if not host:
         raise Refusal(400, "bad_request", "which service?", hint="add ?host=reviews.default.svc.cluster.local")
-    return await explainer().describe_service(host, query.get("namespace", ""))
+    return await explanations.describe_service(host, query.get("namespace", ""), list_nodes)
 
 
 async def list_sites(context: ApiContext, api: ControlApi, _: Query) -> bytes:
     """The published sites, from the same resources that ``meshd publish`` asks for."""
     changes = api.operator_handlers.changes
-    if changes is None:
-        raise Refusal(404, "not_found", "this control plane does not list its resources")
     resources: list[ObjectRow] = []
     try:
         for kind in KINDS:

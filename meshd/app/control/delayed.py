@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import attrs
 import trio
@@ -12,13 +12,14 @@ import trio
 from meshd.analysis.analyzers.delayed import DelayedAnalysis, FindingAges, without_repetitions
 from meshd.analysis.analyzers.meshd.protections import without_explained
 from meshd.app.control.changes import BackgroundAnalysis
-from meshd.app.control.components import Components
 from meshd.app.control.protections import ProtectionFindings
 from meshd.app.findings import FindingLog
 from meshd.config.model.findings import Finding
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
+from meshd.control.publisher import Publisher
 from meshd.control.registry.pods import is_injected
+from meshd.control.registry.proxies import Nodes
 from meshd.control.sources import tombstones
 from meshd.control.sources.sidecars import workloads
 from meshd.net.abc import Work
@@ -32,7 +33,8 @@ PAUSE_FACTOR: Final = 30
 class DelayedFindings:
     """The findings of ``DelayedAnalysis`` whose grace period is over, and those about protections."""
 
-    _components: Components
+    _publisher: Publisher[Any, ProxyAttributes]
+    _nodes: Nodes
     _background: BackgroundAnalysis
     _work: Work
     _protections: ProtectionFindings
@@ -70,13 +72,11 @@ class DelayedFindings:
 
     async def _update(self) -> None:
         async with self._lock:
-            documents, mesh = self._background.merged.documents, self._components.publisher.mesh
+            documents, mesh = self._background.merged.documents, self._publisher.mesh
             if mesh is None:
                 return
             # A Pod describes an injected proxy.
-            proxies = frozenset(
-                node.scope for node in self._components.nodes.local_and_remote if not is_injected(node.workload)
-            )
+            proxies = frozenset(node.scope for node in self._nodes.local_and_remote if not is_injected(node.workload))
             if documents is not self._documents or proxies != self._proxies:
                 # After a cancellation, the thread may still use the analysis.
                 analysis, self._analysis = self._analysis or DelayedAnalysis(), None

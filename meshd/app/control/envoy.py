@@ -6,13 +6,15 @@ Both functions run in a thread. Only a mesh with such proxies loads the translat
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
-from meshd.app.control.components import Components
 from meshd.config.model.findings import NOT_ANALYZED, Finding
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
+from meshd.control.publisher import Publisher
+from meshd.control.registry.proxies import Nodes
 from meshd.net.owners import Contained, Owner
 from meshd.units import SECONDS
 
@@ -29,15 +31,16 @@ root namespace count then."""
 class EnvoyWarnings:
     """The warnings of one control plane."""
 
-    _components: Components
+    _publisher: Publisher[Any, ProxyAttributes]
+    _nodes: Nodes
     _clock: Callable[[], float]
 
     def of_change(
         self, before: tuple[Document, ...], after: tuple[Document, ...], time_limit: float = CHANGE_TIME_LIMIT
     ) -> tuple[Finding, ...]:
         """The warnings for an operator's change."""
-        mesh = self._components.publisher.mesh
-        proxies = [node.scope for node in self._components.nodes.local_and_remote if node.scope.envoy]
+        mesh = self._publisher.mesh
+        proxies = [node.scope for node in self._nodes.local_and_remote if node.scope.envoy]
         if mesh is None or not proxies:
             return ()
         from meshd.app.envoy.preview import findings_of_change
@@ -50,7 +53,7 @@ class EnvoyWarnings:
 
     def of_admission(self, document: Document, cluster: tuple[Document, ...]) -> list[Finding]:
         """The warnings for one resource. kubectl shows only the message, so that names any other resource."""
-        mesh = self._components.publisher.mesh
+        mesh = self._publisher.mesh
         if mesh is not None and len(cluster) > MAX_ADMISSION_DOCUMENTS:
             namespaces = {"", document.namespace, mesh.root_namespace}
             cluster = tuple(other for other in cluster if other.namespace in namespaces)

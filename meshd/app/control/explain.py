@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import Any
@@ -24,19 +24,23 @@ from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.masks import masked_explanation, secret_headers
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_rows, explanation_text
-from meshd.app.control.components import Components
+from meshd.app.control.pipeline import ConfigPipeline
+from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
+from meshd.control.api.context import ListNodes
 from meshd.control.api.requests import Refusal
+from meshd.control.ca.authority import Authority
 from meshd.control.graph.activity import ServiceActivity
+from meshd.control.health.incidents.platforms import PlatformWatch
+from meshd.control.registry.proxies import Nodes
 from meshd.errors import ConfigError, MeshdError
 from meshd.grouping import grouped
 from meshd.net.abc import Work
 from meshd.net.owners import Owner, report_bug
 from meshd.protocol.messages.operator import InstanceTraffic
-from meshd.protocol.messages.proxy import NodeStatus
 from meshd.text import parse_json
 
 logger = logging.getLogger(__name__)
@@ -64,10 +68,6 @@ def _contain_bugs() -> Iterator[None]:
         ) from error
 
 
-async def _no_nodes() -> tuple[NodeStatus, ...]:
-    return ()
-
-
 @attrs.define(eq=False)
 class Explainer:
     """Answers one request at a time, and keeps the compiled results for the current resources."""
@@ -85,8 +85,6 @@ class Explainer:
     mesh: Callable[[], Mesh | None] = lambda: None
     """The mesh that the control plane created from the current resources; None if it has to be created."""
     budget: float = TIME_BUDGET
-    nodes: Callable[[], Awaitable[tuple[NodeStatus, ...]]] = _no_nodes
-    """The proxies of all control planes in the format of ``proxy-status``."""
     clock: Callable[[], float] = float
     """Seconds, for time limits in a thread."""
     instances: Callable[[Description], tuple[InstanceTraffic, ...]] = lambda _description: ()
@@ -100,7 +98,7 @@ class Explainer:
     _evaluation_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     """For the current evaluation of recorded calls."""
 
-    async def answer(self, body: bytes) -> bytes:
+    async def answer(self, body: bytes, list_nodes: ListNodes) -> bytes:
         """Answer a request's body.
 
         Raises:
@@ -115,19 +113,21 @@ class Explainer:
             return await self._explain_calls(_read_calls(request))
         subject = _read_subject(request)
         async with self._configuration() as config:
-            description = await self.work(partial(describe, config, *subject, self.findings(), await self.nodes()))
+            description = await self.work(
+                partial(describe, config, *subject, self.findings(), (await list_nodes()).nodes)
+            )
         surprises = (*self.faults(description.name), *description.surprises)
         description = attrs.evolve(description, instances=self.instances(description), surprises=surprises)
         return json.dumps(description.to_json()).encode()
 
-    async def describe_service(self, host: str, namespace: str) -> bytes:
+    async def describe_service(self, host: str, namespace: str, list_nodes: ListNodes) -> bytes:
         """A service in the format of ``analysis/describe/service.py``.
 
         Raises:
             Refusal: there is no such service.
         """
         async with self._configuration() as config:
-            view = await self.work(partial(service_view, config, host, namespace, await self.nodes()))
+            view = await self.work(partial(service_view, config, host, namespace, (await list_nodes()).nodes))
             if view is None:
                 raise Refusal(404, "no_service", f"no resource or proxy belongs to a service named {host[:253]!r}")
             return json.dumps(attrs.asdict(view)).encode()
@@ -183,46 +183,44 @@ class Explainer:
 
 
 def create_explainer(
-    components: Components,
-    documents: Callable[[], tuple[Document, ...]],
-    findings: Callable[[], tuple[Finding, ...]],
-    work: Work,
-    clock: Callable[[], float],
+    deps: ProcessDependencies,
+    pipeline: ConfigPipeline,
+    mesh: Callable[[], Mesh | None],
+    authority: Authority,
+    nodes: Nodes,
+    *,
+    activity: ServiceActivity,
+    platforms: PlatformWatch,
 ) -> Explainer:
     """An explainer with the proxies of a control plane and their reports."""
 
     def ejecting_proxies() -> tuple[RunningProxy, ...]:
         now = trio.current_time()
-        ejected = ((node, node.ejected(now)) for node in components.nodes.local_and_remote)
+        ejected = ((node, node.ejected(now)) for node in nodes.local_and_remote)
         return tuple(RunningProxy(node.full_name, node.scope, ejections) for node, ejections in ejected if ejections)
 
     def aliases() -> dict[ProxyAttributes, tuple[str, ...]]:
-        nodes = components.nodes.local_and_remote
-        names = ((node.scope, name) for node in nodes for name in (node.key.name, node.workload.registration.service))
+        names = (
+            (node.scope, name)
+            for node in nodes.local_and_remote
+            for name in (node.key.name, node.workload.registration.service)
+        )
         return {scope: tuple(each) for scope, each in grouped(names).items()}
 
-    async def all_nodes() -> tuple[NodeStatus, ...]:
-        return (await components.api.list_nodes()).nodes
-
-    authority, activity = components.authority, components.api_context.activity
-    incidents = components.api_context.incidents
-    assert activity is not None
-    assert incidents is not None
     return Explainer(
-        documents,
-        work,
-        lambda: tuple(node.scope for node in components.nodes.local_and_remote),
+        lambda: pipeline.documents,
+        deps.work,
+        lambda: tuple(node.scope for node in nodes.local_and_remote),
         ejecting_proxies,
         authority.trust_domain,
         authority.bans.identities,
-        findings,
-        lambda: components.publisher.mesh,
-        nodes=all_nodes,
-        clock=clock,
+        lambda: pipeline.findings,
+        mesh,
+        clock=deps.wall_clock,
         instances=partial(_instances_of, activity),
-        faults=incidents.platforms.describe_faults,
+        faults=platforms.describe_faults,
         aliases=aliases,
-        former_proxies=lambda: dict(components.nodes.former.values()),
+        former_proxies=lambda: dict(nodes.former.values()),
     )
 
 

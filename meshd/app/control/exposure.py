@@ -6,23 +6,27 @@ The node agent reports the published ports of containers (``capture/docker/probl
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 from meshd.analysis.protections.exposure import admits_anybody, protected_endpoints
-from meshd.config.model.proxy import GATEWAY
-from meshd.control.api.context import ApiContext
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.control.health.lines import report
+from meshd.control.publisher import Publisher
+from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node
 from meshd.net.address import is_loopback
 from meshd.protocol.messages.health import PROXIES, WARNING, Line
 from meshd.protocol.snapshot.root import Snapshot
 
 
-def check_exposure(context: ApiContext, nodes: Sequence[Node]) -> Iterator[Line]:
+def check_exposure(
+    publisher: Publisher[Any, ProxyAttributes], registry: Nodes, nodes: Sequence[Node]
+) -> Iterator[Line]:
     """Check these sidecars against the gateways of all control planes."""
-    gateways = {node.scope: node for node in context.nodes.local_and_remote if node.scope.kind == GATEWAY}
+    gateways = {node.scope: node for node in registry.local_and_remote if node.scope.kind == GATEWAY}
     by_host: dict[str, set[tuple[int, str, str]]] = {}
     for gateway in gateways.values():
-        for (host, port), paths in protected_endpoints(_halves(context, gateway)).items():
+        for (host, port), paths in protected_endpoints(_halves(publisher, gateway)).items():
             by_host.setdefault(host, set()).update((port, path, name) for path, name in paths.items())
     sidecars, applications = set(), set()
     for node in nodes:
@@ -35,7 +39,7 @@ def check_exposure(context: ApiContext, nodes: Sequence[Node]) -> Iterator[Line]
             if registration.app_port and port != registration.inbound_port:
                 continue
             if is_reachable and admits_anybody(
-                _halves(context, node), registration.app_port or port, path, reads=node.scope.reads
+                _halves(publisher, node), registration.app_port or port, path, reads=node.scope.reads
             ):
                 sidecars.add(f"{node.full_name}: port {port} bypasses {name}")
             if node.has_open_application:
@@ -47,6 +51,6 @@ def check_exposure(context: ApiContext, nodes: Sequence[Node]) -> Iterator[Line]
     yield from report(PROXIES, WARNING, f"{text} their application listens on the network", sorted(applications), hint)
 
 
-def _halves(context: ApiContext, node: Node) -> tuple[Snapshot, ...]:
-    published = context.publisher.usable(node.scope)
+def _halves(publisher: Publisher[Any, ProxyAttributes], node: Node) -> tuple[Snapshot, ...]:
+    published = publisher.usable(node.scope)
     return () if published is None else published.halves

@@ -7,12 +7,15 @@ scripts and curl. meshd's own commands use the local descriptor, which works for
 from __future__ import annotations
 
 import logging
+import os
 from contextlib import suppress
 from pathlib import Path
 
 import attrs
 import trio
 
+from meshd.app.control.ca import Ca
+from meshd.app.control.startup import Ports, Startup
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.control import discovery
 from meshd.control.api.listener import ApiListener
@@ -90,6 +93,18 @@ class ControlPlaneDescriptor:
         """Remove the descriptor, if it belongs to this control plane."""
         if self._written is not None:
             discovery.remove(self.directory, self._written)
+
+
+def advertise(startup: Startup, ca: Ca, ports: Ports) -> None:
+    """Tell this user's proxies where the control plane is, until it ends."""
+    if startup.settings.advertise_locally:
+        state, directory = ca.authority.state, discovery.runtime_directory(os.environ)
+        addresses = ports.api.address, ports.console_address
+        descriptor = ControlPlaneDescriptor(ca.authority, ca.secret, *addresses, state, directory)
+        descriptor.publish()
+        ca.on_trust.add(descriptor.publish)
+        startup.cleanup.callback(descriptor.remove)
+        startup.add_jobs(descriptor.retry)
 
 
 async def serve_owner(deps: ProcessDependencies, handler: Handler, state: Path) -> None:

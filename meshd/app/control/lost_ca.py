@@ -9,9 +9,9 @@ from typing import Final
 
 import trio
 
-from meshd.app.control.health import open_etcd_roster
 from meshd.app.control.kubernetes.store import own_cluster, server_for_url
 from meshd.app.control.kubernetes.webhooks import CONFIGURATION
+from meshd.app.control.peers import open_etcd_roster
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import etcd_of, is_etcd
 from meshd.app.process.runtime import ProcessDependencies

@@ -11,28 +11,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import Any
 
 import attrs
 import trio
 
 from meshd.analysis.analyzers.differences import ProxyDifferences, reported_findings
 from meshd.analysis.analyzers.suppression import suppressions_from_annotations, without_suppressed_findings
+from meshd.app.control.ca import Ca
 from meshd.app.control.changes import (
     BackgroundAnalysis,
     only_new_addresses,
 )
-from meshd.app.control.components import Components
 from meshd.app.control.delayed import DelayedFindings
 from meshd.app.control.envoy import EnvoyWarnings
-from meshd.app.control.kubernetes.intents import assess
-from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics
+from meshd.app.control.kubernetes.remotes import SourceMetrics, Sources
+from meshd.app.control.kubernetes.store import open_remote_clusters
 from meshd.app.control.mesh_flags import FlagSettings
 from meshd.app.control.protections import ProtectionFindings
+from meshd.app.control.proxies import ProxyRegistry
 from meshd.app.control.settings import ControlSettings
-from meshd.app.control.stores import OpenStore
+from meshd.app.control.startup import Startup, Task
+from meshd.app.control.state import OpenState
 from meshd.app.findings import FindingLog, error_lines, without_applied_trust_domain
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.acme.snapshot import OrderedCertificates
@@ -48,12 +49,10 @@ from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.model.secrets import automatic_hosts
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
-from meshd.control.kubernetes.rollouts import RolloutReporter
+from meshd.control.audit import AuditLog
 from meshd.control.registry.proxies import REGISTRATIONS, ProxySource
 from meshd.control.registry.status import deviation_findings, duplicate_name_findings, named_problems, problem_findings
-from meshd.control.releases.rollouts import Rollouts
 from meshd.control.sources.files import wait_until
-from meshd.control.sources.kubernetes.client import ApiServer
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.sidecars import workloads
 from meshd.control.sources.sidecars.merge import SidecarMergeCache
@@ -77,115 +76,95 @@ ANALYSIS_TIMEOUT = 15.0
 READ_ONLY = "the store of this control plane is read-only for operators"
 
 
-@attrs.define(eq=False)
 class ConfigPipeline:
-    """Reads the sources, and publishes their resources.
+    """Reads the sources, and publishes their resources. ``on_loaded`` is called after the first analysis."""
 
-    The components of the control plane call it, and it calls them. So it is created first, and gets them by ``attach``.
-    """
-
-    store: OpenStore
-    registries: tuple[Source, ...]
-    remotes: RemoteClusters
-    on_loaded: Callable[[], None]
-    """Called after the first analysis."""
-    flags: FlagSettings = attrs.field(factory=FlagSettings)
-    published: trio.Event = attrs.field(factory=trio.Event, init=False)
-    """Set when there is a configuration."""
-    mesh_builder: MeshBuilder = attrs.field(factory=MeshBuilder, init=False)
-    _quarantine: Quarantine = attrs.field(factory=lambda: Quarantine(report_resource_bug), init=False)
-    """The resources from which no mesh can be built."""
-    _merged: MergeResult = attrs.field(factory=MergeResult, init=False)
-    """The resources as the sources have published them."""
-    _declared: MergeResult = attrs.field(factory=MergeResult, init=False)
-    """The same, with the merged registrations of sidecars. ``_analysis`` also has the remembered services."""
-    _configuration: Sequence[Document] = attrs.field(default=(), init=False)
-    _source_findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
-    _unsuppressed: tuple[Finding, ...] = attrs.field(default=(), init=False)
-    """The findings of the sources, without those that annotations suppress."""
-    _ordered_certificates: OrderedCertificates | None = attrs.field(default=None, init=False)
-    _automatic_hosts: tuple[object, Collection[str]] = attrs.field(default=(None, ()), init=False)
-    """The Gateways of the last mesh, and their hosts without a certificate."""
-    _read_version: StoreVersion = attrs.field(factory=StoreVersion, init=False)
-    """The version of the store's last set."""
-    _published_version: str = attrs.field(default="", init=False)
-    _stale_reason: str = attrs.field(default="", init=False)
-    _deployment_findings: Callable[[], tuple[Finding, ...]] = attrs.field(default=tuple, init=False)
-    # ``attach`` sets the other fields.
-    supervisor: Supervisor = attrs.field(init=False)
-    store_copy: Copy = attrs.field(init=False)
-    delayed: DelayedFindings = attrs.field(init=False)
-    _rollouts: Rollouts = attrs.field(init=False)
-    _components: Components = attrs.field(init=False)
-    _merger: SourceMerger = attrs.field(init=False)
-    _sidecar_cache: SidecarMergeCache = attrs.field(init=False)
-    _analysis: BackgroundAnalysis = attrs.field(init=False)
-    _protections: ProtectionFindings = attrs.field(init=False)
-    _envoy_warnings: EnvoyWarnings = attrs.field(init=False)
-    _trust_changed: trio.Event = attrs.field(factory=trio.Event, init=False)
-
-    def attach(self, components: Components, rollouts: Rollouts, deps: ProcessDependencies) -> None:
-        """Connect the sources with the components, which have loaded their files."""
-        self._components, self._rollouts = components, rollouts
-        components.on_trust.append(self._on_trust_changed)
-        self._sidecar_cache = SidecarMergeCache(components.services.sidecars)
-        self._analysis = BackgroundAnalysis(self._delivery_time, self.on_loaded)
-        self._envoy_warnings = EnvoyWarnings(components, deps.wall_clock)
-        self._protections = ProtectionFindings(components, self._analysis, deps.work)
-        self.delayed = DelayedFindings(components, self._analysis, deps.work, self._protections)
-        self.store.changes.history.pause = self._delivery_time
-        store, others = self.store.source, (*self.registries, ProxySource(components.nodes))
-        # The store has the security policies, so nothing is published without it.
-        self._merger = SourceMerger(self._on_sources, required=(store.name,), expected=[each.name for each in others])
-        self.supervisor = Supervisor((store, *others), self._accept, wall_clock=deps.wall_clock, rng=deps.rng)
+    def __init__(
+        self, startup: Startup, state: OpenState, ca: Ca, registry: ProxyRegistry, on_loaded: Callable[[], None]
+    ) -> None:
+        settings, deps = startup.settings, startup.deps
+        self.store, self._required = state.store, state.required
+        self._compiler, self._publisher = state.compiler, state.publisher
+        self._authority, self._jwt, self._domains, self._local_ca = ca.authority, ca.jwt, ca.domains, ca.local
+        self._nodes, self._services, self._agents = registry.nodes, registry.services, registry.agents
+        self.flags = FlagSettings(
+            settings.ambient_on_sidecars,
+            settings.ingress_nginx_class,
+            settings.webhook_service.namespace,
+            settings.ingress_nginx_internal_class,
+        )
+        self.status_writers: list[Callable[[Sequence[Document]], Sequence[Document]]] = []
+        """Later parts add their decisions to the resources before each mesh is built."""
+        self.deployment_findings: list[Callable[[], tuple[Finding, ...]]] = []
+        """They also add their findings about the Deployments of a cluster."""
+        self.published = trio.Event()
+        """Set when there is a configuration."""
+        self.mesh_builder = MeshBuilder()
+        self._quarantine = Quarantine(report_resource_bug)
+        """The resources from which no mesh can be built."""
+        self._merged = MergeResult()
+        """The resources as the sources have published them."""
+        self._declared = MergeResult()
+        """The same, with the merged registrations of sidecars. ``_analysis`` also has the remembered services."""
+        self._configuration: Sequence[Document] = ()
+        self._source_findings: tuple[Finding, ...] = ()
+        self._unsuppressed: tuple[Finding, ...] = ()
+        """The findings of the sources, without those that annotations suppress."""
+        self._ordered_certificates: OrderedCertificates | None = None
+        self._automatic_hosts: tuple[object, Collection[str]] = None, ()
+        """The Gateways of the last mesh, and their hosts without a certificate."""
+        self._read_version = StoreVersion()
+        """The version of the store's last set."""
+        self._published_version = self._stale_reason = ""
+        self._trust_changed = trio.Event()
+        self._sidecar_cache = SidecarMergeCache(self._services.sidecars)
+        self._analysis = BackgroundAnalysis(self._delivery_time, on_loaded)
+        self._envoy_warnings = EnvoyWarnings(self._publisher, self._nodes, deps.wall_clock)
+        self._protections = ProtectionFindings(self._publisher, self._nodes, self._analysis, deps.work)
+        self.delayed = DelayedFindings(self._publisher, self._nodes, self._analysis, deps.work, self._protections)
+        sources = self._open_sources(startup, (*state.registries, ProxySource(self._nodes)))
+        self._merger, self.supervisor = sources.merger, sources.supervisor
+        self.remotes = open_remote_clusters(settings, deps, sources)
         self.store_copy = Copy(
             lambda: self._published_version, self._catch_up, self._store_problem, deps.wall_clock, self.store.seen
         )
-        metrics = SourceMetrics(components.registry, self.supervisor)
+        self.changer = self._create_changer(settings, state.audit, deps.work)
+        ca.on_trust.add(self._on_trust_changed)
+        self._services.on_forgotten.add(self._on_forgotten)
         deps.reload_checks.append(self._check_reload)
-        self.remotes.serve(store.name, self._merger, self.supervisor, metrics)
+        startup.add_jobs(*self._jobs(deps))
 
-    def tasks(self, deps: ProcessDependencies) -> tuple[Callable[[], Awaitable[None]], ...]:
-        """The tasks that run while the control plane serves."""
-        return (
-            self.supervisor.run,
-            self._merge_sources,
-            partial(self._components.publisher.run, deps.work),
-            self.store.changes.history.run,
-            partial(self._analysis.run, deps.work, self.remotes.is_relevant, deps.wall_clock),
-            self.delayed.run,
-            self._watch_proxies,
-            self._watch_keys,
-            self._rollouts.run,
-            self._run_local_ca,
-        )
+    def _open_sources(self, startup: Startup, others: Sequence[Source]) -> Sources:
+        store, deps = self.store.source, startup.deps
+        # The store has the security policies, so nothing is published without it.
+        merger = SourceMerger(self._on_sources, required=(store.name,), expected=[each.name for each in others])
+        supervisor = Supervisor((store, *others), self._accept, wall_clock=deps.wall_clock, rng=deps.rng)
+        return Sources(store.name, merger, supervisor, SourceMetrics(startup.metrics, supervisor))
 
-    async def report_rollouts(self, server: ApiServer, wall_clock: Callable[[], float]) -> None:
-        """Show the state of Rollouts in the cluster that is the store, until cancelled."""
+    def _jobs(self, deps: ProcessDependencies) -> Iterator[Task]:
+        yield from (self.supervisor.run, self._merge_sources, self.delayed.run)
+        yield from (self._watch_proxies, self._watch_keys, self._run_local_ca)
+        yield partial(self.store.changes.history.run, self._delivery_time)
+        yield partial(self._analysis.run, deps.work, self.remotes.is_relevant, deps.wall_clock)
+
+    async def after_publishing(self, job: Task) -> None:
+        """Run a job once there is a configuration."""
         await self.published.wait()
-        rollouts = self._rollouts
-        reporter = RolloutReporter(
-            server,
-            rollouts.summaries,
-            rollouts.may_decide,
-            assess,
-            rollouts.set_intents,
-            wall_clock,
-            self.cross_findings,
-        )
-        self._deployment_findings = reporter.findings
-        await reporter.run()
+        await job()
 
     def rollout_findings(self) -> tuple[Finding, ...]:
         """The findings that the status of a Rollout may show."""
-        return (*self.cross_findings(), *self._deployment_findings())
+        return (*self.cross_findings(), *self._of_deployments())
+
+    def _of_deployments(self) -> tuple[Finding, ...]:
+        return tuple(finding for find in self.deployment_findings for finding in find())
 
     def cross_findings(self) -> tuple[Finding, ...]:
         """The results of the last analysis of all resources."""
         return self._analysis.cross_findings or ()
 
     async def _merge_sources(self) -> None:
-        await self._components.required_state.wait_loaded()
+        await self._required.wait_loaded()
         await self._merger.run()
 
     def _accept(self, incoming: SourceSet) -> None:
@@ -193,8 +172,8 @@ class ConfigPipeline:
         if incoming.name == self.store.source.name:
             self._read_version.update(self._merger.changed_documents(incoming.name))
             self._stale_reason = incoming.stale
-            if incoming.hold != self._components.nodes.sites.hold:
-                self._components.nodes.set_hold(incoming.hold)
+            if incoming.hold != self._nodes.sites.hold:
+                self._nodes.set_hold(incoming.hold)
                 # A start must not publish the hosts of containers from before the hold was known.
                 self._merger.expect(REGISTRATIONS)
 
@@ -221,7 +200,7 @@ class ConfigPipeline:
         self._published_version = self._read_version.value
         self.store_copy.record_version()
 
-    def on_forgotten(self) -> None:
+    def _on_forgotten(self) -> None:
         """Publish again, because an operator has removed a remembered service."""
         # Before the store has been read, this would publish a mesh without policies.
         if self.published.is_set():
@@ -239,17 +218,17 @@ class ConfigPipeline:
             self._publish_certificates()
 
     async def _run_local_ca(self) -> None:
-        write = partial(self._components.authority.agreement.settle, only_files=True)
-        await self._components.local_ca.run(write, self._publish_certificates)
+        write = partial(self._authority.agreement.settle, only_files=True)
+        await self._local_ca.run(write, self._publish_certificates)
 
     def _publish_certificates(self) -> None:
-        publisher = self._components.publisher
+        publisher = self._publisher
         if publisher.mesh is not None:
             publisher.publish(self._with_certificates(publisher.mesh))
 
     def _with_certificates(self, mesh: Mesh) -> Mesh:
         """The mesh with the ordered certificates, and with those of the local CA."""
-        certificates, local_ca = self._ordered_certificates, self._components.local_ca
+        certificates, local_ca = self._ordered_certificates, self._local_ca
         if self._automatic_hosts[0] is not mesh.gateways:
             self._automatic_hosts = mesh.gateways, automatic_hosts(mesh.gateways)
         ordered = certificates or OrderedCertificates()
@@ -262,28 +241,30 @@ class ConfigPipeline:
     def _update(self, merged: MergeResult, change: Change) -> None:
         self._merged, documents = merged, self._declared.documents
         if change:
-            documents = self._sidecar_cache.of(merged.documents, (self._components.nodes.home, *own_addresses()))
+            documents = self._sidecar_cache.of(merged.documents, (self._nodes.home, *own_addresses()))
         self._declared = MergeResult(documents, merged.findings)
         self._publish(change)
 
     def _publish(self, change: Change) -> None:
         """Publish the declared resources and the remembered services. The analysis follows later."""
-        components, remotes, services = self._components, self.remotes, self._components.services
+        remotes, services = self.remotes, self._services
         before, quarantine = self._analysis.merged.documents, self._quarantine
         if change:
-            complete = services.complete(self._declared.documents, remotes.listed())
-            quarantine.follow(self._rollouts.with_status(self.flags(complete)))
+            documents = self.flags(services.complete(self._declared.documents, remotes.listed()))
+            for with_status in self.status_writers:
+                documents = with_status(documents)
+            quarantine.follow(documents)
         documents = quarantine.documents
         if change is Change.CONTENT:
-            build = partial(self.mesh_builder.build, jwks=components.node_agents.tokens.jwks, home=remotes.home)
+            build = partial(self.mesh_builder.build, jwks=self._jwt.jwks, home=remotes.home)
             mesh = quarantine.run(lambda: build(quarantine.documents), partial(Mesh.of, home=remotes.home))
             documents = quarantine.documents
             mesh = self._with_certificates(mesh)
             # Trusted roots come first, because the published configuration may need them.
-            components.domains.adopt(mesh.config.caCertificates)
-            components.nodes.follow_pods(documents, remotes.home, remotes.listed)
-            components.compiler.documents = documents
-            components.publisher.publish(mesh)
+            self._domains.adopt(mesh.config.caCertificates)
+            self._nodes.follow_pods(documents, remotes.home, remotes.listed)
+            self._compiler.follow(documents)
+            self._publisher.publish(mesh)
             self.published.set()
             services.learn(mesh)
             self.store.changes.record(self._declared.documents)
@@ -292,18 +273,18 @@ class ConfigPipeline:
         if not moved or any(map(may_be_gateway_pod, (*removed, *added))):
             self._configuration = documents
         findings = self._declared.findings
-        if components.publisher.mesh is not None:
-            configured = components.publisher.mesh.config.trustDomain
-            findings = without_applied_trust_domain(findings, configured, components.authority.trust_domain)
+        if self._publisher.mesh is not None:
+            configured = self._publisher.mesh.config.trustDomain
+            findings = without_applied_trust_domain(findings, configured, self._authority.trust_domain)
         has_other_suppressions = suppressions_from_annotations(removed) != suppressions_from_annotations(added)
         if findings != self._source_findings or has_other_suppressions:
             self._source_findings, self._unsuppressed = findings, without_suppressed_findings(findings, documents)
         current = MergeResult(documents, (*self._unsuppressed, *quarantine.findings, *services.findings))
-        self._analysis.update(current, components.publisher.mesh, moved=moved)
+        self._analysis.update(current, self._publisher.mesh, moved=moved)
 
     def _delivery_time(self) -> float:
         """Seconds until all proxies have got a change."""
-        return min(DELAY_PER_PROXY * len(self._components.nodes), MAX_ANALYSIS_DELAY)
+        return min(DELAY_PER_PROXY * len(self._nodes), MAX_ANALYSIS_DELAY)
 
     def _on_trust_changed(self) -> None:
         """The forced removal of a root also replaces the keys for tokens."""
@@ -311,13 +292,13 @@ class ConfigPipeline:
 
     async def _watch_keys(self) -> None:
         """Sign with a new key only after all proxies that verify tokens know it."""
-        tokens = self._components.node_agents.tokens
+        tokens = self._jwt
         while True:
             with clock_jumps.move_on_after(min(tokens.time_to_rotation, KEY_CHECK_INTERVAL)):
                 await self._trust_changed.wait()
             self._trust_changed = trio.Event()
             tokens.reload()
-            mesh = self._components.publisher.mesh
+            mesh = self._publisher.mesh
             if mesh is not None and mesh.jwks != tokens.jwks:
                 self._publish(Change.CONTENT)
 
@@ -325,7 +306,7 @@ class ConfigPipeline:
         """Log once which settings the proxies of other releases do not support."""
         log = FindingLog()
         while True:
-            await self._components.publisher.wait_deviation()
+            await self._publisher.wait_deviation()
             log.update(self._proxy_findings())
 
     def refresh(self) -> None:
@@ -336,7 +317,7 @@ class ConfigPipeline:
     async def _check_reload(self) -> list[str]:
         """The errors for which a part of the store is not in use."""
         await wait_until(lambda: (self.settled and self.store.pending() is None) or bool(self._source_problem()))
-        await self._components.publisher.catch_up(node.scope for node in self._components.nodes)
+        await self._publisher.catch_up(node.scope for node in self._nodes)
         return error_lines((*self._store_errors(), *self.supervisor.findings))
 
     def _store_errors(self) -> list[Finding]:
@@ -344,7 +325,7 @@ class ConfigPipeline:
         return [finding for finding in findings if finding.level is Level.ERROR]
 
     def _compiler_findings(self) -> tuple[Finding, ...]:
-        return self._components.compiler.findings(node.scope for node in self._components.nodes)
+        return self._compiler.findings(node.scope for node in self._nodes)
 
     @property
     def documents(self) -> tuple[Document, ...]:
@@ -364,15 +345,15 @@ class ConfigPipeline:
 
     def unready_reason(self) -> str:
         """Why there is no configuration yet; "" when there is one."""
-        if self._components.publisher.mesh is not None:
+        if self._publisher.mesh is not None:
             return ""
-        if problem := self._components.required_state.problem:
+        if problem := self._required.problem:
             return problem
         return ": ".join(filter(None, ("the store has not been read yet", self._source_problem())))
 
     def _source_problem(self) -> str:
         """Which source or required state file fails, and why; "" when none does."""
-        if problem := self._components.required_state.problem:
+        if problem := self._required.problem:
             return problem
         status = self.supervisor.status.values()
         return next((f"{each.name}: {each.problem}" for each in status if each.state is State.FAILING), "")
@@ -380,9 +361,8 @@ class ConfigPipeline:
     @property
     def findings(self) -> tuple[Finding, ...]:
         """The findings about resources, proxies, other trust domains, machines and failed sources."""
-        components = self._components
-        others = (*self.delayed.findings, *components.domains.findings, *components.node_agents.workloads.findings)
-        others += self._deployment_findings()
+        others = (*self.delayed.findings, *self._domains.findings, *self._agents.findings)
+        others += self._of_deployments()
         rejected = self._compiler_findings()
         return (*self._analysis.findings, *rejected, *self._proxy_findings(), *others, *self.supervisor.findings)
 
@@ -404,16 +384,16 @@ class ConfigPipeline:
             if self._analysis.cross_findings is not None:
                 await self._analysis.catch_up()
                 await self.delayed.catch_up()
-                await self._components.publisher.catch_up(node.scope for node in self._components.nodes)
+                await self._publisher.catch_up(node.scope for node in self._nodes)
                 return self.findings
             return self.analyzed_findings()
         return (*self.findings, *self._analysis.notes(is_urgent=True))
 
     def _proxy_findings(self) -> tuple[Finding, ...]:
-        nodes = self._components.nodes
-        origins = Origins(self._components.publisher.mesh or Mesh(), self._analysis.merged.documents)
+        nodes = self._nodes
+        origins = Origins(self._publisher.mesh or Mesh(), self._analysis.merged.documents)
         named = ((node.full_name, named_problems(node, origins.of_report)) for node in nodes)
-        deviations = (self._components.api_context.publisher.deviation(node.scope) for node in nodes)
+        deviations = (self._publisher.deviation(node.scope) for node in nodes)
         reports = (ProxyDifferences(node.full_name, node.scope, node.differences.differences()) for node in nodes)
         differences = reported_findings(reports, origins)
         return (
@@ -423,9 +403,9 @@ class ConfigPipeline:
             *duplicate_name_findings(nodes.duplicates),
         )
 
-    def create_changer(self, settings: ControlSettings, work: Work) -> ConfigurationChanger:
+    def _create_changer(self, settings: ControlSettings, audit: AuditLog, work: Work) -> ConfigurationChanger:
         """The functions with which operators change the store."""
-        changes = self.store.changes
+        changes, reader = self.store.changes, self.store.reader
         deps = ChangeDependencies(
             writable=changes.writable,
             read_only_reason=READ_ONLY,
@@ -438,25 +418,25 @@ class ConfigPipeline:
             refresh=self.store.read_written or self.refresh,
             rescan=self.refresh,
             settled=lambda: self.settled,
-            record=self._audit,
+            record=audit.write,
             work=work,
             validating=changes.validating,
-            registered=lambda: workloads.documents(self._components.nodes.endpoints),
+            registered=lambda: workloads.documents(self._nodes.endpoints),
             source_problem=self._source_problem,
             without_certificate=settings.without_certificate,
             catch_up=trio.lowlevel.checkpoint if self.store.files is None else self.store.files.catch_up,
             errors=self._store_errors,
-            accept_loss=lambda name: self.supervisor.accept_loss(name),  # noqa: PLW0108 - `attach` creates it later
+            accept_loss=self.supervisor.accept_loss,
             pending=self.store.pending,
             definitions=lambda: self._merger.in_force(self.store.source.name),
+            kept=tuple if reader is None else reader.kept,
+            drop=(lambda _keys: None) if reader is None else reader.drop,
         )
-        if (reader := self.store.reader) is not None:
-            deps = attrs.evolve(deps, kept=reader.kept, drop=reader.drop)
         return ConfigurationChanger(deps, changes.history)
 
     def _findings_of_change(self, before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[Finding, ...]:
         removed, added = difference(before, after)
-        mesh, existing = self._components.publisher.mesh, self._analysis.cross_findings
+        mesh, existing = self._publisher.mesh, self._analysis.cross_findings
         if mesh is not None and existing is not None and only_new_addresses(removed, added, mesh):
             changed = {str(each.key) for each in added}
             return tuple(each for each in existing if each.resource in changed)
@@ -471,6 +451,3 @@ class ConfigPipeline:
             return ()
         differences = await work(partial(self._envoy_warnings.of_change, before, after))
         return (*differences, *await self._protections.of_change(before, meshes, (*known, *differences)))
-
-    def _audit(self, event: str, **fields: Any) -> None:
-        self._components.audit.write(event, **fields)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from typing import Any
 
 import attrs
 import trio
@@ -19,11 +20,13 @@ from meshd.analysis.protections.changes import (
 )
 from meshd.analysis.protections.findings import has_protections
 from meshd.app.control.changes import BackgroundAnalysis, PlannedMeshes
-from meshd.app.control.components import Components
 from meshd.app.control.envoy import MAX_ADMISSION_DOCUMENTS
 from meshd.config.model.findings import Finding
+from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
+from meshd.control.publisher import Publisher
+from meshd.control.registry.proxies import Nodes
 from meshd.net.abc import Work
 from meshd.net.owners import Contained, Owner
 
@@ -32,7 +35,8 @@ from meshd.net.owners import Contained, Owner
 class ProtectionFindings:
     """The findings for the published resources. Nothing is analyzed until ``update`` is called."""
 
-    _components: Components
+    _publisher: Publisher[Any, ProxyAttributes]
+    _nodes: Nodes
     _background: BackgroundAnalysis
     _work: Work
     findings: tuple[Finding, ...] = attrs.field(default=(), init=False)
@@ -43,17 +47,17 @@ class ProtectionFindings:
     async def update(self) -> None:
         """Analyze again if the resources or the proxies have changed."""
         async with self._lock:
-            documents, mesh = self._background.merged.documents, self._components.publisher.mesh
+            documents, mesh = self._background.merged.documents, self._publisher.mesh
             if mesh is None or not has_protections(mesh):
                 self.findings, self._report, self._documents = (), None, None
                 return
-            report, proxies = self._report, _running_proxies(self._components)
+            report, proxies = self._report, _running_proxies(self._nodes)
             if report is None or documents is not self._documents or proxies != report.config.proxies:
                 with Contained(Owner.JOB, "analysis"):
                     self._report = await self._work(partial(next_report, report, tuple(documents), mesh, proxies))
                     self._documents = documents
             if self._report is not None:
-                self.findings = without_restarting(self._report.findings, mesh, self._components.nodes.recently_gone())
+                self.findings = without_restarting(self._report.findings, mesh, self._nodes.recently_gone())
 
     async def of_change(
         self, before: tuple[Document, ...], meshes: PlannedMeshes, known: tuple[Finding, ...]
@@ -61,7 +65,7 @@ class ProtectionFindings:
         """The further warnings for a change that ``BackgroundAnalysis.check_plan`` has just checked."""
         if not has_protections(meshes.after):
             return ()
-        proxies = _running_proxies(self._components)
+        proxies = _running_proxies(self._nodes)
 
         def analyze() -> tuple[Finding, ...]:
             coverage = next_coverage(self._report, meshes.documents, meshes.after, proxies)
@@ -71,16 +75,17 @@ class ProtectionFindings:
         # The change is already written, so it must not seem to have failed.
         with Contained(Owner.JOB, "analysis"):
             findings = without_explained(await self._work(analyze), known)
-        return without_restarting(findings, meshes.after, self._components.nodes.recently_gone())
+        return without_restarting(findings, meshes.after, self._nodes.recently_gone())
 
 
-def admission_warnings(components: Components, document: Document, cluster: tuple[Document, ...]) -> list[Finding]:
+def admission_warnings(
+    mesh: Mesh | None, nodes: Nodes, document: Document, cluster: tuple[Document, ...]
+) -> list[Finding]:
     """The warnings for a protection at `kubectl apply`. It runs in a thread."""
-    mesh = components.publisher.mesh
     if mesh is None or len(cluster) > MAX_ADMISSION_DOCUMENTS:
         return []
-    return admission_findings(document, cluster, mesh, _running_proxies(components))
+    return admission_findings(document, cluster, mesh, _running_proxies(nodes))
 
 
-def _running_proxies(components: Components) -> tuple[ProxyAttributes, ...]:
-    return tuple(node.scope for node in components.nodes.local_and_remote)
+def _running_proxies(nodes: Nodes) -> tuple[ProxyAttributes, ...]:
+    return tuple(node.scope for node in nodes.local_and_remote)

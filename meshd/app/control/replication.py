@@ -15,15 +15,17 @@ import attrs
 import trio
 
 from meshd.app.control.ca import open_signing_authority
-from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.state import ClusterState, open_secret_client, state_store_of
 from meshd.app.control.lost_ca import check_no_mesh
 from meshd.app.control.settings import ControlSettings
+from meshd.app.control.startup import Startup
 from meshd.app.control.stores import etcd_client, etcd_of
 from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
+from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.ca.jwt import JWT_DIRECTORY, JwtAuthority
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
+from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.replicas import receipts
 from meshd.control.replicas.checkpoint import Checkpoint
 from meshd.control.replicas.quotas import QuotaUsageSync
@@ -41,7 +43,6 @@ from meshd.control.replicas.transactions import Replica
 from meshd.disk import files
 from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.service import Limits, ServiceError
-from meshd.net.owners import run_job
 from meshd.text import NotText, read_text
 from meshd.unknown import Unknown, UnknownResult
 
@@ -61,47 +62,33 @@ LIMITS = Limits(answer=3.0, total=3.5, body=256 * 1024 * 1024, tries=2)
 class SharedState:
     """A copy of the shared state, and the resources to close with it."""
 
-    replica: Replica
+    copy: StateCopy
     _lock: int
     checkpoint: Checkpoint
     """Only for etcd. ``cluster`` has its own one, which it restores earlier."""
     cluster: ClusterState | None = None
 
-    async def run(self, components: Components) -> None:
-        """Update the copy, and inform the control plane's parts about changes, until cancelled."""
-        replica, rotation = self.replica, components.rotation
-        replica.audit = components.audit
-        components.authority.bans.unwritten = replica.copy.folder.unwritten_bans
+    @property
+    def share_audit_line(self) -> Callable[[bytes], object] | None:
+        """See ``AuditLog``."""
+        return None if self.cluster is None else partial(receipts.request_replication, self.copy.folder.state)
 
-        def on_change(names: frozenset[str]) -> None:
-            if any(name.startswith("jwt/") for name in names):
-                components.node_agents.tokens.reload()
-            # All proxies get changes of bans and trusted roots at once.
-            rotation.refresh(steps=False)
-
-        replica.copy.on_change = on_change
-        agreed = components.registry.gauge(
+    def open_replica(self, startup: Startup, audit: AuditLog, counters: SharedQuotas) -> Replica:
+        """Create the part that keeps the copy up to date."""
+        quota_sync = QuotaUsageSync(counters.accounts, self.copy.store, startup.epoch)
+        replica = Replica(self.copy, audit, quota_sync)
+        agreed = startup.metrics.gauge(
             "meshd_control_state_agreed", "Whether the shared state of the control planes can be read and written."
         )
         agreed.labels().follow(lambda: not replica.problem)
-        replica.quota_sync = QuotaUsageSync(
-            components.api_context.counters.accounts, replica.copy.store, components.api_context.epoch
-        )
-        if self.cluster is not None:
-            self.cluster.follow(components.api_context.peers)
-            components.audit.share = partial(receipts.request_replication, components.state)
-        # All tasks handle the errors that they expect.
-        async with trio.open_nursery() as shared_nursery:
-            shared_nursery.start_soon(run_job, replica.run)
-            shared_nursery.start_soon(run_job, replica.quota_sync.run)
-            # Each control plane with etcd knows all proxies, so each may write. The next one may start in a moment.
-            save_checkpoint = partial(self.checkpoint.run, lambda: True, at_once=True)
-            for task in self.cluster.tasks() if self.cluster is not None else (save_checkpoint,):
-                shared_nursery.start_soon(run_job, task)
+        # Each control plane with etcd knows all proxies, so each may write. The next one may start in a moment.
+        save_checkpoint = partial(self.checkpoint.run, lambda: True, at_once=True)
+        startup.add_jobs(replica.run, quota_sync.run, *(self.cluster.tasks() if self.cluster else (save_checkpoint,)))
+        return replica
 
     def close(self) -> None:
         """Release the directory for another process."""
-        self.replica.copy.store.client.close()
+        self.copy.store.client.close()
         os.close(self._lock)
 
 
@@ -152,7 +139,7 @@ async def _open_copy(
             origin=str(state),
         )
     copy = StateCopy(StateFiles(state), store, state / AUDIT_LOG, deps.wall_clock, read_mark(state))
-    return SharedState(Replica(copy), lock, Checkpoint.of(state, store, deps.work), cluster)
+    return SharedState(copy, lock, Checkpoint.of(state, store, deps.work), cluster)
 
 
 async def initialize_shared_state(
@@ -168,10 +155,10 @@ async def initialize_shared_state(
     else:
         assert settings.state_key is not None
         shared = await open_shared_state(settings.store, settings.state_key, state, deps)
-    is_new = shared.replica.copy.mark in (None, INITIAL_MARK)
+    is_new = shared.copy.mark in (None, INITIAL_MARK)
     try:
         guard = partial(check_no_mesh, settings, state, deps)
-        await initialize_copy(shared.replica.copy, _state_creator(settings, state, deps.wall_clock), guard)
+        await initialize_copy(shared.copy, _state_creator(settings, state, deps.wall_clock), guard)
         if cluster is None and not (state / "services.json").exists():
             await _restore_checkpoint(shared.checkpoint, is_new=is_new)
     except BaseException:
@@ -216,7 +203,7 @@ def load_state(state: Path, store: Path, key: Path | ServiceAddress) -> int:
         if not (state / SIGNING_ROOT).exists():
             raise ConfigError("is not the state directory of a control plane", origin=str(state))
         with closing(await open_shared_state(store, key, state, deps)) as shared:
-            copy = shared.replica.copy
+            copy = shared.copy
             if copy.mark is not None or not await _initialize(copy):
                 if isinstance(key, ServiceAddress):
                     raise ConfigError(f"{copy.store.place} already has a state: stop the control planes, and delete it")
@@ -251,7 +238,7 @@ def save_state(state: Path, store: Path, key: Path | ServiceAddress) -> int:
             raise ConfigError("is not empty: use another directory", origin=str(state))
         shared = await open_shared_state(store, key, state, deps)
         try:
-            return await shared.replica.copy.save()
+            return await shared.copy.save()
         finally:
             shared.close()
             (state / LOCK).unlink()

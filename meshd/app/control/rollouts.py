@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache, partial
 
 import attrs
 
 from meshd.analysis.analyzers.meshd.deployments import CANNOT_HOLD, REMOVES_OLD_PODS
 from meshd.analysis.analyzers.meshd.rollouts import BYPASSED, CANNOT_SHIFT
-from meshd.app.control.components import Components
-from meshd.app.control.kubernetes.store import is_kubernetes
-from meshd.app.control.settings import ControlSettings
+from meshd.app.control.ca import Ca
+from meshd.app.control.kubernetes.intents import assess
+from meshd.app.control.kubernetes.store import SCHEME, is_kubernetes, server_for_url
+from meshd.app.control.pipeline import ConfigPipeline
+from meshd.app.control.proxies import ProxyRegistry
+from meshd.app.control.startup import Startup
+from meshd.app.control.state import OpenState
 from meshd.app.control.stores import is_etcd
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
+from meshd.control.api.context import RolloutControl
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import CallReports, report_interval
+from meshd.control.kubernetes.rollouts import RolloutReporter
 from meshd.control.registry.status import Node
 from meshd.control.releases.builds import Registered
 from meshd.control.releases.causes import CallGraph
@@ -29,44 +35,72 @@ from meshd.protocol.messages.rollouts import RolloutRow
 from meshd.telemetry.metrics.prometheus import Registry
 
 
+@attrs.frozen(eq=False)
+class Releases:
+    """The Rollouts, their functions for operators, and the instances that they judge."""
+
+    rollouts: Rollouts
+    control: RolloutControl
+    activity: ServiceActivity
+
+
 def open_rollouts(
-    settings: ControlSettings,
-    components: Components,
-    publish: Callable[[], None],
-    shared_problem: Callable[[], str],
-    analyzed: Callable[[], Iterable[Finding]],
-) -> Rollouts:
-    """Create the Rollouts. ``shared_problem`` returns why the shared state cannot be used, and ``analyzed`` the findings."""
-    context = components.api_context
+    startup: Startup, state: OpenState, ca: Ca, registry: ProxyRegistry, pipeline: ConfigPipeline
+) -> Releases:
+    """Create the Rollouts, and let the pipeline publish their decisions."""
+    settings, clock, nodes, peers = startup.settings, startup.deps.wall_clock, registry.nodes, registry.peers
     # Control planes with a directory as their store know each other only through a common state directory.
     shares_state = settings.shares_state or not (is_etcd(settings.store) or is_kubernetes(settings.store))
 
     def may_decide() -> bool:
         # Without the shared state, nothing is stored, and each control plane rolls back for its own proxies.
-        if not shares_state or shared_problem():
+        if not shares_state or state.shared_problem():
             return True
-        peers = context.peers
         return peers.is_read and all(peers.local().name < each.name for each in peers.running)
 
-    files = ProgressFiles(components.state / DIRECTORY)
-    components.required_state.load(files.load)
+    def rows() -> tuple[RolloutRow, ...]:
+        return _with_findings(rollouts.rows(), pipeline.rollout_findings())
+
+    history = pipeline.changer.history
+    activity = ServiceActivity(
+        registry.graph, nodes, clock, lambda: history.recorded.changes, rows, registry.docker.statuses
+    )
+    files = ProgressFiles(state.directory / DIRECTORY)
+    state.required.load(files.load)
     deps = RolloutDependencies(
         files=files,
-        agreement=components.authority.agreement,
-        audit=components.audit.write,
-        wall_clock=context.wall_clock,
-        mesh=lambda: components.publisher.mesh,
-        publish=publish,
+        agreement=ca.authority.agreement,
+        audit=state.audit.write,
+        wall_clock=clock,
+        mesh=lambda: state.publisher.mesh,
+        publish=pipeline.on_rollout,
         may_decide=may_decide,
-        instances=lambda: _instances(context.nodes.local_and_remote, context.activity),
-        callers=partial(_callers, context.graph),
-        report_interval=lambda: report_interval(len(context.nodes)),
+        instances=lambda: _instances(nodes.local_and_remote, activity),
+        callers=partial(_callers, registry.graph),
+        report_interval=lambda: report_interval(len(nodes)),
     )
     rollouts = Rollouts(deps)
-    context.graph.listeners.append(rollouts.add_report)
-    context.rollouts.rows = lambda: _with_findings(rollouts.rows(), analyzed())
-    context.rollouts.command = rollouts.command
-    return rollouts
+    registry.graph.listeners.append(rollouts.add_report)
+    pipeline.status_writers.append(rollouts.with_status)
+    startup.add_jobs(rollouts.run)
+    if is_kubernetes(settings.store):
+        _report_to_cluster(startup, rollouts, pipeline)
+    return Releases(rollouts, RolloutControl(rows, rollouts.command), activity)
+
+
+def _report_to_cluster(startup: Startup, rollouts: Rollouts, pipeline: ConfigPipeline) -> None:
+    """Show the state of Rollouts in the cluster that is the store."""
+    reporter = RolloutReporter(
+        server_for_url(str(startup.settings.store).removeprefix(SCHEME), startup.deps),
+        rollouts.summaries,
+        rollouts.may_decide,
+        assess,
+        rollouts.set_intents,
+        startup.deps.wall_clock,
+        pipeline.cross_findings,
+    )
+    pipeline.deployment_findings.append(reporter.findings)
+    startup.add_jobs(partial(pipeline.after_publishing, reporter.run))
 
 
 def _callers(reports: CallReports, host: str) -> set[str]:
@@ -88,10 +122,10 @@ def _with_findings(rows: Sequence[RolloutRow], findings: Iterable[Finding]) -> t
     return tuple(map(with_findings, rows))
 
 
-def _instances(nodes: Iterable[Node], activity: ServiceActivity | None) -> Iterator[Registered]:
+def _instances(nodes: Iterable[Node], activity: ServiceActivity) -> Iterator[Registered]:
     @cache
     def restarts_by_proxy() -> dict[object, int]:
-        services = activity.by_service().values() if activity is not None else ()
+        services = activity.by_service().values()
         return {instance.key: instance.restarts for instances in services for instance in instances}
 
     def restarts_of(node: Node) -> int | None:

@@ -1,4 +1,4 @@
-"""Connects the gate for polls with the store and the state of a control plane."""
+"""Tells the gate for polls which versions of the store and the state are in force."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from meshd.app.control.components import Components
-from meshd.app.control.pipeline import ConfigPipeline
+from meshd.app.control.rollouts import Releases
+from meshd.app.control.startup import Startup
+from meshd.app.control.state import OpenState
+from meshd.control.ca.authority import Authority
+from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.releases.rollouts import Rollouts
 from meshd.control.staleness.copies import Copy
-from meshd.control.staleness.gate import StaleGate
 from meshd.control.staleness.stamps import hash_version
 from meshd.control.staleness.version_file import STATE_VERSIONS, VersionFile
 from meshd.control.state.files import UnreadableState
@@ -22,25 +24,14 @@ if TYPE_CHECKING:
     from meshd.control.replicas.transactions import Replica
 
 
-def open_gate(
-    components: Components, pipeline: ConfigPipeline, rollouts: Rollouts, replica: Replica | None
-) -> StaleGate:
-    """Put a gate before the polls. ``replica`` is None unless the state is in etcd or in Secrets."""
-    api, store = components.api, pipeline.store_copy
-    state = _StateInForce(components, rollouts, store, replica)
-    gate = api.gate = StaleGate(
-        store,
-        _open_copy(state),
-        bundle_version=lambda: components.authority.bundle_version,
-        end_polls=api.polling.end_polls,
-        has_saved_roots=components.domains.has_saved_roots,
-        has_stale_registry=pipeline.has_stale_source,
-    )
-    if api.mesh is not None:
-        gate.has_current_peer = api.mesh.exchange.has_current_peer
-        api.mesh.exchange.is_current = lambda: not gate.problem
-    gate.state.record_version()
-    return gate
+def open_copies(
+    startup: Startup, state: OpenState, authority: Authority, rotation: RootRotation, store: Copy, *, releases: Releases
+) -> tuple[Copy, Copy]:
+    """Return the copy of the store, and that of the state."""
+    copy = _open_copy(_StateInForce(authority, rotation, releases.rollouts, store, state.replica))
+    copy.record_version()
+    startup.add_jobs(store.run, copy.run)
+    return store, copy
 
 
 def _open_copy(state: _StateInForce) -> Copy:
@@ -66,19 +57,19 @@ class _StateInForce:
     Even without a replica they are a copy: another control plane may have read the same directory more recently.
     """
 
-    components: Components
+    authority: Authority
+    rotation: RootRotation
     rollouts: Rollouts
     store: Copy
     replica: Replica | None
     _version: str = ""
 
     def version(self) -> str:
-        authority = self.components.authority
         if self.replica is None:
-            return hash_version(authority.bundle_version)
+            return hash_version(self.authority.bundle_version)
         mark = self.replica.copy.mark
         # A ban is in force before the store has accepted it.
-        bans = sorted(ban.key for ban in authority.bans.all)
+        bans = sorted(ban.key for ban in self.authority.bans.all)
         before, self._version = self._version, hash_version((mark and mark.id, bans))
         if before not in ("", self._version):
             # The files have this version, but their readers look only every few seconds.
@@ -96,11 +87,11 @@ class _StateInForce:
 
     def problem(self) -> str:
         try:
-            self.components.authority.check_complete()
+            self.authority.check_complete()
         except UnreadableState as error:
             return str(error)
         return "" if self.replica is None else self.replica.problem
 
     def _read_files(self) -> None:
-        self.components.rotation.refresh(steps=False)
+        self.rotation.refresh(steps=False)
         self.rollouts.refresh()

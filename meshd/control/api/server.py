@@ -102,11 +102,9 @@ def resource_request_limits(limits: ApiLimits) -> ApiLimits:
 class ControlApi:
     """Responds to API requests. ``handle`` is the handler for the HTTP server."""
 
-    def __init__(self, context: ApiContext, mesh: WholeMesh | None = None) -> None:
+    def __init__(self, context: ApiContext, gate: StaleGate, mesh: WholeMesh | None) -> None:
         """With ``mesh``, the API also answers for the proxies of the other control planes."""
-        self._context, self.mesh = context, mesh
-        self.gate: StaleGate | None = None
-        """Set before the first request, if the configuration comes from a store."""
+        self.context, self.gate, self.mesh = context, gate, mesh
         self.polling = ProxyApi(
             context.publisher,
             context.nodes,
@@ -116,15 +114,16 @@ class ControlApi:
             check_secrets=context.check_secrets,
             limits=context.limits.polls,
             refusal=context.refusal,
-            record=context.record,
-            calls=context.calls.header if context.calls is not None else bytes,
+            record=context.audit.write,
+            calls=context.calls.header,
             may_send_bundle=context.authority.may_send_bundle,
         )
+        gate.end_polls.add(self.polling.end_polls)
         relay = mesh.exchange.relay_graph if mesh else None
         self.graph = ServiceGraphApi(
             context.graph, context.nodes, self.polling, context.wall_clock, relay, context.calls, context.activity
         )
-        self.operator_handlers = OperatorApiHandlers(context, self.polling.version_of, self.graph.show)
+        self.operator_handlers = OperatorApiHandlers(context, self.polling.version_of, self.graph.show, self.list_nodes)
         self.health = HealthApi(context, self.operator_handlers.current_nodes, mesh)
         self.request_watch = RecordedRequestWatch(context, self.polling)
         self.pages = ProxyPages(context, self.polling)
@@ -148,21 +147,21 @@ class ControlApi:
             **self.graph.routes,
             **self._routes_of_calls(),
             **context.routes,
+            **context.agents.routes,
+            **context.docker.routes,
             **(mesh.routes if mesh else {}),
         }
 
     def _routes_of_calls(self) -> Routes:
         """The handlers for the record of the kinds of calls."""
-        calls = self._context.calls
-        if calls is None:
-            return {}
+        calls = self.context.calls
 
         async def show(request: Request) -> Response:
-            self._context.access.require(request.caller, Role.VIEWER, "see the recorded calls")
+            self.context.access.require(request.caller, Role.VIEWER, "see the recorded calls")
             return await calls.show(request.query)
 
         async def evaluate(request: Request) -> Response:
-            self._context.access.require(request.caller, Role.VIEWER, "evaluate the recorded calls")
+            self.context.access.require(request.caller, Role.VIEWER, "evaluate the recorded calls")
             return await calls.answer(request.body)
 
         relay = self.mesh.exchange.relay_calls if self.mesh else None
@@ -176,6 +175,10 @@ class ControlApi:
         """Return the proxies of the whole mesh."""
         local_response = await self.operator_handlers.current_nodes()
         return local_response if self.mesh is None else await self.mesh.with_remote_nodes(local_response)
+
+    def unready_reason(self) -> str:
+        """Return why clients must use another control plane behind the same address; "" if they need not."""
+        return self.gate.unready_reason() or (self.mesh.exchange.unready_reason() if self.mesh else "")
 
     def drain(self) -> None:
         """Respond to every waiting poll now, because the control plane is about to stop."""
@@ -195,10 +198,10 @@ class ControlApi:
                     answer = await run_first(
                         partial(self._answer, stream, path, handler), partial(_heartbeat_loop, stream)
                     )
-                if self.gate is not None and (stale := self.gate.stale_source()):
+                if stale := self.gate.stale_source():
                     answer = attrs.evolve(answer, headers=(*answer.headers, (STALE_HEADER, stale)))
                 await respond(stream, answer)
-                self._context.count(name, answer.status)
+                self.context.count(name, answer.status)
         except (ConnectionLost, DeadlineExceeded, ProtocolError) as error:
             # The client closed its own connection, so there is nothing to report.
             log.debug("an API request ended early", extra={"endpoint": name, "error": str(error)})
@@ -216,7 +219,7 @@ class ControlApi:
                 self._check_certificate(caller)
             query = stream.request.query.decode("ascii", "replace")
             request = Request(stream.request.method, path, stream.request.headers, body, caller, query)
-            if self.gate is not None and request.method == b"GET" and path in POLL_PATHS:
+            if request.method == b"GET" and path in POLL_PATHS:
                 return await self.gate.poll(handler, request)
             return await self.for_mesh(request, handler)
         except Refusal as refusal:
@@ -241,12 +244,12 @@ class ControlApi:
         Raises:
             Refusal: the sender is not an operator.
         """
-        limits = self._context.limits
+        limits = self.context.limits
         if path == RESULTS_PATH and self.pages.awaits(caller):
             return attrs.evolve(limits, max_body=MAX_SCRAPE_MESSAGE_SIZE)
         if path not in RESOURCE_PATHS:
             return limits
-        self._context.access.require(caller, Role.VIEWER, "see the configuration")
+        self.context.access.require(caller, Role.VIEWER, "see the configuration")
         return resource_request_limits(limits)
 
     def _no_route_error(self, method: bytes, path: str) -> Refusal:
@@ -285,26 +288,26 @@ class ControlApi:
             connection.local.host,
             serial=serial,
             chain=(tls.peer_certificate, *tls.peer_authorities) if tls and spiffe else (),
-            registered=spiffe is not None and self._context.nodes.get(NodeKey(str(spiffe), node)) is not None,
+            registered=spiffe is not None and self.context.nodes.get(NodeKey(str(spiffe), node)) is not None,
         )
 
     def _check_certificate(self, caller: Caller) -> None:
-        if refusal := certificate_refusal(self._context.authority, caller):
+        if refusal := certificate_refusal(self.context.authority, caller):
             raise refusal
 
     async def _register(self, request: Request) -> Response:
         response = await self.polling.register(request)
         # The proxy of a pod requests its certificates itself, and thousands of them may move to this control plane.
         if self.polling.node_of(request).pod is None:
-            self._context.issuer.record_use(request.caller)
+            self.context.issuer.record_use(request.caller)
         return response
 
     async def _bundle(self, request: Request) -> Response:
-        bundle = self._context.authority.bundle
+        bundle = self.context.authority.bundle
         etag = f'"{bundle.version}"'.encode()
         if (request.headers.get(b"if-none-match") or b"") == etag:
             return Response(304, headers=((b"etag", etag),))
-        if self.gate is not None and not self.gate.confirms_roots(request.caller):
+        if not self.gate.confirms_roots(request.caller):
             bundle = attrs.evolve(bundle, is_confirmed=False)
         response = BundleResponse(
             bundle.trust_domain,
@@ -319,9 +322,9 @@ class ControlApi:
 
     async def _certificates(self, request: Request) -> Response:
         message = read(CertificateRequest, request.body)
-        caller, issuer = request.caller, self._context.issuer
-        if self._context.review is not None and caller.may_be_of_cluster:
-            caller = await issuer.confirm_account(caller, self._context.review, trio.current_time())
+        caller, issuer = request.caller, self.context.issuer
+        if self.context.review is not None and caller.may_be_of_cluster:
+            caller = await issuer.confirm_account(caller, self.context.review, trio.current_time())
         await issuer.redeem_early(caller, message, trio.current_time())
 
         def issue() -> CertificateResponse:
@@ -329,7 +332,7 @@ class ControlApi:
             self._check_certificate(caller)
             return issuer.issue(caller, message, trio.current_time())
 
-        return uncached_response(write(await self._context.authority.agreement.settle(issue)))
+        return uncached_response(write(await self.context.authority.agreement.settle(issue)))
 
 
 def _check_release(stream: ServerStream) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import contextlib
 import json
 import logging
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -185,6 +185,8 @@ class Authority:
         wall_clock: Callable[[], float],
         *,
         lists: RevocationLists | None = None,
+        agreement: Agreement | None = None,
+        unwritten_bans: Callable[[], Mapping[str, bytes]] = dict,
     ) -> None:
         """Load the signing CA.
 
@@ -194,11 +196,10 @@ class Authority:
         self.source = source
         self._make = make
         self._lists = lists
-        self.bans = Bans(roots.directory.parent / BANS_DIRECTORY, wall_clock)
+        self.bans = Bans(roots.directory.parent / BANS_DIRECTORY, wall_clock, unwritten_bans)
         self._banned = self._bans_problem = ""
-        self.agreement: Agreement = SingleControlPlane()
-        """The agreement for changes of the state directory. It is replaced when control planes share the state by other
-        means than a disk."""
+        self.agreement: Agreement = agreement or SingleControlPlane()
+        """The agreement for changes of the state directory."""
         self.federated_trust = FederatedTrust()
         """The roots of other trust domains; see ``set_federated_trust``."""
         self.is_federation_known = self._is_federation_confirmed = False
@@ -470,6 +471,8 @@ def open_authority(
     lifetimes: Lifetimes | None = None,
     lists: RevocationLists | None = None,
     abandoned: str = "",
+    agreement: Agreement | None = None,
+    unwritten_bans: Callable[[], Mapping[str, bytes]] = dict,
 ) -> Authority:
     """Open the CA of a state directory: the given one, otherwise its own.
 
@@ -503,7 +506,9 @@ def open_authority(
                 check_new_ca(mesh, abandoned, restore=restore, origin=own_ca.origin)
             created = own_ca.ensure()
         _record_former_roots(roots, state)
-        authority = Authority(source, make, roots, wall_clock, lists=lists)
+        authority = Authority(
+            source, make, roots, wall_clock, lists=lists, agreement=agreement, unwritten_bans=unwritten_bans
+        )
         if source is not own_ca:
             _cross_sign_from_own(own_ca, authority, roots)
     except IdentityError as error:

@@ -113,11 +113,13 @@ def node_names(node: str, identity: str) -> tuple[str, ...]:
 class Bans:
     """The bans of one directory. Several instances may use the same directory."""
 
-    def __init__(self, directory: Path, wall_clock: Callable[[], float]) -> None:
+    def __init__(
+        self, directory: Path, wall_clock: Callable[[], float], unwritten: Callable[[], Mapping[str, bytes]] = dict
+    ) -> None:
         """Use a directory. The first ban creates it."""
         self._directory = directory
         self._wall_clock = wall_clock
-        self.unwritten: Callable[[], Mapping[str, bytes]] = dict
+        self.unwritten = unwritten
         """The files from other control planes that a full or stalled disk has rejected. They are in force too."""
         self._files: dict[str, Ban] = {}
         self._known: tuple[Ban, ...] = ()

@@ -91,10 +91,10 @@ class ServiceGraphApi:
     _nodes: Nodes
     _proxy_api: ProxyApi
     _wall_clock: Callable[[], float]
-    _relay: Callable[[GraphReport], None] | None = None
+    _relay: Callable[[GraphReport], None] | None
     """Sends the report of a proxy to the other control planes."""
-    _calls: RecordedCallsApi | None = None
-    _activity: ServiceActivity | None = None
+    _calls: RecordedCallsApi
+    _activity: ServiceActivity
     _started: float = attrs.field(default=attrs.Factory(lambda self: self._wall_clock(), takes_self=True), init=False)
     _warned_at: float = attrs.field(default=0.0, init=False)
 
@@ -148,14 +148,12 @@ class ServiceGraphApi:
         body = write(graph)[:-1] + b',"edges":[%b]' % b",".join(pieces)
         if graph_query.routes:
             body += b',"routes":%b' % write(self._route_table(graph_query.routes, [each for each, _ in edges], window))
-        if graph_query.routes and self._activity is not None:
+        if graph_query.routes:
             body += b',"instances":[%b]' % b",".join(map(write, self._activity.rows(graph_query.routes)))
             body += b',"events":[%b]' % b",".join(map(write, self._activity.events(graph_query.routes)))
         return uncached_response(body + b"}")
 
     def _route_table(self, target: str, edges: Sequence[ReportedGraphEdge], window: Window) -> RouteTable:
-        if self._calls is None:
-            return RouteTable(())
         undelivered = undelivered_requests(edges, target, window, callers_report=self._calls.callers_report(target))
         return route_table(self._calls.route_reports.within(target, window), undelivered, window.seconds)
 

@@ -47,7 +47,7 @@ class HealthApi:
 
     _context: ApiContext
     _local_nodes: Callable[[], Awaitable[NodesResponse]]
-    _mesh: WholeMesh | None = None
+    _mesh: WholeMesh | None
     _verdict: HealthResponse = attrs.field(default=HealthResponse(0.0), init=False)
     _expires_at: float = attrs.field(default=-math.inf, init=False)
     _updating: trio.Lock = attrs.field(factory=trio.Lock, init=False)
@@ -109,7 +109,7 @@ class HealthApi:
         findings: Iterable[Finding] = ()
         problem = ""
         try:
-            findings = await self._analyzed_findings() if analyze else self._context.findings()
+            findings = await self._analyzed_findings() if analyze else self._context.findings.analyzed_findings()
         except Refusal as refusal:
             problem = refusal.message
         ordered = sorted(findings, key=lambda finding: finding.sort_key)
@@ -119,13 +119,10 @@ class HealthApi:
 
     async def _analyzed_findings(self) -> Iterable[Finding]:
         """Raises ``Refusal`` if there is no analysis yet."""
-        current_findings = self._context.current_findings
-        if current_findings is None:
-            return self._context.findings()
         deadline = trio.current_time() + FIRST_ANALYSIS_TIMEOUT
         while True:
             try:
-                return await current_findings()
+                return await self._context.findings.current_findings()
             except Refusal as refusal:
                 if not refusal.retry_after or trio.current_time() >= deadline:
                     raise

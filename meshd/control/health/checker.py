@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import trio
@@ -17,16 +17,21 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.crypto import describe
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
-from meshd.control.api.context import ApiContext
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.api.handshakes import RootMismatches
 from meshd.control.api.operator.serving import serving_proxies
+from meshd.control.api.orders import CertificateOrders
+from meshd.control.api.proxy.docker import DockerApi
+from meshd.control.api.proxy.handlers import SecretLookup
+from meshd.control.api.proxy.nodes import NodeAgentApi
 from meshd.control.api.served_certs import automatic_statuses, merge_statuses
 from meshd.control.audit import AuditLog
-from meshd.control.ca.authority import FUTURE_ROOT_HINT
+from meshd.control.ca.authority import FUTURE_ROOT_HINT, Authority
 from meshd.control.ca.federation import FederatedDomains
+from meshd.control.ca.issuer import Issuer
 from meshd.control.ca.signing.expiry import SigningChain, check_chain
 from meshd.control.ca.signing.rotation import RootRotation
-from meshd.control.graph.builder import build_graph_edges, report_interval
+from meshd.control.graph.builder import CallReports, build_graph_edges, report_interval
 from meshd.control.health.callers import check_refused_callers
 from meshd.control.health.capture import CaptureCheck
 from meshd.control.health.certificates import check_served_certificates
@@ -44,14 +49,22 @@ from meshd.control.health.incidents.downtime_entries import covered_services, fa
 from meshd.control.health.incidents.entries import Entry
 from meshd.control.health.incidents.failing import join_changes, with_failures, without_explained
 from meshd.control.health.incidents.lines import incident_lines
+from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.health.lines import label, report
+from meshd.control.health.notifications.notifier import Notifier
 from meshd.control.health.reports import check_reports
 from meshd.control.health.requests import RecentRequests, check_requests
 from meshd.control.health.services import check_closed_services, check_east_west_gateways
+from meshd.control.kubernetes.admission.ca_bundle import WebhookCaBundleUpdater
+from meshd.control.peers.table import Peers
+from meshd.control.publisher import Publisher
+from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
+from meshd.control.releases.guards import ChangeGuards
 from meshd.control.releases.rollout_status import check_rollouts
 from meshd.control.sources.supervisor import State, Supervisor
 from meshd.control.state.check import StateCheck
+from meshd.control.store.members import EtcdMembers
 from meshd.errors import ProblemKind
 from meshd.net.owners import Problems, process_problems
 from meshd.net.writes import run_write
@@ -70,6 +83,10 @@ from meshd.protocol.messages.health import (
 )
 from meshd.protocol.messages.operator import FindingRow
 from meshd.protocol.messages.reports import ProblemReport, problem_report
+from meshd.protocol.messages.rollouts import RolloutRow
+
+if TYPE_CHECKING:
+    from meshd.control.replicas.transactions import Replica
 
 PROBE_MAX_AGE: Final = 1.0
 """Seconds for which workloads get the last result of the probes, so that many of them cause few probes."""
@@ -86,29 +103,42 @@ def check_outages(nodes: Iterable[Node]) -> Iterator[Line]:
     return check_reports(((node.full_name, node.problems) for node in nodes), PROXIES, "proxies")
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, kw_only=True)
 class Health:
-    """The checks of one control plane."""
+    """The checks of one control plane. A part is None if its flag is not set."""
 
-    context: ApiContext
-    rotation: RootRotation
-    audit: AuditLog
+    wall_clock: Callable[[], float]
+    authority: Authority
+    issuer: Issuer
     domains: FederatedDomains
+    audit: AuditLog
+    publisher: Publisher[object, ProxyAttributes]
+    rotation: RootRotation
+    nodes: Nodes
+    secrets: SecretLookup
+    agents: NodeAgentApi
+    docker: DockerApi
+    graph: CallReports
+    peers: Peers
     supervisor: Supervisor
     store: str
     """The name of the source with the configuration."""
-    warnings: tuple[Line, ...] = ()
+    orders: CertificateOrders
+    rollouts: Callable[[], Sequence[RolloutRow]]
+    guards: ChangeGuards
+    incidents: IncidentWatch
+    warnings: tuple[Line, ...]
     """About the settings, only for operators."""
-    vault: Callable[[], Awaitable[Exception | None]] | None = None
-    """Asks Vault, and returns its problem."""
-    shared_state: Callable[[], str] = str
-    """Returns why the shared state cannot be used."""
-    etcd_members: Callable[[], Mapping[str, str]] = dict
-    """Returns the members of the store's etcd with their problems."""
-    exposure: Callable[[Sequence[Node]], Iterable[Line]] = lambda _nodes: ()
+    exposure: Callable[[Sequence[Node]], Iterable[Line]]
     """Returns the ways to these sidecars that lead around a gateway's protection."""
-    missing_roles: Callable[[Sequence[Node]], Iterable[Line]] = lambda _nodes: ()
+    missing_roles: Callable[[Sequence[Node]], Iterable[Line]] | None
     """Returns the proxies among these to which Kubernetes RBAC denies a key."""
+    vault: Callable[[], Awaitable[Exception | None]] | None
+    """Asks Vault, and returns its problem."""
+    replica: Replica | None
+    etcd_members: EtcdMembers | None
+    webhooks: WebhookCaBundleUpdater | None
+    notifier: Notifier | None
     mismatches: RootMismatches = attrs.field(factory=RootMismatches, init=False)
     capture: CaptureCheck = attrs.field(init=False)
     _state_check: StateCheck = attrs.field(init=False)
@@ -121,12 +151,12 @@ class Health:
     _probing: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.capture = CaptureCheck(lambda: self.context.nodes.documents)
-        self._state_check = StateCheck(self.context.authority.state)
+        self.capture = CaptureCheck(lambda: self.nodes.documents)
+        self._state_check = StateCheck(self.authority.state)
 
     async def watch_changes(self) -> None:
         """Note when the configuration last changed, until cancelled."""
-        publisher = self.context.publisher
+        publisher = self.publisher
         while True:
             generation = publisher.generation
             await publisher.changed.wait()
@@ -135,8 +165,8 @@ class Health:
 
     async def watch_shared_state(self) -> None:
         """Note when the shared state last worked, until cancelled."""
-        while True:
-            if not self.shared_state():
+        while self.replica is not None:
+            if not self.replica.problem:
                 self._shared_state_worked_at = trio.current_time()
             await trio.sleep(1.0)
 
@@ -147,7 +177,6 @@ class Health:
             identity: The SPIFFE ID of the workload that asks, "" for an operator.
             cached: Whether the results of recent probes are sufficient.
         """
-        context = self.context
         probe_age = PROBE_MAX_AGE if identity else 0.0
         if cached:
             probe_age = CACHED_PROBE_MAX_AGE
@@ -158,7 +187,7 @@ class Health:
             *self._check_links(),
             *self._check_redundancy(),
             *check_reports(
-                [(context.peers.local().name, problem_report(self._problems.rows()))], CONTROL, "control planes"
+                [(self.peers.local().name, problem_report(self._problems.rows()))], CONTROL, "control planes"
             ),
         )
         targets = await self._recent_requests(identity)
@@ -174,17 +203,16 @@ class Health:
         )
         silent = tuple(
             each.node.name
-            for each in context.nodes.silent.rows
+            for each in self.nodes.silent.rows
             if identity.endswith(f"/ns/{each.node.namespace}/sa/{each.node.service_account}")
         )
         traffic = label(Check.REQUESTS, check_requests(targets, "meshd tap"))
-        return HealthResponse(context.wall_clock(), (*problems, *outages, *traffic), silent=silent, restarted=restarted)
+        return HealthResponse(self.wall_clock(), (*problems, *outages, *traffic), silent=silent, restarted=restarted)
 
     def _operator_response(
         self, local_lines: Sequence[Line], targets: Sequence[RecentRequests], *, restarted: bool
     ) -> HealthResponse:
-        context = self.context
-        entries = context.incidents.entries() if context.incidents is not None else ()
+        entries = self.incidents.entries()
         explained, faults = self._check_instances(entries)
         lines = (
             *local_lines,
@@ -192,23 +220,23 @@ class Health:
             *label(Check.ROOTS, self._check_roots()),
             *label(Check.PROXIES, self._check_proxies()),
             *label(Check.NODE_CAPTURE, self.capture.check()),
-            *label(Check.CONTAINERS, (*context.health.containers(), *context.nodes.sites.check())),
+            *label(Check.CONTAINERS, (*self.docker.check(), *self.nodes.sites.check())),
             *faults,
             *label(Check.PROXIES, self.exposure(list(self._connected()))),
-            *label(Check.PROXIES, self.missing_roles(list(self._connected()))),
+            *label(Check.PROXIES, self.missing_roles(list(self._connected())) if self.missing_roles else ()),
             *check_outages(self._connected()),
-            *check_reports(context.health.agent_problems(), PROXIES, "node agents"),
-            *check_refused_callers(self._connected(), context.nodes.documents, context.health.container_at),
+            *check_reports(self.agents.problems(), PROXIES, "node agents"),
+            *check_refused_callers(self._connected(), self.nodes.documents, self.docker.container_at),
             *label(Check.REQUESTS, self._check_traffic(targets, entries)),
-            *label(Check.ROLLOUTS, check_rollouts(context.rollouts.rows())),
+            *label(Check.ROLLOUTS, check_rollouts(self.rollouts())),
         )
         changed = trio.current_time() < self._changed_at + RESTART_PERIOD
-        if isinstance(mesh := context.publisher.mesh, Mesh) and not changed:
+        if isinstance(mesh := self.publisher.mesh, Mesh) and not changed:
             lines += tuple(label(Check.PROXIES, check_closed_services(mesh, explained)))
             lines += tuple(label(Check.PROXIES, check_east_west_gateways(mesh)))
         covered = [FindingRow(**finding.to_json()) for finding in self._covered_findings()]
         return HealthResponse(
-            context.wall_clock(),
+            self.wall_clock(),
             lines,
             tuple(finding.message for finding in covered),
             restarted=restarted,
@@ -219,42 +247,37 @@ class Health:
 
     def _check_traffic(self, targets: Sequence[RecentRequests], entries: Sequence[Entry]) -> Iterator[Line]:
         """Incidents and the lines about recent changes know bad calls that the other lines call good."""
-        guards = self.context.guards
         traffic = check_requests(without_explained(targets, entries), "meshd tap --mesh")
         entries = [with_failures(entry, targets) for entry in entries]
-        entries, changes = join_changes(entries, guards.suspect_changes() if guards is not None else ())
-        added = [*incident_lines(entries), *changes, *(guards.check() if guards is not None else ())]
+        entries, changes = join_changes(entries, self.guards.suspect_changes())
+        added = [*incident_lines(entries), *changes, *self.guards.check()]
         is_failing = any(each.state != OK and each.part in (INCIDENTS, TRAFFIC) for each in added)
         yield from (each for each in traffic if each.state != OK or not is_failing)
         yield from added
 
     def _check_instances(self, entries: Sequence[Entry]) -> tuple[tuple[str, ...], Iterable[Line]]:
         """Return the services whose faults are explained, and the warnings about those without an incident."""
-        watch = self.context.incidents
-        if watch is None:
-            return (), ()
-        covered, states = covered_services(entries), watch.platforms.states
+        covered, states = covered_services(entries), self.incidents.platforms.states
         return tuple(dict.fromkeys((*covered, *warned_services(states)))), fault_lines(states, covered)
 
     def _check_orders(self, nodes: Iterable[Node]) -> Iterator[Line]:
         """The machine of a gateway judges its other certificates itself."""
-        context = self.context
         return check_served_certificates(
             merge_statuses(
                 status
-                for proxy in serving_proxies(context, nodes)
-                for status in automatic_statuses(proxy, (proxy.name,), context.ordered.all_rows(), context.wall_clock())
+                for proxy in serving_proxies(self.publisher, self.secrets, nodes, self.nodes.limits.ttl)
+                for status in automatic_statuses(proxy, (proxy.name,), self.orders.all_rows(), self.wall_clock())
             ),
-            context.wall_clock(),
+            self.wall_clock(),
         )
 
     def _check_ca(self) -> Iterator[Line]:
-        authority = self.context.authority
+        authority = self.authority
         signer, root = authority.signer, describe(authority.bundle.roots[0])[0]
         times = (signer.summary.not_before, signer.summary.not_after, signer.not_after, root.not_after)
         chain = SigningChain(authority.source.kind, *times, is_root=signer.summary.self_signed)
-        yield from check_chain(chain, self.context.wall_clock())
-        if (begins := max(signer.summary.not_before, root.not_before)) > self.context.wall_clock():
+        yield from check_chain(chain, self.wall_clock())
+        if (begins := max(signer.summary.not_before, root.not_before)) > self.wall_clock():
             text = f"the CA is not valid before {utc_text(begins)}, so proxies refuse all certificates"
             advice = FUTURE_ROOT_HINT if authority.source.kind == "own" else "if the clock is right, replace the CA"
             yield Line(CONTROL, ERROR, text, hint=f"check the clock of the control plane; {advice}")
@@ -277,7 +300,7 @@ class Health:
         async with self._probing:
             if self._probed_at < started - max_age:
                 vault = () if self.vault is None else (check_vault(await self.vault()),)
-                directory, is_stalled = await check_directory(self.context.authority.state, self.audit)
+                directory, is_stalled = await check_directory(self.authority.state, self.audit)
                 # Reads have no deadline, so they would wait for a stalled disk.
                 if not is_stalled:
                     directory += await run_write(self._state_check.lines)
@@ -290,7 +313,7 @@ class Health:
         registries: list[str] = []
         retried: list[str] = []
         for each in self.supervisor.status.values():
-            age = self.context.wall_clock() - each.since
+            age = self.wall_clock() - each.since
             detail = f"{each.name}: {each.problem or 'it has not responded yet'}; {each.failure_effect}"
             if each.state is State.FAILING and each.has_worked and 0 <= age < RETRY_PERIOD:
                 retried.append(detail)
@@ -305,32 +328,37 @@ class Health:
         yield from label(Check.REGISTRIES, report(CONTROL, ERROR, text, registries, hint))
 
     def _check_links(self) -> Iterator[Line]:
-        if trio.current_time() >= self._shared_state_worked_at + RETRY_PERIOD:
+        if self.replica is not None and trio.current_time() >= self._shared_state_worked_at + RETRY_PERIOD:
             text = "the shared state cannot be used, so no certificate is issued or renewed"
             hint = "check that etcd has a quorum and free space, or that the API server responds, and that the control plane has access"
-            yield from label(Check.SHARED_STATE, report(CONTROL, ERROR, text, (self.shared_state(),), hint))
+            yield from label(Check.SHARED_STATE, report(CONTROL, ERROR, text, (self.replica.problem,), hint))
         text = "the roots of another trust domain cannot be fetched; the last ones stay in force"
         hint = "check its bundle endpoint, and spiffeBundleUrl in MeshConfig"
         problems = (each.message for each in self.domains.findings)
         yield from label(Check.TRUST_DOMAINS, report(CONTROL, WARNING, text, problems, hint))
         text = "the webhooks of the cluster do not get the root certificates, so new pods may be refused"
         hint = "check the control plane's access to the Kubernetes API"
-        yield from label(Check.WEBHOOKS, report(CONTROL, ERROR, text, (self.context.health.webhooks(),), hint))
-        yield from self.context.notifications.check()
+        problem = self.webhooks.problem() if self.webhooks else ""
+        yield from label(Check.WEBHOOKS, report(CONTROL, ERROR, text, (problem,), hint))
+        yield from self.notifier.check() if self.notifier else ()
 
     def _check_redundancy(self) -> Iterator[Line]:
-        yield from label(Check.CONTROL_PLANES, check_peers(self.context.peers))
+        yield from label(Check.CONTROL_PLANES, check_peers(self.peers))
         yield from label(Check.CONTROL_PLANES, check_failed_links(self._connected(), trio.current_time()))
-        yield from label(Check.ETCD_MEMBERS, check_etcd_members(self.etcd_members()))
+        yield from label(Check.ETCD_MEMBERS, check_etcd_members(self.member_problems()))
+
+    def member_problems(self) -> Mapping[str, str]:
+        """Return the members of the store's etcd with their problems."""
+        return self.etcd_members.problems if self.etcd_members else {}
 
     def _connected(self) -> Iterator[Node]:
         """Yield the connected proxies. The last reports of the others may be wrong now."""
-        now, nodes = trio.current_time(), self.context.nodes
+        now, nodes = trio.current_time(), self.nodes
         return (node for node in nodes if not absence_reason(node, now, nodes.limits.ttl))
 
     def _check_roots(self) -> Iterator[Line]:
         roots = set(self.rotation.report.roots)
-        others = (each.name for each in self.context.peers.confirmed if each.roots and roots.isdisjoint(each.roots))
+        others = (each.name for each in self.peers.confirmed if each.roots and roots.isdisjoint(each.roots))
         text = "other control planes of this store trust another root, so their proxies cannot connect to this one's proxies"
         hint = "give all control planes the same CA, for example with --state-key"
         yield from report(CONTROL, ERROR, text, others if roots else (), hint)
@@ -346,7 +374,7 @@ class Health:
         yield from report(PROXIES, ERROR, text, (str(self.rotation.outdated),), hint)
 
     def _check_proxies(self) -> Iterator[Line]:
-        locked_out = self.context.issuer.locked_out.problems(trio.current_time())
+        locked_out = self.issuer.locked_out.problems(trio.current_time())
         text = (
             "some proxies cannot connect, because their mesh certificate has expired, is not valid yet, or is missing"
         )
@@ -358,7 +386,7 @@ class Health:
         ):
             problems = (
                 f"{node.full_name}: {each.problem}"
-                for node in self.context.nodes
+                for node in self.nodes
                 for each in node.problems.rows
                 if each.kind == kind
             )
@@ -368,26 +396,26 @@ class Health:
         """Return the findings that have a line of their own."""
         kinds = (ProblemKind.OWN_CERTIFICATE, ProblemKind.OWN_STATE)
         reports = []
-        for node in self.context.nodes:
+        for node in self.nodes:
             if rows := tuple(row for row in node.problems.rows if row.kind in kinds):
                 reports.append((node.full_name, ProblemReport(rows)))
         return (*self.supervisor.findings, *self.domains.findings, *problem_findings(reports))
 
     async def _recent_requests(self, identity: str) -> list[RecentRequests]:
-        context, mesh = self.context, self.context.publisher.mesh
-        accounts = context.graph.accounts
+        mesh = self.publisher.mesh
+        accounts = self.graph.accounts
         if identity:
-            caller_workloads = {workload_of(node).id for node in context.nodes if node.key.spiffe_id == identity}
+            caller_workloads = {workload_of(node).id for node in self.nodes if node.key.spiffe_id == identity}
             accounts = tuple(
                 each for each in accounts if each.key.source in caller_workloads or each.key.target in caller_workloads
             )
-        edges = build_graph_edges(accounts, context.graph.nodes)
+        edges = build_graph_edges(accounts, self.graph.nodes)
         targets = []
         for each in recent_requests(
             edges,
             mesh.by_host if isinstance(mesh, Mesh) else (),
-            context.wall_clock(),
-            report_interval(len(context.nodes)),
+            self.wall_clock(),
+            report_interval(len(self.nodes)),
         ):
             targets.append(each)
             await trio.lowlevel.checkpoint()

@@ -89,7 +89,7 @@ class PeerExchange:
     graph: CallReports
     add_calls: Callable[[RecordedCalls], None]
     work: Work
-    is_current: Callable[[], bool] = lambda: False
+    is_current: Callable[[], bool]
     """Returns whether this control plane follows the store and the shared state."""
     _current_peer_until: float = attrs.field(default=-math.inf, init=False)
     _links: list[Link] = attrs.field(factory=list, init=False)

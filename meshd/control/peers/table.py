@@ -99,10 +99,10 @@ class _Observation:
 
 @attrs.define(eq=False)
 class Peers:
-    """Follows the other control planes while ``run`` runs. Without a roster, there are none."""
+    """Follows the other control planes while ``run`` runs."""
 
-    roster: Roster | None = None
-    local: Callable[[], Peer] = lambda: Peer("")
+    roster: Roster
+    local: Callable[[], Peer]
     problem: str = attrs.field(default="", init=False)
     """Why the roster cannot be used. The last known states then stay."""
     _observations: dict[str, _Observation] = attrs.field(factory=dict, init=False)
@@ -134,8 +134,7 @@ class Peers:
 
     async def run(self) -> None:
         """Renew the record of this control plane and read the others, until cancelled or until ``leave``."""
-        if self.roster is not None:
-            await run_job_in(self._scope, self._follow, self.roster)
+        await run_job_in(self._scope, self._follow, self.roster)
 
     async def _follow(self, roster: Roster) -> None:
         while True:
@@ -154,9 +153,8 @@ class Peers:
     async def leave(self) -> None:
         """Tell the others that this control plane stops on purpose. Never fails."""
         self._scope.cancel()
-        if self.roster is not None:
-            with trio.move_on_after(LEAVE_TIMEOUT), suppress(MeshdError, OSError):
-                await self.roster.renew(attrs.evolve(self.local(), stopped=True))
+        with trio.move_on_after(LEAVE_TIMEOUT), suppress(MeshdError, OSError):
+            await self.roster.renew(attrs.evolve(self.local(), stopped=True))
 
     async def forget(self, name: str) -> tuple[str, ...]:
         """Remove the lost control planes with this name or hostname, and return their names. Raises as ``Roster``."""
@@ -210,6 +208,5 @@ class Peers:
         self._is_new = bool(unconfirmed) and not replaced
 
     async def _remove(self, name: str) -> None:
-        assert self.roster is not None
         await self.roster.remove(name)
         self._observations.pop(name, None)

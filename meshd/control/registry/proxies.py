@@ -93,9 +93,10 @@ class Nodes:
         wall_clock: Callable[[], float],
         *,
         limits: NodeLimits = NodeLimits(),
-        on_scope_gone: Callable[[ProxyAttributes], None] = lambda _scope: None,
-        silent: SilentNodes | None = None,
-        sites: PublishedSites | None = None,
+        on_scope_gone: Callable[[ProxyAttributes], None],
+        service_refusal: Callable[[str], str],
+        silent: SilentNodes,
+        sites: PublishedSites,
     ) -> None:
         """Create an empty registry.
 
@@ -103,13 +104,14 @@ class Nodes:
             wall_clock: Seconds since the epoch.
             limits: The allowed times and numbers.
             on_scope_gone: Called when the last proxy of a scope was removed.
+            service_refusal: Returns why the service with a host can have no sidecars; "" if it can.
             silent: Remembers the proxies that stopped renewing.
             sites: Makes the resources for the hosts that containers publish.
         """
         self._wall_clock = wall_clock
         self._on_scope_gone = on_scope_gone
         self.limits = limits
-        self.silent = silent or SilentNodes(None, wall_clock)
+        self.silent = silent
         self.silent.on_change = self._notify
         self._nodes: dict[NodeKey, Node] = {}
         self._unregistered: dict[NodeKey, Node] = {}
@@ -136,12 +138,11 @@ class Nodes:
         self.remote: Mapping[NodeKey, Node] = {}
         """The proxies of the other control planes behind the same Service; see ``set_remote``."""
         self.remote_connected: Collection[NodeKey] = ()
-        self.sites = sites or PublishedSites()
+        self.sites = sites
         self._gone: dict[NodeKey, tuple[float, ProxyAttributes]] = {}
         self.former: dict[tuple[str, str], tuple[ProxyAttributes, tuple[str, ...]]] = {}
         """The last proxy that has left, with its other names, by identity and workload. Jobs run only for a moment."""
-        self.service_refusal: Callable[[str], str] = lambda _host: ""
-        """Returns why the service with this host can have no sidecars; "" if it can."""
+        self._service_refusal = service_refusal
         self.on_leave: Callable[[NodeKey], None] = lambda _key: None
         """Called when a proxy has unregistered."""
         self._pods = PodIndex()
@@ -522,7 +523,7 @@ class Nodes:
 
     def _check_limits(self, key: NodeKey, workload: Workload) -> None:
         service = workload.registration.service if workload.serves else ""
-        if service and (reason := self.service_refusal(service_host(service, workload.namespace))):
+        if service and (reason := self._service_refusal(service_host(service, workload.namespace))):
             raise TooManyNodes(reason)
         if len(self._nodes) >= self.limits.max_nodes:
             raise TooManyNodes(f"the limit of {self.limits.max_nodes} registered proxies is reached")

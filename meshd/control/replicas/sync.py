@@ -32,6 +32,7 @@ from meshd.control.replicas.state import (
     needs_no_agreement,
 )
 from meshd.control.state.files import UnreadableState, load_state
+from meshd.control.subscribers import Subscribers
 from meshd.disk import files
 from meshd.disk.locks import open_locked
 from meshd.errors import ConfigError
@@ -109,7 +110,7 @@ class StateCopy:
     log_path: Path
     wall_clock: Callable[[], float]
     mark: SyncMark | None
-    on_change: Callable[[frozenset[str]], None] = lambda _: None
+    on_change: Subscribers[[frozenset[str]]] = attrs.field(factory=Subscribers, init=False)
     """Called with the files that other control planes have changed."""
 
     async def catch_up(self) -> int:

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -31,6 +31,7 @@ from meshd.control.sources.tombstones import (
     undeclared_services,
 )
 from meshd.control.state.files import load_state
+from meshd.control.subscribers import Subscribers
 from meshd.disk import files
 from meshd.incremental.lists import ListMapper
 from meshd.incremental.persistent import changed_keys, concatenate, difference
@@ -54,12 +55,12 @@ class ServiceMemory:
 
     Args:
         path: The file for the services. Its directory exists and is private.
-        on_forgotten: Called when an operator has removed a service.
     """
 
-    def __init__(self, path: Path, on_forgotten: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, path: Path) -> None:
         self._path = path
-        self._on_forgotten = on_forgotten
+        self.on_forgotten: Subscribers[[]] = Subscribers()
+        """Called when a service was removed on purpose."""
         self._known: dict[ServiceKey, KnownService] = {}
         self._learned_services: dict[ServiceKey, Service] = {}
         self._learned: tuple[DeclaredServices, Mesh] | None = None
@@ -79,6 +80,13 @@ class ServiceMemory:
     def gone(self) -> tuple[KnownService, ...]:
         """The services that nothing else declares now, or only silent sidecars, except the ``removed`` ones."""
         return tuple(each for each in self._gone if each.host not in self.removed or each.key in self._silent)
+
+    def gone_hosts(self) -> tuple[str, ...]:
+        return tuple(each.host for each in self.gone)
+
+    def set_removed(self, hosts: frozenset[str]) -> None:
+        self.removed = hosts
+        self.on_forgotten()
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -184,7 +192,7 @@ class ServiceMemory:
         if self.sidecars.forget(host or name.lower()):
             host = host or name.lower()
         if host:
-            self._on_forgotten()
+            self.on_forgotten()
         return host
 
     async def run(self) -> None:

@@ -31,6 +31,7 @@ from meshd.control.api.proxy.handlers import known_versions, preferred_wait
 from meshd.control.api.requests import Caller, Handler, Refusal, Request, Response
 from meshd.control.staleness.copies import Copy
 from meshd.control.staleness.stamps import Stamp, read_stamps, write_stamps
+from meshd.control.subscribers import Subscribers
 from meshd.net.http.headers import Headers
 from meshd.net.timers import next_tick
 from meshd.protocol.messages.proxy import (
@@ -77,6 +78,13 @@ class _Client:
     is_store_confirmed: bool = False
 
 
+def stale_reason(store: Copy, state: Copy) -> str:
+    """Return why a control plane may lack changes; "" if no reason is known."""
+    if not store.version():
+        return store.problem() or "the store has not been read yet"
+    return store.problem() or state.problem()
+
+
 @attrs.define(eq=False)
 class StaleGate:
     """Stands before the handlers of polls. The creator must start ``run``, and that of both copies."""
@@ -84,22 +92,19 @@ class StaleGate:
     store: Copy
     state: Copy
     bundle_version: Callable[[], str]
-    end_polls: Callable[[], None]
     has_saved_roots: Callable[[], bool]
     """Returns whether the bundle has roots of another trust domain that come only from the disk."""
     has_stale_registry: Callable[[], bool]
     """Clients prefer another control plane in this case. Nothing is withheld, because new policies must arrive."""
-    has_current_peer: Callable[[], bool] | None = None
+    has_current_peer: Callable[[], bool] | None
     """Only for control planes behind one address, among which clients cannot choose."""
+    end_polls: Subscribers[[]] = attrs.field(factory=Subscribers, init=False)
     _clients: dict[tuple[str, str], _Client] = attrs.field(factory=dict, init=False)
     _replaced_checks: int = attrs.field(default=0, init=False)
 
     @property
     def problem(self) -> str:
-        """Why this control plane may lack changes; "" if no reason is known."""
-        if not self.store.version():
-            return self.store.problem() or "the store has not been read yet"
-        return self.store.problem() or self.state.problem()
+        return stale_reason(self.store, self.state)
 
     def stale_source(self) -> bytes:
         """Return the value of ``STALE_HEADER``; b"" for none."""

@@ -72,7 +72,7 @@ class ChangeApi:
 
     changer: ConfigurationChanger
     rollout: RolloutWaiter
-    guards: ChangeGuards | None = None
+    guards: ChangeGuards
 
     @property
     def by_name(self) -> Mapping[str, Operation]:
@@ -158,13 +158,11 @@ class ChangeApi:
         change = partial(self.changer.apply, request.texts, request.namespace, options)
         if not request.guard or request.dry_run:
             return await self._change_response(await change(), options)
-        assert self.guards is not None
         result, guard = await self.guards.guard(change, request.guard, operator, request)
         return attrs.evolve(await self._change_response(result, options), guard=guard)
 
     async def _guard(self, body: bytes, _: Operator) -> GuardResponse:
         request = read(GuardRequest, body)
-        assert self.guards is not None
         return await self.guards.status(request.id, min(max(request.seconds, 0), MAX_WAIT))
 
     async def _accept_loss(self, body: bytes, operator: Operator) -> LostSource:

@@ -244,9 +244,6 @@ class VersionHistory:
     wall_clock: Callable[[], float]
     on_version: Callable[[str, Change | None], None] = lambda _version, _change: None
     """Called with the version in force, and with the change that created it if it is new."""
-    pause: Callable[[], float] = lambda: 0.0
-    """Returns a delay in seconds before the history is written. A busy thread would slow down the responses to
-    proxies."""
     recorded: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     changed: trio.Event = attrs.field(factory=trio.Event, init=False)
     """Set when ``recorded`` has another version, and then replaced."""
@@ -284,14 +281,18 @@ class VersionHistory:
         self._next = (documents, digests)
         self._fresh.set()
 
-    async def run(self) -> None:
-        """Write the history of published configurations, until cancelled."""
+    async def run(self, delay: Callable[[], float]) -> None:
+        """Write the history of published configurations, until cancelled.
+
+        ``delay`` returns the seconds to wait first. A busy thread would slow down the responses to proxies.
+        """
         flush_at = math.inf
         try:
             while True:
                 with trio.move_on_at(flush_at):
                     await self._fresh.wait()
                 if self._fresh.is_set():
+                    await trio.sleep(delay())
                     await self._record_next()
                     if pause := pause_after_move(len(self._marks)):
                         flush_at = min(flush_at, trio.current_time() + pause)
@@ -303,7 +304,6 @@ class VersionHistory:
                 self.storage.flush()
 
     async def _record_next(self) -> None:
-        await trio.sleep(self.pause())
         self._fresh = trio.Event()
         if self._next is None:
             return

@@ -128,7 +128,9 @@ async def test_the_warning_ends_with_strict(mesh):
         await mesh.sleep(15)
         context = mesh.control.components.api_context
         return [
-            each.partition(": ")[2] for line in check_exposure(context, list(context.nodes)) for each in line.details
+            each.partition(": ")[2]
+            for line in check_exposure(context.publisher, context.nodes, list(context.nodes))
+            for each in line.details
         ]
 
     await mesh.service("shop")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,6 +14,7 @@ from trio.testing import MockClock
 
 from meshd.app.control.acme import LEASE_TTL, SharedHosts, StoredLease, open_gateway_certificates
 from meshd.app.control.settings import ControlSettings
+from meshd.app.control.startup import Startup
 from meshd.app.settings import AcmeSettings
 from meshd.config.model.secrets import acme_grants
 from meshd.control.api.operator.serving import serving_proxies
@@ -56,13 +58,13 @@ async def test_the_first_snapshot_has_the_stored_certificate(mesh: Mesh) -> None
     await keeps_serving()
     await mesh.control.restart()
     await keeps_serving()
-    assert [row["host"] for row in mesh.control.components.api_context.ordered.rows()] == ["shop.test"]
+    assert [row["host"] for row in mesh.control.components.api_context.ordered.acme.rows()] == ["shop.test"]
 
     # Without a gateway, the control plane stops the renewal of the host, but keeps its certificate.
     await edge.proxy.stop()
     await mesh.sleep(5)
-    assert not mesh.control.components.api_context.ordered.rows()
-    (waiting,) = mesh.control.components.api_context.ordered.waiting()
+    assert not mesh.control.components.api_context.ordered.acme.rows()
+    (waiting,) = mesh.control.components.api_context.ordered.acme.waiting_rows()
     assert (waiting["host"], bool(waiting["expires"])) == ("shop.test", True)
     assert "no running gateway" in waiting["error"]
     edge = await mesh.gateway()
@@ -160,11 +162,13 @@ async def test_the_check_names_a_gateway_that_may_not_have_the_key(mesh: Mesh) -
     await mesh.apply(SITE, ROUTE)
     await mesh.gateway(namespace="dev")
     context = mesh.control.components.api_context
-    (status,) = CertificateJudge().statuses(serving_proxies(context, context.nodes), mesh.wall_clock())
+    (status,) = CertificateJudge().statuses(
+        serving_proxies(context.publisher, context.secrets, context.nodes, context.nodes.limits.ttl), mesh.wall_clock()
+    )
     assert (status.state, "is not allowed to get its key" in status.problem) == ("error", True)
     await mesh.sleep(3)
-    assert not context.ordered.rows(), "it causes no order"
-    assert "may have its key" in context.ordered.waiting()[0]["error"]
+    assert not context.ordered.acme.rows(), "it causes no order"
+    assert "may have its key" in context.ordered.acme.waiting_rows()[0]["error"]
 
 
 AUTOMATIC, SECRET = "mode: SIMPLE", "mode: SIMPLE, credentialName: site"
@@ -248,11 +252,10 @@ async def test_a_damaged_file(tmp_path: Path, autojump_clock: MockClock) -> None
 @pytest.mark.parametrize("shared", [{}, {"state_key": Path("key")}, {"state_secret": ServiceAddress()}])
 async def test_a_challenge_gets_time_to_reach_other_control_planes(tmp_path, shared):
     settings = ControlSettings(store=tmp_path, acme=AcmeSettings("a@example.com", "https://127.0.0.1/"), **shared)
-    authority, context = SimpleNamespace(agreement=SingleControlPlane()), SimpleNamespace(ordered=SimpleNamespace())
-    components = SimpleNamespace(
-        state=tmp_path, authority=authority, api_context=context, required_state=RequiredState()
-    )
-    gateways = open_gateway_certificates(settings, components, memory_dependencies(), lambda _: None)
+    ca = SimpleNamespace(authority=SimpleNamespace(agreement=SingleControlPlane()), local=None)
+    state = SimpleNamespace(directory=tmp_path, publisher=None, required=RequiredState())
+    startup = Startup(settings, memory_dependencies(), ExitStack())
+    gateways = open_gateway_certificates(startup, settings.acme, state, ca, None, on_change=lambda _: None)
     assert bool(gateways.certificates.lease.propagation_delay) == bool(shared)
 
 

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -20,6 +21,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
 from meshd.control.sources.files import inline
 from meshd.errors import ConfigError, StartError
+from meshd.protocol.messages.proxy import NodesResponse
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import http_gateway
 from tests.support.system.http import fetch
@@ -27,6 +29,7 @@ from tests.support.system.programs import environment, finished, running_control
 
 T = TypeVar("T")
 
+NO_NODES = AsyncMock(return_value=NodesResponse(()))
 MESH = """
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
@@ -46,7 +49,7 @@ def explainer(present: list[tuple[Document, ...]]) -> Explainer:
 
 
 async def ask(explainer: Explainer, said: object) -> Any:
-    return json.loads(await explainer.answer(json.dumps(said).encode()))
+    return json.loads(await explainer.answer(json.dumps(said).encode(), NO_NODES))
 
 
 async def test_it_answers_from_the_documents_in_force() -> None:
@@ -141,7 +144,7 @@ async def test_what_is_no_question(said: object, message: str) -> None:
 @pytest.mark.parametrize("body", [b"", b"{", b"\xff", b"[" * 100_000])
 async def test_what_is_no_json(body: bytes) -> None:
     with pytest.raises(ConfigError, match="is not JSON"):
-        await explainer([()]).answer(body)
+        await explainer([()]).answer(body, NO_NODES)
 
 
 async def test_too_much_at_once(autojump_clock: trio.testing.MockClock) -> None:

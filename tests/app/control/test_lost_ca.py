@@ -7,9 +7,9 @@ from base64 import b64encode
 import attrs
 import pytest
 
-from meshd.app.control.health import open_etcd_roster
 from meshd.app.control.kubernetes.webhooks import CONFIGURATION
 from meshd.app.control.lost_ca import check_no_mesh
+from meshd.app.control.peers import open_etcd_roster
 from meshd.app.control.settings import CaFiles, ControlSettings
 from meshd.app.control.stores import etcd_of
 from meshd.certs.x509.ca_keys import make_root

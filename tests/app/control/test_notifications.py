@@ -108,7 +108,7 @@ async def test_an_incident_has_a_gauge_and_two_log_lines(mesh: Mesh, caplog):
         for _ in range(2 * seconds):
             await mesh.call("web", "GET http://stock/")
             await mesh.sleep(0.5)
-        await components.api_context.health.update_metrics()
+        await components.check_metrics.update()
         return re.findall(r"(?m)^meshd_control_incident(.*)", b"".join(components.registry.render()).decode())
 
     await mesh.service("stock", [200] * 80 + [500] * 80 + [200])

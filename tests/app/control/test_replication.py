@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.control.health import open_etcd_roster
+from meshd.app.control.peers import open_etcd_roster
 from meshd.app.control.replication import initialize_shared_state, load_state, read_key, save_state
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import etcd_of

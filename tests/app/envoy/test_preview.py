@@ -98,10 +98,8 @@ def test_kubectl_gets_the_warning_even_in_a_large_mesh(has_envoy, monkeypatch):
     monkeypatch.setattr("meshd.app.control.envoy.MAX_ADMISSION_DOCUMENTS", 1)
     cluster = documents(SERVICE + app_service("other", "{name: http, port: 80}", namespace="other"))
     node = SimpleNamespace(scope=attrs.evolve(SHOP, envoy=has_envoy))
-    components = SimpleNamespace(
-        publisher=SimpleNamespace(mesh=Mesh.of(cluster)), nodes=SimpleNamespace(local_and_remote=[node])
-    )
-    findings = EnvoyWarnings(components, float).of_admission(*documents(REWRITE), cluster)
+    publisher, nodes = SimpleNamespace(mesh=Mesh.of(cluster)), SimpleNamespace(local_and_remote=[node])
+    findings = EnvoyWarnings(publisher, nodes, float).of_admission(*documents(REWRITE), cluster)
     assert [finding.code for finding in findings] == ["MD0254"] * has_envoy
 
 

@@ -119,4 +119,6 @@ async def test_the_starter_is_no_way_around_a_password(mesh: Mesh, service: str)
     program = mesh.control.program
     codes = {finding.code for finding in await program.pipeline.current_findings()}
     assert "MD0262" not in codes
-    assert not list(check_exposure(program.components.api_context, list(program.components.nodes)))
+    assert not list(
+        check_exposure(program.components.publisher, program.components.nodes, list(program.components.nodes))
+    )

@@ -647,10 +647,6 @@ async def test_an_operators_page_may_have_another_name(tmp_path: Path, nursery: 
     assert await ask(b"http://evil.example", credential) == 403
 
 
-async def test_a_control_plane_without_explanations(control: RunningControl) -> None:
-    assert (await ask_operators(control, "/debug/explain", method=b"POST", body=b"abc"))[0] == 404
-
-
 def api_documentation() -> str:
     return "\n".join((DOCS / page).read_text() for page in ("reference/control-api.md", "develop/private-api.md"))
 
@@ -808,7 +804,7 @@ def test_polls_and_anonymous_registrations_have_the_full_cost(registered, path) 
 
 async def test_a_replica_gets_its_leases_from_the_whole_mesh(control: RunningControl) -> None:
     mesh = Mock(routes={})
-    handler = ControlApi(control.api._context, mesh)._by_path[b"POST", "/v1/leases"]
+    handler = ControlApi(control.api.context, control.api.gate, mesh)._by_path[b"POST", "/v1/leases"]
     assert handler.__self__.lend is mesh.lend
 
 

@@ -36,7 +36,7 @@ async def ask_as(control, role: Role, path: str):
 
 @pytest.mark.parametrize("path", ["/v1/health", "/v1/verdict", "/v1/verdict?cached=1"])
 async def test_only_editors_see_the_addresses_of_clients(autojump_clock, control, path):
-    control.api._context.health.answer = FakeChecks(REFUSED)
+    control.api.context.health.answer = FakeChecks(REFUSED)
     for role in (Role.EDITOR, Role.VIEWER, Role.ADMIN):
         text = json.dumps((await ask_as(control, role, path)).json)
         assert "calls port 80" in text
@@ -44,7 +44,7 @@ async def test_only_editors_see_the_addresses_of_clients(autojump_clock, control
 
 
 async def test_a_workload_gets_only_its_own_lines(autojump_clock, control):
-    checks = control.api._context.health.answer = FakeChecks()
+    checks = control.api.context.health.answer = FakeChecks()
     workload = Client(control, identity_of(control, "reviews"))
     assert (await workload.ask("GET", "/v1/verdict")).status == 403
     assert (await workload.ask("GET", "/v1/health")).status == 200
@@ -54,7 +54,7 @@ async def test_a_workload_gets_only_its_own_lines(autojump_clock, control):
 
 
 async def test_consoles_share_one_verdict(autojump_clock, control):
-    checks = control.api._context.health.answer = FakeChecks()
+    checks = control.api.context.health.answer = FakeChecks()
     async with trio.open_nursery() as consoles:
         for _ in range(5):
             consoles.start_soon(control.api.health.show_verdict, "cached=1", ANONYMOUS)
@@ -87,7 +87,7 @@ async def test_the_verdict_has_all_lines_and_the_older_page_only_its_own(mesh: M
     assert await problems(health.show_health(Operator("anna", Role.EDITOR))) == []
     await mesh.sleep(MIN_CACHE_TTL)
     assert await problems(health.show_verdict("cached=1", ANONYMOUS)) == found
-    await components.api_context.health.update_metrics()
+    await components.check_metrics.update()
     page = b"".join(components.registry.render()).decode()
     assert all(f'meshd_control_check_state{{check="{check}"}} 2' in page for check in found)
 
@@ -101,7 +101,7 @@ async def test_a_console_repeats_no_recent_probe(mesh: Mesh):
         return OSError("refused")
 
     await mesh.service("page")
-    mesh.control.program._health.vault = probe_vault
+    mesh.control.components.api_context.health.vault = probe_vault
     for _ in range(int(CACHED_PROBE_MAX_AGE // 5) + 2):
         verdict = json.loads((await mesh.control.components.api.health.show_verdict("cached=1", ANONYMOUS)).body)
         assert [line["state"] for line in verdict["lines"] if line["check"] == Check.SIGNER] == [ERROR]

@@ -23,6 +23,7 @@ from meshd.control.registry.status import Node, NodeKey
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.control.sources.sidecars.workloads import Workload, documents
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
+from tests.support.builders.control_parts import make_nodes
 from tests.support.builders.pods import in_state, pod_with
 from tests.support.fakes.kubernetes import make_source
 
@@ -68,7 +69,7 @@ def role_of(node: Node) -> str | None:
 )
 async def test_only_crashes_of_the_application_are_its_restarts(name, reason, expected) -> None:
     ended = {"terminated": {"reason": reason, "finishedAt": "2027-01-15T08:00:00Z"}}
-    nodes = Nodes(float)
+    nodes = make_nodes(float)
     node = register(nodes, {"app": "db"})
     nodes.follow_pods([pod({"app": "db"}, containers_ended=({"name": name, "restartCount": 4, "lastState": ended},))])
     assert nodes.pods.restarts_of(node.workload) == expected
@@ -76,7 +77,7 @@ async def test_only_crashes_of_the_application_are_its_restarts(name, reason, ex
 
 async def test_a_proxy_follows_its_pod() -> None:
     gone: list[object] = []
-    nodes = Nodes(float, on_scope_gone=gone.append)
+    nodes = make_nodes(float, on_scope_gone=gone.append)
     started = {"app": "db", "role": "replica", NODE: "worker"}
     node = register(nodes, started)
     first = node.scope
@@ -94,13 +95,13 @@ async def test_a_proxy_follows_its_pod() -> None:
 
 
 async def test_a_label_was_lost_before_the_control_plane_started() -> None:
-    nodes = Nodes(float)
+    nodes = make_nodes(float)
     nodes.follow_pods([pod({})])
     assert role_of(register(nodes, {"role": "replica"})) is None
 
 
 async def test_a_proxy_that_was_not_injected_keeps_labels_of_its_own() -> None:
-    nodes = Nodes(float)
+    nodes = make_nodes(float)
     nodes.follow_pods([pod({"role": "replica"}, injected=False)])
     node = register(nodes, {"role": "replica", "own": "1"}, service="db")
     for labels in ({}, {"new": "1"}):
@@ -130,20 +131,20 @@ GATEWAY = {"kind": "gateway", "service": "istio-ingressgateway", "address": ""}
     ],
 )
 async def test_which_pod_a_proxy_runs_in(of_pod: dict[str, Any], of_proxy: dict[str, Any], found: bool) -> None:
-    nodes = Nodes(float)
+    nodes = make_nodes(float)
     nodes.follow_pods([pod({"role": "primary"}, **of_pod)])
     assert (role_of(register(nodes, {"version": "1.2"}, **of_proxy)) == "primary") is found
 
 
 async def test_two_pods_have_one_address() -> None:
-    nodes = Nodes(float)
+    nodes = make_nodes(float)
     nodes.follow_pods([pod({"role": name}, name) for name in ("db-0", "db-1")])
     assert [role_of(register(nodes, {}, name)) for name in ("db-0", "db-1")] == ["db-0", "db-1"]
 
 
 @pytest.mark.parametrize(("cluster", "role"), [("", "here"), ("east", "here"), ("west", "there"), ("north", None)])
 async def test_two_clusters_have_the_same_pod(cluster: str, role: str | None) -> None:
-    nodes = Nodes(float)
+    nodes = make_nodes(float)
     remote = attrs.evolve(pod({"role": "there"}, "db-0.west"), cluster="west")
     nodes.follow_pods([pod({"role": "here"}), remote], "east")
     for fields in ({}, GATEWAY):
@@ -159,7 +160,7 @@ def listed() -> ListedClusters:
 
 @pytest.mark.parametrize("fields", [{}, {"kind": "gateway", "address": ""}])
 async def test_a_proxy_is_removed_with_its_pod(fields: dict[str, Any]) -> None:
-    nodes = Nodes(lambda: 1.0)
+    nodes = make_nodes(lambda: 1.0)
     register(nodes, INJECTED, **fields)
     nodes.follow_pods([pod({})], "east", listed)
     assert len(nodes) == 1
@@ -172,7 +173,7 @@ async def test_a_proxy_is_removed_with_its_pod(fields: dict[str, Any]) -> None:
 async def test_a_running_proxy_registers_again_with_its_labels(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
-    nodes = Nodes(lambda: 1.0)
+    nodes = make_nodes(lambda: 1.0)
     nursery.start_soon(nodes.run)
     nodes.follow_pods([pod({"role": "primary"})], "east", listed)
     register(nodes, INJECTED)
@@ -201,7 +202,7 @@ async def test_a_pod_is_deleted_while_the_control_plane_is_down(
     tmp_path: Path, autojump_clock: MockClock, labels: dict[str, str], clusters: ListedClusters, kept: bool
 ) -> None:
     def start() -> tuple[Nodes, NodeFile]:
-        nodes = Nodes(lambda: 1.0, silent=SilentNodes(tmp_path / "silent.json", lambda: 1.0))
+        nodes = make_nodes(lambda: 1.0, silent=SilentNodes(tmp_path / "silent.json", lambda: 1.0))
         file = NodeFile(tmp_path / "nodes.json", nodes)
         file.load()
         nodes.silent.load()
@@ -224,7 +225,7 @@ async def test_a_pod_is_deleted_while_the_control_plane_is_down(
 
 
 async def test_a_silent_proxy_stays_as_long_as_its_pod(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
-    nodes = Nodes(lambda: 1.0)
+    nodes = make_nodes(lambda: 1.0)
     nursery.start_soon(nodes.run)
     nodes.follow_pods([pod({})], "east", listed)
     register(nodes, INJECTED)

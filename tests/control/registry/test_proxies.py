@@ -26,6 +26,7 @@ from meshd.control.registry.status import (
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.proxy import ContainerPort, NodeStatus, PollStatus, Registration
+from tests.support.builders.control_parts import make_nodes
 from tests.support.builders.workloads import DOMAIN, V1, V2, node_key, register
 
 
@@ -35,7 +36,7 @@ def wall() -> float:
 
 @pytest.fixture
 async def nodes(autojump_clock: MockClock) -> Nodes:
-    return Nodes(wall)
+    return make_nodes(wall)
 
 
 async def test_a_container_has_the_names_of_compose(nodes: Nodes) -> None:
@@ -50,7 +51,7 @@ async def test_a_container_has_the_names_of_compose(nodes: Nodes) -> None:
 
 
 async def test_a_public_host_without_https_is_logged_once(nursery, autojump_clock, caplog) -> None:
-    nodes = Nodes(wall, sites=PublishedSites(lambda *_: True))
+    nodes = make_nodes(wall, sites=PublishedSites(lambda *_: True))
     nursery.start_soon(ProxySource(nodes).run, lambda _: None)
     for name in ("a", "b"):
         register(nodes, name, app_port=0, ports=(ContainerPort(80),), sites=("shop.example.com",))
@@ -115,7 +116,7 @@ async def test_one_that_broke_off_has_a_grace(nodes: Nodes, nursery: trio.Nurser
 
 
 async def test_limits(nodes: Nodes) -> None:
-    small = Nodes(wall, limits=NodeLimits(max_nodes=3, max_per_identity=2))
+    small = make_nodes(wall, limits=NodeLimits(max_nodes=3, max_per_identity=2))
     register(small, "a")
     register(small, "b")
     with pytest.raises(
@@ -132,7 +133,7 @@ async def test_limits(nodes: Nodes) -> None:
 
 async def test_the_last_of_a_scope_is_told(nodes: Nodes) -> None:
     gone: list[ProxyAttributes] = []
-    some = Nodes(wall, on_scope_gone=gone.append)
+    some = make_nodes(wall, on_scope_gone=gone.append)
     one = register(some, "n1")
     register(some, "n2")
     some.remove(node_key("n1"))
@@ -321,7 +322,7 @@ async def test_a_restart_keeps_registrations_for_one_life(
     tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     path = tmp_path / "nodes.json"
-    first = Nodes(wall)
+    first = make_nodes(wall)
     keeper = NodeFile(path, first)
     assert keeper.load() == 0
     async with trio.open_nursery() as life:
@@ -331,7 +332,7 @@ async def test_a_restart_keeps_registrations_for_one_life(
         await trio.testing.wait_all_tasks_blocked()
         life.cancel_scope.cancel()
     assert json.loads(path.read_bytes()) == SAVED, "what waits to be written is written at the end"
-    second = Nodes(wall)
+    second = make_nodes(wall)
     after = NodeFile(path, second)
     assert after.load() == 1
     assert second.workloads == first.workloads
@@ -349,7 +350,7 @@ async def test_written_soon_after_a_change_and_not_without_one(
     tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     path = tmp_path / "nodes.json"
-    nodes = Nodes(wall)
+    nodes = make_nodes(wall)
     nursery.start_soon(NodeFile(path, nodes).run)
     await trio.sleep(10)
     assert not path.exists()
@@ -370,7 +371,7 @@ async def test_a_disk_that_has_room_again_gets_what_it_missed(
     tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", "meshd")
-    nodes = Nodes(wall)
+    nodes = make_nodes(wall)
     nursery.start_soon(NodeFile(tmp_path / "later" / "nodes.json", nodes).run)
     await trio.testing.wait_all_tasks_blocked()
     register(nodes, "a")
@@ -390,7 +391,7 @@ async def test_a_disk_that_has_room_again_gets_what_it_missed(
 )
 async def test_a_broken_file_is_left_aside(tmp_path: Path, garbage: bytes, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "r.json").write_bytes(garbage)
-    nodes = Nodes(wall)
+    nodes = make_nodes(wall)
     assert NodeFile(tmp_path / "r.json", nodes).load() == 0
     assert len(caplog.records) == 1
     assert len(nodes) == 0
@@ -398,7 +399,7 @@ async def test_a_broken_file_is_left_aside(tmp_path: Path, garbage: bytes, caplo
 
 async def test_changes_are_published_and_renewals_are_not(autojump_clock: MockClock, nursery: trio.Nursery) -> None:
     seen: list[SourceSet] = []
-    nodes = Nodes(wall)
+    nodes = make_nodes(wall)
     nursery.start_soon(nodes.run)
     nursery.start_soon(ProxySource(nodes).run, seen.append)
     await trio.sleep(1)
@@ -421,7 +422,7 @@ async def test_changes_are_published_and_renewals_are_not(autojump_clock: MockCl
 
 @pytest.mark.parametrize(("via", "is_local"), [("", True), ("10.0.0.1", False)])
 async def test_a_restart_keeps_whether_a_sidecar_is_on_this_machine(tmp_path: Path, via: str, is_local: bool) -> None:
-    before, after, path = Nodes(lambda: 1.0), Nodes(lambda: 1.0), tmp_path / "nodes.json"
+    before, after, path = make_nodes(lambda: 1.0), make_nodes(lambda: 1.0), tmp_path / "nodes.json"
     register(before, address="127.0.0.1")
     (node,) = before
     before.register(node.key, node.workload, node.scope.trust_domain, 0.0, via=via)
@@ -431,7 +432,7 @@ async def test_a_restart_keeps_whether_a_sidecar_is_on_this_machine(tmp_path: Pa
 
 
 async def test_a_silent_sidecar_from_format_13_gets_its_labels_and_its_place(tmp_path: Path) -> None:
-    nodes = Nodes(lambda: 1.0, silent=SilentNodes(tmp_path / "silent.json", lambda: 1.0))
+    nodes = make_nodes(lambda: 1.0, silent=SilentNodes(tmp_path / "silent.json", lambda: 1.0))
     register(nodes, address="127.0.0.1")
     (node,) = nodes
     nodes.silent.note(node, 1.0)
@@ -444,7 +445,7 @@ async def test_a_silent_sidecar_from_format_13_gets_its_labels_and_its_place(tmp
 
 
 async def test_the_address_of_the_metrics_is_stored(tmp_path: Path) -> None:
-    before, after, path = Nodes(lambda: 0.0), Nodes(lambda: 0.0), tmp_path / "nodes.json"
+    before, after, path = make_nodes(lambda: 0.0), make_nodes(lambda: 0.0), tmp_path / "nodes.json"
     register(before, metrics="10.0.0.5:15090")
     NodeFile(path, before)._prepare_save()()
     NodeFile(path, after).load()

@@ -12,6 +12,7 @@ from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.silent import MAX_SILENT_PROXIES, RETENTION_PERIOD, SilentNodes
 from meshd.control.registry.targets import Target
 from meshd.protocol.messages.proxy import PollStatus
+from tests.support.builders.control_parts import make_nodes
 from tests.support.builders.workloads import V1, node_key, register
 from tests.support.mesh.control import WallClock
 
@@ -28,7 +29,7 @@ def names(silent: SilentNodes) -> list[str]:
 
 @pytest.fixture
 async def nodes(autojump_clock: MockClock, nursery: trio.Nursery) -> Nodes:
-    nodes = Nodes(wall)
+    nodes = make_nodes(wall)
     nursery.start_soon(nodes.run)
     return nodes
 
@@ -48,7 +49,7 @@ async def test_it_is_forgotten_when_it_is_back_when_it_has_left_and_after_a_day(
     nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     clock = WallClock()
-    nodes = Nodes(clock)
+    nodes = make_nodes(clock)
     nursery.start_soon(nodes.run)
     for name in ("back", "left", "gone"):
         register(nodes, name)
@@ -111,14 +112,14 @@ async def test_a_restart_of_the_control_plane_forgets_nobody(
     tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     path = tmp_path / "silent.json"
-    first = Nodes(wall, silent=SilentNodes(path, wall))
+    first = make_nodes(wall, silent=SilentNodes(path, wall))
     async with trio.open_nursery() as life:
         life.start_soon(first.run)
         life.start_soon(first.silent.run)
         node = register(first, "a")
         await trio.sleep(32)
         life.cancel_scope.cancel()
-    second = Nodes(wall, silent=SilentNodes(path, wall))
+    second = make_nodes(wall, silent=SilentNodes(path, wall))
     second.silent.load()
     assert second.silent.rows == first.silent.rows
     # One that was there before, and does not show up any more.

@@ -585,12 +585,14 @@ async def test_explain_and_the_metrics_have_the_reason(mesh):
 
     async def explained():
         request = {"calls": [{"url": "http://shop/", "from": "front"}], "text": {}}
-        return json.loads(await components.api_context.explain(json.dumps(request).encode()))[0]["text"]
+        return json.loads(
+            await components.api_context.explanations.answer(json.dumps(request).encode(), components.api.list_nodes)
+        )[0]["text"]
 
     assert "v2 gets 25% of the requests, and v1 the others" in await explained()
     await shop.load()
     assert "v2 was rolled back to v1: " in await explained()
-    await components.api_context.health.update_metrics()
+    await components.check_metrics.update()
     page = b"".join(components.registry.render()).decode()
     assert 'phase="failed",stable="v1",canary="v2",cause="errors"}' in page
 

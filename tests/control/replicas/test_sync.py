@@ -54,7 +54,8 @@ def etcd():
 def start(tmp_path, etcd):
     async def start(name, *names, **steps):
         state, store = files.ensure_directory(tmp_path / name), StateStore(FakeClient(etcd), "", NoEncryption())
-        copy = StateCopy(StateFiles(state), store, state / "audit.log", lambda: 0.0, read_mark(state), Mock())
+        copy = StateCopy(StateFiles(state), store, state / "audit.log", lambda: 0.0, read_mark(state))
+        copy.on_change = Mock()
         put(copy, *names)
         await initialize_copy(copy, **{"prepare": Mock(), **steps})
         return copy

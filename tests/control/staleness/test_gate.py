@@ -26,7 +26,7 @@ def start_gate(nursery, catch_up=trio.sleep_forever, problem=str):
     copies = [Copy(partial(hash_version, OURS), catch_up, problem, trio.current_time) for _ in range(2)]
     for copy in copies:
         nursery.start_soon(copy.run)
-    return StaleGate(*copies, lambda: OURS, lambda: None, bool, bool)
+    return StaleGate(*copies, lambda: OURS, bool, bool, None)
 
 
 async def respond(request):

@@ -174,7 +174,7 @@ async def test_a_mirror_neither_leaves_out_nor_removes_an_unreadable_ban(tmp_pat
 
 
 def load_owners(state):
-    GatewayCertificates(SimpleNamespace(stored=tuple), SimpleNamespace(state=state), None, None).load()
+    GatewayCertificates(SimpleNamespace(stored=tuple), state, None, None, None, None, None).load()
 
 
 def renew_certificate(state):
@@ -290,7 +290,7 @@ async def test_a_mesh_stays_protected_and_recovers(mesh, row, damage):
             assert row.name in str(control.failure)
         else:
             assert (control.components.publisher.mesh is None) == (row.unreadable is Unreadable.WAIT)
-            await control.components.node_agents.published.answer(None)
+            await control.components.ca.published.answer(None)
         # The report of a stopped control plane expires.
         if row.name != "control-planes":
             assert present_name()

@@ -179,8 +179,8 @@ async def test_behind_one_address_a_stale_replica_is_unready_only_beside_a_curre
         first, second = mesh.controls
         second.components.api.gate.has_current_peer = lambda: not first.components.api.gate.problem
         run.etcd.cut = {"a", "b"}
-        assert not await holds_within(25, second.program._unready_reason)
+        assert not await holds_within(25, second.components.api.unready_reason)
         run.etcd.cut = {"b"}
-        assert await holds_within(25, second.program._unready_reason)
+        assert await holds_within(25, second.components.api.unready_reason)
         run.etcd.cut = set()
-        assert await holds_within(20, lambda: not second.program._unready_reason())
+        assert await holds_within(20, lambda: not second.components.api.unready_reason())

@@ -121,7 +121,7 @@ class Control(ControlProcess):
 
     async def failed_checks(self) -> set[str]:
         """The checks whose metric is not 0."""
-        await self.components.api_context.health.update_metrics()
+        await self.components.check_metrics.update()
         page = b"".join(self.components.registry.render()).decode()
         return set(re.findall(r'^meshd_control_check_state\{check="(\w+)"\} [12]', page, re.MULTILINE))
 

@@ -46,7 +46,7 @@ def expect_alerts(directory: Path, cases: list[tuple[list[str], set[str]]]) -> N
 
 
 async def read_page(control) -> list[str]:
-    await control.components.api_context.health.update_metrics()
+    await control.components.check_metrics.update()
     return b"".join(control.components.registry.render()).decode().splitlines()
 
 

@@ -12,5 +12,5 @@ async def statuses(edge, *paths, port=80):
 
 
 async def errors(control):
-    found = await control.components.api_context.current_findings()
+    found = await control.components.pipeline.current_findings()
     return "\n".join(f"{each.resource}: {each.message}" for each in found if each.level.value == "Error")

@@ -15,8 +15,8 @@ from typing import Any
 import attrs
 import pytest
 
-from meshd.app.control.components import NAME_SEARCH_INTERVAL
 from meshd.app.control.console import console_handlers
+from meshd.app.control.watchers import NAME_SEARCH_INTERVAL
 from meshd.app.process.logs import JsonFormatter, TextFormatter
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.model.mesh import Mesh as CompiledMesh
@@ -146,7 +146,7 @@ async def console_outputs(mesh: Mesh) -> dict[str, bytes]:
     source = inspect.getsource(console)
     paths = {
         *re.findall(r'(?:==|case) "(/debug/\w+)"', source),
-        *console_handlers(components.api_context, components.api, None),
+        *console_handlers(components.api_context, components.api),
     }
     for path in sorted({*paths, "/metrics"}):
         query = "?host=web.default.svc.cluster.local" * (path == "/debug/service")

@@ -300,7 +300,7 @@ class DisturbedMesh:
 
     async def restore(self) -> None:
         """`meshd backup`, the loss of the machine, and `meshd restore`."""
-        store, deps = self.mesh.directory / "store", self.control.program._deps
+        store, deps = self.mesh.directory / "store", self.control.components._startup.deps
         store.mkdir(exist_ok=True)
         installation = Installation(self.control.state, Location(store))
         async with self._unnoticed():

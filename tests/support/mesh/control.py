@@ -10,6 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import attrs
 import trio
@@ -27,12 +28,11 @@ from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.config.extensions.workload_identity import ProcessSelectors, WorkloadIdentity
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.resource import NamedResource
-from meshd.control.api.context import ApiContext, ApiLimits
+from meshd.control.api.context import ApiContext
 from meshd.control.api.listener import ApiListener, ServingLimits, make_tls_handshaker
 from meshd.control.api.operator.console import OperatorApi
 from meshd.control.api.operator.credentials import OperatorAuthenticator, OperatorStore
 from meshd.control.api.proxy.docker import DockerApi
-from meshd.control.api.proxy.handlers import SecretLookup
 from meshd.control.api.proxy.nodes import Identities, NodeAgentApi
 from meshd.control.api.server import ControlApi
 from meshd.control.audit import AuditLog
@@ -44,7 +44,7 @@ from meshd.control.ca.jwt import JwtAuthority
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import SharedQuotas
-from meshd.control.registry.proxies import NodeFile, NodeLimits, Nodes
+from meshd.control.registry.proxies import NodeFile, NodeLimits
 from meshd.control.registry.status import deviation_findings
 from meshd.errors import ConfigError, ConnectionLost
 from meshd.net.abc import Connection, Network
@@ -58,6 +58,7 @@ from meshd.protocol.messages.node import Entry, Selectors
 from meshd.protocol.messages.proxy import Registration
 from meshd.protocol.snapshot.encoder import EncodeMemo, Joined, SnapshotHalf, join
 from meshd.protocol.snapshot.root import SecretRef, Snapshot
+from tests.support.builders.control_parts import OpenGate, fixed_findings, make_api_context, make_nodes
 from tests.support.builders.pki import RATINGS, REVIEWS
 from tests.support.fakes.workload_api import FakeCaller, FakeKeyring
 
@@ -88,6 +89,10 @@ def compile_fake(mesh: FakeMesh, scope: ProxyAttributes) -> Snapshot:
     if found is None:
         raise ConfigError(f"nothing for {scope.service_account}")
     return found
+
+
+async def _metrics():
+    return iter([b"meshd_up 1\n"])
 
 
 class RunningControl:
@@ -132,14 +137,13 @@ class RunningControl:
         self.publisher: Publisher[FakeMesh, ProxyAttributes] = Publisher(
             lambda mesh, scope: (SnapshotHalf(compile_fake(mesh, scope)), None), write_for
         )
-        self.nodes = Nodes(
+        self.nodes = make_nodes(
             self.clock,
             limits=get("node_limits", NodeLimits()),  # type: ignore[arg-type]
             on_scope_gone=self.publisher.forget,
         )
         self.node_file = NodeFile(self.state / "registrations.json", self.nodes)
         self.node_file.load()
-        secrets: SecretLookup = get("secrets", lambda _scope, _name: None)  # type: ignore[assignment]
         self.counted: list[tuple[str, int]] = []
         self.jwt = JwtAuthority(self.state / "jwt", self.trust_domain, self.clock)
         self.workloads = NodeAgentApi(
@@ -150,7 +154,15 @@ class RunningControl:
             changed=lambda: self.publisher.changed,
             wall_clock=self.clock,
         )
-        self.docker = DockerApi(self.authority, self.tokens, self.audit, self.workloads.machine_of, ("docker-*",))
+        self.docker = DockerApi(
+            self.authority,
+            self.tokens,
+            self.audit,
+            self.workloads.machine_of,
+            ("docker-*",),
+            lambda _machine, _containers: None,
+            None,
+        )
         joining = NodeAttestation(
             self.issuer,
             self.tokens,
@@ -160,29 +172,35 @@ class RunningControl:
             agreement=self.authority.agreement,
         )
         published = BundleEndpoint(self.state / "published-bundle.json", self.authority, self.jwt, self.clock)
-        parts = ApiContext(
-            self.authority,
-            self.issuer,
-            self.tokens,
-            OperatorAuthenticator(self.operators, self.issuer.is_local, get("admins", frozenset())),  # type: ignore[arg-type]
-            self.nodes,
-            self.publisher,  # type: ignore[arg-type]
+        given = {
+            name: self.options[name]
+            for name in ("secrets", "check_secrets", "limits", "calls", "review", "peers")
+            if name in self.options
+        }
+        if explain := get("explain"):
+            given["explanations"] = SimpleNamespace(answer=lambda body, _list_nodes: explain(body))
+        parts = make_api_context(
+            self.state,
             self.clock,
+            authority=self.authority,
+            issuer=self.issuer,
+            tokens=self.tokens,
+            access=OperatorAuthenticator(self.operators, self.issuer.is_local, get("admins", frozenset())),
+            nodes=self.nodes,
+            publisher=self.publisher,
             epoch=f"epoch{self.starts}",
-            secrets=secrets,
-            check_secrets=get("check_secrets", None),
-            record=self.audit.write,
-            limits=get("limits", ApiLimits()),  # type: ignore[arg-type]
-            explain=get("explain"),  # type: ignore[arg-type]
-            calls=get("calls"),  # type: ignore[arg-type]
-            findings=lambda: deviation_findings(self.publisher.deviation(node.scope) for node in self.nodes),
+            audit=self.audit,
+            findings=fixed_findings(
+                lambda: deviation_findings(self.publisher.deviation(node.scope) for node in self.nodes)
+            ),
             count=lambda endpoint, status: self.counted.append((endpoint, status)),
-            routes={**self.workloads.routes, **joining.routes, **published.routes, **self.docker.routes},
-            machines=self.workloads.rows,
-            review=get("review"),  # type: ignore[arg-type]
-            counters=SharedQuotas(self.state / "quotas.jsonl", self.clock, lambda: get("quotas", ())),  # type: ignore[arg-type, return-value]
+            routes={**joining.routes, **published.routes},
+            agents=self.workloads,
+            docker=self.docker,
+            counters=SharedQuotas(self.state / "quotas.jsonl", self.clock, lambda: get("quotas", ())),
+            **given,
         )
-        self.api = ControlApi(parts)
+        self.api = ControlApi(parts, OpenGate(), None)
         await nursery.start(self._run, parts)
 
     async def _run(self, parts: ApiContext, task_status: trio.TaskStatus[None]) -> None:
@@ -199,7 +217,8 @@ class RunningControl:
             parts,
             self.api,
             ready=lambda: "",
-            metrics=lambda: iter([b"meshd_up 1\n"]),
+            metrics=_metrics,
+            sources=tuple,
             others=self.options.get("others") or {},
             private=bool(self.options.get("private_console")),
             access=self.options.get("port_access") or PortAccess(),

@@ -173,7 +173,7 @@ class RemoteState:
             tempfile.TemporaryDirectory(prefix="meshd-state-") as directory,
             closing(await open_shared_state(self.store, self.key, Path(directory), self.deps)) as shared,
         ):
-            yield shared.replica.copy
+            yield shared.copy
 
     async def read(self) -> StateContent:
         """The files and the ID are empty if there is no state."""

@@ -11,9 +11,8 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.control.components import Components
 from meshd.app.control.kubernetes.store import SCHEME, pod_namespace, server_for_url
-from meshd.app.control.kubernetes.webhooks import proxy_settings
+from meshd.app.control.kubernetes.webhooks import ClusterInputs, proxy_settings
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.compiler.servers import served_gateways
@@ -163,7 +162,7 @@ class DeploymentPlanInput:
 
 async def serve_gateway_api(
     settings: ControlSettings,
-    components: Components,
+    inputs: ClusterInputs,
     documents: Callable[[], tuple[Document, ...]],
     deps: ProcessDependencies,
 ) -> None:
@@ -174,7 +173,7 @@ async def serve_gateway_api(
     election = Election(server, namespace, LEASE, name, deps.wall_clock, deps.rng)
     faults = None
     async with trio.open_nursery() as gateway_api_nursery:
-        sidecar = partial(proxy_settings, settings, components)
+        sidecar = partial(proxy_settings, settings, inputs)
         if sidecar() is not None:
             # The Helm chart has installed this control plane, together with the definitions.
             gateway_api_nursery.start_soon(run_job, renew_definitions, server)
@@ -186,8 +185,8 @@ async def serve_gateway_api(
             gateway_api_nursery.start_soon(run_job, GatewayClassCreator(server, plan_input.has_class).run)
         status_input = StatusWriterInput(
             documents,
-            lambda: components.publisher.mesh,
-            components.nodes,
+            lambda: inputs.publisher.mesh,
+            inputs.nodes,
             deps.work,
             faults,
             namespace,

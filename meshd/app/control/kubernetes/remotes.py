@@ -72,6 +72,16 @@ class SourceMetrics:
             family.forget(lambda labels: labels == (name,))
 
 
+class Sources(NamedTuple):
+    """The parts that manage the sources of a control plane."""
+
+    store: str
+    """The source whose Secrets name other clusters."""
+    merger: SourceMerger
+    supervisor: Supervisor
+    metrics: SourceMetrics
+
+
 def _may_change_sources(before: SourceSet | None, after: SourceSet) -> bool:
     """Whether the new set of a source may change the other sources."""
     if before is None or before.uncertain != after.uncertain:
@@ -127,9 +137,8 @@ class RemoteClusters:
     make: Callable[[str, Callable[[], KubeAccess]], Source]
     """Creates the source of a cluster by its name. The address may change later."""
     names: GatewayNames
-    store: str = ""
-    """The source whose Secrets are used."""
-    forget: Callable[[str], None] = lambda _name: None
+    sources: Sources
+    forget: Callable[[str], None]
     """Called for a cluster that has left, so that a new one may join with its name."""
     _joined: dict[str, RemoteCluster] = attrs.field(factory=dict, init=False)
     _sets: dict[str, SourceSet] = attrs.field(factory=dict, init=False)
@@ -138,31 +147,24 @@ class RemoteClusters:
     """The listing in the last set of each source."""
     _merged: dict[str, _Listing] = attrs.field(factory=dict, init=False)
     """The same for the sets that are in force."""
-    _merger: SourceMerger = attrs.field(init=False, repr=False)
-    _supervisor: Supervisor = attrs.field(init=False, repr=False)
-    _metrics: SourceMetrics = attrs.field(init=False, repr=False)
-
-    def serve(self, store: str, merger: SourceMerger, supervisor: Supervisor, metrics: SourceMetrics) -> None:
-        """Connect the parts that manage sources. They are created later, because the supervisor needs ``accept``."""
-        self.store, self._merger, self._supervisor, self._metrics = store, merger, supervisor, metrics
 
     def accept(self, incoming: SourceSet) -> None:
         """Handle the new resources of a source. At a start, the control plane waits for the sources that they add."""
-        self._merger.accept(incoming)
+        self.sources.merger.accept(incoming)
         self._listed[incoming.name] = _Listing(incoming.cluster, incoming.listed)
         if incoming.name == self.names.name:
             return
         before, self._sets[incoming.name] = self._sets.get(incoming.name), incoming
         if not _may_change_sources(before, incoming):
             return
-        documents = self._merger.in_force(incoming.name)
-        if incoming.name == self.store:
+        documents = self.sources.merger.in_force(incoming.name)
+        if incoming.name == self.sources.store:
             self._update_clusters(documents)
         named = self.names.set_resources(incoming.name, documents)
-        if named and self.names.name not in self._supervisor.status:
+        if named and self.names.name not in self.sources.supervisor.status:
             self._add(self.names)
         elif named and self.names.is_outdated:
-            self._merger.expect(self.names.name)
+            self.sources.merger.expect(self.names.name)
 
     def note_merge(self) -> bool:
         """Record that the last sets of all sources are in force. Return whether this may change ``listed``."""
@@ -172,7 +174,7 @@ class RemoteClusters:
     def listed(self) -> ListedClusters:
         """The clusters whose present Pods and Services are in force."""
         names, complete = set(), True
-        for name, status in self._supervisor.status.items():
+        for name, status in self.sources.supervisor.status.items():
             # A source that has not responded yet may be a cluster.
             cluster, listed = self._merged.get(name, _Listing())
             if cluster is None:
@@ -184,14 +186,14 @@ class RemoteClusters:
         return ListedClusters(frozenset(names), complete)
 
     def _add(self, source: Source) -> None:
-        self._merger.expect(source.name)
-        self._supervisor.add(source)
-        self._metrics.follow(source.name)
+        self.sources.merger.expect(source.name)
+        self.sources.supervisor.add(source)
+        self.sources.metrics.follow(source.name)
 
     def _remove(self, name: str) -> None:
-        self._supervisor.remove(name)
-        self._metrics.forget(name)
-        self._merger.leave(name)
+        self.sources.supervisor.remove(name)
+        self.sources.metrics.forget(name)
+        self.sources.merger.leave(name)
         self.names.set_resources(name, ())
         self._sets.pop(name, None)
         self._listed.pop(name, None)
@@ -210,7 +212,7 @@ class RemoteClusters:
                 self._add(self.make(name, partial(self._access, name)))
                 logger.info("a cluster has joined the mesh", extra=extra)
             elif cluster.kubeconfig != before[name].kubeconfig:
-                self._supervisor.restart(source_name(name))
+                self.sources.supervisor.restart(source_name(name))
                 logger.info("the access to a cluster has changed", extra=extra)
 
     @property
@@ -232,17 +234,15 @@ class RemoteClusters:
 
 
 def create_remote_clusters(
-    home: str, context: ClientContext, service: Callable[[KubeAccess], Service], directory: Path, work: Work
+    home: str,
+    context: ClientContext,
+    service: Callable[[KubeAccess], Service],
+    directory: Path,
+    work: Work,
+    *,
+    sources: Sources,
 ) -> RemoteClusters:
-    """The remote clusters of a control plane.
-
-    Args:
-        home: See ``RemoteClusters``.
-        context: What a client needs.
-        service: Creates the client for an API server.
-        directory: A private directory for the last resources of each cluster.
-        work: Runs blocking functions.
-    """
+    """The remote clusters. ``service`` gives an API server's address, and ``directory`` keeps their last resources."""
 
     def identity_file(name: str) -> Path:
         return source_file(directory.with_name(CLUSTER_IDS), source_name(name))
@@ -267,4 +267,4 @@ def create_remote_clusters(
             identity_file=identity_file(name),
         )
 
-    return RemoteClusters(home, make, GatewayNames(context.resolver), forget=forget)
+    return RemoteClusters(home, make, GatewayNames(context.resolver), sources, forget)

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshd.app.control.kubernetes.remotes import CLUSTER_IDS, RemoteClusters, create_remote_clusters
+from meshd.app.control.kubernetes.remotes import CLUSTER_IDS, RemoteClusters, Sources, create_remote_clusters
 from meshd.app.control.settings import ControlSettings, RegistryUrl
 from meshd.app.kubeconfig import KubeAccess, api_server, read_kubeconfig
 from meshd.app.mesh_config import with_settings_of
@@ -146,11 +146,16 @@ def own_cluster_name(settings: ControlSettings) -> str:
     return settings.cluster or (DEFAULT_CLUSTER_NAME if own_cluster(settings) is not None else "")
 
 
-def open_remote_clusters(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> RemoteClusters:
-    """The clusters that Secrets of the store give access to. ``state``: the control plane's directory."""
+def open_remote_clusters(settings: ControlSettings, deps: ProcessDependencies, sources: Sources) -> RemoteClusters:
+    """The clusters that Secrets of the store give access to."""
     service = partial(api_server, limits=LIMITS)
     return create_remote_clusters(
-        own_cluster_name(settings), client_context(deps), service, state / "clusters", deps.work
+        own_cluster_name(settings),
+        client_context(deps),
+        service,
+        settings.state_directory / "clusters",
+        deps.work,
+        sources=sources,
     )
 
 

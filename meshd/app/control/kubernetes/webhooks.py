@@ -4,26 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
 from meshd.analysis.analyzers.admission import unsupported_findings
 from meshd.analysis.analyzers.meshd.rollouts import admission_findings
-from meshd.app.control.components import Components
+from meshd.app.control.ca import Ca
 from meshd.app.control.envoy import MAX_ADMISSION_DOCUMENTS, EnvoyWarnings
 from meshd.app.control.kubernetes.remotes import RemoteClusters
 from meshd.app.control.kubernetes.store import own_cluster, server_for_access, server_for_url
 from meshd.app.control.protections import admission_warnings
 from meshd.app.control.settings import ControlSettings
+from meshd.app.control.startup import Startup
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.contexts import TlsContexts
 from meshd.config.kinds.containers import DEFAULT_RESOURCES, parse_resources
 from meshd.config.kinds.mesh.config import MeshConfig
 from meshd.config.model.findings import Finding
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.model.settings import ProxyVariables, concurrency_values
 from meshd.config.yaml.document import Document
 from meshd.control.api.listener import ApiListener, ServingLimits, make_tls_handshaker
+from meshd.control.ca.authority import Authority
 from meshd.control.ca.issuer import ControlIdentity
 from meshd.control.kubernetes.admission.ca_bundle import CHECK_INTERVAL, UninjectedPods, WebhookCaBundleUpdater
 from meshd.control.kubernetes.admission.ownership import Controllers
@@ -31,7 +34,8 @@ from meshd.control.kubernetes.admission.server import Webhooks
 from meshd.control.kubernetes.gateways.environment import GatewayEnvironments
 from meshd.control.kubernetes.injection.annotations import ENVOY_IMAGE
 from meshd.control.kubernetes.injection.pod import Sidecar
-from meshd.net.owners import run_job
+from meshd.control.publisher import Publisher
+from meshd.control.registry.proxies import Nodes
 
 if TYPE_CHECKING:
     from meshd.net.abc import Listener
@@ -46,80 +50,81 @@ A cluster with its own control plane has ``meshd``, which belongs to that one.
 """
 
 
-async def serve_webhooks(
-    settings: ControlSettings,
-    deps: ProcessDependencies,
-    components: Components,
+class ClusterInputs(NamedTuple):
+    """The parts from which the pods and statuses of a cluster are computed."""
+
+    authority: Authority
+    publisher: Publisher[Any, ProxyAttributes]
+    nodes: Nodes
+
+
+def open_bundle_updater(startup: Startup, authority: Authority) -> WebhookCaBundleUpdater | None:
+    """Give the roots to the webhook configurations of the own cluster. None without webhooks or such a cluster."""
+    settings, place = startup.settings, own_cluster(startup.settings)
+    if place is None or settings.webhooks.address is None:
+        return None
+    server = server_for_url(place, startup.deps)
+    waiting = UninjectedPods(server, settings.webhook_service.namespace)
+    updater = WebhookCaBundleUpdater(server, CONFIGURATION, lambda: authority.bundle.pem, waiting)
+    startup.add_jobs(updater.run)
+    return updater
+
+
+def open_webhooks(
+    startup: Startup,
     listener: Listener,
+    ca: Ca,
+    inputs: ClusterInputs,
     remotes: RemoteClusters,
     *,
     documents: Callable[[], tuple[Document, ...]],
 ) -> None:
-    """Serve until cancelled, with a certificate for the Service's name.
-
-    ``remotes``: other clusters that may call the webhooks. ``documents``: the current resources.
-    """
-    authority = components.authority
-    service = settings.webhook_service
+    """Serve the webhooks with a certificate for the Service's name. ``remotes`` may call them, too."""
+    settings, deps, service = startup.settings, startup.deps, startup.settings.webhook_service
+    authority, publisher, nodes = inputs
     names = (service.host, f"{service.host}.cluster.local", "localhost")
     identity = ControlIdentity(authority, deps.wall_clock, deps.rng, names)
     identity.renew()
     # The cluster gets the present roots, and would refuse a certificate of a root that was removed.
-    components.on_trust.append(identity.renew)
+    ca.on_trust.add(identity.renew)
 
     secure = make_tls_handshaker(TlsContexts(identity, wall_clock=deps.wall_clock), settings.trust_domain)
-    envoy = EnvoyWarnings(components, deps.wall_clock)
+    envoy = EnvoyWarnings(publisher, nodes, deps.wall_clock)
     webhooks = Webhooks(
-        partial(proxy_settings, settings, components),
+        partial(proxy_settings, settings, inputs),
         deps.work,
         lambda: Controllers.of(documents(), settings.revision),
         lambda document: [
             *unsupported_findings(document, documents()),
             *envoy.of_admission(document, documents()),
-            *admission_warnings(components, document, documents()),
+            *admission_warnings(publisher.mesh, nodes, document, documents()),
             *_rollout_warnings(document, documents()),
         ],
     )
 
     def loaded_settings() -> Sidecar | None:
         # Without the configuration, a control plane that starts would replace the mesh's settings by the defaults.
-        return None if components.publisher.mesh is None else proxy_settings(settings, components)
+        return None if publisher.mesh is None else proxy_settings(settings, inputs)
 
     api = ApiListener(webhooks.handle, deps.timers, secure=secure, limits=ServingLimits().within(deps.max_open_files))
-    async with trio.open_nursery() as webhook_nursery:
-        webhook_nursery.start_soon(run_job, identity.run)
-        webhook_nursery.start_soon(api.serve, listener)
-        place = own_cluster(settings)
-        if place is not None:
-            server = server_for_url(place, deps)
-            bundles = WebhookCaBundleUpdater(
-                server, CONFIGURATION, lambda: authority.bundle.pem, UninjectedPods(server, service.namespace)
-            )
-            components.api_context.health.webhooks = bundles.problem
-            webhook_nursery.start_soon(run_job, bundles.run)
-            webhook_nursery.start_soon(run_job, GatewayEnvironments(server, service.namespace, loaded_settings).run)
-        webhook_nursery.start_soon(
-            run_job,
-            _update_remote_webhooks,
-            remotes,
-            deps,
-            lambda: authority.bundle.pem,
-            service.namespace,
-            loaded_settings,
-        )
+    startup.servers.append(partial(api.serve, listener))
+    if (place := own_cluster(settings)) is not None:
+        startup.add_jobs(GatewayEnvironments(server_for_url(place, deps), service.namespace, loaded_settings).run)
+    remote = remotes, deps, lambda: authority.bundle.pem, service.namespace, loaded_settings
+    startup.add_jobs(identity.run, partial(_update_remote_webhooks, *remote))
 
 
-def proxy_settings(settings: ControlSettings, components: Components) -> Sidecar | None:
+def proxy_settings(settings: ControlSettings, inputs: ClusterInputs) -> Sidecar | None:
     """The settings of all proxies in pods; None if the control plane knows no image for them."""
     if not settings.proxy_image:
         return None
-    mesh = components.publisher.mesh
+    mesh = inputs.publisher.mesh
     config = mesh.config if mesh is not None else MeshConfig()
     services = mesh.services if mesh is not None else ()
     return Sidecar(
         settings.proxy_image,
         f"https://{settings.webhook_service.host}:15012",
-        components.authority.pin,
+        inputs.authority.pin,
         revision=settings.revision,
         metadata=config.defaultConfig.proxyMetadata,
         merges_metrics=config.enablePrometheusMerge,

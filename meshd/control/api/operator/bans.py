@@ -207,7 +207,7 @@ class BanApi:
 
         def finish() -> BanRow:
             row = self._editor.finish(ban, certificates)
-            self._context.record("banned", by=operator.name, kind=row.kind, name=row.name, reason=row.reason)
+            self._context.audit.write("banned", by=operator.name, kind=row.kind, name=row.name, reason=row.reason)
             return row
 
         row = await agreement.settle(finish, only_files=True)
@@ -218,7 +218,7 @@ class BanApi:
 
         def unban() -> BanRow:
             row = self._editor.unban(message.what, message.node)
-            self._context.record("unbanned", by=operator.name, kind=row.kind, name=row.name)
+            self._context.audit.write("unbanned", by=operator.name, kind=row.kind, name=row.name)
             return row
 
         try:

@@ -39,7 +39,6 @@ from meshd.control.api.server import (
     resource_request_limits,
     serve_request,
 )
-from meshd.control.ca.signing.rotation import Report
 from meshd.control.registry.targets import Relay, control_targets, encode_targets, proxy_targets
 from meshd.control.sources.supervisor import SourceStatus
 from meshd.net.abc import Connection
@@ -129,12 +128,10 @@ class OperatorApi:
     _api: ControlApi
     _ready: Callable[[], str]
     """Returns why the control plane is not ready, "" if it is ready."""
-    _metrics: Callable[[], Iterator[bytes]]
+    _metrics: Callable[[], Awaitable[Iterator[bytes]]]
     """The metrics page, in slices."""
-    _sources: Callable[[], Iterable[SourceStatus]] = tuple
+    _sources: Callable[[], Iterable[SourceStatus]]
     """The status of every source of resources."""
-    _authority: Callable[[], Report] = Report
-    """The signing CA and the trusted roots."""
     _others: Mapping[str, Callable[[Mapping[str, str]], Awaitable[bytes]]] = NO_EXTRA_HANDLERS
     """More paths for viewers. Each function gets the query and returns JSON. It may raise Refusal."""
     _names: frozenset[str] = LOCAL_NAMES
@@ -176,7 +173,7 @@ class OperatorApi:
             return await self._api.health.show_verdict(query, self._operator_of(stream))
         if path == "/debug/findings":
             return await self._for_mesh(stream, partial(list_findings, self._context))
-        if path == "/debug/calls" and self._context.calls is not None:
+        if path == "/debug/calls":
             return await self._context.calls.show(query)
         if (other := self._others.get(path)) is not None:
             return uncached_response(await other(_parse_query(query)))
@@ -258,6 +255,7 @@ class OperatorApi:
     async def _handle_post(self, stream: ServerStream, name: str) -> Response:
         """Respond to a request with a body. Names and responses are the same as in the API."""
         limits, handlers = self._context.limits, self._api.operator_handlers
+        changes = handlers.changes
         match name:
             case "requests":
                 # Only editors can see them: other clients prove only that they are on this machine.
@@ -265,20 +263,22 @@ class OperatorApi:
             case "configuration":
                 return await self._for_mesh(stream, partial(show_configuration, self._context))
             case "explain" | "describe":
-                return await handle_explain_request(self._context, await read_body(stream, limits))
+                return await handle_explain_request(
+                    self._context, self._api.list_nodes, await read_body(stream, limits)
+                )
             case "rollouts":
                 message = "the console cannot promote, abort or retry releases"
                 raise Refusal(403, "not_admin", message, hint="use the API at port 15012, with the role editor")
             case "quotas":
                 return await self._for_mesh(stream, handlers.quotas.show)
-            case "wait" if (changes := handlers.changes) is not None:
+            case "wait":
                 wait = changes.by_name[name]
                 return await self._for_mesh(stream, lambda request: changes.answer(wait, request.body, ANONYMOUS))
-            case "traffic" if self._context.calls is not None:
+            case "traffic":
                 return await self._context.calls.answer(await read_body(stream, resource_request_limits(limits)))
-        if handlers.changes is not None and (change_handler := handlers.changes.by_name.get(name)):
+        if change_handler := changes.by_name.get(name):
             body = await read_body(stream, resource_request_limits(limits))
-            return await handlers.changes.answer(change_handler, body, ANONYMOUS)
+            return await changes.answer(change_handler, body, ANONYMOUS)
         return refusal_response(ONLY_GET)
 
     async def _handle_get(self, stream: ServerStream) -> Response:
@@ -288,9 +288,8 @@ class OperatorApi:
                 reason = self._ready()
                 return Response(503 if reason else 200, (reason or "ready").encode() + b"\n", (content_type,))
             case "/metrics":
-                await self._context.health.update_metrics()
                 slices = []
-                for piece in self._metrics():
+                for piece in await self._metrics():
                     slices.append(piece)
                     # A page with many series must not block the event loop.
                     await trio.lowlevel.checkpoint()
@@ -303,7 +302,7 @@ class OperatorApi:
                 return self._list_targets(stream)
             case "/debug/health":
                 return await self._api.health.show_health(self._operator_of(stream))
-            case "/debug/history" if self._api.operator_handlers.changes is not None:
+            case "/debug/history":
                 changes = self._api.operator_handlers.changes
                 return await changes.answer(changes.by_name["history"], b"", ANONYMOUS)
             case "/debug/certificates":
@@ -315,7 +314,7 @@ class OperatorApi:
             case "/debug/statistics":
                 return Response(200, json.dumps(self.statistics()).encode())
             case "/debug/authority":
-                return Response(200, json.dumps(attrs.asdict(self._authority())).encode())
+                return Response(200, json.dumps(attrs.asdict(self._context.rotation.report)).encode())
             case "/debug/sources":
                 return Response(200, json.dumps([attrs.asdict(each) for each in self._sources()]).encode())
         return refusal_response(

@@ -13,7 +13,7 @@ from meshd.config.kinds.conversion import suggestion
 from meshd.config.model.discovery.localities import CLUSTER
 from meshd.config.model.hosts import POD_SUFFIXES, matches_pod_of_proxy, service_aliases, service_host
 from meshd.config.model.mesh import Mesh
-from meshd.control.api.context import ApiContext
+from meshd.control.api.context import ApiContext, ListNodes
 from meshd.control.api.operator.bans import BanApi
 from meshd.control.api.operator.roles import Operator, OperatorHandler, Role
 from meshd.control.api.operator.serving import gateway_nodes, serving_proxies, unserved_gateways
@@ -151,14 +151,18 @@ class OperatorApiHandlers:
     """The handlers for operators."""
 
     def __init__(
-        self, context: ApiContext, version_of: Callable[[Node], str], graph: Callable[[str], Awaitable[Response]]
+        self,
+        context: ApiContext,
+        version_of: Callable[[Node], str],
+        graph: Callable[[str], Awaitable[Response]],
+        list_nodes: ListNodes,
     ) -> None:
         self._context = context
         self._version_of = version_of
         self._judge = CertificateJudge()
-        self.quotas = QuotaUsageApi(context.counters, context.record, context.secret_names)
+        self.quotas = QuotaUsageApi(context.counters, context.audit.write, context.calls.secret_names)
         self.changes = _change_api(context, version_of)
-        explain = partial(handle_explain_request, context)
+        explain = partial(handle_explain_request, context, list_nodes)
 
         def for_viewers(action: str, handler: Handler) -> Handler:
             return self._restrict(Role.VIEWER, action, lambda request, _: handler(request))
@@ -185,7 +189,7 @@ class OperatorApiHandlers:
             (b"POST", "/v1/tokens/revoke"): self._restrict(Role.ADMIN, "revoke join tokens", self._revoke_token),
             **BanApi(context).handlers(self._restrict),
             **self.quotas.handlers(self._restrict),
-            **(self.changes.handlers(self._restrict) if self.changes is not None else {}),
+            **self.changes.handlers(self._restrict),
         }
 
     def _restrict(self, role: Role, action: str, handler: OperatorHandler) -> Handler:
@@ -204,8 +208,12 @@ class OperatorApiHandlers:
 
     async def _test_receiver(self, request: Request, operator: Operator) -> Response:
         message = read(NotificationTest, request.body)
+        if self._context.notifier is None:
+            raise Refusal(
+                400, "bad_request", "this control plane has no webhook: start it with --notify or --notify-file"
+            )
         try:
-            await self._context.notifications.send_test(operator.name)
+            await self._context.notifier.send_test(operator.name)
         except PostFailed as error:
             raise Refusal(400, "not_delivered", f"the test message was not delivered: {error}") from error
         return uncached_response(write(message))
@@ -222,11 +230,13 @@ class OperatorApiHandlers:
     def nodes_response(self) -> NodesResponse:
         """Return all proxies as rows of ``proxy-status``."""
         context = self._context
-        nodes, agents = context.nodes, context.machines()
+        nodes, agents = context.nodes, context.agents.rows()
         certificates = self._judge.statuses(
-            serving_proxies(context, nodes), context.wall_clock(), context.ordered.all_rows()
+            serving_proxies(context.publisher, context.secrets, nodes, nodes.limits.ttl),
+            context.wall_clock(),
+            context.ordered.all_rows(),
         )
-        gone, unserved = context.gone(), unserved_gateways(context)
+        gone, unserved = context.services.gone_hosts(), unserved_gateways(context.publisher.mesh, nodes)
         return NodesResponse(
             (*nodes.rows(self._version_of), *agents),
             tuple(self._lagging_nodes()),
@@ -243,7 +253,7 @@ class OperatorApiHandlers:
             gateways=tuple(gateway_nodes(nodes)),
             starting=starting_proxies(nodes, trio.current_time()),
             stuck=stuck_proxies(nodes, trio.current_time()),
-            containers=tuple(context.health.gone_containers(gone)),
+            containers=tuple(context.docker.gone_containers(gone)),
         )
 
     def _lagging_nodes(self) -> Iterator[LaggingNode]:
@@ -273,14 +283,15 @@ class OperatorApiHandlers:
         return Response(200, write(RegistrationsResponse(self._context.store, tuple(workloads))))
 
     async def _retry_orders(self, request: Request, _: Operator) -> Response:
-        return Response(200, write(OrderHosts(self._context.ordered.retry(read(OrderHosts, request.body).hosts))))
+        acme, hosts = self._context.ordered.acme, read(OrderHosts, request.body).hosts
+        return Response(200, write(OrderHosts(acme.retry(hosts) if acme else ())))
 
     async def _forget(self, request: Request, operator: Operator) -> Response:
         message = read(ForgetRequest, request.body)
-        gone, silent = self._context.gone(), self._context.nodes.silent
+        gone, silent = self._context.services.gone_hosts(), self._context.nodes.silent
         lost = (each.name for each in self._context.peers.lost)
         names = (*lost, *gone, *(f"{each.node.name}.{each.node.namespace}" for each in silent.rows))[:MAX_LISTED_NAMES]
-        self._context.record(
+        self._context.audit.write(
             "service_forgotten", by=operator.name, service=message.service, namespace=message.namespace
         )
         response = await self._forget_name(message.service, message.namespace)
@@ -295,11 +306,11 @@ class OperatorApiHandlers:
     async def _forget_name(self, name: str, namespace: str) -> ForgetResponse:
         """A name means a machine only if no service or workload has it."""
         context, silent = self._context, self._context.nodes.silent
-        host, proxies = context.forget(name, namespace), silent.forget(name, namespace)
+        host, proxies = context.services.forget(name, namespace), silent.forget(name, namespace)
         if host or proxies:
             return ForgetResponse(host, proxies)
         # A node agent has no other name than that of its machine.
-        agents = context.health.forget_agent(name)
+        agents = context.agents.forget(name)
         if self._is_in_use(name, namespace):
             return ForgetResponse("", agents)
         proxies = (*silent.forget(name, namespace, by_pod=True), *agents)
@@ -337,7 +348,7 @@ class OperatorApiHandlers:
             token, secret = self._context.tokens.create(namespace, message.service_account, ttl=ttl, node=message.node)
             row = _token_row(token, token.created)
             # Write the audit log before the token is sent. A token that was never sent does no harm.
-            self._context.record("token_created", by=operator.name, token=token.id, identity=row.identity)
+            self._context.audit.write("token_created", by=operator.name, token=token.id, identity=row.identity)
             return row, secret
 
         row, secret = await self._context.authority.agreement.settle(make, only_files=True)
@@ -348,7 +359,7 @@ class OperatorApiHandlers:
         message = read(RevokeRequest, request.body)
 
         def revoke() -> None:
-            self._context.record("token_revoked", by=operator.name, token=message.id)
+            self._context.audit.write("token_revoked", by=operator.name, token=message.id)
             if not self._context.tokens.revoke(message.id):
                 raise Refusal(400, "no_token", f"there is no join token with the ID {message.id[:32]!r}")
 
@@ -356,14 +367,12 @@ class OperatorApiHandlers:
         return await self._tokens(request, operator)
 
 
-def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> ChangeApi | None:
-    if context.changer is None:
-        return None
+def _change_api(context: ApiContext, version_of: Callable[[Node], str]) -> ChangeApi:
     facts = WaitFacts(
         context.graph,
         context.wall_clock,
         context.effect_of,
-        context.machines,
+        context.agents.rows,
         has_peers=lambda: bool(context.peers.running),
         network=context.network,
     )
@@ -377,7 +386,8 @@ def _token_row(token: Token, now: float) -> TokenRow:
 
 async def ordered_certificates(context: ApiContext) -> Response:
     """Return the certificates that the control plane orders itself: a list of rows for operators."""
-    rows = (*context.ordered.all_rows(), *context.ordered.waiting())
+    acme = context.ordered.acme
+    rows = (*context.ordered.all_rows(), *(acme.waiting_rows() if acme else ()))
     return Response(200, json.dumps([dict(row) for row in rows]).encode())
 
 
@@ -386,19 +396,18 @@ async def list_findings(context: ApiContext, request: Request) -> Response:
 
     With the query ``wait=1``, a postponed analysis runs first. The console asks too often for that.
     """
-    current = context.current_findings if "wait=1" in request.query.split("&") else None
-    findings = sorted(context.findings() if current is None else await current(), key=lambda finding: finding.sort_key)
+    source = context.findings
+    found = await source.current_findings() if "wait=1" in request.query.split("&") else source.analyzed_findings()
+    findings = sorted(found, key=lambda finding: finding.sort_key)
     body = json.dumps([finding.to_json() for finding in findings]).encode()
     return uncached_response(body)
 
 
-async def handle_explain_request(context: ApiContext, body: bytes) -> Response:
+async def handle_explain_request(context: ApiContext, list_nodes: ListNodes, body: bytes) -> Response:
     """Explain requests or describe services.
 
     Raises:
         ConfigError: the request is invalid.
         Refusal: the control plane is not ready.
     """
-    if context.explain is None:
-        raise Refusal(404, "not_found", "this control plane does not support explanations")
-    return uncached_response(await context.explain(body))
+    return uncached_response(await context.explanations.answer(body, list_nodes))

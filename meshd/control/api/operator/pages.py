@@ -43,7 +43,9 @@ class ProxyPages:
         message = read(PageRequest, request.body)
         if message.page == LOGGING and message.query:
             # Only the first control plane knows the operator, also if the proxy is connected to another one.
-            context.record("log_level_requested", by=operator.name, proxy=message.proxy[:200], levels=message.query)
+            context.audit.write(
+                "log_level_requested", by=operator.name, proxy=message.proxy[:200], levels=message.query
+            )
         return await self.fetch(message)
 
     async def fetch(self, message: PageRequest) -> Response:

@@ -130,7 +130,7 @@ class RecordedRequestSearch:
                 429, "busy", "another operator is searching for a request at the moment", retry_after=SEARCH_TIMEOUT
             )
         # Requests may contain personal data, so the audit log records the access first.
-        self._context.record("request_recalled", by=operator.name, request=message.id)
+        self._context.audit.write("request_recalled", by=operator.name, request=message.id)
         waiting = {node.key for node in self._context.nodes}
         queried = len(waiting)
         results: list[ProxySearchResult] = []
@@ -252,7 +252,7 @@ class RecordedRequestWatch:
         now = trio.current_time()
         if now - self._audited.get((caller, description), -AUDIT_INTERVAL) < AUDIT_INTERVAL:
             return
-        self._context.record("requests_watched", by=caller, filters=description)
+        self._context.audit.write("requests_watched", by=caller, filters=description)
         put_newest(self._audited, (caller, description), now, MAX_AUDITED_WATCHERS)
 
 

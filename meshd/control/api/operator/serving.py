@@ -4,20 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 
 from meshd.config.kinds.fields import Map
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE, OWN_PROXIES
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import GATEWAY
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.replacement import (
     selects_labels,
 )
 from meshd.config.model.secrets import acme_grants, may_have_key, split_secret_name
-from meshd.control.api.context import ApiContext
+from meshd.control.api.proxy.handlers import SecretLookup
 from meshd.control.api.served_certs import ServingProxy
+from meshd.control.publisher import Publisher
+from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, absence_reason
 from meshd.grouping import grouped
 from meshd.protocol.messages.proxy import GatewayNode
@@ -25,10 +27,11 @@ from meshd.protocol.snapshot.root import ACME_CERTIFICATE
 from meshd.text import first_names
 
 
-def serving_proxies(context: ApiContext, nodes: Iterable[Node]) -> Iterator[ServingProxy]:
+def serving_proxies(
+    publisher: Publisher[Any, ProxyAttributes], secrets: SecretLookup, nodes: Iterable[Node], ttl: float
+) -> Iterator[ServingProxy]:
     """Yield those of the proxies that are connected, and have certificates for clients outside the mesh."""
-    now, ttl = trio.current_time(), context.nodes.limits.ttl
-    mesh = context.publisher.mesh
+    now, mesh = trio.current_time(), publisher.mesh
     granted = (
         acme_grants(mesh.gateways, mesh.root_namespace, mesh.ordered_certificates.owners)
         if isinstance(mesh, Mesh) and mesh.ordered_certificates
@@ -37,20 +40,20 @@ def serving_proxies(context: ApiContext, nodes: Iterable[Node]) -> Iterator[Serv
     for node in nodes:
         # A proxy without a configuration serves nothing, and has a line of its own.
         is_serving = node.status is not None and node.status.applied and not absence_reason(node, now, ttl)
-        published = context.publisher.usable(node.scope) if is_serving else None
+        published = publisher.usable(node.scope) if is_serving else None
         if published is not None and published.servers:
             namespace, account = node.workload.namespace, node.workload.service_account
             automatic = (name for each in published.servers for name in each.names if name.startswith(ACME_CERTIFICATE))
             denied = {name for name in automatic if not may_have_key(namespace, account, name, granted)}
             for name, version in published.secrets.items():
                 # Only --secret-rbac leaves out the version of a Secret that exists.
-                secret = None if version else context.secrets(node.scope, name)
+                secret = None if version else secrets(node.scope, name)
                 if secret is not None and not secret.key:
                     denied.add(name)
             yield ServingProxy(
                 node.full_name,
                 published.servers,
-                partial(context.secrets, node.scope),
+                partial(secrets, node.scope),
                 partial(_secret_name, namespace),
                 node.certificates.rows,
                 namespace=namespace,
@@ -74,12 +77,11 @@ class UnservedGateways(NamedTuple):
     ports: tuple[int, ...] = ()
 
 
-def unserved_gateways(context: ApiContext) -> UnservedGateways:
+def unserved_gateways(mesh: object, nodes: Nodes) -> UnservedGateways:
     """Describe the Gateways that select no proxy."""
-    mesh = context.publisher.mesh
     if not isinstance(mesh, Mesh):
         return UnservedGateways()
-    proxies = [dict(node.scope.labels) for node in context.nodes.local_and_remote if node.scope.kind == GATEWAY]
+    proxies = [dict(node.scope.labels) for node in nodes.local_and_remote if node.scope.kind == GATEWAY]
     names = {labels[GATEWAY_NAME] for labels in proxies if GATEWAY_NAME in labels}
     by_selector = grouped(
         (
@@ -92,7 +94,7 @@ def unserved_gateways(context: ApiContext) -> UnservedGateways:
         if GATEWAY_SERVICE not in each.annotations and each.annotations.get(GATEWAY_NAME) not in names
     )
     # The gateway in a pod may belong to another mesh.
-    pods = (each.labels for each in context.nodes.documents if each.kind == "Pod")
+    pods = (each.labels for each in nodes.documents if each.kind == "Pod")
     unserved = [each for each in by_selector if not any(selects_labels(each.items(), labels) for labels in proxies)]
     for labels in pods if unserved else ():
         unserved = [each for each in unserved if not selects_labels(each.items(), labels)]

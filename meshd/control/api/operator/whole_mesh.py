@@ -311,7 +311,7 @@ class WholeMesh:
             self.context.access.require(request.caller, Role.EDITOR, "see keys")
         except Refusal:
             # The other control plane does not know who asks.
-            return mask_consumers(response, self.context.counters.quotas(), self.context.secret_names())
+            return mask_consumers(response, self.context.counters.quotas(), self.context.calls.secret_names())
         return response
 
     async def _registrations(self, request: Request, local_handler: Handler) -> Response:

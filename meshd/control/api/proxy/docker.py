@@ -60,9 +60,9 @@ class DockerApi:
     """Returns the machine that sent a request, or raises ``Refusal``."""
     allowed: tuple[str, ...]
     """The patterns of ``--docker-nodes``."""
-    on_containers: Callable[[str, tuple[str, ...]], None] = lambda _machine, _containers: None
+    on_containers: Callable[[str, tuple[str, ...]], None]
     """Gets all containers of a machine that should have a proxy."""
-    claims: ClaimFiles | None = None
+    claims: ClaimFiles | None
     _reports: dict[str, tuple[float, EngineReport]] = attrs.field(factory=dict, init=False)
     _rates: Buckets = attrs.field(factory=lambda: Buckets(TOKEN_RATE), init=False)
     _pruned_at: float = attrs.field(default=-math.inf, init=False)

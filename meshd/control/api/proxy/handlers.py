@@ -146,12 +146,12 @@ class ProxyApi:
     _bundle_version: Callable[[], str]
     _secrets: SecretLookup
     _limits: PollLimits
-    _refusal: Callable[[Workload], str] = lambda _workload: ""
-    _record: Callable[..., None] = lambda _event, **_fields: None
-    _check_secrets: SecretCheck | None = None
-    _calls: Callable[[], bytes] = bytes
+    _refusal: Callable[[Workload], str]
+    _record: Callable[..., None]
+    _check_secrets: SecretCheck | None
+    _calls: Callable[[], bytes]
     """Returns the value of ``CALLS_HEADER``, b"" for none. ``ApiContext`` describes the fields above."""
-    _may_send_bundle: Callable[[], bool] = lambda: True
+    _may_send_bundle: Callable[[], bool]
     broadcasts: ProxyRequests = attrs.field(factory=ProxyRequests, init=False)
     _waiting: dict[NodeKey, int] = attrs.field(factory=dict, init=False)
     _waiting_by_identity: Counter[str] = attrs.field(factory=Counter, init=False)

@@ -244,7 +244,7 @@ async def test_an_object_without_a_namespace_and_no_needless_namespace_are_resto
 async def test_etcd_is_not_restored_while_a_control_plane_reports(autojump_clock, etcd, in_etcd, tmp_path):
     await restore(in_etcd)
     with closing(await open_shared_state(in_etcd.location.store, in_etcd.location.key, tmp_path / "a", DEPS)) as shared:
-        store = shared.replica.copy.store
+        store = shared.copy.store
         folder = f"{store.prefix}files/{(await store.read_change_log())[0].folder}"
         etcd.put(f"{folder}/control-planes/a", store.encryption.encrypt("control-planes/a", b""))
     with refused("stop all of them"):
@@ -256,7 +256,7 @@ async def test_a_control_plane_writes_its_bans_back_only_after_a_loss(autojump_c
     async def bans_after_start():
         location, directory = in_etcd.location, tmp_path / "copy"
         with closing(await open_shared_state(location.store, location.key, directory, DEPS)) as shared:
-            await shared.replica.copy.catch_up()
+            await shared.copy.catch_up()
         return {path.stem for path in directory.glob("bans/*")}
 
     await restore(in_etcd, state=STATE | {"bans/later.json": b"{}"})

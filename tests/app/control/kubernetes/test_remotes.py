@@ -19,7 +19,7 @@ import trio
 from trio.testing import MockClock
 
 from meshd.analysis.analyzers.registry import analyze
-from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics, source_name
+from meshd.app.control.kubernetes.remotes import RemoteClusters, SourceMetrics, Sources, source_name
 from meshd.app.kubeconfig import KubeAccess
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.documents.merge import MergeResult
@@ -139,9 +139,13 @@ async def start(nursery: trio.Nursery, state: Path, *running: str) -> EastContro
     merged: list[MergeResult] = []
     ingest = SourceMerger(lambda found, _: merged.append(found), required=(store.name,))
     names = {"east.example": ("10.77.1.9",), "west.example": ("10.77.2.9",)}
-    clusters = RemoteClusters("east", make, GatewayNames(StaticResolver(names)))
-    supervisor = Supervisor([store], clusters.accept, wall_clock=time.time, rng=Random(2))
-    clusters.serve(store.name, ingest, supervisor, SourceMetrics(Registry(), supervisor))
+
+    def accept(incoming):
+        clusters.accept(incoming)
+
+    supervisor = Supervisor([store], accept, wall_clock=time.time, rng=Random(2))
+    sources = Sources(store.name, ingest, supervisor, SourceMetrics(Registry(), supervisor))
+    clusters = RemoteClusters("east", make, GatewayNames(StaticResolver(names)), sources, lambda _name: None)
     nursery.start_soon(ingest.run)
     nursery.start_soon(supervisor.run)
     return EastControl(servers, supervisor, merged, network)
@@ -275,6 +279,8 @@ def test_the_own_cluster_may_be_named_in_networks() -> None:
     message = "{networks: {n: {endpoints: [{fromRegistry: east}, {fromRegistry: mars}]}}}"
     text = f"{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{meshNetworks: {json.dumps(message)}}}}}"
     found = [each for each in analyze(documents(text)) if each.code == "IST0126"]
-    clusters = RemoteClusters("east", make=lambda *_: pytest.fail("nobody joins"), names=GatewayNames(StaticResolver()))
+    clusters = RemoteClusters(
+        "east", lambda *_: pytest.fail("nobody joins"), GatewayNames(StaticResolver()), None, None
+    )
     assert [each.message.split()[0] for each in found] == ['"east"', '"mars"']
     assert [each.message.split()[0] for each in filter(clusters.is_relevant, found)] == ['"mars"']

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from meshd.app.control.components import _SecretFinder
 from meshd.app.control.kubernetes.secret_access import ALLOWED_TTL, SecretAccess
+from meshd.app.control.proxies import SecretFinder
 from meshd.config.compiler.incremental import IncrementalCompiler
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.kubernetes import Secret
@@ -42,7 +42,7 @@ async def test_keys_follow_the_last_result(nursery, autojump_clock, kind, accoun
     access = SecretAccess(review, frozenset({"default/edge"}), lambda *_: (SnapshotHalf(Snapshot()), shared))
     publisher = Publisher(access.compile, IncrementalCompiler().write)
     publisher.publish(MESH)
-    scope, find = ProxyAttributes(kind, service_account=account), _SecretFinder(publisher, access)
+    scope, find = ProxyAttributes(kind, service_account=account), SecretFinder(publisher, access)
     nursery.start_soon(access.run, publisher, SimpleNamespace(local_and_remote=[SimpleNamespace(scope=scope)]))
     publisher.current(scope)
     steps = [(None, "no response"), (False, "Role"), (None, "Role"), (True, ""), (None, ""), (False, "Role")]

@@ -95,7 +95,7 @@ async def test_only_a_restarted_container_starts_without_the_api_server(autojump
 
 
 async def test_the_tasks_keep_the_secrets_complete(autojump_clock, nursery, cluster, state):
-    state.follow(Peers(local=lambda: Peer("new")))
+    state.follow(Peers(None, local=lambda: Peer("new")))
     assert await state.client.grant(1) == "new"
     (state.checkpoint.state / "nodes.json").write_text("{}")
     for task in state.tasks():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -17,7 +18,7 @@ from meshd.control.api.server import ControlApi
 from meshd.control.peers.client import PeerClient
 from meshd.control.peers.directory import DirectoryRoster
 from meshd.control.peers.exchange import GRACE_PERIOD, PeerExchange
-from meshd.control.peers.table import LOSS_TIMEOUT, RENEW_INTERVAL, Peer
+from meshd.control.peers.table import LOSS_TIMEOUT, RENEW_INTERVAL, Peer, Peers
 from meshd.control.quotas.leases import UsageDelta
 from meshd.control.sources.files import inline
 from meshd.net.memory import MemoryNetwork, StaticResolver
@@ -47,14 +48,11 @@ class Replica:
 
     async def start(self, nursery, other):
         control, timers, self.scope = self.control, Timers(), trio.CancelScope()
+        peers = Peers(DirectoryRoster(control.state / "peers", control.clock), lambda: Peer(self.name, str(CONTROL)))
+        control.options["peers"] = peers
         await control.start(nursery)
         control.publish(reviews=counting(PLANS), ratings=counting(PLANS))
-        context = control.api._context
-        peers = context.peers
-        peers.roster, peers.local = (
-            DirectoryRoster(control.state / "peers", control.clock),
-            lambda: Peer(self.name, str(CONTROL)),
-        )
+        context = control.api.context
         clients = client_context(
             ProcessDependencies(other.control.network, timers, Random(1), control.clock, StaticResolver({}))
         )
@@ -65,8 +63,9 @@ class Replica:
             context.graph,
             lambda _: None,
             inline,
+            bool,
         )
-        control.api = ControlApi(context, WholeMesh(context, self.exchange))
+        control.api = ControlApi(context, control.api.gate, WholeMesh(context, self.exchange))
 
         async def run():
             with self.scope:
@@ -132,7 +131,7 @@ async def test_one_verdict_has_the_problems_of_both(autojump_clock, pair, path):
         asked.append((identity, cached))
         return HealthResponse(0.0, (Line("proxies", "warning", "refused", ("203.0.113.7 calls",), check="requests"),))
 
-    one.control.api._context.health.answer, other.control.api._context.health.answer = healthy, refusing
+    one.control.api.context.health.answer, other.control.api.context.health.answer = healthy, refusing
     for role, detail in ((Role.EDITOR, "203.0.113.7 calls"), (Role.VIEWER, "*** calls")):
         lines = {line["text"]: line.get("details") for line in (await one.ask("GET", path, role=role)).json["lines"]}
         assert lines["refused (at b)"] == [detail]
@@ -217,7 +216,7 @@ async def test_a_change_that_misses_a_control_plane_is_an_error(autojump_clock, 
 @pytest.mark.slow
 async def test_a_retry_reaches_the_control_plane_that_orders(autojump_clock, pair):
     one, other = pair
-    other.control.api._context.ordered.retry = tuple
+    object.__setattr__(other.control.api.context.ordered, "acme", Mock(retry=tuple))
     assert (await one.ask("POST", "/v1/certificates/retry", {"hosts": ["a.test"]})).json == {"hosts": ["a.test"]}
 
 
@@ -235,7 +234,7 @@ async def test_no_request_is_passed_on_without_the_right_for_it(autojump_clock, 
 
 @pytest.mark.slow
 async def test_a_reset_is_subtracted_once_from_the_shared_state(autojump_clock, pair):
-    one, other = (each.control.api._context.counters.accounts for each in pair)
+    one, other = (each.control.api.context.counters.accounts for each in pair)
     one.delta, other.delta = UsageDelta(), UsageDelta()
     await lease(pair[0].proxy, "left", key="anna", used=60)
     other.merge(*one.delta.take())

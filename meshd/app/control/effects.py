@@ -1,9 +1,11 @@
-"""Tells the guards of changes, and ``meshd wait``, which proxies and calls a resource can affect."""
+"""Decides which proxies and calls resources can affect.
+
+``effect_of`` answers for ``meshd wait``, and ``scope_of`` for the guards of changes. Both use ``_selector_of``.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from typing import Final
 
 import attrs
@@ -22,17 +24,13 @@ from meshd.config.model.resource import NamedResource, selector_labels, target_r
 from meshd.config.model.routing.rules import routed_hosts
 from meshd.config.model.secrets import split_secret_name
 from meshd.config.yaml.document import Document
-from meshd.control.api.context import ApiContext
-from meshd.control.graph.builder import report_interval
-from meshd.control.registry.status import workload_of
-from meshd.control.releases.guards import ChangeGuards
+from meshd.control.graph.builder import CallReports
+from meshd.control.registry.status import Node, workload_of
 from meshd.control.releases.rises import Scope
 from meshd.control.sources.sidecars.workloads import ORIGIN
 from meshd.control.store.absent import EVERY_EFFECT, NO_EFFECT, Effect, EffectOnProxy
-from meshd.control.store.changes import Change
 from meshd.protocol.messages.calls import CallKind
 
-GUARDS_DIRECTORY: Final = "guards"
 CONNECTION_KINDS: Final = frozenset({"Gateway", "ListenerSet", "PeerAuthentication", "Secret"})
 """The kinds that decide whether a client can connect."""
 INBOUND_KINDS: Final = frozenset({"AuthorizationPolicy", "PeerAuthentication", "RequestAuthentication"})
@@ -47,32 +45,10 @@ NAMESPACE_KINDS: Final = ("Telemetry", "ProxyConfig", "WasmPlugin")
 """Other kinds that can affect the proxies of their namespace, and in the root namespace all proxies."""
 
 
-def with_guards(context: ApiContext, on_change: Callable[[Sequence[Change], str, Scope], None]) -> ApiContext:
-    """Return the parts of the API with the guards."""
-    assert context.changer is not None
-    assert context.calls is not None
-    guards = ChangeGuards(
-        context.changer,
-        context.graph,
-        context.authority.state / GUARDS_DIRECTORY,
-        context.wall_clock,
-        name=lambda: context.peers.local().name,
-        interval=lambda: report_interval(len(context.nodes)),
-        scope_of=partial(_scope_of, context),
-        routes=context.calls.route_reports,
-        record=context.calls,
-        on_change=on_change,
-    )
-    return attrs.evolve(context, guards=guards, effect_of=partial(_effect_of, context))
-
-
-def _effect_of(context: ApiContext, document: Document) -> EffectOnProxy:
-    mesh = context.publisher.mesh
-    return effect_of(document, mesh) if isinstance(mesh, Mesh) else lambda _proxy: EVERY_EFFECT
-
-
-def effect_of(document: Document, mesh: Mesh) -> EffectOnProxy:
+def effect_of(document: Document, mesh: Mesh | None) -> EffectOnProxy:
     """Tell which calls of a proxy a resource can change. In doubt, these are more."""
+    if mesh is None:
+        return lambda _proxy: EVERY_EFFECT
     root = mesh.root_namespace
     if _selects_proxies(document):
         effect = Effect(inbound=True) if document.kind in INBOUND_KINDS else EVERY_EFFECT
@@ -133,37 +109,39 @@ def _is_bound_to(document: Document, *, gateways: bool) -> bool:
     return gateways in (for_gateways or (False,))
 
 
-def _scope_of(context: ApiContext, old: Sequence[Document], new: Sequence[Document]) -> Scope:
-    mesh = context.publisher.mesh
-    if not isinstance(mesh, Mesh):
+def scope_of(
+    old: Sequence[Document], new: Sequence[Document], mesh: Mesh | None, nodes: Sequence[Node], graph: CallReports
+) -> Scope:
+    """Return the calls that a change from some resources to others can affect."""
+    if mesh is None:
         return Scope(everything=True)
     before, after = ([each for each in side if each.origin != ORIGIN] for side in (old, new))
     changed = ChangedResources.between(before, after, mesh.root_namespace).resources
     of_proxies = [each for each in changed if _selects_proxies(each)]
     gateways = [each for each in changed if each.kind in GATEWAY_KINDS]
-    gateway_hosts = affected_hosts(gateways, before, mesh, _target_ports(context, mesh)) if gateways else None
+    gateway_hosts = affected_hosts(gateways, before, mesh, _target_ports(nodes, mesh)) if gateways else None
     if gateway_hosts is not None:
         of_proxies = [each for each in of_proxies if each.kind not in GATEWAY_KINDS]
-    hosts, callers = _selected_workloads(context, mesh, of_proxies)
+    hosts, callers = _selected_workloads(nodes, graph, mesh, of_proxies)
     hosts.update(gateway_hosts or ())
     hosts.update(host for each in changed for host in _route_hosts(each))
     rest = ChangedResources.between(_other_kinds(before), _other_kinds(after), mesh.root_namespace)
     if not rest.everything:
-        hosts.update(rest.hosts, _affected_services(context, mesh, rest))
+        hosts.update(rest.hosts, _affected_services(graph, mesh, rest))
     return Scope(
         everything=rest.everything,
         hosts=tuple(sorted(hosts)),
         callers=tuple(sorted(callers)),
         connections=any(each.kind in CONNECTION_KINDS for each in changed),
-        services=tuple(sorted(_graph_names(context, mesh, hosts))),
+        services=tuple(sorted(_graph_names(nodes, graph, mesh, hosts))),
         only_denies=all(map(_only_denies, changed)),
         changes_mtls=any(each.kind == "PeerAuthentication" for each in changed),
         loops=tuple(redirect_loops(after)),
     )
 
 
-def _target_ports(context: ApiContext, mesh: Mesh) -> dict[int, int]:
-    gateways = (node.scope for node in context.nodes.local_and_remote if node.scope.kind == GATEWAY)
+def _target_ports(nodes: Sequence[Node], mesh: Mesh) -> dict[int, int]:
+    gateways = (node.scope for node in nodes if node.scope.kind == GATEWAY)
     return {target.port.number: target.number for each in gateways for target in targets_of(mesh, each)}
 
 
@@ -171,31 +149,33 @@ def _other_kinds(documents: Sequence[Document]) -> list[Document]:
     return [each for each in documents if not (_selects_proxies(each) or _is_route(each))]
 
 
-def _affected_services(context: ApiContext, mesh: Mesh, changed: ChangedResources) -> set[str]:
-    called = {node.service for node in context.graph.nodes.values() if node.service in mesh.by_host}
+def _affected_services(graph: CallReports, mesh: Mesh, changed: ChangedResources) -> set[str]:
+    called = {node.service for node in graph.nodes.values() if node.service in mesh.by_host}
     return {host for host in called if changed.may_affect(CallKind(host, 0), mesh)}
 
 
-def _graph_names(context: ApiContext, mesh: Mesh, hosts: set[str]) -> set[str]:
+def _graph_names(nodes: Sequence[Node], graph: CallReports, mesh: Mesh, hosts: set[str]) -> set[str]:
     """Return the hosts under which the graph has the calls to workloads. It knows one service for each."""
-    workloads = map(workload_of, context.nodes.local_and_remote)
-    names = {context.graph.nodes.get(each.id, each).service for each in workloads}
+    workloads = map(workload_of, nodes)
+    names = {graph.nodes.get(each.id, each).service for each in workloads}
     return {host for host in hosts & names if host in mesh.by_host}
 
 
-def _selected_workloads(context: ApiContext, mesh: Mesh, documents: Sequence[Document]) -> tuple[set[str], set[str]]:
+def _selected_workloads(
+    nodes: Sequence[Node], graph: CallReports, mesh: Mesh, documents: Sequence[Document]
+) -> tuple[set[str], set[str]]:
     """Return the services of the workloads that some resources select, and the workloads whose own calls they affect."""
     hosts: set[str] = set()
     callers: set[str] = set()
     selectors = [(each.kind, _selector_of(each, mesh.root_namespace)) for each in documents]
-    for node in context.nodes.local_and_remote:
+    for node in nodes:
         kinds = {kind for kind, is_selected in selectors if is_selected(node.scope)}
         if not kinds:
             continue
         workload = workload_of(node)
         if node.scope.kind == GATEWAY or not kinds <= INBOUND_KINDS:
             callers.add(workload.id)
-        hosts.add(context.graph.nodes.get(workload.id, workload).service or workload.id)
+        hosts.add(graph.nodes.get(workload.id, workload).service or workload.id)
         hosts.update(each.service.host for each in targets_of(mesh, node.scope))
     return hosts, callers
 

@@ -1,0 +1,95 @@
+"""Small parts of a control plane, with defaults that the product does not have."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import trio
+
+from meshd.certs.local.issuer import LocalCertificates
+from meshd.control.api.context import ApiContext, ApiLimits, RolloutControl
+from meshd.control.api.orders import CertificateOrders
+from meshd.control.graph.builder import CallReports
+from meshd.control.graph.calls import RecordedCallsApi
+from meshd.control.peers.directory import DirectoryRoster
+from meshd.control.peers.table import Peer, Peers
+from meshd.control.registry.proxies import Nodes
+from meshd.control.registry.silent import SilentNodes
+from meshd.control.sources.sidecars.sites import PublishedSites
+from meshd.control.sources.tombstone_file import ServiceMemory
+from meshd.control.subscribers import Subscribers
+from meshd.errors import ConfigError
+
+
+def make_nodes(wall_clock, **given) -> Nodes:
+    """A registry that stores nothing, and accepts every service."""
+    defaults = {
+        "on_scope_gone": lambda _scope: None,
+        "service_refusal": lambda _host: "",
+        "silent": SilentNodes(None, wall_clock),
+        "sites": PublishedSites(),
+    }
+    return Nodes(wall_clock, **defaults | given)
+
+
+class Unused:
+    """A part that the test must replace before anything uses it."""
+
+    def __getattr__(self, name):
+        raise AssertionError(f"this small control plane has no part with {name}")
+
+
+class OpenGate:
+    """A ``StaleGate`` that is always current."""
+
+    def __init__(self) -> None:
+        self.end_polls = Subscribers()
+
+    def stale_source(self) -> bytes:
+        return b""
+
+    def confirms_roots(self, _caller) -> bool:
+        return True
+
+    async def poll(self, handler, request):
+        return await handler(request)
+
+
+class UncountedCalls(RecordedCallsApi):
+    """Asks no proxy for its calls."""
+
+    def header(self) -> bytes:
+        return b""
+
+
+def fixed_findings(find):
+    """A ``FindingSource`` that never waits for an analysis."""
+
+    async def current_findings():
+        await trio.lowlevel.checkpoint()
+        return find()
+
+    return SimpleNamespace(analyzed_findings=find, current_findings=current_findings)
+
+
+async def _no_rollout(_request, _operator):
+    raise ConfigError("there is no such Rollout")
+
+
+def make_api_context(state, wall_clock, **given) -> ApiContext:
+    """The context of a control plane without a store. The caller gives the CA, the publisher and the registry."""
+    defaults = {
+        **{name: Unused() for name in ("changer", "guards", "health", "explanations", "activity", "rotation")},
+        **dict.fromkeys(("network", "review", "check_secrets", "notifier", "effect_of")),
+        "limits": ApiLimits(),
+        "store": "",
+        "refusal": lambda _workload: "",
+        "secrets": lambda _scope, _name: None,
+        "services": ServiceMemory(state / "services.json"),
+        "graph": CallReports(),
+        "peers": Peers(DirectoryRoster(state / "peers", wall_clock), lambda: Peer("")),
+        "ordered": CertificateOrders(LocalCertificates(state / "local-ca", wall_clock), None),
+        "rollouts": RolloutControl(tuple, _no_rollout),
+        "calls": UncountedCalls(None, wall_clock, lambda: None),
+    }
+    return ApiContext(wall_clock=wall_clock, **defaults | given)
