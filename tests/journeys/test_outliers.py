@@ -51,7 +51,7 @@ async def test_the_control_plane_knows_who_is_left_alone_by_whom(mesh: Mesh, las
     async def explained(sender: str) -> tuple[list[dict[str, Any]], str]:
         call = {"url": "http://reviews/", "from": f"default/{sender}"}
         body = json.dumps({"calls": [call], "text": {}}).encode()
-        (answer,) = json.loads(await components.api_context.explanations.answer(body, components.api.list_nodes))
+        (answer,) = json.loads(await components.api_context.explainer().answer(body, components.api.list_nodes))
         return answer["explanation"]["ejected"], answer["text"]
 
     def told() -> dict[str, int]:

@@ -96,7 +96,7 @@ def create_context(
         ordered=health.orders,
         rollouts=watchers.rollouts,
         activity=watchers.activity,
-        explanations=watchers.explanations,
+        explainer=watchers.explainer,
         calls=watchers.calls,
         guards=watchers.guards,
         health=health,

@@ -28,10 +28,7 @@ from meshd.config.yaml.document import Document
 from meshd.control.sources import tombstones
 from meshd.control.sources.files import wait_until
 from meshd.control.sources.sidecars import workloads
-from meshd.control.store.apply import ValidatingStore
 from meshd.control.store.changes import Change
-from meshd.control.store.history import VersionHistory
-from meshd.control.store.plan import StoreContent, WritableStore
 from meshd.incremental.persistent import difference
 from meshd.net.abc import Work
 
@@ -46,26 +43,6 @@ MOVE_PAUSE_FACTOR = 2
 """They wait for this multiple of ``pause_after_move``. The analysis then needs at most about 3 % of a processor."""
 MAX_LOGGED_RESOURCES = 5
 """Maximum number of resources in a log line."""
-
-
-@attrs.define(eq=False)
-class Changes:
-    """The history of a store, and the ways to write to it."""
-
-    history: VersionHistory
-    writable: WritableStore | None = None
-    """The part of the store that can be changed."""
-    content: Callable[[], StoreContent] = StoreContent
-    name_of: Callable[[str], str] = str
-    """Converts the file of an origin to the name of a text."""
-    validating: ValidatingStore | None = None
-    """Writes to the store where this is a program with its own validation, in place of files."""
-    notes: Callable[[], tuple[Finding, ...]] = tuple
-    """Returns what the store has to say about its last write."""
-
-    def record(self, documents: Sequence[Document]) -> None:
-        """Add the current resources to the history."""
-        self.history.update(documents, self.content().digests)
 
 
 def log_version(version: str, change: Change | None) -> None:

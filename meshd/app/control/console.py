@@ -20,18 +20,18 @@ Query = Mapping[str, str]
 def console_handlers(context: ApiContext, api: ControlApi) -> Mapping[str, Callable[[Query], Awaitable[bytes]]]:
     """The handlers by path."""
     return {
-        "/debug/service": partial(describe_service, context.explanations, api.list_nodes),
+        "/debug/service": partial(describe_service, context.explainer, api.list_nodes),
         "/debug/sites": partial(list_sites, context, api),
         "/debug/advice": finding_help,
     }
 
 
-async def describe_service(explanations: ExplanationSource, list_nodes: ListNodes, query: Query) -> bytes:
+async def describe_service(explainer: Callable[[], ExplanationSource], list_nodes: ListNodes, query: Query) -> bytes:
     """The configuration of one service or gateway."""
     host = query.get("host", "")
     if not host:
         raise Refusal(400, "bad_request", "which service?", hint="add ?host=reviews.default.svc.cluster.local")
-    return await explanations.describe_service(host, query.get("namespace", ""), list_nodes)
+    return await explainer().describe_service(host, query.get("namespace", ""), list_nodes)
 
 
 async def list_sites(context: ApiContext, api: ControlApi, _: Query) -> bytes:

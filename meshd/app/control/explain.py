@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import Any
@@ -24,17 +24,13 @@ from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.masks import masked_explanation, secret_headers
 from meshd.analysis.explain.request import ExplainRequest
 from meshd.analysis.explain.text import explanation_rows, explanation_text
-from meshd.app.control.pipeline import ConfigPipeline
-from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.model.findings import Finding
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.api.context import ListNodes
 from meshd.control.api.requests import Refusal
 from meshd.control.ca.authority import Authority
 from meshd.control.graph.activity import ServiceActivity
-from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.registry.proxies import Nodes
 from meshd.errors import ConfigError, MeshdError
 from meshd.grouping import grouped
@@ -68,31 +64,23 @@ def _contain_bugs() -> Iterator[None]:
         ) from error
 
 
-@attrs.define(eq=False)
+@attrs.define(eq=False, kw_only=True)
 class Explainer:
     """Answers one request at a time, and keeps the compiled results for the current resources."""
 
     documents: Callable[[], tuple[Document, ...]]
-    work: Work
-    proxies: Callable[[], tuple[ProxyAttributes, ...]] = tuple
-    """The connected proxies."""
-    ejecting_proxies: Callable[[], tuple[RunningProxy, ...]] = tuple
-    """The connected proxies that have ejected endpoints."""
-    trust_domain: str = "cluster.local"
-    banned: Callable[[], Mapping[str, str]] = dict
-    """The banned identities, with the reasons."""
-    findings: Callable[[], tuple[Finding, ...]] = tuple
-    mesh: Callable[[], Mesh | None] = lambda: None
+    findings: Callable[[], tuple[Finding, ...]]
+    mesh: Callable[[], Mesh | None]
     """The mesh that the control plane created from the current resources; None if it has to be created."""
-    budget: float = TIME_BUDGET
-    clock: Callable[[], float] = float
+    work: Work
+    clock: Callable[[], float]
     """Seconds, for time limits in a thread."""
-    instances: Callable[[Description], tuple[InstanceTraffic, ...]] = lambda _description: ()
-    faults: Callable[[str], tuple[str, ...]] = lambda _host: ()
+    authority: Authority
+    nodes: Nodes
+    activity: ServiceActivity
+    faults: Callable[[str], tuple[str, ...]]
     """Returns why instances of a service do not work."""
-    aliases: Callable[[], Mapping[ProxyAttributes, tuple[str, ...]]] = dict
-    """Returns ``MeshConfiguration.aliases``."""
-    former_proxies: Callable[[], Mapping[ProxyAttributes, tuple[str, ...]]] = dict
+    budget: float = TIME_BUDGET
     _config: MeshConfiguration | None = attrs.field(default=None, init=False)
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
     _evaluation_lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
@@ -117,7 +105,9 @@ class Explainer:
                 partial(describe, config, *subject, self.findings(), (await list_nodes()).nodes)
             )
         surprises = (*self.faults(description.name), *description.surprises)
-        description = attrs.evolve(description, instances=self.instances(description), surprises=surprises)
+        description = attrs.evolve(
+            description, instances=_instances_of(self.activity, description), surprises=surprises
+        )
         return json.dumps(description.to_json()).encode()
 
     async def describe_service(self, host: str, namespace: str, list_nodes: ListNodes) -> bytes:
@@ -164,9 +154,13 @@ class Explainer:
                 else partial(MeshConfiguration, documents, mesh)
             )
             config = self._config = await self.work(partial(create, complete=True))
-        config.proxies, config.ejecting_proxies = self.proxies(), self.ejecting_proxies()
-        config.trust_domain, config.banned = self.trust_domain, self.banned()
-        config.aliases, config.former_proxies = self.aliases(), self.former_proxies()
+        nodes, now = self.nodes.local_and_remote, trio.current_time()
+        ejected = (RunningProxy(node.full_name, node.scope, each) for node in nodes if (each := node.ejected(now)))
+        names = ((node.scope, name) for node in nodes for name in (node.key.name, node.workload.registration.service))
+        config.proxies, config.ejecting_proxies = tuple(node.scope for node in nodes), tuple(ejected)
+        config.trust_domain, config.banned = self.authority.trust_domain, self.authority.bans.identities()
+        config.aliases = {scope: tuple(each) for scope, each in grouped(names).items()}
+        config.former_proxies = dict(self.nodes.former.values())
         return config
 
     async def _explain_calls(self, request: ExplainApiRequest) -> bytes:
@@ -180,48 +174,6 @@ class Explainer:
                     raise Refusal(503, "too_expensive", answered, hint="send fewer calls at a time")
                 results.append(await self.work(partial(_explain_call, config, explain_request, request, secrets)))
         return b"[" + b", ".join(results) + b"]"
-
-
-def create_explainer(
-    deps: ProcessDependencies,
-    pipeline: ConfigPipeline,
-    mesh: Callable[[], Mesh | None],
-    authority: Authority,
-    nodes: Nodes,
-    *,
-    activity: ServiceActivity,
-    platforms: PlatformWatch,
-) -> Explainer:
-    """An explainer with the proxies of a control plane and their reports."""
-
-    def ejecting_proxies() -> tuple[RunningProxy, ...]:
-        now = trio.current_time()
-        ejected = ((node, node.ejected(now)) for node in nodes.local_and_remote)
-        return tuple(RunningProxy(node.full_name, node.scope, ejections) for node, ejections in ejected if ejections)
-
-    def aliases() -> dict[ProxyAttributes, tuple[str, ...]]:
-        names = (
-            (node.scope, name)
-            for node in nodes.local_and_remote
-            for name in (node.key.name, node.workload.registration.service)
-        )
-        return {scope: tuple(each) for scope, each in grouped(names).items()}
-
-    return Explainer(
-        lambda: pipeline.documents,
-        deps.work,
-        lambda: tuple(node.scope for node in nodes.local_and_remote),
-        ejecting_proxies,
-        authority.trust_domain,
-        authority.bans.identities,
-        lambda: pipeline.findings,
-        mesh,
-        clock=deps.wall_clock,
-        instances=partial(_instances_of, activity),
-        faults=platforms.describe_faults,
-        aliases=aliases,
-        former_proxies=lambda: dict(nodes.former.values()),
-    )
 
 
 def _instances_of(activity: ServiceActivity, description: Description) -> tuple[InstanceTraffic, ...]:

@@ -144,7 +144,7 @@ class ConfigPipeline:
     def _jobs(self, deps: ProcessDependencies) -> Iterator[Task]:
         yield from (self.supervisor.run, self._merge_sources, self.delayed.run)
         yield from (self._watch_proxies, self._watch_keys, self._run_local_ca)
-        yield partial(self.store.changes.history.run, self._delivery_time)
+        yield partial(self.store.history.run, self._delivery_time)
         yield partial(self._analysis.run, deps.work, self.remotes.is_relevant, deps.wall_clock)
 
     async def after_publishing(self, job: Task) -> None:
@@ -267,7 +267,7 @@ class ConfigPipeline:
             self._publisher.publish(mesh)
             self.published.set()
             services.learn(mesh)
-            self.store.changes.record(self._declared.documents)
+            self.store.history.update(self._declared.documents, self.store.content().digests)
         removed, added = difference(before, documents)
         moved = self._analysis.cross_findings is not None and changes_only_endpoints(removed, added)
         if not moved or any(map(may_be_gateway_pod, (*removed, *added))):
@@ -405,13 +405,13 @@ class ConfigPipeline:
 
     def _create_changer(self, settings: ControlSettings, audit: AuditLog, work: Work) -> ConfigurationChanger:
         """The functions with which operators change the store."""
-        changes, reader = self.store.changes, self.store.reader
+        store, reader = self.store, self.store.reader
         deps = ChangeDependencies(
-            writable=changes.writable,
+            writable=store.writable,
             read_only_reason=READ_ONLY,
-            content=changes.content,
-            name_of=changes.name_of,
-            notes=changes.notes,
+            content=store.content,
+            name_of=store.name_of,
+            notes=store.notes,
             documents=lambda: self._analysis.merged.documents,
             analyze=self._findings_of_change,
             warn=partial(self._warnings_of_change, work),
@@ -420,7 +420,7 @@ class ConfigPipeline:
             settled=lambda: self.settled,
             record=audit.write,
             work=work,
-            validating=changes.validating,
+            validating=store.validating,
             registered=lambda: workloads.documents(self._nodes.endpoints),
             source_problem=self._source_problem,
             without_certificate=settings.without_certificate,
@@ -432,7 +432,7 @@ class ConfigPipeline:
             kept=tuple if reader is None else reader.kept,
             drop=(lambda _keys: None) if reader is None else reader.drop,
         )
-        return ConfigurationChanger(deps, changes.history)
+        return ConfigurationChanger(deps, store.history)
 
     def _findings_of_change(self, before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[Finding, ...]:
         removed, added = difference(before, after)

@@ -37,7 +37,7 @@ async def open_control_plane(
     extra_sources: Sequence[Source],
     on_loaded: Callable[[], None],
 ) -> AsyncIterator[Components]:
-    """Build a control plane, and release its ports and files at the end. No task runs yet.
+    """Build a control plane, and release its files at the end. No task runs yet.
 
     ``ControlPlane`` describes the arguments. Raises StartError if it cannot start as configured.
     """

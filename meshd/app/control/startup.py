@@ -10,7 +10,6 @@ import attrs
 
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies, listen
-from meshd.app.settings import ListenAddress
 from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener
 from meshd.net.address import Address
@@ -37,13 +36,6 @@ class Startup:
     def add_jobs(self, *jobs: Task) -> None:
         self.jobs.extend(jobs)
 
-    def listen(self, address: ListenAddress, flag: str) -> Listener | None:
-        """Bind a port, unless it is off. Raises StartError."""
-        listener = listen(self.deps, address, flag)
-        if listener is not None:
-            self.cleanup.callback(listener.close)
-        return listener
-
 
 @attrs.frozen
 class Ports:
@@ -55,10 +47,10 @@ class Ports:
 
     @classmethod
     def bind(cls, startup: Startup) -> Ports:
-        settings = startup.settings
-        api = startup.listen(settings.listen, "listen")
+        settings, deps = startup.settings, startup.deps
+        api = listen(deps, settings.listen, "listen")
         assert api is not None
-        return cls(api, startup.listen(settings.console, "console"), startup.listen(settings.webhooks, "webhooks"))
+        return cls(api, listen(deps, settings.console, "console"), listen(deps, settings.webhooks, "webhooks"))
 
     @property
     def console_address(self) -> Address | None:

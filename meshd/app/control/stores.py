@@ -10,7 +10,7 @@ from typing import Final, Protocol
 import attrs
 import trio
 
-from meshd.app.control.changes import Changes, log_version
+from meshd.app.control.changes import log_version
 from meshd.app.control.kubernetes.store import create_store_source, is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.mesh_config import with_settings_of
@@ -21,6 +21,7 @@ from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.directory import DirectoryStore, is_below
 from meshd.config.documents.files import as_typed
 from meshd.config.documents.source import Pending, Source
+from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import FileSource, make_watcher
 from meshd.control.sources.kubernetes.conversion import mark_unknown_content
@@ -28,10 +29,11 @@ from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.reader import FileReader
 from meshd.control.staleness.stamps import SeenVersions
 from meshd.control.staleness.version_file import STORE_VERSIONS, VersionFile
+from meshd.control.store.apply import ValidatingStore
 from meshd.control.store.directory import WritableDirectory
 from meshd.control.store.etcd import EtcdStore
-from meshd.control.store.history import History, VersionHistory
-from meshd.control.store.plan import RecordingMemory
+from meshd.control.store.history import History, HistoryStorage, VersionHistory
+from meshd.control.store.plan import RecordingMemory, StoreContent, WritableStore
 from meshd.control.store.replaced import HIDDEN_REPLACED_FILES, ReplacedFiles
 from meshd.disk.files import permission_problem
 from meshd.errors import ConfigError, ProtocolError, StartError
@@ -180,11 +182,21 @@ class OpenStore:
     """A store, with its changes and its history."""
 
     source: Source
-    changes: Changes
+    history: VersionHistory
     files: RefreshableSource | None = None
     """The source, if it can be read again on request."""
+    content: Callable[[], StoreContent] = StoreContent
+    writable: WritableStore | None = None
+    """The part of the store that can be changed."""
+    validating: ValidatingStore | None = None
+    """Writes to the store where this is a program with its own validation, in place of files."""
+    # Only a directory has the other fields.
+    name_of: Callable[[str], str] = str
+    """Converts the file of an origin to the name of a text."""
+    notes: Callable[[], tuple[Finding, ...]] = tuple
+    """Returns what the store has to say about its last write."""
     read_written: Callable[[], None] | None = None
-    """Reads only the files of an operator's last change, if the store can do that."""
+    """Reads only the files of an operator's last change."""
     pending: Callable[[], Pending | None] = lambda: None
     """Returns the change by hand that is not published yet."""
     seen: SeenVersions = attrs.field(factory=SeenVersions)
@@ -198,15 +210,13 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
         StartError: the store does not exist.
     """
     if source is not None:
-        history = History(state / "history", source.name)
-        return OpenStore(source, Changes(VersionHistory(history, deps.work, deps.wall_clock, log_version)))
+        return OpenStore(source, _versions(History(state / "history", source.name), deps))
     if is_kubernetes(settings.store):
         return _open_cluster(settings, state, deps)
     shared = _etcd_store(settings, state, deps)
     if shared is not None:
         # etcd also has the history.
-        versions = VersionHistory(shared, deps.work, deps.wall_clock, log_version)
-        return OpenStore(shared, Changes(versions, shared, lambda: shared.content), shared)
+        return OpenStore(shared, _versions(shared, deps), shared, lambda: shared.content, shared)
     history = History(state / "history", "--mesh-config")
     copies = settings.replaced_files or state / HIDDEN_REPLACED_FILES
     replaced = ReplacedFiles(copies, lambda: history.recorded, deps.wall_clock)
@@ -231,11 +241,23 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
         expect=store.expect if is_local_directory(settings.store) else lambda _paths: None,
         accept_loss=reader.accept_loss,
     )
-    versions = VersionHistory(history, deps.work, deps.wall_clock, log_version)
-    changes = Changes(versions, folder, lambda: memory.content, folder.name_of, notes=lambda: replaced.notes)
     return OpenStore(
-        files, changes, files, lambda: files.refresh(folder.written), lambda: files.pending, saved.seen, reader
+        files,
+        _versions(history, deps),
+        files,
+        lambda: memory.content,
+        folder,
+        name_of=folder.name_of,
+        notes=lambda: replaced.notes,
+        read_written=lambda: files.refresh(folder.written),
+        pending=lambda: files.pending,
+        seen=saved.seen,
+        reader=reader,
     )
+
+
+def _versions(storage: HistoryStorage, deps: ProcessDependencies) -> VersionHistory:
+    return VersionHistory(storage, deps.work, deps.wall_clock, log_version)
 
 
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
@@ -244,12 +266,9 @@ def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependenc
     memory = RecordingMemory(LastValidResourceStore(state / "last-good"), str, history.keep_texts)
     cluster = create_store_source(settings, history, memory, deps)
     history.authors = cluster.source.objects.authors
-    changes = Changes(
-        VersionHistory(history, deps.work, deps.wall_clock, log_version),
-        validating=cluster,
-        content=lambda: cluster.content,
+    return OpenStore(
+        cluster.source, _versions(history, deps), cluster.source, lambda: cluster.content, validating=cluster
     )
-    return OpenStore(cluster.source, changes, cluster.source)
 
 
 def is_lost_store(store: Path, state: Path) -> bool:

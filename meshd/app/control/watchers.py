@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import cached_property, partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -16,12 +16,10 @@ from meshd.app.control.proxies import ProxyRegistry
 from meshd.app.control.rollouts import Releases
 from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
-from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.resource import NamedResource
-from meshd.control.api.context import ListNodes, RolloutControl
+from meshd.control.api.context import RolloutControl
 from meshd.control.api.requests import Refusal
-from meshd.control.ca.authority import Authority
 from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import report_interval
 from meshd.control.graph.calls import RecordedCallsApi
@@ -30,8 +28,8 @@ from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.health.notifications.log import IncidentLog
 from meshd.control.peers.table import Peers
-from meshd.control.registry.proxies import Nodes
 from meshd.control.releases.guards import ChangeGuards
+from meshd.control.store.apply import ConfigurationChanger
 from meshd.incremental.lists import ListMapper
 from meshd.masking import is_secret_name
 from meshd.protocol.messages.calls import MAX_SECRET_NAMES, MAX_VALUES, ComparedNames, RecordedCalls
@@ -51,7 +49,8 @@ class Watchers:
 
     rollouts: RolloutControl
     activity: ServiceActivity
-    explanations: Explanations
+    explainer: Callable[[], Explainer]
+    """Loads its modules for the first request. Raises Refusal before the first configuration."""
     calls: RecordedCallsApi
     guards: ChangeGuards
     incidents: IncidentWatch
@@ -67,76 +66,74 @@ def open_watchers(
         return state.publisher.mesh
 
     platforms = PlatformWatch(activity, clock, mesh, registry.services.gone_hosts)
-    explanations = Explanations(startup.deps, pipeline, mesh, ca.authority, nodes, registry.peers, activity, platforms)
-    names = ComparedNameSearch(mesh, clock)
-    calls = RecordedCallsApi(state.directory / "calls.jsonl", clock, mesh, names, explanations.evaluate)
+
+    @cache
+    def explainer() -> Explainer:
+        if reason := pipeline.unready_reason():
+            raise Refusal(503, "not_ready", reason, retry_after=1)
+        from meshd.app.control.explain import Explainer
+
+        return Explainer(
+            documents=lambda: pipeline.documents,
+            findings=lambda: pipeline.findings,
+            mesh=mesh,
+            work=startup.deps.work,
+            clock=clock,
+            authority=ca.authority,
+            nodes=nodes,
+            activity=activity,
+            faults=platforms.describe_faults,
+        )
+
+    names, evaluate = ComparedNameSearch(mesh, clock), partial(_evaluate, explainer, pipeline, registry.peers)
+    calls = RecordedCallsApi(state.directory / "calls.jsonl", clock, mesh, names, evaluate)
     calls.load()
     scopes = ChangeScopes()
-    guards = ChangeGuards(
-        pipeline.changer,
-        graph,
-        state.directory / GUARDS_DIRECTORY,
-        clock,
-        name=lambda: registry.peers.local().name,
-        interval=lambda: report_interval(len(nodes)),
-        scope_of=lambda old, new: scope_of(old, new, mesh(), nodes.local_and_remote, graph),
-        routes=calls.route_reports,
-        record=calls,
-        on_change=scopes.add,
-    )
+    guards = _open_guards(state, registry, pipeline.changer, calls, scopes)
     incidents = IncidentWatch(
         graph, calls.route_reports, activity, clock, platforms, long_polls=calls.long_polls, scopes=scopes
     )
     log = IncidentLog(incidents.entries)
     startup.add_jobs(calls.run, guards.run, guards.follow_history, platforms.run, incidents.run, log.run)
-    return Watchers(releases.control, activity, explanations, calls, guards, incidents)
+    return Watchers(releases.control, activity, explainer, calls, guards, incidents)
 
 
-@attrs.frozen(eq=False, slots=False)
-class Explanations:
-    """Explains requests, services and recorded calls. The modules for this are loaded for the first request."""
+def _open_guards(
+    state: OpenState,
+    registry: ProxyRegistry,
+    changer: ConfigurationChanger,
+    calls: RecordedCallsApi,
+    scopes: ChangeScopes,
+) -> ChangeGuards:
+    nodes, graph = registry.nodes, registry.graph
+    return ChangeGuards(
+        changer,
+        graph,
+        state.directory / GUARDS_DIRECTORY,
+        changer.history.wall_clock,
+        name=lambda: registry.peers.local().name,
+        interval=lambda: report_interval(len(nodes)),
+        scope_of=lambda old, new: scope_of(old, new, state.publisher.mesh, nodes.local_and_remote, graph),
+        routes=calls.route_reports,
+        record=calls,
+        on_change=scopes.add,
+    )
 
-    _deps: ProcessDependencies
-    _pipeline: ConfigPipeline
-    _mesh: Callable[[], Mesh | None]
-    _authority: Authority
-    _nodes: Nodes
-    _peers: Peers
-    _activity: ServiceActivity
-    _platforms: PlatformWatch
 
-    @cached_property
-    def explainer(self) -> Explainer:
-        """Raises Refusal before the first configuration."""
-        if reason := self._pipeline.unready_reason():
-            raise Refusal(503, "not_ready", reason, retry_after=1)
-        from meshd.app.control.explain import create_explainer
+async def _evaluate(
+    get_explainer: Callable[[], Explainer],
+    pipeline: ConfigPipeline,
+    peers: Peers,
+    calls: Sequence[RecordedCalls],
+    request: TrafficRequest,
+) -> bytes:
+    explainer = get_explainer()
+    from meshd.app.control.traffic import evaluate
 
-        return create_explainer(
-            self._deps,
-            self._pipeline,
-            self._mesh,
-            self._authority,
-            self._nodes,
-            activity=self._activity,
-            platforms=self._platforms,
-        )
-
-    async def answer(self, body: bytes, list_nodes: ListNodes) -> bytes:
-        return await self.explainer.answer(body, list_nodes)
-
-    async def describe_service(self, host: str, namespace: str, list_nodes: ListNodes) -> bytes:
-        return await self.explainer.describe_service(host, namespace, list_nodes)
-
-    async def evaluate(self, calls: Sequence[RecordedCalls], request: TrafficRequest) -> bytes:
-        explainer = self.explainer
-        from meshd.app.control.traffic import evaluate
-
-        silent = tuple(node.scope for node in self._nodes.local_and_remote if not node.counts_calls)
-        clock, builder = self._deps.wall_clock, self._pipeline.mesh_builder.copy()
-        lost = [each.name for each in self._peers.lost]
-        task = partial(evaluate, calls, silent, request, clock=clock, builder=builder, lost=lost)
-        return await explainer.evaluate(task)
+    silent = tuple(node.scope for node in explainer.nodes.local_and_remote if not node.counts_calls)
+    builder, lost = pipeline.mesh_builder.copy(), [each.name for each in peers.lost]
+    task = partial(evaluate, calls, silent, request, clock=explainer.clock, builder=builder, lost=lost)
+    return await explainer.evaluate(task)
 
 
 @attrs.define(eq=False)

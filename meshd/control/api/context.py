@@ -130,7 +130,8 @@ class ApiContext:
     ordered: CertificateOrders
     rollouts: RolloutControl
     activity: ServiceActivity
-    explanations: ExplanationSource
+    explainer: Callable[[], ExplanationSource]
+    """Raises Refusal before the first configuration."""
     calls: RecordedCallsApi
     guards: ChangeGuards
     health: Health

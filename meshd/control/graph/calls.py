@@ -65,8 +65,8 @@ class RecordedCallsApi:
     _path: Path | None
     _wall_clock: Callable[[], float]
     _mesh: Callable[[], Mesh | None]
-    _names: Callable[[], ComparedNames] = ComparedNames
-    evaluate: Evaluate | None = None
+    _names: Callable[[], ComparedNames]
+    evaluate: Evaluate
     """Evaluates calls for an operator."""
     record: CallRecord = attrs.field(factory=CallRecord, init=False)
     route_reports: RouteReports = attrs.field(factory=RouteReports, init=False)
@@ -141,7 +141,6 @@ class RecordedCallsApi:
         """
         request = read(TrafficRequest, body, limit=MAX_UPLOAD_SIZE)
         since = self._wall_clock() - request.seconds if request.seconds else 0.0
-        assert self.evaluate is not None
         calls = await _collect_in_slices(self.record.since(since))
         if request.time_limit and not calls:
             return uncached_response(write(TrafficResponse()))

@@ -56,7 +56,7 @@ class QuotaUsageApi:
     counters: SharedQuotas
     record: Callable[..., None]
     """Writes a line of the audit log."""
-    secret_names: Callable[[], Collection[str]] = tuple
+    secret_names: Callable[[], Collection[str]]
     """The headers that only the policies of the mesh make secret."""
 
     def handlers(self, allow: RoleGuard) -> Routes:

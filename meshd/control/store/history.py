@@ -242,7 +242,7 @@ class VersionHistory:
     work: Work
     """Runs slow functions in a thread, so that they do not block the event loop."""
     wall_clock: Callable[[], float]
-    on_version: Callable[[str, Change | None], None] = lambda _version, _change: None
+    on_version: Callable[[str, Change | None], None]
     """Called with the version in force, and with the change that created it if it is new."""
     recorded: ConfigurationHistory = attrs.field(factory=ConfigurationHistory, init=False)
     changed: trio.Event = attrs.field(factory=trio.Event, init=False)

@@ -8,17 +8,16 @@ import pytest
 
 from meshd.analysis.analyzers.registry import CODES
 from meshd.app.control.console import describe_service, finding_help
-from meshd.app.control.explain import Explainer
 from meshd.control.api.requests import Refusal
-from meshd.control.sources.files import inline
 from meshd.protocol.messages.proxy import NodesResponse
 from tests.support.builders.analysis import DESCRIBED_MESH, HOST
+from tests.support.builders.control_parts import make_explainer
 from tests.support.builders.documents import documents
 
 
 async def test_a_service() -> None:
     found = documents(DESCRIBED_MESH)
-    ask = partial(describe_service, Explainer(lambda: found, inline), AsyncMock(return_value=NodesResponse(())))
+    ask = partial(describe_service, lambda: make_explainer(lambda: found), AsyncMock(return_value=NodesResponse(())))
     said = json.loads(await ask({"host": HOST, "namespace": "default"}))
     assert said["ports"] == [{"number": 9080, "name": "http", "protocol": "HTTP", "target": "9080"}]
     assert said["routes"][0]["to"] == [{"cluster": f"outbound|9080|v2|{HOST}", "percent": 100.0}]

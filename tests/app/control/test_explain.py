@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeVar
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -19,9 +20,9 @@ from meshd.cli.explain import remote
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.document import Document
 from meshd.control.api.requests import Refusal
-from meshd.control.sources.files import inline
 from meshd.errors import ConfigError, StartError
 from meshd.protocol.messages.proxy import NodesResponse
+from tests.support.builders.control_parts import make_explainer
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import http_gateway
 from tests.support.system.http import fetch
@@ -45,7 +46,7 @@ CALL = {"url": "http://reviews.example/", "from": "default/web", "labels": ["app
 
 
 def explainer(present: list[tuple[Document, ...]]) -> Explainer:
-    return Explainer(lambda: present[-1], inline)
+    return make_explainer(lambda: present[-1])
 
 
 async def ask(explainer: Explainer, said: object) -> Any:
@@ -104,8 +105,10 @@ async def test_it_knows_the_clients_and_gateways_that_run() -> None:
     client = ProxyAttributes(namespace="default", service_account="web", name="web", labels=(("team", "x"),))
     labels = (("istio", "ingressgateway"),)
     edge = ProxyAttributes("gateway", "edges", "edge", "edge-1", labels)
-    running = [client, edge]
-    asked = Explainer(lambda: present, inline, lambda: tuple(running))
+    running = [Mock(scope=scope, ejected=lambda _now: ()) for scope in (client, edge)]
+    for node in running:
+        node.key.name = node.workload.registration.service = node.scope.name
+    asked = make_explainer(lambda: present, nodes=SimpleNamespace(local_and_remote=running, former={}))
     present = documents(MESH + http_gateway("edge", "a.example") + EDGE)
     calls = [
         {"url": "http://reviews.example/", "from": "default/web"},
@@ -152,7 +155,7 @@ async def test_too_much_at_once(autojump_clock: trio.testing.MockClock) -> None:
         await trio.sleep(1)
         return function()
 
-    asked = Explainer(lambda: documents(MESH), slowly, budget=2.5)
+    asked = make_explainer(lambda: documents(MESH), work=slowly, budget=2.5)
     assert len(await ask(asked, {"calls": [CALL] * 3})) == 3
     with pytest.raises(Refusal, match=r"3 of 9 calls were explained within 2.5 s") as raised:
         await ask(asked, {"calls": [CALL] * 9})

@@ -44,6 +44,7 @@ from meshd.net.http.server import serve_connection
 from meshd.net.memory import memory_pair
 from meshd.net.timers import Timers
 from meshd.net.token_bucket import Rate
+from meshd.protocol.messages.calls import ComparedNames
 from meshd.protocol.messages.evaluation import TrafficRequest
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE, SentText
 from meshd.protocol.messages.proxy import MAX_BATCH_PARTS, STALE_HEADER, CertificateRequest, SecretResponse, write
@@ -585,8 +586,7 @@ async def test_recorded_calls_at_the_operators_port(tmp_path: Path, nursery: tri
     async def evaluate(_calls: object, asked: TrafficRequest) -> bytes:
         return asked.files[0].text.encode()
 
-    calls = RecordedCallsApi(None, WallClock(), lambda: None)
-    calls.evaluate = evaluate
+    calls = RecordedCallsApi(None, WallClock(), lambda: None, ComparedNames, evaluate)
     control = await start_control(tmp_path, nursery, calls=calls)
     asked = write(TrafficRequest(files=(SentText("a", "x" * 2_000_000),)))
     assert await ask_operators(control, "/debug/traffic", method=b"POST", body=asked) == (200, b"x" * 2_000_000)

@@ -14,7 +14,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.graph.calls import KINDS_PER_CHECKPOINT, RecordedCallsApi, is_credible
 from meshd.errors import ConfigError
-from meshd.protocol.messages.calls import CallKind, RecordedCalls, RecordedCallsResponse
+from meshd.protocol.messages.calls import CallKind, ComparedNames, RecordedCalls, RecordedCallsResponse
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse
 from meshd.protocol.messages.proxy import read, write
 from tests.support.builders.documents import documents
@@ -27,7 +27,7 @@ NOW = 1_800_000_000.0
 
 
 def api(path: Path | None = None) -> RecordedCallsApi:
-    return RecordedCallsApi(path, lambda: NOW, lambda: None)
+    return RecordedCallsApi(path, lambda: NOW, lambda: None, ComparedNames, None)
 
 
 @pytest.mark.parametrize(

@@ -190,5 +190,5 @@ async def test_a_header_that_a_policy_compares_is_a_key_too() -> None:
     counters.lend(quota.allowance, [LeaseReport(key="alice", holder="1", used=1)])
     request: Any = SimpleNamespace(method=b"GET")
     viewer: Any = SimpleNamespace(role=Role.VIEWER)
-    assert b"alice" in (await QuotaUsageApi(counters, print).show(request, viewer)).body
+    assert b"alice" in (await QuotaUsageApi(counters, print, tuple).show(request, viewer)).body
     assert b"alice" not in (await QuotaUsageApi(counters, print, lambda: ("x-customer",)).show(request, viewer)).body

@@ -586,7 +586,7 @@ async def test_explain_and_the_metrics_have_the_reason(mesh):
     async def explained():
         request = {"calls": [{"url": "http://shop/", "from": "front"}], "text": {}}
         return json.loads(
-            await components.api_context.explanations.answer(json.dumps(request).encode(), components.api.list_nodes)
+            await components.api_context.explainer().answer(json.dumps(request).encode(), components.api.list_nodes)
         )[0]["text"]
 
     assert "v2 gets 25% of the requests, and v1 the others" in await explained()

@@ -412,7 +412,7 @@ async def test_all_follow_to_another_root_that_one_has_made(
         authority = open_authority(node.state, "cluster.local", node.clock)
         authority.agreement = node.replica
         steps = rotation_steps(node.state, "cluster.local", node.clock, node.state.name)
-        rotation = RootRotation(authority, steps, (), leaf_life=3600, on_change=lambda: None)
+        rotation = RootRotation(authority, steps, (), 3600, lambda: None, str, lambda: None)
         node.replica.copy.on_change = lambda _, rotation=rotation: rotation.refresh(steps=False)  # type: ignore[misc]
         nursery.start_soon(rotation.run)
         authorities.append(authority)

@@ -194,7 +194,7 @@ READERS = {
     "notifications/state.json": write_notifications,
     "acme/owners.json": load_owners,
     "acme/*.json": renew_certificate,
-    "sites/machine-*": lambda state: ClaimFiles(state / "sites", lambda: 0.0).load(),
+    "sites/machine-*": lambda state: ClaimFiles(state / "sites", lambda: 0.0, len, len).load(),
     "upstream-ca.json": lambda state: UpstreamCa(state, "vault", "").keep(CaMaterial("", "")),
     "replica.json": read_mark,
     "store-versions.json": lambda state: VersionFile(state / "store-versions.json").load(),

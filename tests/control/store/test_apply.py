@@ -89,7 +89,7 @@ def changer_for(store: FakeKeeper, directory: Path, audit: list[str]) -> Configu
         work=inline,
         validating=store,
     )
-    history = VersionHistory(History(directory), inline, lambda: 0.0)
+    history = VersionHistory(History(directory), inline, lambda: 0.0, lambda *_: None)
     history.recorded = ConfigurationHistory(changes=(Change("1", 0.0),))
     return ConfigurationChanger(deps, history)
 

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import trio
 
+from meshd.app.control.explain import Explainer
 from meshd.certs.local.issuer import LocalCertificates
 from meshd.control.api.context import ApiContext, ApiLimits, RolloutControl
 from meshd.control.api.orders import CertificateOrders
@@ -15,10 +16,12 @@ from meshd.control.peers.directory import DirectoryRoster
 from meshd.control.peers.table import Peer, Peers
 from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.silent import SilentNodes
+from meshd.control.sources.files import inline
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.subscribers import Subscribers
 from meshd.errors import ConfigError
+from meshd.protocol.messages.calls import ComparedNames
 
 
 def make_nodes(wall_clock, **given) -> Nodes:
@@ -72,6 +75,21 @@ def fixed_findings(find):
     return SimpleNamespace(analyzed_findings=find, current_findings=current_findings)
 
 
+def make_explainer(documents, **given) -> Explainer:
+    """An explainer without running proxies."""
+    defaults = {
+        "findings": tuple,
+        "mesh": lambda: None,
+        "work": inline,
+        "clock": float,
+        "authority": SimpleNamespace(trust_domain="cluster.local", bans=SimpleNamespace(identities=dict)),
+        "nodes": make_nodes(float),
+        "activity": SimpleNamespace(rows=lambda _host: (), rows_of_workloads=lambda *_: ()),
+        "faults": lambda _host: (),
+    }
+    return Explainer(documents=documents, **defaults | given)
+
+
 async def _no_rollout(_request, _operator):
     raise ConfigError("there is no such Rollout")
 
@@ -79,7 +97,7 @@ async def _no_rollout(_request, _operator):
 def make_api_context(state, wall_clock, **given) -> ApiContext:
     """The context of a control plane without a store. The caller gives the CA, the publisher and the registry."""
     defaults = {
-        **{name: Unused() for name in ("changer", "guards", "health", "explanations", "activity", "rotation")},
+        **{name: Unused() for name in ("changer", "guards", "health", "explainer", "activity", "rotation")},
         **dict.fromkeys(("network", "review", "check_secrets", "notifier", "effect_of")),
         "limits": ApiLimits(),
         "store": "",
@@ -90,6 +108,6 @@ def make_api_context(state, wall_clock, **given) -> ApiContext:
         "peers": Peers(DirectoryRoster(state / "peers", wall_clock), lambda: Peer("")),
         "ordered": CertificateOrders(LocalCertificates(state / "local-ca", wall_clock), None),
         "rollouts": RolloutControl(tuple, _no_rollout),
-        "calls": UncountedCalls(None, wall_clock, lambda: None),
+        "calls": UncountedCalls(None, wall_clock, lambda: None, ComparedNames, Unused()),
     }
     return ApiContext(wall_clock=wall_clock, **defaults | given)

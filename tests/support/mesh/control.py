@@ -178,7 +178,7 @@ class RunningControl:
             if name in self.options
         }
         if explain := get("explain"):
-            given["explanations"] = SimpleNamespace(answer=lambda body, _list_nodes: explain(body))
+            given["explainer"] = lambda: SimpleNamespace(answer=lambda body, _list_nodes: explain(body))
         parts = make_api_context(
             self.state,
             self.clock,

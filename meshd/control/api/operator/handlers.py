@@ -410,4 +410,4 @@ async def handle_explain_request(context: ApiContext, list_nodes: ListNodes, bod
         ConfigError: the request is invalid.
         Refusal: the control plane is not ready.
     """
-    return uncached_response(await context.explanations.answer(body, list_nodes))
+    return uncached_response(await context.explainer().answer(body, list_nodes))

@@ -371,9 +371,9 @@ class RootRotation:
     """The default lifetime of certificates."""
     _on_change: Callable[[], None]
     """Called when the signing CA or the trusted roots have changed, so that every proxy must be informed."""
-    _upstream_problem: Callable[[], str] = str
+    _upstream_problem: Callable[[], str]
     """Returns why the service above the mesh's CA does not sign any more, if there is one."""
-    _on_root_removed: Callable[[], None] = lambda: None
+    _on_root_removed: Callable[[], None]
     """Called ``PROPAGATION_TIME`` seconds after the removal of a root, to end the connections that it has verified."""
     report: Report = attrs.field(factory=Report, init=False)
     """The present state, as the other control planes receive it."""

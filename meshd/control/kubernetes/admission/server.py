@@ -41,7 +41,7 @@ class Webhooks:
     _sidecar: Callable[[], Sidecar | None]
     """Returns the sidecar for new pods; None: no image is configured."""
     _work: Work
-    _controllers: Callable[[], Controllers] = Controllers
+    _controllers: Callable[[], Controllers]
     _analysis: Analysis | None = None
 
     async def handle(self, stream: ServerStream) -> None:

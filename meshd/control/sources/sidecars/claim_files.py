@@ -25,8 +25,8 @@ class ClaimFiles:
 
     directory: Path
     wall_clock: Callable[[], float]
-    on_valid: Callable[[tuple[Claim, ...]], None] = lambda _claims: None
-    on_removed: Callable[[frozenset[str]], None] = lambda _services: None
+    on_valid: Callable[[tuple[Claim, ...]], None]
+    on_removed: Callable[[frozenset[str]], None]
     """Both get each new result of their function in ``claims.py``."""
     _files: StateDirectory[tuple[Claim, ...]] = attrs.field(init=False)
     _valid: tuple[Claim, ...] = attrs.field(default=(), init=False)

@@ -114,7 +114,7 @@ async def test_only_an_allowed_machine_claims_a_host_and_an_uncertain_report_kee
 
     claimed, services = [], (ContainerService("store", "shop", ("shop.test",), is_running=True),)
     assert await report("docker-1", services) == []
-    control.docker.claims = ClaimFiles(tmp_path / "claims", control.clock, claimed.append)
+    control.docker.claims = ClaimFiles(tmp_path / "claims", control.clock, claimed.append, lambda _: None)
     assert await report("other", services) == []
     assert await report("docker-1", services) == await report("docker-1", None) == [1]
 

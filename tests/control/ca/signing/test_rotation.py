@@ -232,7 +232,7 @@ def test_the_connections_of_a_removed_root_end_once_also_if_the_clock_is_set_bac
     authority, steps, ended = open_at(tmp_path, clock), steps_at(tmp_path, clock, "one"), Mock()
     steps.prepare()
     steps.activate(force=True)
-    rotation = RootRotation(authority, steps, (), leaf_life=DAY, on_change=Mock(), on_root_removed=ended)
+    rotation = RootRotation(authority, steps, (), DAY, Mock(), str, ended)
     rotation.refresh()
     steps.forget(force=True)
     for seconds, calls in ((0, 0), (jump, 0), (PROPAGATION_TIME + 1, 1), (PROPAGATION_TIME + 1, 1)):
@@ -251,7 +251,7 @@ async def test_only_a_single_control_plane_repairs_its_root_after_a_jump(
     if is_shared:
         authority.agreement = Mock(settle=authority.agreement.settle)
     nursery.start_soon(clock_jumps.watch, lambda: clock() + trio.current_time())
-    nursery.start_soon(RootRotation(authority, steps, (), leaf_life=DAY, on_change=Mock()).run)
+    nursery.start_soon(RootRotation(authority, steps, (), DAY, Mock(), str, Mock()).run)
     await trio.sleep(1)
     clock.now -= DAY
     await trio.sleep(clock_jumps.CHECK_INTERVAL)
@@ -279,7 +279,7 @@ def test_a_root_that_would_stay_trusted_is_not_reported_as_removed(tmp_path, clo
         (tmp_path / "roots/copy.pem").write_text(authority.bundle.pem)
     steps.prepare()
     steps.activate(force=True)
-    RootRotation(authority, steps, (), DAY, lambda: None).refresh()
+    RootRotation(authority, steps, (), DAY, Mock(), str, Mock()).refresh()
     with pytest.raises(RotationRefused, match=f"would stay trusted.*{place}"):
         steps.forget(force=True)
 

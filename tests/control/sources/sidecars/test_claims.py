@@ -27,7 +27,7 @@ class Server:
 
     def restart(self):
         self.sites, self.removed = PublishedSites(lambda *_: True), frozenset()
-        self.files = ClaimFiles(self.directory, lambda: self.now)
+        self.files = ClaimFiles(self.directory, lambda: self.now, lambda _: None, lambda _: None)
         self.files.on_valid = lambda valid: setattr(self.sites, "claims", valid)
         self.files.on_removed = lambda removed: setattr(self, "removed", removed)
 
