@@ -44,6 +44,8 @@ class ProblemKind(StrEnum):
     OPTIONAL_SERVICE = "optional_service"
     REFUSED_CALLER = "refused_caller"
     """STRICT refuses a caller without a certificate."""
+    DENIED_CALLER = "denied_caller"
+    """A policy denies the TCP connections of a caller."""
     STALLING_ADAPTER = "stalling_adapter"
     """An Adapter blocks the event loop."""
     REPLACED_ADAPTER = "replaced_adapter"

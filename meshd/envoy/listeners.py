@@ -29,7 +29,7 @@ from meshd.envoy.filters.substitutes import resources_of
 from meshd.envoy.http import FilterChainContext, http_manager
 from meshd.envoy.routes.tables import routing
 from meshd.envoy.sans import revoked_certificate_filters
-from meshd.envoy.stats import COUNTER
+from meshd.envoy.stats import COUNTER, denial_logger
 from meshd.envoy.tls import downstream_socket, has_mesh_tls, opaque_alpn
 from meshd.envoy.unsupported import check_listener
 from meshd.envoy.values import MAX_PORT, METADATA_NAMESPACE, Json, any_match, duration, extension, non_empty
@@ -51,7 +51,7 @@ from meshd.protocol.snapshot.differences import WITHOUT_ENVOY, Difference, Repor
 from meshd.protocol.snapshot.filters import Authorization, ExternalAuthorization, FilterSpec
 from meshd.protocol.snapshot.listener import DownstreamTls, FilterChain, FilterChainMatch, Listener, TcpProxy
 from meshd.protocol.snapshot.matches import Direction
-from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND
+from meshd.protocol.snapshot.names import VIRTUAL_INBOUND, VIRTUAL_OUTBOUND, parse_cluster_name
 from meshd.protocol.snapshot.root import Snapshot
 
 PLAIN: Final = "raw_buffer"
@@ -211,6 +211,12 @@ MAX_CONNECT_ATTEMPTS: Final = 3
 """Maximum number of endpoints that are tried for one client's connection, as in ``proxy/downstream/attempts.py``."""
 
 
+def _application_port(tcp: TcpProxy) -> int:
+    """The port in the name of an inbound cluster; 0 for other clusters."""
+    name = parse_cluster_name(tcp.clusters[0][0])
+    return int(name.port) if name is not None and name.direction == "inbound" else 0
+
+
 def tcp_filters(
     tcp: TcpProxy, chain_context: FilterChainContext, context: TranslationContext, admission: Admission
 ) -> list[Json]:
@@ -240,6 +246,8 @@ def tcp_filters(
         settings |= tunneling_config(first) | workload_metadata_match(first, chain_context.host)
     settings["idle_timeout"] = duration(idle)
     settings["access_log"] = [*context.connection_logs.get(chain_context.direction, ())]
+    if admission.connect_mode and chain_context.direction is not Direction.OUTBOUND:
+        settings["access_log"].append(denial_logger(_application_port(tcp)))
     names = [name for name, _ in tcp.clusters]
     destinations = [context.clusters[name] for name in names if name in context.clusters]
     filters = [

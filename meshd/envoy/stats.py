@@ -33,6 +33,7 @@ RESPONSE_BYTES: Final = "response_bytes"
 CONNECTIONS: Final = "connections"
 BYTES_RECEIVED: Final = "connection_bytes_received"
 BYTES_SENT: Final = "connection_bytes_sent"
+DENIED_CONNECTIONS: Final = "denied_connections"
 
 METADATA: Final = "meshd"
 """The metadata key with an endpoint's identity."""
@@ -47,6 +48,12 @@ TAGS: Final = {
     "downstream_tls": "%DOWNSTREAM_TLS_VERSION%",
     "upstream_tls": "%UPSTREAM_TLS_VERSION%",
     "upstream_protocol": "%UPSTREAM_PROTOCOL%",
+}
+DENIAL_TAGS: Final = {
+    "principal": TAGS["principal"],
+    "peer": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
+    "local": "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%",
+    "server_name": "%REQUESTED_SERVER_NAME%",
 }
 _GRPC_UNKNOWN: Final = "2"
 
@@ -123,6 +130,20 @@ def connection_loggers(direction: Direction, expressions: Mapping[str, str]) -> 
     received = _counter(BYTES_RECEIVED, tags, "%BYTES_RECEIVED%")
     sent = _counter(BYTES_SENT, tags, "%BYTES_SENT%")
     return [_logger(expressions, counters=[_counter(CONNECTIONS, tags), received, sent])]
+
+
+def denial_logger(port: int) -> Json:
+    """Count the opaque connections of callers with an identity that a policy has denied (``filters/admission.py``).
+
+    ``port``: that of the application; 0 if it is the one that the caller has connected to.
+    """
+    kind = "envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter"
+    has_no_cluster = "'envoy.tcp_proxy.cluster' in filter_state && !has(upstream.address)"
+    is_denied = f"connection.termination_details.startsWith('rbac_access_denied') || ({has_no_cluster})"
+    expression = f"connection.uri_san_peer_certificate.startsWith('spiffe://') && ({is_denied})"
+    condition = extension("envoy.access_loggers.extension_filters.cel", kind, expression=expression)
+    counter = _counter(DENIED_CONNECTIONS, DENIAL_TAGS | {"port": str(port or "%DOWNSTREAM_LOCAL_PORT%")})
+    return _logger({}, counters=[counter]) | {"filter": {"extension_filter": condition}}
 
 
 def _logger(expressions: Mapping[str, str], **statistics: list[Json]) -> Json:

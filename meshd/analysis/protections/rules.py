@@ -16,20 +16,24 @@ from meshd.analysis.analyzers.meshd.protections import (
     TOKEN_NOT_REQUIRED,
     UNPROTECTED_WAY,
 )
-from meshd.analysis.protections.coverage import Coverage, KnownProxy, Policy, has_targets
+from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy, has_targets
 from meshd.analysis.protections.effects import ANY_LABEL, Effect, Matching, sample_request
 from meshd.analysis.protections.entrances import HTTP, UNDECLARED_PORT, Entrance
 from meshd.analysis.protections.examples import match_examples
 from meshd.config.compiler.policies.authz import NEVER_MATCHING_RULE
+from meshd.config.compiler.view import targets_of
 from meshd.config.kinds.problems import ANY_RESOURCE, Level, Problem
 from meshd.config.kinds.security import Action, AuthorizationPolicy, RequestAuthentication, Rule
 from meshd.config.model.resource import selector_labels
 from meshd.config.yaml.document import Path
 from meshd.protocol.snapshot.matches import StringMatch
 from meshd.request.exchange import Exchange
+from meshd.text import first_names
 
 MAX_SAMPLES: Final = 2000
 """A rule for which more requests would have to be tried counts as effective."""
+PROXY_PORTS: Final = range(15000, 15091)
+"""A policy for Istio's sidecars often allows their own ports, such as that for metrics."""
 _ANY_METHOD: Final = "OTHER"
 _INTERNAL_IPV4: Final = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "127.0.0.0/8", "240.0.0.0/4")
 _INTERNAL_NETWORKS: Final = tuple(
@@ -85,7 +89,42 @@ class RuleCheck:
             return f"{proxies[0]} verifies no tokens; add a RequestAuthentication"
         if all(effect.needs_identity for effect in effects) and all(map(self._has_anonymous_clients, proxies)):
             return f"the clients of {proxies[0]} have no identity without mutual TLS; select them by their address"
-        return ""
+        return self._missing_port(effects)
+
+    def _missing_port(self, effects: Sequence[Effect]) -> str:
+        """Why a rule names only ports that its running workloads do not have; "" if it does not, or if that is unknown."""
+        named = {port for effect in effects for port in effect.ports}
+        if not (effects and all(effect.ports for effect in effects)) or not named.isdisjoint(PROXY_PORTS):
+            return ""
+        if not all(map(self._has_known_ports, self._proxies)):
+            return ""
+        served = {entrance.port for proxy in self._proxies for entrance in self._coverage.compile(proxy).entrances}
+        if not named.isdisjoint((*served, *self._ports_of_stopped_services())):
+            return ""
+        return (
+            f"{self._proxies[0]} serves port {first_names(map(str, sorted(served)))}, "
+            f"not {first_names(map(str, sorted(named)))}; use the port at which the application listens"
+        )
+
+    def _has_known_ports(self, proxy: KnownProxy) -> bool:
+        """A pod may listen at more ports than its Services have. But a policy that closes all of those is a mistake."""
+        if proxy.is_gateway or proxy.evidence is not Evidence.RUNNING:
+            return False
+        if proxy.scope.app_ports:
+            return True
+        entrances = self._coverage.compile(proxy).entrances
+        is_closed = bool(entrances) and all(entrance.port and not _admits_callers(entrance) for entrance in entrances)
+        return self._policy.resource.action is Action.ALLOW and is_closed
+
+    def _ports_of_stopped_services(self) -> Iterator[int]:
+        """The labels of their workloads are unknown, so the policy may select them when they run again."""
+        coverage, selector = self._coverage, selector_labels(self._policy.resource)
+        is_for_mesh = self._policy.namespace == coverage.mesh.root_namespace
+        for namespace in coverage.namespaces if is_for_mesh else [self._policy.namespace]:
+            for proxy in coverage.sidecars(namespace):
+                may_match = all(selector.get(name, value) == value for name, value in proxy.scope.labels)
+                if may_match and proxy.evidence is Evidence.ASSUMED:
+                    yield from (target.number for target in targets_of(coverage.mesh, proxy.scope))
 
     def _misspelt_principals(self) -> Iterator[Problem]:
         for path, source in policy_sources(self._policy.resource):
@@ -240,6 +279,14 @@ class RuleCheck:
             cause = f"rule {other.index} of {other.resource} admits the same requests for everyone"
             fix = "restrict or remove that rule, or use the action DENY here"
         return OPEN_TO_EVERYONE.problem(path, f"{subject} refuses nothing, because {cause}; {fix}")
+
+
+def _admits_callers(entrance: Entrance) -> bool:
+    """Whether an ALLOW rule can match at its port."""
+    rules = (effect for listed in entrance.effects.values() for effect in listed if effect.index >= 0)
+    return any(
+        effect.matching is Matching.ALLOW and (not effect.ports or entrance.port in effect.ports) for effect in rules
+    )
 
 
 def _needs_token(rule: Rule) -> bool:

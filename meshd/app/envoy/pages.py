@@ -16,6 +16,7 @@ from typing import Final
 
 import attrs
 
+from meshd.app.envoy.denials import DeniedConnections
 from meshd.envoy import stats
 from meshd.envoy.filters.forward_proxy import CLUSTER_SUFFIX
 from meshd.envoy.resources import EndpointIdentity
@@ -106,11 +107,16 @@ class EnvoyMetrics:
     """Adds Envoy's counts to the proxy's metrics. ``get_identities`` has the workloads of the endpoints."""
 
     def __init__(
-        self, registry: Registry, admin: EnvoyAdmin, get_identities: Callable[[], Mapping[str, EndpointIdentity]]
+        self,
+        registry: Registry,
+        admin: EnvoyAdmin,
+        get_identities: Callable[[], Mapping[str, EndpointIdentity]],
+        denials: DeniedConnections,
     ) -> None:
         self._registry = registry
         self._admin = admin
         self._get_identities = get_identities
+        self._denials = denials
         self._before: dict[Series, SeriesCounts] = {}
         self._requests: RequestMetrics | None = None
         self._connections: TcpMetrics | None = None
@@ -123,6 +129,7 @@ class EnvoyMetrics:
         self._requests = RequestMetrics(self._registry, snapshot.telemetry, snapshot.clusters)
         self._connections = TcpMetrics(self._registry, snapshot.telemetry, snapshot.clusters, snapshot.endpoints)
         self._callers = Callers(snapshot.endpoints)
+        self._denials.adopt(snapshot)
         node, measures = snapshot.telemetry.node, snapshot.telemetry.measures or BothMeasures()
         requests = [(family, REQUEST_LABELS) for family in self._requests.families]
         connections = [(family, TCP_LABELS) for family in tcp_families(self._registry)]
@@ -140,7 +147,9 @@ class EnvoyMetrics:
         except MeshdError:
             return
         before, identities = self._before, self._get_identities()
-        self._before = latest = read(response.body.decode("utf-8", "replace"))
+        page = response.body.decode("utf-8", "replace")
+        self._denials.read(page)
+        self._before = latest = read(page)
         for series, counted in latest.items():
             last = before.get(series, SeriesCounts())
             if counted != last:

@@ -35,6 +35,7 @@ import attrs
 import trio
 
 from meshd.app.envoy import lost_messages
+from meshd.app.envoy.denials import DeniedConnections
 from meshd.app.envoy.keys import KeyServer
 from meshd.app.envoy.old_streams import OldStreams
 from meshd.app.envoy.outages import CalledServices
@@ -58,7 +59,7 @@ from meshd.envoy.context import EnvoySockets
 from meshd.envoy.ecds import FilterSeparator, disabled_filters
 from meshd.envoy.filters.jwt import KEYS_PATH
 from meshd.envoy.listeners import addressed_listeners
-from meshd.envoy.resources import FILTERS, KINDS, Resources
+from meshd.envoy.resources import FILTERS, KINDS, EndpointIdentity, Resources
 from meshd.envoy.runtime import inbound, policies
 from meshd.envoy.runtime.admin import TRAFFIC_STATISTICS, EjectionReporter, EnvoyAdmin, wait_idle
 from meshd.envoy.runtime.binary import ENVOY_LEVELS, command, find
@@ -80,6 +81,8 @@ from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.admin.server import Action, Page, Query
 from meshd.proxy.config import CompiledSnapshot
+from meshd.proxy.dependencies import EngineDependencies
+from meshd.proxy.downstream.callers import RefusedCallers
 from meshd.proxy.engine import Engine
 from meshd.proxy.isolation import FailedParts, Isolation
 from meshd.proxy.limits import Readiness
@@ -157,7 +160,7 @@ class EnvoyDataPlane:
             lambda module: load(module, client_context(deps)),
             engine.deps.report_problem,
         )
-        self._metrics = EnvoyMetrics(engine.deps.registry, self._admin, lambda: self._translator.translator.known)
+        self._metrics = _create_metrics(engine.deps, self._admin, lambda: self._translator.translator.known)
         self._ejections = EjectionReporter(self._admin, engine.deps.on_ejection)
         self._keys = KeyServer(engine.deps, engine.deps.registry, self._admin.stats)
         self._called_services = CalledServices(engine.deps.outages, self._admin.stats)
@@ -687,3 +690,10 @@ def _is_abandoned(folder: Path) -> bool:
             # It does not exist yet or any more, or its queue of connections is full.
             return False
     return False
+
+
+def _create_metrics(
+    deps: EngineDependencies, admin: EnvoyAdmin, get_identities: Callable[[], Mapping[str, EndpointIdentity]]
+) -> EnvoyMetrics:
+    denials = DeniedConnections(RefusedCallers(deps.timers, deps.report_problem))
+    return EnvoyMetrics(deps.registry, admin, get_identities, denials)

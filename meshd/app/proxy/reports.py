@@ -16,7 +16,7 @@ from meshd.app.proxy.readiness import listener_problem
 from meshd.certs.renewal import Freshness
 from meshd.errors import ProblemKind, RuntimeProblem
 from meshd.protocol.messages.graph import CALLS_HEADER
-from meshd.protocol.messages.problems import OPEN_APPLICATION_HEADER, RECORDING_PROBLEM_HEADER
+from meshd.protocol.messages.problems import CALLER_KINDS, OPEN_APPLICATION_HEADER, RECORDING_PROBLEM_HEADER
 from meshd.protocol.messages.proxy import METRICS_HEADER, PRIVATE_METRICS_HEADER, header_text, read, write
 from meshd.protocol.snapshot.decoder import ON_DEMAND_HEADER
 from meshd.proxy.engine import Engine
@@ -72,8 +72,8 @@ def _own_problems(engine: Engine, agent: AgentStatus) -> Iterator[RuntimeProblem
 def _problem_headers(problems: Sequence[RuntimeProblem]) -> Iterator[tuple[bytes, bytes]]:
     from meshd.protocol.messages.reports import PROBLEMS_HEADER, REFUSED_CALLERS_HEADER, problem_report
 
-    callers = [problem for problem in problems if problem.kind is ProblemKind.REFUSED_CALLER]
-    others = [problem for problem in problems if problem.kind is not ProblemKind.REFUSED_CALLER]
+    callers = [problem for problem in problems if problem.kind in CALLER_KINDS]
+    others = [problem for problem in problems if problem.kind not in CALLER_KINDS]
     if others:
         yield PROBLEMS_HEADER, write(problem_report(others))
     if callers:

@@ -95,7 +95,8 @@ def _find_sender(received: _Node, others: Sequence[_Node]) -> _Node | None:
     for other in others:
         if other.is_inbound or not other.record["host"]:
             continue
-        has_same_host = other.record["authority"] == record["authority"]
+        # Only the two ends of a TCP connection share its ID.
+        has_same_host = other.record["authority"] == record["authority"] or not record["method"]
         was_running = other.hop.started <= started <= other.hop.ended
         # A gateway forwards a request with its host, so only the time shows which of two gateways came first.
         if was_running or (has_same_host and received.is_inbound):

@@ -1,18 +1,16 @@
-"""Reports the callers that STRICT refuses, and keeps their addresses from viewers. Pure."""
+"""Reports the callers that STRICT or a policy refuses, and keeps their addresses from viewers. Pure."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 import attrs
 
 from meshd.config.yaml.document import Document
-from meshd.control.health.lines import label, report
-from meshd.control.health.outages import OUTAGES
-from meshd.control.health.reports import ProxyProblem, summarize_problems
+from meshd.control.health.reports import check_reports
 from meshd.control.registry.status import Node
-from meshd.errors import ProblemKind
 from meshd.grouping import grouped
 from meshd.net.address import is_ip_literal
 from meshd.protocol.messages.health import (
@@ -20,9 +18,11 @@ from meshd.protocol.messages.health import (
     Check,
     Line,
 )
-from meshd.protocol.messages.reports import ReportedProblem
+from meshd.protocol.messages.reports import ProblemReport, ReportedProblem, one_line
 
 HIDDEN: Final = "***"
+_WORD: Final = re.compile(r"[^ ']+")
+"""The reason of a policy has the caller's address in quotes."""
 
 
 def check_refused_callers(
@@ -30,7 +30,7 @@ def check_refused_callers(
     documents: Iterable[Document] = (),
     container_at: Callable[[str, str], str] = lambda _proxy, _address: "",
 ) -> Iterator[Line]:
-    """Report the callers that STRICT refuses, with the names of their pods or containers."""
+    """Report the refused callers, with the names of their pods or containers."""
     rows = [(node, row) for node in nodes for row in node.refused_callers.rows]
     pods = grouped(
         (each.status.get("podIP"), f"{each.namespace}/{each.name}")
@@ -44,12 +44,11 @@ def check_refused_callers(
         names = pods.get(row.key, ())
         return f"the pod {names[0]} at {row.problem}" if len(names) == 1 else row.problem
 
-    problems = (ProxyProblem(node.full_name, described(node, row)) for node, row in rows)
-    details = (
-        summarize_problems(each) for _, each in sorted(grouped((each.problem, each) for each in problems).items())
+    reports = (
+        (node.full_name, ProblemReport((attrs.evolve(row, problem=one_line(described(node, row))),)))
+        for node, row in rows
     )
-    check, state, text, hint = OUTAGES[ProblemKind.REFUSED_CALLER]
-    yield from label(check, report(PROXIES, state, f"some proxies {text}", details, hint))
+    return check_reports(reports, PROXIES, "proxies")
 
 
 def hide_addresses(line: Line) -> Line:
@@ -64,4 +63,4 @@ def hide_addresses(line: Line) -> Line:
 
 
 def _mask_addresses(text: str) -> str:
-    return " ".join(HIDDEN if is_ip_literal(word) else word for word in text.split(" "))
+    return _WORD.sub(lambda word: HIDDEN if is_ip_literal(word[0]) else word[0], text)

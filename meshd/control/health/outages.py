@@ -54,6 +54,12 @@ OUTAGES: Final = {
         "refuse callers without a certificate, because a port requires mutual TLS from them",
         "give these callers a sidecar, or set this port to PERMISSIVE",
     ),
+    ProblemKind.DENIED_CALLER: (
+        Check.REQUESTS,
+        WARNING,
+        "keep denying the TCP connections of a caller, because of a policy",
+        "allow the caller in the policy, or stop its calls; `meshd tap --since 2m` lists the connections",
+    ),
     ProblemKind.NEEDED_SERVICE: (
         Check.DEPENDENCIES,
         ERROR,

@@ -16,9 +16,9 @@ from meshd.protocol.snapshot.listener import LocalOnly
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import VIRTUAL_INBOUND
 from meshd.proxy.dependencies import EngineDependencies
+from meshd.proxy.downstream.callers import RefusedCallers
 from meshd.proxy.downstream.context import log_refused
 from meshd.proxy.downstream.forgery import ForgeryCheck
-from meshd.proxy.downstream.strict import RefusedCallers
 from meshd.request.exchange import ConnectionInfo
 
 HEADER: Final = CONNECTION_HEADER.encode()

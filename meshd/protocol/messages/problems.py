@@ -23,6 +23,7 @@ SUBJECTS: Final = {
     ProblemKind.MISSING_KEYS: "a service that requests need",
     ProblemKind.OPTIONAL_SERVICE: "a service that the proxy uses",
     ProblemKind.REFUSED_CALLER: "a caller that STRICT refuses",
+    ProblemKind.DENIED_CALLER: "a caller that a policy denies",
     ProblemKind.STALLING_ADAPTER: "a Python filter that stalls the proxy",
     ProblemKind.REPLACED_ADAPTER: "a Python filter whose process keeps failing",
     ProblemKind.UNUSED_SETTING: "a setting of the proxy",
@@ -33,6 +34,9 @@ SUBJECTS: Final = {
 
 Gate for format 13: 0.8.0 finds an unknown kind by its subject, so ``MISSING_KEYS`` has that of ``NEEDED_SERVICE``.
 """
+
+CALLER_KINDS: Final = (ProblemKind.REFUSED_CALLER, ProblemKind.DENIED_CALLER)
+"""These have their own report, whose resources are the addresses or identities of callers."""
 
 
 def known_kind(kinds: type[Kind], value: str) -> Kind | None:

@@ -16,7 +16,7 @@ from typing import Final
 import attrs
 
 from meshd.errors import ProblemKind, RuntimeProblem
-from meshd.protocol.messages.problems import known_kind, subject_of
+from meshd.protocol.messages.problems import CALLER_KINDS, known_kind, subject_of
 from meshd.protocol.messages.validators import (
     between,
     line_of_at_most,
@@ -74,7 +74,7 @@ NO_EJECTIONS: Final = Ejections()
 PROBLEMS_HEADER: Final = b"meshd-troubles"
 """``ProblemReport`` as JSON in ASCII; absent when there are none."""
 REFUSED_CALLERS_HEADER: Final = b"meshd-refused-callers"
-"""The same for the callers that STRICT refuses, with addresses as resources."""
+"""The same for the callers that STRICT or a policy refuses."""
 MAX_PROBLEMS: Final = 8
 """The maximum number of resources in a report: about 5 KiB. The head of a request may have 60 KiB."""
 MAX_PROBLEM_LENGTH: Final = 300
@@ -181,8 +181,7 @@ def problem_report(problems: Iterable[RuntimeProblem]) -> ProblemReport:
 
 
 def _problem_row(problem: RuntimeProblem) -> ReportedProblem:
-    # Refused callers have their own header, in which the resource is the address.
-    name = problem.resource if problem.kind is ProblemKind.REFUSED_CALLER else subject_of(problem)
+    name = problem.resource if problem.kind in CALLER_KINDS else subject_of(problem)
     return ReportedProblem(one_line(name), one_line(problem.text), problem.kind.value, one_line(problem.resource))
 
 

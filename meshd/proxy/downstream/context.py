@@ -9,11 +9,12 @@ import attrs
 from meshd.errors import Denied
 from meshd.net.abc import Connection
 from meshd.net.address import Address
+from meshd.protocol.snapshot.listener import Listener
 from meshd.proxy.config import CompiledSnapshot
 from meshd.proxy.dependencies import EngineDependencies
 from meshd.proxy.downstream.admission import ConnectionAcceptor, ConnectionLimits
+from meshd.proxy.downstream.callers import RefusedCallers
 from meshd.proxy.downstream.refusals import record_connection, unmatched_connection_info
-from meshd.proxy.downstream.strict import RefusedCallers
 from meshd.proxy.downstream.tcp import TcpConnection
 from meshd.proxy.runtime import Runtime
 from meshd.proxy.upstream.clusters import Upstreams
@@ -49,6 +50,7 @@ class DownstreamContext:
 
     __slots__ = (
         "_config",
+        "_denying",
         "admission",
         "admitted",
         "connections",
@@ -76,6 +78,8 @@ class DownstreamContext:
         self.connections: dict[Connection, tuple[ConnectionAcceptor, float]] = {}
         """All connections, also before their handshake, the oldest first, each with its acceptor and start time."""
         self.refused_callers = RefusedCallers(deps.timers, deps.report_problem)
+        self._denying: dict[str, Listener] = {}
+        """The listeners at which ``refused_callers`` has counted denials, by name."""
         self._config: CompiledSnapshot | None = None
 
     @property
@@ -92,10 +96,20 @@ class DownstreamContext:
     def activate(self, config: CompiledSnapshot) -> None:
         """Make this the active configuration. Only the engine calls it."""
         self._config = config
+        listeners = config.listeners
+        if any(name not in listeners or listeners[name].listener != old for name, old in self._denying.items()):
+            self._denying.clear()
+            self.refused_callers.forget_denied()
 
     def drain_timeout(self) -> float:
         """Seconds until the connections end that the active configuration no longer accepts."""
         return self.config.snapshot.drain_timeout(self.deps.limits.drain_timeout, stopping=False)
+
+    def count_denial(self, listener: str, info: ConnectionInfo, denial: Denial) -> None:
+        """Count a new connection that a filter has refused, until the filters of its listener change."""
+        if (compiled := self.config.listeners.get(listener)) is not None:
+            self._denying[listener] = compiled.listener
+            self.refused_callers.add_denied(info, denial)
 
     def refuse(
         self,

@@ -289,6 +289,8 @@ def _refuse_without_chain(
 async def _refuse_if_denied(context: DownstreamContext, listener: str, chosen: FilterChainConnection) -> bool:
     denial = await find_denial(context, chosen.chain, chosen.info, chosen.config)
     if denial is not None:
+        if chosen.info.principal or not closed_without_data(chosen.connection):
+            context.count_denial(listener, chosen.info, denial)
         context.refuse(chosen.connection, listener, "denied", denial, chosen.info)
     return denial is not None
 
@@ -377,6 +379,7 @@ async def _choose_for_silent_client(
             )
         # TCP is denied, so the proxy must not connect. A slow client may still send an allowed request.
         if not await sends_within(connection, matched.sniff_deadline - context.runtime.now()):
+            context.count_denial(accepted.listener, info, denial)
             context.refuse(connection, accepted.listener, "denied", denial, info)
             return None
     sniffed = await inspect_until(connection, matched, matched.sniff_deadline)

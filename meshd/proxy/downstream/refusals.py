@@ -17,7 +17,7 @@ from meshd.net.abc import Connection
 from meshd.net.http.headers import RequestHead, ResponseHead
 from meshd.protocol.snapshot.matches import Direction
 from meshd.proxy.config import CompiledSnapshot
-from meshd.proxy.downstream.tcp import TcpExchange
+from meshd.proxy.downstream.tcp import TcpExchange, connection_id
 from meshd.proxy.runtime import Runtime
 from meshd.request.exchange import ConnectionInfo, Denial, Reply
 
@@ -67,8 +67,7 @@ def record_connection(
 ) -> None:
     """Record a refused connection; ``reason`` and ``detail`` as for ``DownstreamContext.refuse``."""
     record = TcpExchange(info, RequestHead(b"", b""), runtime, config)
-    # With an id, `meshd why` finds the connection.
-    record.request_id = runtime.request_ids.take()
+    record.request_id = connection_id(str(info.direct or info.peer), str(info.local))
     if reason in _FLAGS:
         record.flags.append(_FLAGS[reason])
     denial = detail if isinstance(detail, Denial) else Denial(_DETAILS.get(reason, reason), detail)

@@ -5,6 +5,7 @@ A side gets a clean end only from ``_Relay._finish``, after the other side has e
 
 from __future__ import annotations
 
+import hashlib
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
@@ -66,6 +67,15 @@ _CONNECTION_ERRORS: Final = (MeshdError, OSError, trio.ClosedResourceError, trio
 
 RelayStart = Callable[[Connection, Connection, Callable[[int], None]], Awaitable[None]]
 """Forwards the first bytes of a client, and checks them."""
+
+
+def connection_id(client: str, server: str) -> bytes:
+    """Return the ID of a refused connection, in the form of a UUID.
+
+    TCP has no header for an ID. Both proxies derive it from the two addresses, so `meshd why` finds both records.
+    """
+    digits = hashlib.sha256(f"{client} {server}".encode()).hexdigest()
+    return f"{digits[:8]}-{digits[8:12]}-4{digits[12:15]}-8{digits[15:18]}-{digits[18:30]}".encode()
 
 
 class TcpExchange(Exchange):
@@ -184,7 +194,7 @@ class TcpConnection:
             if exchange.upstream_host and not exchange.bytes_sent:
                 # A server that denies the caller closes the connection like this.
                 exchange.reason += f"; the server at {exchange.upstream_host} sent no data: check its log"
-            exchange.request_id = self._runtime.request_ids.take()
+            exchange.request_id = self._failure_id()
             connection.abort(error)
             strip_traceback(error)
         except BaseException:
@@ -199,6 +209,12 @@ class TcpConnection:
                 if (note := getattr(each, "note", None)) is not None:
                     note(exchange)
             self._config.observers.connection(exchange, self._runtime.now())
+
+    def _failure_id(self) -> bytes:
+        exchange = self._exchange
+        if exchange.upstream_local and not exchange.bytes_sent:
+            return connection_id(exchange.upstream_local, exchange.upstream_host)
+        return self._runtime.request_ids.take()
 
     async def _open(self) -> _ServerConnection:
         exchange = self._exchange

@@ -2,11 +2,26 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.protections.coverage import Coverage
+from meshd.analysis.protections.findings import running_findings
 from meshd.config.documents.source import read_entries
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader
-from tests.support.builders.resources import app_policy, http_gateway, ingress_policy, mesh_config, resource, route_to
+from meshd.proxy.upstream.inbound import CALLED_HOST
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import (
+    app_policy,
+    app_service,
+    http_gateway,
+    ingress_policy,
+    mesh_config,
+    resource,
+    route_to,
+)
 from tests.support.builders.scopes import USERS, to
 from tests.support.findings import analyzed, gateway, sidecar
 
@@ -86,6 +101,14 @@ CASES = {
     "full host": (deny(to(f"hosts: [{HOST}, '{HOST}:*']")), "MD0262"),
     "full host in a scope": (app_policy("Password", "web", USERS, to(f"hosts: [{HOST}]")), ""),
     "all its hosts": (deny(to("hosts: ['web*']")), ""),
+    "its port": (allow(to("ports: ['8080']")), ""),
+    "another port": (allow(to("ports: ['81']")), "MD0260"),
+    "another port in a second rule": (allow(CALLER, to("ports: ['81']")), "MD0260"),
+    "another port in a condition": (allow("when: [{key: destination.port, values: ['81']}]"), "MD0260"),
+    "its port and another": (allow(to("ports: ['81', '8080']")), ""),
+    "all but another port": (allow(to("notPorts: ['81']")), ""),
+    "port of the proxy": (allow(CALLER, to("ports: ['15020']")), ""),
+    "port in a namespace": (allow(to("ports: ['81']"), selector=""), ""),
     "visitor at a sidecar": (deny(blocks("203.0.113.7")), "MD0260"),
     "neighbour at a sidecar": (deny(blocks("10.1.0.0/16")), ""),
     "visitor at the gateway": (
@@ -132,3 +155,35 @@ def test_the_finding(name):
     _, findings = analyzed(read_entries(Loader(), SITE + text, "a.yaml"), [gateway(), sidecar("web", protocol="http")])
     codes = [each.code for each in findings if each.level != "Info" or each.code == "MD0264"]
     assert " ".join(codes) == expected, findings
+
+
+CONTAINER = ProxyAttributes(name="db", labels={"app": "db", "tier": "data"}.items(), app_ports=(7000,))
+POD = attrs.evolve(CONTAINER, app_ports=(), app_host=CALLED_HOST)
+DATABASE = app_service("db", "{name: tcp, port: 7000}")
+CACHE = app_service("cache", "{name: tcp, port: 80}")
+PORT_80 = to("ports: ['80']")
+FOR_DB, FOR_TIER = (f"selector: {{matchLabels: {{{label}}}}}, " for label in ("app: db", "tier: data"))
+PORT_CASES = {
+    "container": (allow(PORT_80, selector=FOR_DB), [CONTAINER], True),
+    "not running": (allow(PORT_80, selector=FOR_DB), [], False),
+    "version with that port": (
+        allow(PORT_80, selector=FOR_DB),
+        [CONTAINER, attrs.evolve(CONTAINER, app_ports=(80,))],
+        False,
+    ),
+    "other service with that port": (CACHE + allow(PORT_80, selector=FOR_DB), [CONTAINER], True),
+    "stopped service that it may select": (CACHE + allow(PORT_80, selector=FOR_TIER), [CONTAINER], False),
+    "closed pod": (allow(PORT_80, selector=FOR_DB), [POD], True),
+    "further port of a pod": (allow(PORT_80, to("ports: ['7000']"), selector=FOR_DB), [POD], False),
+    "pod without a Service": (allow(PORT_80, selector=FOR_TIER), [attrs.evolve(POD, labels=[("tier", "data")])], False),
+}
+
+
+@pytest.mark.fast_sample(2)
+@pytest.mark.parametrize("name", PORT_CASES)
+def test_a_port_is_reported_only_if_the_workload_is_known_not_to_have_it(name):
+    text, proxies, is_reported = PORT_CASES[name]
+    config = MeshConfiguration.of(documents(DATABASE + text), complete=True)
+    config.proxies = tuple(proxies)
+    messages = [finding.message for finding in running_findings(Coverage(config))]
+    assert ["db serves port 7000, not 80" in message for message in messages] == [True] * is_reported

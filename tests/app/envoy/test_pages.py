@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from meshd.app.envoy.denials import DeniedConnections
 from meshd.app.envoy.pages import BOUNDS, EnvoyMetrics
 from meshd.envoy.resources import EndpointIdentity
 from meshd.net.http.client import ClientResponse
 from meshd.net.http.headers import Headers
+from meshd.net.timers import Timers
 from meshd.protocol.snapshot.cluster import Cluster, Discovery, Endpoint, Peer, TlsMode, UpstreamTls
 from meshd.protocol.snapshot.root import Snapshot, Telemetry
+from meshd.proxy.downstream.callers import RefusedCallers
 from meshd.telemetry.metrics.prometheus import Registry
 
 REVIEWS = "outbound|9080||reviews.default.svc.cluster.local"
@@ -60,7 +63,8 @@ def totals(registry: Registry) -> dict[tuple[str, str, str, str], float]:
 async def test_requests_are_counted_once(autojump_clock: object) -> None:
     registry, envoy = Registry(), Envoy()
     known = {"7": EndpointIdentity(V1, CLUSTER.uses_mesh_mtls(Endpoint("10.0.0.1", 1, mtls=True)))}
-    counting = EnvoyMetrics(registry, envoy, lambda: known)  # type: ignore[arg-type]
+    denials = DeniedConnections(RefusedCallers(Timers(), print))
+    counting = EnvoyMetrics(registry, envoy, lambda: known, denials)  # type: ignore[arg-type]
     counting.adopt(Snapshot(clusters=(CLUSTER,), telemetry=Telemetry(node=Peer("web", "default"))))
     reviews = ("reviews-v1", "spiffe://cluster.local/ns/default/sa/reviews")
     envoy.count(3, 1)
