@@ -98,6 +98,9 @@ rules:
 - apiGroups: [""]
   resources: [namespaces, services, pods, nodes, configmaps, secrets]  # secrets: certificates of gateways
   verbs: [list, watch]
+- apiGroups: [""]
+  resources: [events]  # why a pod does not start
+  verbs: [list]
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
   verbs: [list, watch]

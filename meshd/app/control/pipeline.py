@@ -124,7 +124,7 @@ class ConfigPipeline:
         self.delayed = DelayedFindings(self._publisher, self._nodes, self._analysis, deps.work, self._protections)
         sources = self._open_sources(startup, (*state.registries, ProxySource(self._nodes)))
         self._merger, self.supervisor = sources.merger, sources.supervisor
-        self.remotes = open_remote_clusters(settings, deps, sources)
+        self.remotes = open_remote_clusters(settings, deps, sources, startup.pod_events)
         self.store_copy = Copy(
             lambda: self._published_version, self._catch_up, self._store_problem, deps.wall_clock, self.store.seen
         )

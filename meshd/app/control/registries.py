@@ -21,6 +21,7 @@ from meshd.certs.tls.clients import client_context
 from meshd.certs.tls.contexts import Credential
 from meshd.config.documents.source import Source
 from meshd.control.sources.consul import ConsulSource
+from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.control.sources.nomad import NomadSource
 from meshd.control.state.files import source_file
 from meshd.errors import ConfigError, StartError
@@ -56,10 +57,12 @@ NOMAD_VARIABLES: Final[Mapping[str, str]] = {
 }
 
 
-def _kubernetes_source(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source | None:
+def _kubernetes_source(
+    url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies, events: PodEvents | None = None
+) -> Source | None:
     from meshd.app.control.kubernetes.store import create_registry_source
 
-    return create_registry_source(url, settings, deps)
+    return create_registry_source(url, settings, deps, events)
 
 
 def _consul_source(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source:
@@ -101,13 +104,16 @@ def parse(text: str) -> RegistryUrl:
     return RegistryUrl(scheme, place)
 
 
-def create_sources(settings: ControlSettings, deps: ProcessDependencies) -> tuple[Source, ...]:
+def create_sources(
+    settings: ControlSettings, deps: ProcessDependencies, events: PodEvents | None = None
+) -> tuple[Source, ...]:
     """The sources of all registries of the settings, without duplicates.
 
     Raises:
         StartError: the description of one is not valid.
     """
-    sources = (SOURCE_FACTORIES[url.scheme](url, settings, deps) for url in dict.fromkeys(settings.registries))
+    factories = {**SOURCE_FACTORIES, "kubernetes": partial(_kubernetes_source, events=events)}
+    sources = (factories[url.scheme](url, settings, deps) for url in dict.fromkeys(settings.registries))
     return tuple(source for source in sources if source is not None)
 
 

@@ -10,6 +10,7 @@ import attrs
 
 from meshd.app.control.settings import ControlSettings
 from meshd.app.process.runtime import ProcessDependencies, listen
+from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.errors import ConfigError, StartError
 from meshd.net.abc import Listener
 from meshd.net.address import Address
@@ -26,6 +27,8 @@ class Startup:
     deps: ProcessDependencies
     cleanup: ExitStack
     metrics: Registry = attrs.field(factory=Registry, init=False)
+    pod_events: PodEvents = attrs.field(factory=PodEvents, init=False)
+    """The source of each cluster fills it."""
     epoch: str = attrs.field(factory=lambda: token_hex(8), init=False)
     """Differs after each start."""
     jobs: list[Task] = attrs.field(factory=list, init=False)

@@ -25,6 +25,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
 from meshd.control.sources.files import FileSource, make_watcher
 from meshd.control.sources.kubernetes.conversion import mark_unknown_content
+from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.control.sources.last_valid import LastValidResourceStore
 from meshd.control.sources.reader import FileReader
 from meshd.control.staleness.stamps import SeenVersions
@@ -203,7 +204,9 @@ class OpenStore:
     reader: FileReader | None = None
 
 
-def open_store(source: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
+def open_store(
+    source: Source | None, settings: ControlSettings, state: Path, deps: ProcessDependencies, events: PodEvents
+) -> OpenStore:
     """The store of the settings, unless a source is given.
 
     Raises:
@@ -212,7 +215,7 @@ def open_store(source: Source | None, settings: ControlSettings, state: Path, de
     if source is not None:
         return OpenStore(source, _versions(History(state / "history", source.name), deps))
     if is_kubernetes(settings.store):
-        return _open_cluster(settings, state, deps)
+        return _open_cluster(settings, state, deps, events)
     shared = _etcd_store(settings, state, deps)
     if shared is not None:
         # etcd also has the history.
@@ -260,11 +263,11 @@ def _versions(storage: HistoryStorage, deps: ProcessDependencies) -> VersionHist
     return VersionHistory(storage, deps.work, deps.wall_clock, log_version)
 
 
-def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
+def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies, events: PodEvents) -> OpenStore:
     history = History(state / "history", "kubernetes")
     history.recorded = mark_unknown_content(history.recorded)
     memory = RecordingMemory(LastValidResourceStore(state / "last-good"), str, history.keep_texts)
-    cluster = create_store_source(settings, history, memory, deps)
+    cluster = create_store_source(settings, history, memory, deps, events)
     history.authors = cluster.source.objects.authors
     return OpenStore(
         cluster.source, _versions(history, deps), cluster.source, lambda: cluster.content, validating=cluster

@@ -19,6 +19,7 @@ from meshd.config.model.discovery.localities import NETWORK
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.control.sources.gateway_dns import GatewayNames
+from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.control.sources.kubernetes.kinds import REMOTE_CLUSTER_KINDS
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
@@ -241,6 +242,7 @@ def create_remote_clusters(
     work: Work,
     *,
     sources: Sources,
+    events: PodEvents,
 ) -> RemoteClusters:
     """The remote clusters. ``service`` gives an API server's address, and ``directory`` keeps their last resources."""
 
@@ -265,6 +267,7 @@ def create_remote_clusters(
             cluster=name,
             memory=ClusterObjectCache(source_file(directory, name), context.wall_clock, work),
             identity_file=identity_file(name),
+            events=events,
         )
 
     return RemoteClusters(home, make, GatewayNames(context.resolver), sources, forget)

@@ -18,6 +18,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import REGISTRY_RANK, Source
 from meshd.config.model.discovery.networks import DEFAULT_CLUSTER_NAME
+from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.control.sources.kubernetes.kinds import REGISTRY_KINDS
 from meshd.control.state.files import source_file
 from meshd.errors import ConfigError, StartError
@@ -47,7 +48,7 @@ def is_kubernetes(store: Path) -> bool:
 
 
 def create_store_source(
-    settings: ControlSettings, history: History, memory: RecordingMemory, deps: ProcessDependencies
+    settings: ControlSettings, history: History, memory: RecordingMemory, deps: ProcessDependencies, events: PodEvents
 ) -> ClusterStore:
     """The source for the settings' store. ``history`` and ``memory`` remember the content of its resources.
 
@@ -68,11 +69,14 @@ def create_store_source(
         identity_file=source_file(settings.state_directory / CLUSTER_IDS, "store"),
         last_good=memory,
         work=deps.work,
+        events=events,
     )
     return ClusterStore(source, lambda: ApiServer(service, context), history, memory)
 
 
-def create_registry_source(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source | None:
+def create_registry_source(
+    url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies, events: PodEvents | None
+) -> Source | None:
     """The services of a cluster, as a source; None when the cluster is the store, which has them already.
 
     Raises:
@@ -101,6 +105,7 @@ def create_registry_source(url: RegistryUrl, settings: ControlSettings, deps: Pr
             source_file(settings.state_directory / "clusters", str(url)), deps.wall_clock, deps.work
         ),
         identity_file=source_file(settings.state_directory / CLUSTER_IDS, str(url)),
+        events=events,
     )
 
 
@@ -146,7 +151,9 @@ def own_cluster_name(settings: ControlSettings) -> str:
     return settings.cluster or (DEFAULT_CLUSTER_NAME if own_cluster(settings) is not None else "")
 
 
-def open_remote_clusters(settings: ControlSettings, deps: ProcessDependencies, sources: Sources) -> RemoteClusters:
+def open_remote_clusters(
+    settings: ControlSettings, deps: ProcessDependencies, sources: Sources, events: PodEvents
+) -> RemoteClusters:
     """The clusters that Secrets of the store give access to."""
     service = partial(api_server, limits=LIMITS)
     return create_remote_clusters(
@@ -156,6 +163,7 @@ def open_remote_clusters(settings: ControlSettings, deps: ProcessDependencies, s
         settings.state_directory / "clusters",
         deps.work,
         sources=sources,
+        events=events,
     )
 
 

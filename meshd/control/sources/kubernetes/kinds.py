@@ -24,6 +24,8 @@ from meshd.config.kinds.registry import (
 
 PAGE_SIZE: Final = 100
 """Objects in one response. If they are too large, ``client.py`` requests fewer."""
+MAX_MESSAGE_LENGTH: Final = 400
+"""Of a message about a pod. An application may write 4 KB into its termination message."""
 STATE_SECRET: Final = "meshd.dev/state"  # noqa: S105 - a type, not a password
 """The type of the Secrets with the state of control planes. They have the key of the CA, so they never become part of
 the configuration."""

@@ -28,6 +28,7 @@ from meshd.control.autosave import Write, save_json, save_on_change
 from meshd.control.sources.files import FileSource, ManualWatcher, Store, inline, wait_until
 from meshd.control.sources.kubernetes.cache import NAME, Objects
 from meshd.control.sources.kubernetes.client import ApiServer, ResourceWatcher
+from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.control.sources.kubernetes.identity import ClusterIdentity
 from meshd.control.sources.kubernetes.kinds import (
     WATCHED_KINDS,
@@ -156,6 +157,7 @@ class KubernetesSource:
         identity_file: See ``ClusterIdentity``.
         last_good: See ``Objects``. The source tells it when to save.
         work: Saves in a thread.
+        events: Gets the events of this cluster's pods on demand.
     """
 
     def __init__(
@@ -173,11 +175,13 @@ class KubernetesSource:
         identity_file: Path | None = None,
         last_good: LastGoodStore | None = None,
         work: Work = inline,
+        events: PodEvents | None = None,
     ) -> None:
         self._service = service
         self._context = context
         self._watched = watched
         self._memory = memory
+        self._events, self._cluster = events or PodEvents(), cluster
         # The known objects are kept between runs, so that unchanged ones are not parsed again.
         self.objects = Objects(
             name, rank=rank, mark=mark, cluster=cluster, last_good=last_good, keeps_texts=memory is not None
@@ -273,6 +277,7 @@ class KubernetesSource:
                 await watchers.follow_types(resources)
                 await watchers.wait_known()
                 resources_nursery.start_soon(watchers.keep_discovering)
+                resources_nursery.start_soon(self._events.follow, self._cluster, partial(server.exchange, "GET"))
                 self._watchers = watchers
                 await self._files.run(publish)
         finally:
