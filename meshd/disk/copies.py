@@ -1,10 +1,14 @@
 """Keeps copies of a user's files before meshd replaces or deletes them. The functions block.
 
-Each change gets a private directory that is named after its time. The oldest ones go when a limit is exceeded.
+Each change gets a private directory that is named after its time and its size, so that nothing needs to be measured
+again. The oldest ones go when a limit is exceeded.
 """
 
 from __future__ import annotations
 
+import math
+import os
+import re
 import shutil
 import tempfile
 from collections.abc import Mapping
@@ -24,6 +28,7 @@ MAX_SIZE: Final = 256 * MIB
 """Four times the size of the configuration's history. The newest change stays in any case."""
 BLOCK_SIZE: Final = 4 * KIB
 """A smaller file needs as much space."""
+_NAME: Final = re.compile(r"[0-9T.]+Z-(?P<kib>[0-9]+)K-\w+")
 
 
 def keep_copies(directory: Path, contents: Mapping[str, bytes], now: float) -> Path:
@@ -32,7 +37,7 @@ def keep_copies(directory: Path, contents: Mapping[str, bytes], now: float) -> P
     Raises:
         DirectoryError: they cannot be written, so the originals must stay.
     """
-    prefix = datetime.fromtimestamp(now, UTC).strftime("%Y%m%dT%H%M%S.%fZ-")
+    prefix = f"{datetime.fromtimestamp(now, UTC):%Y%m%dT%H%M%S.%f}Z-{math.ceil(_size_of(contents) / KIB)}K-"
     try:
         # The copies may have secrets, and a state directory may be inside a repository.
         files.write_if_changed(files.ensure_directory(directory) / ".gitignore", b"*\n")
@@ -48,18 +53,16 @@ def keep_copies(directory: Path, contents: Mapping[str, bytes], now: float) -> P
     return copies
 
 
+def _size_of(contents: Mapping[str, bytes]) -> int:
+    directories = {parent for name in contents for parent in Path(name).parents[:-1]}
+    return sum(max(len(data), BLOCK_SIZE) for data in contents.values()) + len(directories) * BLOCK_SIZE
+
+
 def _remove_oldest(newest: Path) -> None:
-    older = sorted(newest.parent.glob("*Z-*/"), reverse=True)
-    size = _size_of(newest)
-    for count, path in enumerate((each for each in older if each != newest), start=2):
-        size += _size_of(path)
-        if count > MAX_CHANGES or size > MAX_SIZE:
-            shutil.rmtree(path, ignore_errors=True)
-
-
-def _size_of(directory: Path) -> int:
-    try:
-        return sum(max(path.lstat().st_size, BLOCK_SIZE) for path in directory.rglob("*"))
-    except OSError:
-        # Another process removes it.
-        return 0
+    changes = [match for name in os.listdir(newest.parent) if (match := _NAME.fullmatch(name))]  # noqa: PTH208 - faster
+    changes.sort(key=lambda match: (match.string == newest.name, match.string), reverse=True)
+    size = 0
+    for count, match in enumerate(changes, start=1):
+        size += int(match["kib"]) * KIB
+        if count > 1 and (count > MAX_CHANGES or size > MAX_SIZE):
+            shutil.rmtree(newest.parent / match.string, ignore_errors=True)

@@ -5,6 +5,7 @@ import pytest
 from meshd.disk import copies
 from meshd.disk.copies import keep_copies
 from meshd.errors import DirectoryError
+from tests.support.counting import calls
 from tests.support.fakes.disk import disk_full
 
 
@@ -30,3 +31,11 @@ def test_a_full_disk_is_an_error(tmp_path, monkeypatch):
     monkeypatch.setattr("os.fsync", disk_full)
     with pytest.raises(DirectoryError, match=r"(?i)no space"):
         keep_copies(tmp_path, {"a.yaml": b"a"}, 0)
+
+
+def test_earlier_copies_are_not_measured_again(tmp_path):
+    def work(directory, files):
+        keep_copies(directory, {f"{number}.yaml": b"a" for number in range(files)}, 0)
+        return calls(lambda: keep_copies(directory, {"a.yaml": b"a"}, 1))
+
+    assert work(tmp_path / "many", 30) < work(tmp_path / "some", 1) + 100
