@@ -30,7 +30,7 @@ from meshd.analysis.analyzers.meshd.gateway_api import NOT_ATTACHED, NOT_REACHAB
 from meshd.analysis.analyzers.meshd.ingress import NO_CLASS, is_for_nginx
 from meshd.analysis.analyzers.meshd.policies import workload_selector
 from meshd.analysis.analyzers.meshd.secrets import ENTRIES_MISSING
-from meshd.analysis.comparison.inventory import Definition, Inventory
+from meshd.analysis.comparison.inventory import Definition, Inventory, SubsetDefinition
 from meshd.analysis.comparison.listeners import accepts, hosts_of
 from meshd.analysis.comparison.sources import Source, provider_key
 from meshd.analysis.repository.absence import has_namespace
@@ -209,12 +209,12 @@ class _Resolver:
     def _subset(self, path: Path, destination: Destination) -> Iterator[Reference]:
         """The references to a subset and to its workloads."""
         host, is_anywhere = resolve(destination.host, self._document.namespace), self._is_anywhere(destination.host)
-        rules = self._inventory.subsets(host, destination.subset, in_any_namespace=is_anywhere)
+        subsets = self._inventory.subsets(host, destination.subset, in_any_namespace=is_anywhere)
         text = f'the subset "{destination.subset}" of {host}'
-        yield self._reference(path, Target("subset", text), rules)
+        yield self._reference(path, Target("subset", text), (subset.rule for subset in subsets))
         services = self._inventory.services(host, in_any_namespace=is_anywhere)
         namespace = None if is_anywhere else namespace_of(host)
-        selectors = _subset_selectors(destination.subset, rules, services)
+        selectors = _subset_selectors(subsets, services)
         found = (workload for labels in selectors for workload in self._inventory.workloads(namespace, labels))
         yield self._reference(path, Target("workload", f"a workload in {text}"), found)
 
@@ -466,10 +466,9 @@ def _has_port(definition: Definition, wanted: int | str, *, by_target: bool) -> 
     return any(wanted in (port.port, port.name) for port in resource.ports)
 
 
-def _subset_selectors(name: str, rules: Iterable[Definition], services: Iterable[Definition]) -> list[dict[str, str]]:
+def _subset_selectors(subsets: Iterable[SubsetDefinition], services: Iterable[Definition]) -> list[dict[str, str]]:
     """The labels of a subset together with those of its Service, for each definition of the two."""
-    subsets = (subset for rule in rules if rule.document for subset in rule.document.resource.subsets)
-    own_labels = [subset.labels for subset in subsets if subset.name == name]
+    own_labels = [subset.labels for subset in subsets]
     service_labels = [workload_selector(service.document).labels for service in services if service.document]
     return [{**selector, **labels} for selector, labels in product(service_labels or [{}], own_labels)]
 
