@@ -98,7 +98,7 @@ def _stamp_of(content: Mapping[str, Any]) -> str:
 
 
 def read_written(
-    loader: Loader, source: bytes | str, file: str
+    loader: Loader, source: bytes | str, file: str, lines_before: int = 0
 ) -> tuple[tuple[WrittenResource, ...], tuple[Entry, ...]]:
     """All objects of a text, and findings for the parts that are not objects.
 
@@ -106,10 +106,11 @@ def read_written(
         loader: Reads the text; sets the namespace of objects that name none.
         source: The text.
         file: The name of the file in origins.
+        lines_before: The number of lines before the text, if it is a part of the file.
     """
-    results = loader.load(source, file)
+    results = loader.load(source, file, lines_before)
     try:
-        parts = [(line + 1, part) for line, part in split_documents(read_text(source))]
+        parts = [(lines_before + line + 1, part) for line, part in split_documents(read_text(source))]
     except NotText:
         parts = []
     starts = [line for line, _ in parts]

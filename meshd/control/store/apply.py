@@ -11,7 +11,7 @@ import attrs
 import trio
 
 from meshd.config.documents.source import Pending, Place, downgrade_foreign_file_findings
-from meshd.config.documents.text import WrittenResource, read_written, stamp_of
+from meshd.config.documents.text import WrittenResource, stamp_of
 from meshd.config.documents.version import pause_after_move
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import DEFINED_TWICE, HELD_BACK, NOT_CONFIRMED, Finding
@@ -25,6 +25,7 @@ from meshd.control.sources.sidecars.workloads import restore_generated_services
 from meshd.control.store.changes import AnnouncedChange, Change
 from meshd.control.store.history import VersionHistory
 from meshd.control.store.outcome import deviations, outcome_of, version_after
+from meshd.control.store.parsed import ParsedTexts
 from meshd.control.store.plan import (
     Action,
     ChangeNotPossible,
@@ -207,6 +208,7 @@ class ConfigurationChanger:
 
     deps: ChangeDependencies
     history: VersionHistory
+    cache: ParsedTexts = attrs.field(factory=ParsedTexts, init=False)
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
 
     async def wait_ready(self) -> None:
@@ -348,7 +350,7 @@ class ConfigurationChanger:
         wanted: list[WrittenResource] = []
         findings: list[Finding] = []
         for text in texts:
-            objects, others = read_written(loader, text.text, text.name)
+            objects, others = self.cache.read(loader, text.text, text.name)
             wanted += objects
             for entry in others:
                 findings += (entry if text.named else downgrade_foreign_file_findings(entry)).findings
@@ -400,7 +402,7 @@ class ConfigurationChanger:
         """Return the effect of a change in the history on each resource. Slow. Raises as ``texts_after``."""
         before = {name: self._stored_text(name, digests[0]) for name, digests in change.texts.items()}
         after = {name: self._stored_text(name, digests[1]) for name, digests in change.texts.items()}
-        then = StoreView(StoreContent(), str, str, before.__getitem__)
+        then = StoreView(StoreContent(), str, str, before.__getitem__, cache=self.cache)
         return tuple(step for step in plan_texts(after, then).steps if step.action is not Action.UNCHANGED)
 
     def _stored_text(self, name: str, digest: str) -> bytes | None:
@@ -457,6 +459,7 @@ class ConfigurationChanger:
             last_valid=by_text((*definitions, *documents)),
             registered=lambda key: stamp_of(registered[key]) if key in registered else "",
             was_deleted=lambda key: str(key) in deleted or place_of(key) in removed,
+            cache=self.cache,
         )
 
     async def _change(

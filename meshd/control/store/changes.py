@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
 import attrs
@@ -11,7 +12,7 @@ import attrs
 from meshd.config.documents.text import STAMP, as_object, without_secrets
 from meshd.config.documents.version import version_of
 from meshd.config.model.findings import Finding
-from meshd.config.yaml.document import CLUSTER_PREFIX, Document
+from meshd.config.yaml.document import CLUSTER_PREFIX, Document, Key
 from meshd.config.yaml.writer import to_yaml
 from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
 from meshd.incremental.persistent import changed_keys
@@ -258,10 +259,23 @@ def resource_rows(
 def _render_resource(document: Document, present: StoreView, *, masks: bool) -> tuple[str, str, str]:
     """Return a resource's YAML, its JSON, and a remark."""
     places = [entry for entry in present.content.places(document.key) if entry.file == document.origin.file]
-    written = present.resource_in(present.name_of(document.origin.file), document.key) if places else None
+    name = present.name_of(document.origin.file)
+    text = value = ""
+    if places and present.text(name) is not None:
+        render = partial(_render_text, present, name, document.key, masks=masks)
+        cache_key = (present.expected[name], document.key, masks)
+        text, value = present.cache.rendered.get(cache_key, render, lambda forms: sum(map(len, forms)))
+    if not value:
+        data = without_secrets(as_object(document)) if masks else as_object(document)
+        return to_yaml(data), json.dumps(data), ""
+    return text, value, "" if places[0].document is not None else INVALID_VERSION_NOTE
+
+
+def _render_text(present: StoreView, name: str, key: Key, *, masks: bool) -> tuple[str, str]:
+    """Return the YAML and the JSON of a resource in a text; both are "" if the text does not have it."""
+    written = present.resource_in(name, key)
     if written is None:
-        value: Mapping[str, Any] = without_secrets(as_object(document)) if masks else as_object(document)
-        return to_yaml(value), json.dumps(value), ""
+        return "", ""
     stamped = {**written.value, "metadata": {**written.value["metadata"], STAMP: written.stamp}}
     value = without_secrets(stamped) if masks else stamped
     # Objects of a cluster are stored as JSON, which is hard to read.
@@ -270,7 +284,7 @@ def _render_resource(document: Document, present: StoreView, *, masks: bool) -> 
         # A comment may have an earlier secret.
         as_written = False
     text = written.with_metadata(STAMP, written.stamp) if as_written else to_yaml(value)
-    return text, json.dumps(value, default=str), "" if places[0].document is not None else INVALID_VERSION_NOTE
+    return text, json.dumps(value, default=str)
 
 
 def change_of(step: Step, *, texts: bool = True) -> ObjectChange:

@@ -33,6 +33,7 @@ from meshd.config.kinds.registry import CORE, FOREIGN_KINDS
 from meshd.config.yaml.document import Document, Key, Origin
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.writer import to_yaml
+from meshd.control.store.parsed import Parsed, ParsedTexts, Part, part_at
 from meshd.errors import MeshdError
 from meshd.grouping import grouped
 from meshd.incremental.persistent import SortedMap, changed_keys
@@ -210,9 +211,6 @@ class _Problem(NamedTuple):
     message: str = ""
 
 
-_Parsed = tuple[tuple[WrittenResource, ...], tuple[Entry, ...]]
-
-
 @attrs.define(eq=False)
 class StoreView:
     """The present content of the store."""
@@ -233,16 +231,20 @@ class StoreView:
     """The resources in force by the name of their text, which may have a mistake now."""
     last_valid: Mapping[str, Sequence[Document]] = attrs.field(factory=dict)
     """The same, with the overridden definitions. They take effect when the overriding one is removed."""
+    cache: ParsedTexts = attrs.field(factory=ParsedTexts)
     expected: dict[str, str] = attrs.field(factory=dict, init=False)
     _texts: dict[str, bytes | None] = attrs.field(factory=dict, init=False)
-    _parsed: dict[tuple[str, bytes], _Parsed] = attrs.field(factory=dict, init=False)
+    _parsed: dict[tuple[str, bytes], Parsed] = attrs.field(factory=dict, init=False)
+    _parts: dict[str, Sequence[Part]] = attrs.field(factory=dict, init=False)
+    _by_key: dict[tuple[str, Part | None], Mapping[Key, WrittenResource]] = attrs.field(factory=dict, init=False)
+    """The resources of a present text, or of one of its documents."""
 
-    def parse(self, name: str, text: bytes | None) -> _Parsed:
+    def parse(self, name: str, text: bytes | None) -> Parsed:
         """Read a present or planned text as the store does. Return its resources and its other parts."""
         if text is None:
             return (), ()
         if (name, text) not in self._parsed:
-            self._parsed[name, text] = read_written(self.loader, text, name)
+            self._parsed[name, text] = self.cache.read(self.loader, text, name)
         return self._parsed[name, text]
 
     def entries_of(self, name: str, text: bytes | None) -> tuple[Entry, ...]:
@@ -276,8 +278,31 @@ class StoreView:
         return self.parse(name, self.text(name))[0]
 
     def resource_in(self, name: str, key: Key) -> WrittenResource | None:
-        """Return a resource, if this text contains it."""
-        return next((each for each in self.objects(name) if each.key == key), None)
+        """Return a resource, if this text contains it. Usually only its own document is parsed."""
+        part = self._likely_part(name, key)
+        found = None if part is None else self._resources_of(name, part).get(key)
+        return found or self._resources_of(name, None).get(key)
+
+    def _likely_part(self, name: str, key: Key) -> Part | None:
+        """Return the document in which the store has last read a resource. Its line numbers may be out of date."""
+        text = self.text(name)
+        places = [entry for entry in self.content.places(key) if self.name_of(entry.file) == name]
+        if text is None or len(places) != 1 or self.expected[name] != self.content.digests.get(name):
+            return None
+        if name not in self._parts:
+            self._parts[name] = self.cache.parts(text, self.expected[name])
+        document = places[0].document or places[0].invalid
+        return None if document is None else part_at(self._parts[name], document.origin.line)
+
+    def _resources_of(self, name: str, part: Part | None) -> Mapping[Key, WrittenResource]:
+        if (name, part) in self._by_key:
+            return self._by_key[name, part]
+        resources = self.objects(name) if part is None else self.cache.read(self.loader, part[1], name, part[0])[0]
+        by_key = {each.key: each for each in reversed(resources)}
+        # A listing asks for each resource once, so it need not keep them all.
+        if part is None or len(resources) > 1:
+            self._by_key[name, part] = by_key
+        return by_key
 
     def holds(self, resource: WrittenResource) -> bool:
         """Whether a resource is unchanged, and only its own text contains it.
