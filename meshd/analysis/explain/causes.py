@@ -17,7 +17,6 @@ from meshd.analysis.explain.config import MeshConfiguration, find_cluster, first
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, Server, Verdict
 from meshd.analysis.explain.first_hop import DecidingProxy
 from meshd.analysis.explain.request import Call, Tls
-from meshd.config.compiler.clusters import rules_of
 from meshd.config.compiler.policies.selection import telemetries_for
 from meshd.config.compiler.routes.matches import MatchContext, match_applies
 from meshd.config.compiler.servers import merge_servers, servers_of
@@ -312,7 +311,7 @@ def with_responsible_resources(
     if proxy.mode is Direction.INBOUND:
         decision = with_peer_authentication(config, proxy.scope, call, decision)
     else:
-        decision = _with_omitted_rules(config, proxy, call, snapshot, decision)
+        decision = _with_omitted_rules(config, proxy, call, decision)
     cluster = find_cluster(snapshot, decision.cluster)
     if cluster is not None and proxy.mode is not Direction.INBOUND:
         decision = with_destination_rule(config, cluster, decision)
@@ -356,14 +355,9 @@ def _server_steps(
         )
 
 
-def _with_omitted_rules(
-    config: MeshConfiguration, proxy: DecidingProxy, call: Call, snapshot: Snapshot, decision: Decision
-) -> Decision:
+def _with_omitted_rules(config: MeshConfiguration, proxy: DecidingProxy, call: Call, decision: Decision) -> Decision:
     """The rules of VirtualServices that this proxy did not get, each at its position among the other rules."""
-    host = _virtual_host(snapshot, decision)
-    if host is None:
-        return decision
-    omitted, unused = omitted_rules(config, proxy.scope, host, call.port)
+    omitted, unused = config.cached(_omitted_at, proxy.scope, decision.route_config, decision.virtual_host, call.port)
     steps: list[DecisionStep] = []
     pending = list(omitted)
     for step in decision.steps:
@@ -388,10 +382,12 @@ def _is_before(config: MeshConfiguration, omitted: OmittedRule, step: DecisionSt
     return False
 
 
-def _virtual_host(snapshot: Snapshot, decision: Decision) -> VirtualHost | None:
-    tables = (table for table in snapshot.route_tables if table.name == decision.route_config)
-    hosts = (host for table in tables for host in table.virtual_hosts if host.name == decision.virtual_host)
-    return next(hosts, None)
+def _omitted_at(
+    config: MeshConfiguration, scope: ProxyAttributes, route_table: str, virtual_host: str, port: int
+) -> tuple[tuple[OmittedRule, ...], tuple[DecisionStep, ...]]:
+    tables = (table for table in config.snapshot(scope).route_tables if table.name == route_table)
+    host = next((host for table in tables for host in table.virtual_hosts if host.name == virtual_host), None)
+    return ((), ()) if host is None else omitted_rules(config, scope, host, port)
 
 
 def _subset_steps(config: MeshConfiguration, proxy: DecidingProxy, cluster: Cluster) -> Iterator[DecisionStep]:
@@ -401,15 +397,10 @@ def _subset_steps(config: MeshConfiguration, proxy: DecidingProxy, cluster: Clus
         for resource in cluster.rules:
             yield DecisionStep("settings", -1, matched=True, because="", name=resource, resource=resource)
         return
-    rules = config.view(proxy.scope).destination_rules(service)
-    subset = next((each for each in rules_of(rules).subsets if each.name == cluster.subset), None)
-    for rule in rules:
-        if subset is not None and subset in rule.resource.subsets:
-            resource = str(rule)
-            index = rule.resource.subsets.index(subset)
-            labels = ", ".join(f"{key}={value}" for key, value in subset.labels.items()) or "all labels"
-            file = config.places.of(resource, ("spec", "subsets", index))
-            yield DecisionStep(
-                "subset", index, matched=True, because=labels, name=cluster.subset, resource=resource, file=file
-            )
-            return
+    if placed := config.subsets(service, proxy.scope).get(cluster.subset):
+        resource, index = str(placed.rule), placed.position
+        labels = ", ".join(f"{key}={value}" for key, value in placed.subset.labels.items()) or "all labels"
+        file = config.places.of(resource, ("spec", "subsets", index))
+        yield DecisionStep(
+            "subset", index, matched=True, because=labels, name=cluster.subset, resource=resource, file=file
+        )

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from copy import copy
-from typing import Final
+from functools import cached_property
+from operator import attrgetter
+from typing import Any, Final, NamedTuple, TypeVar
 
 import attrs
 
@@ -18,12 +20,13 @@ from meshd.analysis.analyzers.istio.injection import (
 )
 from meshd.analysis.explain.decision import ConnectionSecurity, Decision, DecisionStep, RouteTaken
 from meshd.analysis.explain.routing import RouteSelector, select_with_all_reasons
-from meshd.config.compiler.clusters import rules_of
+from meshd.caches import put_or_reset
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.authn import EffectiveMtlsMode, effective_mtls_mode, peer_authentications_for
 from meshd.config.compiler.snapshot import compile_snapshot
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.fields import Map
+from meshd.config.kinds.networking.destination_rule import DestinationRule, Subset
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.kinds.registry import GATEWAY_API
 from meshd.config.model.discovery.kubernetes import KnownWorkload, WorkloadInventory, known_workload, service_account_of
@@ -32,7 +35,11 @@ from meshd.config.model.discovery.workloads import TLS_MODE, selects
 from meshd.config.model.gateway_api import infrastructure
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document, Origin, Path
+from meshd.grouping import grouped
+from meshd.incremental.lists import find_by_name
+from meshd.incremental.persistent import difference
 from meshd.protocol.messages.ambient import AMBIENT, DATAPLANE_MODE
 from meshd.protocol.messages.reports import Ejections
 from meshd.protocol.snapshot.cluster import Cluster
@@ -144,7 +151,7 @@ class ResourcePositions:
 
 def find_cluster(snapshot: Snapshot, name: str) -> Cluster | None:
     """The cluster with this name."""
-    return next((each for each in snapshot.clusters if each.name == name), None)
+    return find_by_name(snapshot.clusters, name, attrgetter("name"))
 
 
 def file_and_line(origin: Origin) -> str:
@@ -158,10 +165,37 @@ def first_resource_name(text: str) -> str:
     return f"{match[1]} {match[2]}/{match[3]}" if match else ""
 
 
+T = TypeVar("T")
 Labels = tuple[tuple[str, str], ...]
+Account = tuple[str, str]
+"""A namespace, and a service account in it."""
 
 MAX_CACHED_SNAPSHOTS = 64
 """Users may ask for any number of namespaces and labels."""
+MAX_CACHED_RESULTS = 256
+
+
+class PlacedSubset(NamedTuple):
+    """A subset with its DestinationRule, and its position there."""
+
+    subset: Subset
+    rule: NamedResource[DestinationRule]
+    position: int
+
+
+@attrs.frozen(eq=False)
+class _Workloads:
+    """The copies of a configuration share it, so that the workloads are collected once."""
+
+    documents: tuple[Document, ...]
+
+    @cached_property
+    def inventory(self) -> WorkloadInventory:
+        return WorkloadInventory.of(self.documents)
+
+    @cached_property
+    def by_account(self) -> Mapping[Account, list[KnownWorkload]]:
+        return grouped(((each.namespace, account_of(each)), each) for each in self.inventory.everything)
 
 
 @attrs.frozen
@@ -203,10 +237,12 @@ class MeshConfiguration:
     places: ResourcePositions = attrs.field(init=False)
     _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
     _snapshots: dict[ProxyAttributes, Snapshot] = attrs.field(factory=dict, init=False)
-    _pods: WorkloadInventory | None = attrs.field(default=None, init=False)
+    _results: dict[Hashable, Any] = attrs.field(factory=dict, init=False)
+    _workloads: _Workloads = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.places = ResourcePositions(self.documents)
+        self._workloads = _Workloads(self.documents)
 
     @classmethod
     def of(cls, documents: Iterable[Document], *, complete: bool = False, home: str = "") -> MeshConfiguration:
@@ -222,30 +258,39 @@ class MeshConfiguration:
     def separate(self) -> MeshConfiguration:
         """A copy that another thread can use at the same time."""
         other = copy(self)
-        other._flow, other._snapshots = MeshDataflow(), {}
+        other._flow, other._snapshots, other._results = MeshDataflow(), {}, {}
         return other
 
     def with_mesh(self, mesh: Mesh) -> MeshConfiguration:
         """The same resources and workloads with another mesh, for example one with only some of the services."""
         other = self.separate()
-        other.mesh, other._pods = mesh, self.pods
+        other.mesh = mesh
         return other
 
     def changed(self, documents: tuple[Document, ...], mesh: Mesh) -> MeshConfiguration:
         """The configuration after a change of the resources. ``mesh`` is the mesh of the new ones."""
         config = attrs.evolve(self, documents=documents, mesh=mesh)
-        old, new = ({id(each): each for each in listed} for listed in (self.documents, documents))
-        different = [each for side, other in ((old, new), (new, old)) for key, each in side.items() if key not in other]
-        if not any(map(known_workload, different)):
-            config._pods = self.pods
+        if not any(known_workload(each) for side in difference(self.documents, documents) for each in side):
+            config._workloads = self._workloads
         return config
 
     @property
     def pods(self) -> WorkloadInventory:
         """The workloads in the resources."""
-        if self._pods is None:
-            self._pods = WorkloadInventory.of(self.documents)
-        return self._pods
+        return self._workloads.inventory
+
+    @property
+    def pods_by_account(self) -> Mapping[Account, list[KnownWorkload]]:
+        """The same by their identities."""
+        return self._workloads.by_account
+
+    def cached(self, function: Callable[..., T], *arguments: Hashable) -> T:
+        """``function(self, *arguments)``, or its earlier result. It may read only the mesh and the snapshots."""
+        key = (function, *arguments)
+        if key not in self._results:
+            put_or_reset(self._results, key, function(self, *arguments), MAX_CACHED_RESULTS)
+        result: T = self._results[key]
+        return result
 
     def snapshot(self, scope: ProxyAttributes) -> Snapshot:
         """The snapshot of a proxy."""
@@ -296,8 +341,12 @@ class MeshConfiguration:
         """The labels of a subset, None if there is no such subset."""
         if not subset:
             return ()
-        rules = rules_of(self.view(scope).destination_rules(service))
-        return next((tuple(each.labels.items()) for each in rules.subsets if each.name == subset), None)
+        placed = self.subsets(service, scope).get(subset)
+        return None if placed is None else tuple(placed.subset.labels.items())
+
+    def subsets(self, service: Service, scope: ProxyAttributes) -> Mapping[str, PlacedSubset]:
+        """The subsets of a service by name, as a proxy sees them."""
+        return self.cached(_subsets_of, service, scope)
 
     def workloads_of(self, service: Service, subset: Labels = ()) -> tuple[KnownWorkload, ...]:
         """The workloads behind a service (and subset) in the resources, () if it selects none."""
@@ -321,6 +370,14 @@ class MeshConfiguration:
         return bool(workloads) and not self.workloads_of(
             service, self.subset_labels(service, cluster.subset, scope) or ()
         )
+
+
+def _subsets_of(config: MeshConfiguration, service: Service, scope: ProxyAttributes) -> Mapping[str, PlacedSubset]:
+    subsets: dict[str, PlacedSubset] = {}
+    for rule in config.view(scope).destination_rules(service):
+        for position, subset in enumerate(rule.resource.subsets):
+            subsets.setdefault(subset.name, PlacedSubset(subset, rule, position))
+    return subsets
 
 
 def account_of(workload: KnownWorkload) -> str:

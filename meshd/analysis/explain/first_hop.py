@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import attrs
@@ -206,10 +206,13 @@ def _is_mesh_host(config: MeshConfiguration, host: str) -> bool:
     return any(covers(service.host, host) or service.host.startswith(f"{host}.") for service in config.mesh.services)
 
 
-def is_gateway(config: MeshConfiguration, labels: dict[str, str]) -> bool:
+def is_gateway(config: MeshConfiguration, labels: Mapping[str, str]) -> bool:
     """Whether a workload with these labels is a gateway: some Gateway selects it."""
-    selectors = [gateway.resource.selector.items() for gateway in config.mesh.gateways]
-    return GATEWAY_NAME in labels or any(each and selects(each, labels) for each in selectors)
+    return GATEWAY_NAME in labels or any(selects(each, labels) for each in config.cached(_gateway_selectors))
+
+
+def _gateway_selectors(config: MeshConfiguration) -> set[tuple[tuple[str, str], ...]]:
+    return {tuple(each.resource.selector.items()) for each in config.mesh.gateways if each.resource.selector}
 
 
 INGRESS_GATEWAY: Final = "ingressgateway"

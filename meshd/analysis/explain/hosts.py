@@ -12,6 +12,7 @@ from meshd.analysis.explain.first_hop import DecidingProxy
 from meshd.analysis.explain.request import Call, Protocol, Tls
 from meshd.config.model.discovery.services import Service, hidden_host_reason
 from meshd.config.model.hosts import covers, domains, is_ip
+from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import is_ip_literal
 from meshd.protocol.snapshot.addresses import first_clusters, needs_virtual
 from meshd.protocol.snapshot.matches import Direction
@@ -43,9 +44,13 @@ def resolve_call_address(config: MeshConfiguration, proxy: DecidingProxy, call: 
         return call
     if address := _service_address(config, call, service):
         return attrs.evolve(call, address=address)
-    has_virtual_address = any(map(needs_virtual, first_clusters(config.view(proxy.scope).clusters(service)).values()))
+    has_virtual_address = config.cached(_has_virtual_address, service, proxy.scope)
     is_named = has_virtual_address or (service.headless and _is_request(call, service))
     return attrs.evolve(call, service=service.host) if is_named else call
+
+
+def _has_virtual_address(config: MeshConfiguration, service: Service, scope: ProxyAttributes) -> bool:
+    return any(map(needs_virtual, first_clusters(config.view(scope).clusters(service)).values()))
 
 
 def _find_service(config: MeshConfiguration, proxy: DecidingProxy, name: str) -> Service | None:

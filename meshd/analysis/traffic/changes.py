@@ -6,7 +6,8 @@ is fast.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Mapping, Sequence
+from functools import cached_property
 from typing import Final
 
 import attrs
@@ -19,9 +20,10 @@ from meshd.config.kinds.networking.entries import ServiceEntry
 from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import DRY_RUN
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.hosts import covers, resolve, service_host
+from meshd.config.model.hosts import NameIndex, resolve, service_host
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
+from meshd.incremental.persistent import difference
 from meshd.protocol.messages.calls import CallKind
 from meshd.request.exchange import namespace_of
 
@@ -52,9 +54,14 @@ class ChangedResources:
     """The old and the new versions."""
 
     @classmethod
-    def between(cls, before: Iterable[Document], after: Iterable[Document], root: str) -> ChangedResources:
+    def between(cls, before: Sequence[Document], after: Sequence[Document], root: str) -> ChangedResources:
         """The differences between two sets of resources. ``root`` is the root namespace."""
-        old, new = ({each.key: each for each in documents if not _is_dry_run(each)} for documents in (before, after))
+        # Most documents are the same objects, and names are much faster to compare than keys.
+        touched = {each.name for documents in difference(before, after) for each in documents}
+        old, new = (
+            {each.key: each for each in documents if each.name in touched and not _is_dry_run(each)}
+            for documents in (before, after)
+        )
         changed = [
             (old.get(key), new.get(key))
             for key in dict.fromkeys((*old, *new))
@@ -78,9 +85,9 @@ class ChangedResources:
     def targets(self, kind: CallKind, mesh: Mesh) -> bool:
         """Whether a changed resource names the host of a call, or may select the proxy that receives it."""
         hosts = {kind.service, resolve(kind.host, namespace_of(kind.caller)) or kind.service}
-        if any(covers(changed, host) for changed in self.hosts for host in hosts):
+        if any(any(self._host_index.covering(host)) for host in hosts):
             return True
-        namespaces = {namespace for namespace, _ in self.workloads}
+        namespaces = self._selectors.keys()
         if kind.gateway:
             return not namespaces.isdisjoint((kind.gateway.partition("/")[0], mesh.root_namespace))
         if services := [service for host in hosts for service in mesh.by_host.get(host, ())]:
@@ -93,10 +100,26 @@ class ChangedResources:
     def _may_select(self, service: Service, root: str) -> bool:
         """Whether a changed policy may apply to a workload of a service."""
         selector = dict(service.selector)
-        return any(
-            namespace in {service.namespace, root} and all(selector.get(key, value) == value for key, value in labels)
-            for namespace, labels in self.workloads
-        )
+        groups = (group for each in {service.namespace, root} for group in self._selectors.get(each, {}).items())
+        for keys, selectors in groups:
+            if not selector.keys() >= set(keys):
+                if any(all(selector.get(key, value) == value for key, value in labels) for labels in selectors):
+                    return True
+            elif tuple((key, selector[key]) for key in keys) in selectors:
+                return True
+        return False
+
+    @cached_property
+    def _host_index(self) -> NameIndex[bool]:
+        return NameIndex((host, True) for host in self.hosts)
+
+    @cached_property
+    def _selectors(self) -> Mapping[str, Mapping[tuple[str, ...], set[Labels]]]:
+        """``workloads`` by their namespace, and by the keys of their labels."""
+        index: dict[str, dict[tuple[str, ...], set[Labels]]] = {}
+        for namespace, labels in self.workloads:
+            index.setdefault(namespace, {}).setdefault(tuple(key for key, _ in labels), set()).add(labels)
+        return index
 
 
 def _is_dry_run(document: Document) -> bool:

@@ -22,8 +22,9 @@ from meshd.analysis.traffic.changes import ChangedResources
 from meshd.analysis.traffic.expressions import unproven_parts
 from meshd.analysis.traffic.fields import comparing_rules, secret_names_of
 from meshd.analysis.traffic.names import calls_text, destination_name
+from meshd.analysis.traffic.narrowing import Narrowing
 from meshd.analysis.traffic.search import TimeLimitReached, Variant, VariantSearch
-from meshd.analysis.traffic.simulation import Callers, CallOutcome, Rule, narrow_config
+from meshd.analysis.traffic.simulation import Callers, CallOutcome, Rule
 from meshd.analysis.traffic.values import LIST_SEPARATOR, Part, Place, token_claims
 from meshd.analysis.traffic.variants import PossibleRequest, plain_request
 from meshd.config.model.hosts import resolve
@@ -152,7 +153,7 @@ def compare(
     recorded = tuple(calls)
     changed = ChangedResources.between(before.documents, after.documents, before.mesh.root_namespace)
     concerned = calls_to_compare(recorded, changed, before, after)
-    callers = [(config, Callers.of(config)) for config in ((before, after) if concerned else ())]
+    sides = [Narrowing(config, Callers(config)) for config in (before, after)]
     findings = _Findings()
     total = math.inf if are_invented else sum(each.count for each in concerned)
     done = 0
@@ -160,7 +161,7 @@ def compare(
         if is_expired():
             findings.left_out += group
             continue
-        old, new = (narrow_config(config, known, frozenset(filter(None, hosts))) for config, known in callers)
+        old, new = (side.to(hosts, (each.kind for each in group)) for side in sides)
         judge = _Judge(VariantSearch(old, new, is_expired), changed, findings, total, are_invented)
         for each in group:
             progress(done := done + 1, len(concerned))

@@ -119,6 +119,10 @@ class _Rules:
             any(map(changes_requests, header_rules)),
         )
 
+    @cached_property
+    def path_conditions(self) -> Conditions:
+        return tuple((each in self.route_paths, Condition(PATH, (each,))) for each in self.paths)
+
 
 def _paths_of(choice: Choice) -> Iterator[StringMatch]:
     return (match for branch in choice for clause in branch.clauses for match in clause.paths)
@@ -173,11 +177,10 @@ class _Arrival:
 
     @cached_property
     def conditions(self) -> Conditions:
-        """The conditions of ``choices``, and those on the path."""
+        """The conditions of ``choices``."""
         branches = (branch for choice in self.choices for branch in choice)
         listed = ((each.result is not None, clause.conditions) for each in branches for clause in each.clauses)
-        paths = ((each in self.rules.route_paths, Condition(PATH, (each,))) for each in self.rules.paths)
-        return (*((is_route, each) for is_route, conditions in listed for each in conditions), *paths)
+        return tuple((is_route, each) for is_route, conditions in listed for each in conditions)
 
     @cached_property
     def checking_choices(self) -> tuple[Choice, ...]:
@@ -322,7 +325,7 @@ class VariantSearch:
         old, new = ([self._arrival(hop, request) for hop in each.hops if hop.snapshot] for each in (before, after))
         passed, needed = self._checks(self.before, old, request.values), self._checks(self.after, new, request.values)
         new_checks = tuple(each for each in needed if not any(map(each.follows_from, passed)))
-        old_conditions, new_conditions = (tuple(each.conditions for each in side) for side in (old, new))
+        old_conditions, new_conditions = (tuple(_conditions_of(kind, side)) for side in (old, new))
         return Variant(request, before, after, new_checks, old_conditions, new_conditions), old, new
 
     def _checks(
@@ -358,17 +361,29 @@ class VariantSearch:
         )
         return self._arrivals.setdefault(arrival, arrival)
 
-    def _caller_labels(self, kind: CallKind) -> list[Value]:
-        """The record has the identity of a caller, which workloads with different labels may share."""
+    @cached_property
+    def _source_labels(self) -> list[dict[str, str]]:
         services = (each.resource for side in (self.before, self.after) for each in side.config.mesh.virtual_services)
         rules: Iterable[Any] = (rule for each in services for rule in (*each.http, *each.tls, *each.tcp))
-        compared = [dict(match.sourceLabels) for rule in rules for match in rule.match if match.sourceLabels]
+        return [dict(match.sourceLabels) for rule in rules for match in rule.match if match.sourceLabels]
+
+    def _caller_labels(self, kind: CallKind) -> list[Value]:
+        """The record has the identity of a caller, which workloads with different labels may share."""
+        compared = self._source_labels
         if not compared or not kind.caller:
             return [None]
         by_matches: dict[object, Value] = {}
         for labels in self.before.callers.labels_of(kind.caller) or [{}, *compared]:
             by_matches.setdefault(tuple(each.items() <= labels.items() for each in compared), json.dumps(labels))
         return list(by_matches.values())
+
+
+def _conditions_of(kind: CallKind, arrivals: Iterable[_Arrival]) -> Iterator[Conditions]:
+    for each in arrivals:
+        yield each.conditions
+        # Otherwise the record has the path, so the routes of other paths do not matter.
+        if PLACEHOLDER in kind.path:
+            yield each.rules.path_conditions
 
 
 def _paths(kind: CallKind, arrivals: Sequence[_Arrival]) -> Iterator[str]:

@@ -9,37 +9,31 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Any, Final
-from zlib import crc32
+from typing import Any, Final, NamedTuple
 
 import attrs
 
-from meshd.analysis.explain.config import MeshConfiguration, account_of, address_of
+from meshd.analysis.explain.config import Account, MeshConfiguration, address_of
 from meshd.analysis.explain.decision import SERVED_VERDICTS, Decision, DestinationShare
 from meshd.analysis.explain.first_hop import DecidingProxy, infer_call_addresses, is_gateway
 from meshd.analysis.explain.hops import Explanation, Hop, decide_hop, explain, trace_hops
 from meshd.analysis.explain.hosts import resolve_call_address
 from meshd.analysis.explain.request import Call, ExplainRequest, RequestOptions
-from meshd.analysis.explain.routing import BriefSelector
 from meshd.analysis.traffic.values import Place
 from meshd.analysis.traffic.variants import PossibleRequest
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.kinds.security import AuthorizationPolicy
 from meshd.config.model.discovery.services import Service
-from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.hosts import MESH, covers, overlaps, resolve
+from meshd.config.model.hosts import MESH, covers, resolve
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.providers import authorizer_of
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.config.model.resource import NamedResource, selector_labels
-from meshd.config.model.routing.rules import destination_hosts, gateways_of
+from meshd.config.model.resource import NamedResource
+from meshd.config.model.routing.rules import gateways_of
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.protocol.messages.calls import CallKind
 from meshd.protocol.snapshot.matches import Direction
 from meshd.request.exchange import namespace_of
 
-UNKNOWN_ADDRESSES: Final = "240.240"
-"""The block of addresses for services whose addresses are unknown. Source: Istio assigns addresses of this block itself."""
 _RELEVANT_STEPS: Final = frozenset(
     {"authorization", "route", "filter", "provider", "tls", "tcp", "cluster", "virtual_host"}
 )
@@ -80,63 +74,67 @@ class CallOutcome:
     """The decisions of all proxies that the call may reach."""
 
 
-Account = tuple[str, str]
-"""A namespace, and a service account in it."""
-
-
 @attrs.frozen(eq=False)
 class Callers:
-    """The workloads of a configuration by their service accounts."""
+    """The workloads that resources describe, and the running proxies, by their identities."""
 
-    sidecars: Mapping[Account, ProxyAttributes]
-    gateways: frozenset[Account]
-    rewritten: frozenset[str]
-    """The services to which gateways send requests with another path."""
-    labels: Mapping[Account, list[Mapping[str, str]]]
+    config: MeshConfiguration
+    _by_account: dict[Account, _Account] = attrs.field(factory=dict, init=False)
 
-    @classmethod
-    def of(cls, config: MeshConfiguration) -> Callers:
-        """The workloads that resources describe, and the running proxies."""
-        sidecars: dict[Account, ProxyAttributes] = {}
-        all_labels: dict[Account, list[Mapping[str, str]]] = {}
-        gateways = {(each.namespace, each.service_account) for each in config.proxies if each.kind == "gateway"}
-        for workload in config.pods.everything:
-            account = (workload.namespace, account_of(workload))
-            if is_gateway(config, dict(workload.labels)):
-                gateways.add(account)
-            labels = tuple(workload.labels.items())
-            scope = ProxyAttributes("sidecar", *account, workload.name, labels, address_of(workload))
-            sidecars.setdefault(account, scope)
-            all_labels.setdefault(account, []).append(dict(labels))
-        for running in config.proxies:
-            sidecars.setdefault((running.namespace, running.service_account), running)
-            all_labels.setdefault((running.namespace, running.service_account), []).append(dict(running.labels))
-        return cls(sidecars, frozenset(gateways), _rewritten_by_gateways(config.mesh), all_labels)
+    @cached_property
+    def rewritten(self) -> frozenset[str]:
+        """The services to which gateways send requests with another path."""
+        return _rewritten_by_gateways(self.config.mesh)
 
     def labels_of(self, caller: str) -> list[Mapping[str, str]]:
         """The labels of each known workload with an identity."""
-        return self.labels.get((namespace_of(caller), caller.rpartition("/")[2]), [])
+        return [dict(each.labels) for each in self._account(_account_of_caller(caller)).proxies]
 
     def is_gateway(self, caller: str) -> bool:
         """Whether gateways use an identity."""
-        return (namespace_of(caller), caller.rpartition("/")[2]) in self.gateways
+        return self._account(_account_of_caller(caller)).is_gateway
 
     def name_of(self, caller: str) -> str:
         """The name of a workload with an identity."""
-        return self.sidecars[namespace_of(caller), caller.rpartition("/")[2]].name
+        return self._account(_account_of_caller(caller)).proxies[0].name
 
     def view(self, caller: str, trust_domain: str) -> DecidingProxy:
         """The sidecar of a caller, as calls leave it. ``caller``: its identity, "" for an unknown one."""
         account = (namespace_of(caller) or "default", caller.rpartition("/")[2] or "default")
-        known = self.sidecars.get(account) if account not in self.gateways else None
-        scope = known or ProxyAttributes("sidecar", *account)
+        known = self._account(account)
+        scope = known.proxies[0] if known.proxies and not known.is_gateway else ProxyAttributes("sidecar", *account)
         domain = caller.partition("/")[0] or trust_domain
         return DecidingProxy(Direction.OUTBOUND, attrs.evolve(scope, trust_domain=domain), "/".join(account))
+
+    @cached_property
+    def _running(self) -> Mapping[Account, list[ProxyAttributes]]:
+        return grouped(((each.namespace, each.service_account), each) for each in self.config.proxies)
+
+    def _account(self, account: Account) -> _Account:
+        if account not in self._by_account:
+            workloads, running = self.config.pods_by_account.get(account, ()), self._running.get(account, ())
+            written = [
+                ProxyAttributes("sidecar", *account, each.name, tuple(each.labels.items()), address_of(each))
+                for each in workloads
+            ]
+            is_selected = any(is_gateway(self.config, each.labels) for each in workloads)
+            is_running = any(each.kind == "gateway" for each in running)
+            self._by_account[account] = _Account((*written, *running), is_selected or is_running)
+        return self._by_account[account]
+
+
+class _Account(NamedTuple):
+    proxies: tuple[ProxyAttributes, ...]
+    is_gateway: bool
+
+
+def _account_of_caller(caller: str) -> Account:
+    return namespace_of(caller), caller.rpartition("/")[2]
 
 
 @attrs.frozen(eq=False)
 class CallConfiguration:
-    """The part of a configuration that concerns calls to some hosts. See ``narrow_config``."""
+    """The part of a configuration that concerns calls to some hosts. See ``narrowing.py``."""
 
     config: MeshConfiguration
     callers: Callers
@@ -275,7 +273,7 @@ class CallConfiguration:
         if ".svc." in host and host not in self.config.mesh.by_host:
             raise ConfigError(f"the configuration has no service {host}")
         services = [each for each in self.config.mesh.by_host.get(host, ()) if each.selector]
-        if services and not any(_service_labels(self.config, each) for each in services):
+        if services and not any(_has_workloads(self.config, each) for each in services):
             raise ConfigError(f"the configuration has no workload of {host}, so its policies are not known")
 
     def _called_host(self, kind: CallKind) -> str:
@@ -413,80 +411,5 @@ def _deciding_rules(decisions: Iterable[Decision]) -> Iterator[Rule]:
         yield from (rule for _, rule in sorted(considered, key=lambda each: not each[0]))
 
 
-def narrow_config(config: MeshConfiguration, callers: Callers, hosts: frozenset[str]) -> CallConfiguration:
-    """The part of a configuration that concerns calls to some hosts.
-
-    The snapshots of a proxy for all services of a large mesh need seconds.
-    """
-    mesh = config.mesh
-    rules = tuple(rule for rule in mesh.virtual_services if concerns_hosts(rule, hosts))
-    needed = hosts.union(*map(destination_hosts, rules), _deciding_hosts(mesh))
-    mesh = _with_services(attrs.evolve(mesh, virtual_services=rules), needed)
-    labels = _workload_labels(config, mesh.services)
-    mesh = attrs.evolve(
-        mesh, authorization_policies=tuple(each for each in mesh.authorization_policies if _may_apply(each, labels))
-    )
-    narrowed = config.with_mesh(mesh)
-    narrowed.select_route = BriefSelector()
-    return CallConfiguration(narrowed, callers)
-
-
-def _deciding_hosts(mesh: Mesh) -> Iterator[str]:
-    """The services that proxies ask about calls. Without them, a proxy would refuse these calls."""
-    for authorizer in filter(None, map(authorizer_of, mesh.config.extensionProviders)):
-        yield authorizer.service.rpartition("/")[2]
-    for each in mesh.extensions:
-        if each.kind == "RateLimit" and (service := each.resource.service) is not None:
-            yield resolve(service.host, each.namespace)
-
-
-def concerns_hosts(rule: NamedResource[VirtualService], hosts: frozenset[str]) -> bool:
-    """Whether a VirtualService may apply to calls to one of these hosts."""
-    return any(overlaps(resolve(host, rule.namespace), each) for host in rule.resource.hosts for each in hosts)
-
-
-def _with_services(mesh: Mesh, hosts: frozenset[str]) -> Mesh:
-    """The mesh with only the services of these hosts."""
-
-    def affected(host: str) -> bool:
-        return host in hosts or (host.startswith("*") and any(overlaps(host, each) for each in hosts))
-
-    by_host = {host: tuple(map(_with_address, services)) for host, services in mesh.by_host.items() if affected(host)}
-    return attrs.evolve(
-        mesh,
-        services=tuple(_with_address(each) for each in mesh.services if affected(each.host)),
-        by_host=by_host,
-        destination_rules=tuple(
-            rule
-            for rule in mesh.destination_rules
-            if any(overlaps(resolve(rule.resource.host, rule.namespace), each) for each in hosts)
-        ),
-    )
-
-
-def _with_address(service: Service) -> Service:
-    """A service with an address. Files do not contain the addresses that a cluster assigns, but TCP calls need one."""
-    if service.addresses or service.headless:
-        return service
-    high, low = divmod(crc32(service.host.encode()) & 0xFFFF, 256)
-    return attrs.evolve(service, addresses=(f"{UNKNOWN_ADDRESSES}.{high}.{low}",))
-
-
-def _workload_labels(config: MeshConfiguration, services: Iterable[Service]) -> tuple[Mapping[str, str], ...]:
-    """The labels of the workloads behind services, and of gateways."""
-    labels: list[Mapping[str, str]] = [dict(each.labels) for each in config.proxies if each.kind == "gateway"]
-    labels += [workload.labels for workload in config.pods.everything if is_gateway(config, dict(workload.labels))]
-    for service in services:
-        labels += _service_labels(config, service)
-    return tuple(labels)
-
-
-def _service_labels(config: MeshConfiguration, service: Service) -> list[Mapping[str, str]]:
-    """The labels of the workloads behind a service."""
-    registered = [each.labels for each in config.mesh.backends_at(service)]
-    return [*(each.labels for each in config.workloads_of(service)), *registered]
-
-
-def _may_apply(policy: NamedResource[AuthorizationPolicy], labels: tuple[Mapping[str, str], ...]) -> bool:
-    """Whether a policy may apply to one of these workloads."""
-    return not labels or any(selects(selector_labels(policy.resource).items(), each) for each in labels)
+def _has_workloads(config: MeshConfiguration, service: Service) -> bool:
+    return bool(config.mesh.backends_at(service) or config.workloads_of(service))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from copy import copy
 from itertools import chain
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -335,8 +336,12 @@ class MeshBuilder:
         self._pods: SortedMap[tuple[str, str, str], Document] | None = None
 
     def copy(self) -> MeshBuilder:
-        """A builder for another thread. Its meshes have the same objects for unchanged rules."""
-        return MeshBuilder(self._lists.copy())
+        """A builder for another thread. It continues with the last mesh, and shares its unchanged parts."""
+        other = copy(self)
+        other._lists, other._discovery, other._nginx = self._lists.copy(), self._discovery.copy(), None
+        other._definitions, other._in_force = self._definitions.copy(), self._in_force.copy()
+        other._tables, other._clusters = self._tables.copy(), self._clusters.copy()
+        return other
 
     def build(self, documents: Iterable[Document], *, jwks: str = "", home: str = "") -> Mesh:
         """The same as ``Mesh.of``."""

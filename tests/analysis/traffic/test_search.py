@@ -14,8 +14,9 @@ import pytest
 
 from meshd.analysis.explain import routing
 from meshd.analysis.traffic.comparison import Comparison, compare
+from meshd.analysis.traffic.narrowing import Narrowing
 from meshd.analysis.traffic.search import VariantSearch
-from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome, narrow_config
+from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome
 from meshd.analysis.traffic.values import TOKEN, Part, Place
 from meshd.analysis.traffic.variants import PossibleRequest
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
@@ -335,7 +336,7 @@ def summarized(pairs: Iterable[tuple[CallOutcome, CallOutcome]]) -> Outcomes:
 
 def assert_agrees_with_brute_force(old: str, new: str) -> None:
     configs = (configuration(SERVICES, text) for text in (old, new))
-    before, after = (narrow_config(each, Callers.of(each), frozenset([HOST])) for each in configs)
+    before, after = (Narrowing(each, Callers(each)).to([HOST], [GET]) for each in configs)
     search = VariantSearch(before, after)
     expected = outcomes_by_brute_force(search, old + new)
     change = f"{old}\n=====\n{new}"

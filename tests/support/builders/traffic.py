@@ -7,7 +7,8 @@ from collections.abc import Iterable
 import attrs
 
 from meshd.analysis.explain.config import MeshConfiguration
-from meshd.analysis.traffic.simulation import Callers, narrow_config
+from meshd.analysis.traffic.narrowing import Narrowing
+from meshd.analysis.traffic.simulation import Callers
 from meshd.analysis.traffic.variants import plain_request
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.support.builders.documents import documents
@@ -94,7 +95,7 @@ def recorded(*kinds: CallKind, count: int = 1000) -> list[RecordedCalls]:
 
 def allowed(config: MeshConfiguration, kinds: Iterable[CallKind]) -> set[CallKind]:
     """The kinds whose requests are served."""
-    found = narrow_config(config, Callers.of(config), frozenset(kind.service for kind in kinds))
+    found = Narrowing(config, Callers(config)).to((kind.service for kind in kinds), kinds)
     requests = {kind: plain_request(kind) for kind in kinds}
     return {kind for kind, request in requests.items() if found.outcome(kind, request).served}
 

@@ -13,15 +13,15 @@ import attrs
 
 from meshd.analysis.explain.config import Labels, MeshConfiguration
 from meshd.analysis.traffic.names import calls_text, short_service
+from meshd.analysis.traffic.narrowing import Narrowing
 from meshd.analysis.traffic.proposals.paths import SEGMENT, has_pattern, path_patterns, variable_segment_paths
 from meshd.analysis.traffic.proposals.services import hosts_sharing_workloads, target_ports
-from meshd.analysis.traffic.simulation import CallConfiguration, Callers, concerns_hosts, narrow_config
+from meshd.analysis.traffic.simulation import CallConfiguration, Callers
 from meshd.analysis.traffic.variants import PATH, PossibleRequest, plain_request
-from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import Action, AuthorizationPolicy
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.discovery.workloads import selects
-from meshd.config.model.hosts import resolve
+from meshd.config.model.hosts import NameIndex, resolve
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
@@ -204,17 +204,21 @@ class _Rewrites:
     """Finds the paths with which calls arrive. A record has the path that the caller sent."""
 
     config: MeshConfiguration
-    _callers: Callers = attrs.field(init=False)
-    _rules: tuple[NamedResource[VirtualService], ...] = attrs.field(init=False)
-    """The VirtualServices with rewrites. Most meshes have only few."""
-    _configs: dict[frozenset[str], CallConfiguration] = attrs.field(factory=dict, init=False)
+    _narrowing: Narrowing = attrs.field(init=False)
+    _rewritten: NameIndex[bool] = attrs.field(init=False)
+    """The hosts of the VirtualServices with rewrites. Most meshes have only few."""
+    _configs: dict[tuple[frozenset[str], str, str], CallConfiguration] = attrs.field(factory=dict, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._callers = Callers.of(self.config)
-        self._rules = tuple(
-            rule
+        # A policy that refuses the call now would hide its route.
+        config = self.config.with_mesh(attrs.evolve(self.config.mesh, authorization_policies=()))
+        config.complete = False
+        self._narrowing = Narrowing(config, Callers(self.config))
+        self._rewritten = NameIndex(
+            (resolve(host, rule.namespace), True)
             for rule in self.config.mesh.virtual_services
             if any(route.rewrite is not None for route in rule.resource.http)
+            for host in rule.resource.hosts
         )
 
     def arrived_path(self, kind: CallKind) -> str:
@@ -224,21 +228,19 @@ class _Rewrites:
             ConfigError: It is not known.
         """
         hosts = frozenset(filter(None, (kind.service, resolve(kind.host, namespace_of(kind.caller)))))
-        gateway = self._callers.is_gateway(kind.caller)
+        callers = self._narrowing.callers
         rewritten = (
-            kind.service in self._callers.rewritten
-            if gateway
-            else any(concerns_hosts(rule, hosts) for rule in self._rules)
+            kind.service in callers.rewritten
+            if callers.is_gateway(kind.caller)
+            else any(any(self._rewritten.overlapping(host)) for host in hosts)
         )
         if not (rewritten and kind.caller and kind.path):
             return kind.path
-        if hosts not in self._configs:
-            # A policy that refuses the call now would hide its route.
-            config = self.config.with_mesh(attrs.evolve(self.config.mesh, authorization_policies=()))
-            config.complete = False
-            self._configs[hosts] = narrow_config(config, self._callers, hosts)
+        key = (hosts, namespace_of(kind.caller), kind.gateway)
+        if key not in self._configs:
+            self._configs[key] = self._narrowing.to(hosts, [kind])
         marked = kind.path.replace(PLACEHOLDER, _SEGMENT_MARKER)
-        path = self._configs[hosts].arrived_path(kind, PossibleRequest({**plain_request(kind).values, PATH: marked}))
+        path = self._configs[key].arrived_path(kind, PossibleRequest({**plain_request(kind).values, PATH: marked}))
         return "/".join(PLACEHOLDER if _SEGMENT_MARKER in each else each for each in path.split("/"))
 
 

@@ -11,7 +11,8 @@ import attrs
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.traffic.changes import ChangedResources
 from meshd.analysis.traffic.comparison import Progress, calls_to_compare, group_by_host
-from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome, narrow_config
+from meshd.analysis.traffic.narrowing import Narrowing
+from meshd.analysis.traffic.simulation import CallConfiguration, Callers, CallOutcome
 from meshd.analysis.traffic.variants import plain_request
 from meshd.config.documents.source import read_entries
 from meshd.config.kinds.problems import Level
@@ -91,13 +92,14 @@ def check_proposal(
     before, after = config_pair(config, new, simulation.builder)
     changed = ChangedResources.between(before.documents, after.documents, config.mesh.root_namespace)
     affected = calls_to_compare(calls, changed, before, after)
-    callers = Callers.of(config)
+    callers = Callers(config)
+    narrowings = [Narrowing(side, callers) for side in (before, after)]
     result, done = CheckResult(), 0
     for hosts, group in group_by_host(affected):
         if simulation.is_expired():
             result.unchecked += group
             continue
-        sides = [narrow_config(side, callers, frozenset(filter(None, hosts))) for side in (before, after)]
+        sides = [side.to(hosts, (each.kind for each in group)) for side in narrowings]
         # Calls that differ only in their status have the same outcome.
         cache: dict[CallKind, _Outcomes | None] = {}
         for each in group:

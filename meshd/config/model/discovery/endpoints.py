@@ -160,11 +160,23 @@ class ServiceDiscovery:
         self._kinds: dict[str, dict[Key, Document]] = {kind: {} for kind in _SERVICE_KINDS}
         self._steps: _Steps | None = None
         self._has_networks = False
+        self._last: tuple[object, ServiceRegistry] | None = None
+        """The settings and the result of the last update."""
+
+    def copy(self) -> ServiceDiscovery:
+        """An independent copy. It has the same services until a change concerns them, and then discovers all again."""
+        other = ServiceDiscovery()
+        other._kinds = {kind: documents.copy() for kind, documents in self._kinds.items()}
+        other._last = self._last
+        return other
 
     def update(self, config: MeshConfig, home: str, changed: Mapping[Key, Document | None]) -> ServiceRegistry:
         """The services after a change of these documents; None stands for a removed one."""
         keys = [key for key in changed if key.kind in _SERVICE_KINDS]
-        versions = (each for key in keys for each in (self._kinds[key.kind].get(key), changed[key]) if each is not None)
+        versions = [each for key in keys for each in (self._kinds[key.kind].get(key), changed[key]) if each is not None]
+        options = (home, config.defaultServiceExportTo, config.ingressNginx is not None)
+        if self._last is not None and self._last[0] == options and not any(map(_affects_services, versions)):
+            return self._last[1]
         affects_settings = any(map(self._affects_settings, versions))
         for key in keys:
             document = changed[key]
@@ -173,17 +185,13 @@ class ServiceDiscovery:
             else:
                 self._kinds[key.kind].pop(key, None)
         steps = self._steps
-        if (
-            steps is None
-            or (steps.settings.home, steps.settings.export_to) != (home, config.defaultServiceExportTo)
-            or steps.settings.has_nginx != (config.ingressNginx is not None)
-            or affects_settings
-        ):
+        if steps is None or self._last is None or self._last[0] != options or affects_settings:
             settings = self._settings(config, home)
             if steps is None or steps.settings != settings:
                 steps = self._steps = _Steps(settings, self._kinds)
                 keys = [key for documents in self._kinds.values() for key in documents]
-        return steps.update(keys)
+        self._last = options, steps.update(keys)
+        return self._last[1]
 
     def _affects_settings(self, document: Document) -> bool:
         if document.kind != "Service":
