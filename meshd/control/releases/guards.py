@@ -33,7 +33,17 @@ from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.graph.routes import RouteReports
 from meshd.control.health.lines import first_details, report
 from meshd.control.releases.causes import CallGraph
-from meshd.control.releases.rises import ALL, Baseline, CallerView, Result, Rise, Scope, accounts_by_caller, summarize
+from meshd.control.releases.rises import (
+    ALL,
+    Baseline,
+    CallerView,
+    Result,
+    Rise,
+    Scope,
+    SuspectChange,
+    accounts_by_caller,
+    summarize,
+)
 from meshd.control.releases.routes import RouteBaseline, RouteView
 from meshd.control.releases.verdict import Verdict
 from meshd.control.state.files import UnreadableState, list_state, load_state
@@ -604,8 +614,8 @@ class ChangeGuards:
             each for each in self._suspects if now < (each.watch.started + HOUR if each.rises else each.watch.ends)
         ]
 
-    def suspect_changes(self) -> Iterator[tuple[Line, set[str]]]:
-        """Yield a line for each change after which more calls fail, with the services of those calls."""
+    def suspect_changes(self) -> Iterator[SuspectChange]:
+        """Yield each change after which more calls fail."""
         for suspect in self._suspects:
             change, previous = suspect.change, suspect.watch.previous
             author = change.by or first_names(change.files) or change.how
@@ -615,9 +625,11 @@ class ChangeGuards:
                 f"`meshd history {change.version}` shows the change; if this is not intended, return to the version"
                 f" before it with `meshd rollback {previous}`{'' if is_last else ', which also undoes later changes'}"
             )
-            services = {each.baseline.target for each in suspect.rises}
+            baselines, scope = [each.baseline for each in suspect.rises], suspect.watch.scope
+            failing = frozenset(each.target for each in baselines)
+            selected = frozenset(each.target for each in baselines if scope.selects(each.caller, each.service))
             for line in report(TRAFFIC, WARNING, text, (each.text for each in suspect.rises), hint):
-                yield line, services
+                yield SuspectChange(line, failing, selected)
 
     def check(self) -> Iterator[Line]:
         """Yield the lines about guards. Other control planes show only the warnings of the part ``CONTROL``."""

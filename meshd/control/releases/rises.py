@@ -39,6 +39,7 @@ from meshd.control.graph.builder import (
 from meshd.control.releases.verdict import Comparison, Sample, Verdict, compare_outcomes, describe_rise
 from meshd.grouping import grouped
 from meshd.protocol.messages.graph import LOST, SERVER
+from meshd.protocol.messages.health import Line
 from meshd.protocol.messages.operator import GraphNode
 from meshd.text import first_names
 
@@ -180,6 +181,17 @@ class Rise:
     @property
     def text(self) -> str:
         return f"{self.baseline.name}: {self.reason} before"
+
+
+@attrs.frozen
+class SuspectChange:
+    """A change since which more calls fail."""
+
+    line: Line
+    failing: frozenset[str]
+    """The services of these calls."""
+    selected: frozenset[str]
+    """Those of them to whose calls the change itself applies. The others only depend on a service that it affects."""
 
 
 def accounts_by_caller(accounts: Sequence[Account], nodes: Mapping[str, GraphNode]) -> dict[str, Accounts]:

@@ -155,7 +155,10 @@ class _Sum:
             yield self._row(key, transports)
             return
         lost_key = (LOST, *key[1:])
+        # Without this, a client that leaves during an injected delay looks like one whose server hangs.
+        delayed = {_DELAYED: unsent} if way == HELD else {}
         if unsent == self.requests:
+            self.reasons |= delayed
             yield self._row(lost_key, transports)
             return
         # Histograms do not show which requests were sent.
@@ -170,6 +173,7 @@ class _Sum:
         for reason, count in self.reasons.items():
             is_own_reply = reason in DENIALS or reason.startswith(PROXY_PREFIX)
             (lost if is_own_reply else sent).reasons[reason] = count
+        lost.reasons |= delayed
         yield sent._row(key, transports)
         yield lost._row(lost_key)
 

@@ -8,7 +8,7 @@ Long waits and early ends of TCP connections are normal in some protocols. They 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -80,11 +80,16 @@ class CauseSearch:
                 return begin
         return symptom.began
 
-    def find(self) -> Cause:
+    def find(self) -> Generator[None, None, Cause]:
+        """Return the cause. It yields after each called service, because a gateway can have a thousand."""
         subject, callers = self.symptom.subject, tuple[str, ...]()
         comparison, part = self._comparison_of(self.symptom), self.symptom.part
         while self._reaches_application(subject, comparison):
-            explanations = self._explanations(subject, comparison, (subject.service, *callers))
+            explanations: list[_Explanation] = []
+            for called in self.history.graph.called.get(subject.service, ()):
+                if called.service not in (subject.service, *callers):
+                    explanations += self._explanations(subject, comparison, called)
+                    yield
             best = max(explanations, key=_rank, default=None)
             if best is None:
                 break
@@ -124,20 +129,17 @@ class CauseSearch:
         served = self._compare(subject, SERVED, comparison.measure)
         return not main_reason(comparison, served).is_before_application
 
-    def _explanations(self, caller: Subject, above: Comparison, visited: Sequence[str]) -> Iterator[_Explanation]:
+    def _explanations(self, caller: Subject, above: Comparison, subject: Subject) -> Iterator[_Explanation]:
         if above.excess <= 0 and above.measure.kind is not Kind.SLOW:
             return
-        for subject in self.history.graph.called.get(caller.service, ()):
-            if subject.service in visited:
-                continue
-            sent = self._compare(subject, Part(View.CALLER, caller.service), measures.FAILED)
-            by_totals = (*self._by_count(caller, above, subject, sent), _by_time(caller, above, subject, sent))
-            yield from (each for each in by_totals if each is not None and not self._is_other_mix(caller, each))
-            has_enough_calls = sent.calls[REQUESTS] + sent.calls[builder.HANGING] >= MIN_EXPLAINED * above.excess
-            if above.measure.kind in (Kind.SLOW, Kind.HANGING) and has_enough_calls:
-                yield from self._by_routes(above, subject)
-            if self._was_down(subject):
-                yield from self._by_missing_calls(above, subject)
+        sent = self._compare(subject, Part(View.CALLER, caller.service), measures.FAILED)
+        by_totals = (*self._by_count(caller, above, subject, sent), _by_time(caller, above, subject, sent))
+        yield from (each for each in by_totals if each is not None and not self._is_other_mix(caller, each))
+        has_enough_calls = sent.calls[REQUESTS] + sent.calls[builder.HANGING] >= MIN_EXPLAINED * above.excess
+        if above.measure.kind in (Kind.SLOW, Kind.HANGING) and has_enough_calls:
+            yield from self._by_routes(above, subject)
+        if self._was_down(subject):
+            yield from self._by_missing_calls(above, subject)
 
     def _is_other_mix(self, caller: Subject, explanation: _Explanation) -> bool:
         subject, comparison = explanation.subject, explanation.comparison

@@ -35,6 +35,8 @@ class Entry:
     """Whether nearly all calls fail now, or no instance works."""
     change_hint: str = attrs.field(default="", kw_only=True)
     """What to do about a change just before it."""
+    reaches_application: bool = attrs.field(default=False, kw_only=True)
+    """Whether its calls fail in its application, so that a change of a service which it calls can be the cause."""
     state: str = WARNING
     """Its level while it continues."""
     has_faults: bool = False
@@ -83,6 +85,7 @@ def _entry_of(incident: Incident) -> Entry:
         incident.has_ended,
         incident.callers,
         change_hint=f"`meshd history {facts.change}` shows the change" if facts.change else "",
+        reaches_application=facts.reaches_application,
         is_outage=incident.is_outage,
         is_unconfirmed=ending in (Ending.STOPPED, Ending.NOT_RECOVERED),
     )

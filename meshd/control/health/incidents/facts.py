@@ -8,6 +8,7 @@ from typing import Final
 import attrs
 
 from meshd.control.graph.builder import (
+    DELAYED,
     MINUTE,
     OPEN,
     REQUESTS,
@@ -65,6 +66,8 @@ class Facts:
     hint: str = ""
     change: str = ""
     """The version of the last change of the configuration just before it."""
+    reaches_application: bool = False
+    """Whether the bad calls reach its application, so that the services which it calls can matter."""
 
 
 def describe_cause(breakdown: Breakdown, cause: Cause, callers: Sequence[str], failing: Subject | None) -> Facts:
@@ -92,7 +95,7 @@ def describe_cause(breakdown: Breakdown, cause: Cause, callers: Sequence[str], f
         "callers have noticed few of them" if is_hidden and not subject.is_tcp else "",
         "no request has ended in that time" if measures.STALLED.share(sent.calls).bad and not subject.is_tcp else "",
         "it had no running instance" if history.is_stopped(subject.service) else "",
-        *_silent_instances(breakdown, sent, parts.compare(SERVED)),
+        *(_silent_instances(breakdown, sent, parts.compare(SERVED)) if reason.may_be_silence else ()),
         *_latency(breakdown, shown),
         *_rises(breakdown),
         before_text(events),
@@ -106,6 +109,7 @@ def describe_cause(breakdown: Breakdown, cause: Cause, callers: Sequence[str], f
         tuple(filter(None, details)),
         "; ".join(_hints(parts, typical, reason, affected)),
         next((event.version for event in reversed(events) if event.kind == CHANGE), ""),
+        reaches_application=not (reason.is_before_application or history.is_stopped(subject.service)),
     )
 
 
@@ -219,7 +223,12 @@ def _silent_instances(breakdown: Breakdown, sent: Comparison, served: Comparison
     """An instance that hangs or has lost its network reports no bad calls, so only its silence shows."""
     if served.excess >= sent.excess / 2 or breakdown.subject.is_tcp:
         return
+    if sent.calls[DELAYED] >= sent.excess / 2:
+        # Fault injection has held the calls in the proxy of their caller.
+        return
     history, silent = breakdown.history, []
+    # An instance also gets no calls if a route sends them to another version.
+    failing = {part.key for part, each in breakdown.compare_each(View.SENT_TO).items() if each.excess >= MIN_EXCESS}
     # Timeouts are counted long after the instance has stopped.
     begin = max(breakdown.began + SLOT, breakdown.last_bad - MINUTE)
     for instance in _instances_of(breakdown):
@@ -227,7 +236,7 @@ def _silent_instances(breakdown: Breakdown, sent: Comparison, served: Comparison
         earlier = timeline.steady(breakdown.began - 2 * MINUTE, breakdown.began)
         expected = earlier.per_second(earlier[REQUESTS]) * (breakdown.last_bad - begin)
         has_stopped = expected >= MIN_MISSING_CALLS and not timeline.between(begin, breakdown.last_bad)[REQUESTS]
-        if has_stopped and not history.has_left(instance):
+        if has_stopped and failing & {"", instance.version} and not history.has_left(instance):
             silent.append(instance)
     if silent:
         yield f"no response was reported by {_name_instances(breakdown, silent)}"

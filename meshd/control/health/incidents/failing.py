@@ -8,6 +8,7 @@ import attrs
 
 from meshd.control.health.incidents.entries import Entry
 from meshd.control.health.requests import RecentRequests
+from meshd.control.releases.rises import SuspectChange
 from meshd.protocol.messages.health import ERROR, Line
 
 
@@ -20,7 +21,7 @@ def without_explained(targets: Sequence[RecentRequests], entries: Sequence[Entry
 def with_failures(entry: Entry, targets: Sequence[RecentRequests]) -> Entry:
     """Return an entry as an error if nearly all requests to one of its services fail now."""
     services = (entry.service, *entry.callers)
-    failing = [target for target in targets if target.state == ERROR and target.service in services]
+    failing = [target for target in targets if target.service in services and target.state == ERROR]
     if entry.has_ended or not failing:
         return entry
     nearest = min(failing, key=lambda target: services.index(target.service))
@@ -28,14 +29,29 @@ def with_failures(entry: Entry, targets: Sequence[RecentRequests]) -> Entry:
     return attrs.evolve(entry, state=ERROR, details=(*entry.details, detail))
 
 
-def join_changes(entries: Sequence[Entry], changes: Iterable[tuple[Line, set[str]]]) -> tuple[list[Entry], list[Line]]:
-    """Return the entries with the lines about changes that concern only their services, and the other lines."""
+def join_changes(entries: Iterable[Entry], changes: Iterable[SuspectChange]) -> tuple[list[Entry], list[Line]]:
+    """Return the entries with the lines about the changes that can have caused them, and the other lines.
+
+    A change has no line if it applies to none of the failing calls, and incidents with another cause explain them all.
+    """
     joined, others = list(entries), []
-    for line, services in changes:
+    for change in changes:
+        unexplained = set(change.failing)
         for index, entry in enumerate(joined):
-            if not entry.has_ended and services <= {entry.service, *entry.callers}:
-                joined[index] = attrs.evolve(entry, details=(*entry.details, line.text), change_hint=line.hint)
+            if entry.has_ended:
+                continue
+            services = {entry.service, *entry.callers}
+            if not _concerns(change, entry):
+                unexplained -= services - change.selected
+            elif change.failing <= services:
+                details = (*entry.details, change.line.text)
+                joined[index] = attrs.evolve(entry, details=details, change_hint=change.line.hint)
                 break
         else:
-            others.append(line)
+            others += [change.line] if unexplained else []
     return joined, others
+
+
+def _concerns(change: SuspectChange, entry: Entry) -> bool:
+    """Whether a change applies to the calls to an incident's service, or to those that its application sends."""
+    return entry.service in (change.failing if entry.reaches_application else change.selected)

@@ -65,6 +65,8 @@ class View(enum.Enum):
     SERVED = enum.auto()
     """All calls as the service's own sidecars saw them, so each retry counts."""
     CALLER = enum.auto()
+    SENT_TO = enum.auto()
+    """The calls that callers have sent to a version; "" if they do not know it."""
     INSTANCE = enum.auto()
     VERSION = enum.auto()
     ROUTE = enum.auto()
@@ -176,12 +178,14 @@ class CallGraph:
     called: Mapping[str, Sequence[Subject]]
     nodes: Mapping[str, GraphNode]
     """One workload of each service."""
+    sent: Mapping[Subject, Sequence[tuple[str, TrafficHistory]]]
+    """The calls that callers report, each with the version to which they were sent."""
 
     @classmethod
     def of(cls, edges: Iterable[ReportedGraphEdge], owners: Mapping[str, str]) -> CallGraph:
         """``owners``: the services of pods and containers by their IP addresses."""
         nodes: dict[str, GraphNode] = {}
-        accounts = []
+        accounts, to_versions = [], []
         for edge in edges:
             if edge.target in (NO_ROUTE, BLOCKED):
                 continue
@@ -190,6 +194,9 @@ class CallGraph:
             nodes.setdefault(caller, edge.source)
             nodes.setdefault(subject.service, target)
             accounts += [((subject, caller), account) for account in edge.accounts]
+            to_versions += [
+                (subject, (target.version, each.history)) for each in edge.accounts if each.key.way != SERVER
+            ]
         callers: dict[Subject, dict[str, list[TrafficHistory]]] = {}
         for (subject, caller), own in grouped(accounts).items():
             # The server speaks only for callers that report nothing.
@@ -201,7 +208,7 @@ class CallGraph:
             if subject.is_tcp and len(by_caller) > 1 and not any(history.has_good_calls for history in unknown):
                 by_caller.pop(UNKNOWN_CALLERS.id, None)
         called = grouped((caller, subject) for subject, by_caller in callers.items() for caller in by_caller)
-        return cls(callers, called, nodes)
+        return cls(callers, called, nodes, grouped(to_versions))
 
 
 def _with_owner(target: GraphNode, owners: Mapping[str, str]) -> GraphNode:
@@ -244,6 +251,7 @@ class History:
     """Returns whether the change of the configuration at a time can affect some hosts or workloads."""
     _long_polls: dict[str, frozenset[str]] = attrs.field(factory=dict, init=False)
     _timelines: dict[tuple[Subject, Part], Timeline] = attrs.field(factory=dict, init=False)
+    _by_sources: dict[tuple[TrafficHistory, ...], Timeline] = attrs.field(factory=dict, init=False)
     _sources: dict[tuple[Subject, View], Mapping[object, Sequence[TrafficHistory]]] = attrs.field(
         factory=dict, init=False
     )
@@ -301,10 +309,14 @@ class History:
     def timeline(self, subject: Subject, part: Part = ALL) -> Timeline:
         found = self._timelines.get((subject, part))
         if found is None:
-            bounds, periods = self._read(self._histories_of(subject, part))
-            if part.view in (View.ROUTE, View.ROUTES):
-                periods = [with_graph_buckets(counters) for counters in periods]
-            found = self._timelines[subject, part] = Timeline.of(bounds, periods)
+            # The only caller, instance or route of a service has the same calls as the whole service.
+            histories = tuple(self._histories_of(subject, part))
+            if histories not in self._by_sources:
+                bounds, periods = self._read(histories)
+                if part.view in (View.ROUTE, View.ROUTES):
+                    periods = [with_graph_buckets(counters) for counters in periods]
+                self._by_sources[histories] = Timeline.of(bounds, periods)
+            found = self._timelines[subject, part] = self._by_sources[histories]
         return found
 
     def _histories_of(self, subject: Subject, part: Part) -> Sequence[TrafficHistory]:
@@ -323,6 +335,8 @@ class History:
             for caller, histories in self.graph.callers.get(subject, {}).items():
                 key = caller if view is View.CALLER else None
                 yield from ((key, history) for history in histories)
+        elif view is View.SENT_TO:
+            yield from self.graph.sent.get(subject, ())
         elif view is View.ROUTE:
             if not subject.is_tcp:
                 by_success = grouped((pair[1].has_good_calls, pair) for pair in self.routes(subject.service).items())

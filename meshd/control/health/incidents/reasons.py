@@ -80,6 +80,11 @@ class Reason(NamedTuple):
         return self.word in NOT_SENT or self.word in DENIALS or self.word.startswith(PROXY_PREFIX)
 
     @property
+    def may_be_silence(self) -> bool:
+        """Whether the calls may have been sent to an instance that has not responded."""
+        return self.word in ("", "UF", "UC", "UR", "UT", "SI")
+
+    @property
     def text(self) -> str:
         word = self.word
         if self.is_response:

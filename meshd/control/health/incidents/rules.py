@@ -34,7 +34,7 @@ WARM_UP_TIME: Final = 60.0
 """Seconds for which an instance that has just started may be slow."""
 ENOUGH_USUAL_CALLS: Final = 50
 MAX_MINOR_SHARE: Final = 0.5
-MAX_INCIDENTS: Final = 500
+MAX_INCIDENTS: Final = 2000
 
 
 @attrs.frozen(eq=False)
@@ -82,30 +82,47 @@ class Assessment:
     traces: tuple[Trace, ...] = ()
     incidents: tuple[Incident, ...] = ()
 
+    @property
+    def services(self) -> set[str]:
+        """The services with a symptom."""
+        return {trace.symptom.subject.service for trace in self.traces}
 
-def assess(history: History, before: Assessment, services: Iterable[str]) -> Generator[None, None, Assessment]:
+
+def assess(
+    history: History, before: Assessment, services: Iterable[str], *, only_new: bool
+) -> Generator[None, None, Assessment]:
     """Return the incidents now. It yields after each step, so that other tasks can run.
 
     Args:
         history: The calls of the last hour.
         before: The last result.
         services: The services in which to search for new symptoms.
+        only_new: Whether the known symptoms and their incidents stay as they are, which saves most of the time.
     """
     episodes = _episodes_of(before.incidents, history.end)
-    symptoms, endings = yield from _follow(history, before.traces)
+    symptoms: _Symptoms = [(trace.symptom, trace) for trace in before.traces]
+    endings: dict[Subject, Ending] = {}
+    if not only_new:
+        symptoms, endings = yield from _follow(history, before.traces)
     symptoms = yield from _with_new(history, symptoms, services, before.incidents, episodes)
     by_subject = grouped((symptom.subject, symptom) for symptom, _ in symptoms)
     found = []
     for symptom, earlier in symptoms:
-        if traced := _trace(CauseSearch(history, symptom, by_subject, episodes), earlier):
+        if only_new and earlier is not None:
+            found.append(earlier)
+        elif traced := (yield from _trace(CauseSearch(history, symptom, by_subject, episodes), earlier)):
             found.append(traced)
         yield
     traces: list[Trace] = []
     current = []
     continuing = {incident.subject: incident for incident in before.incidents if not incident.has_ended}
     affected = {service for trace in found for service in trace.cause.callers}
+    unchanged = set(before.traces)
     for subject, own in grouped((trace.cause.subject, trace) for trace in found).items():
-        if all(is_settled(history, trace.symptom) for trace in own):
+        if subject in continuing and unchanged.issuperset(own):
+            traces += own
+            current.append(continuing[subject])
+        elif all(is_settled(history, trace.symptom) for trace in own):
             endings[subject] = Ending.NOT_RECOVERED
         elif subject in continuing or any(_starts_incident(history, trace, affected) for trace in own):
             traces += own
@@ -139,24 +156,25 @@ def _with_new(
     # The calls of a route stop when its whole service fails, which is another symptom of the same kind.
     active = [symptom for symptom, _ in symptoms if not is_idle(history, symptom)]
     kinds = grouped((symptom.subject, symptom.measure.kind) for symptom in active)
+    by_kind = {(symptom.subject, symptom.measure.kind): (symptom, trace) for symptom, trace in symptoms}
+    ended = grouped(
+        (service, each) for each in incidents if each.has_ended for service in (each.subject.service, *each.callers)
+    )
     for service in services:
-        for search in _searches(history, service, incidents, episodes):
+        for search in _searches(history, service, ended.get(service, ()), episodes):
             for symptom in search.find(kinds.get(search.subject, ())):
-                others = [pair for pair in symptoms if not _is_same_kind(pair[0], symptom)]
-                symptoms = [*others, (_with_relapse(symptom, incidents), None)]
+                key = symptom.subject, symptom.measure.kind
+                by_kind.pop(key, None)
+                by_kind[key] = _with_relapse(symptom, ended.get(service, ())), None
         yield
-    return symptoms
+    return list(by_kind.values())
 
 
-def _with_relapse(symptom: Symptom, incidents: Sequence[Incident]) -> Symptom:
+def _with_relapse(symptom: Symptom, ended: Sequence[Incident]) -> Symptom:
     """Count the time since an incident of the same kind as a pause, so that the next one does not end it again."""
-    alike = (each for each in incidents if (each.subject, each.kind) == (symptom.subject, symptom.measure.kind))
-    pause = min((symptom.began - each.last_bad for each in alike if each.has_ended), default=math.inf)
+    alike = (each for each in ended if (each.subject, each.kind) == (symptom.subject, symptom.measure.kind))
+    pause = min((symptom.began - each.last_bad for each in alike), default=math.inf)
     return attrs.evolve(symptom, longest_pause=max(symptom.longest_pause, pause)) if pause < MAX_QUIET_TIME else symptom
-
-
-def _is_same_kind(symptom: Symptom, other: Symptom) -> bool:
-    return (symptom.subject, symptom.measure.kind) == (other.subject, other.measure.kind)
 
 
 def _episodes_of(incidents: Iterable[Incident], now: float) -> Episodes:
@@ -169,26 +187,26 @@ def _episodes_of(incidents: Iterable[Incident], now: float) -> Episodes:
     )
 
 
-def _searches(history: History, service: str, incidents: Sequence[Incident], episodes: Episodes) -> Iterator[Search]:
+def _searches(history: History, service: str, ended: Sequence[Incident], episodes: Episodes) -> Iterator[Search]:
     if service.startswith((BLOCKED_PREFIX, NO_ROUTE_PREFIX)):
         # Such calls are a fault only if their caller gets worse.
         return
-    ends = (each.last_bad for each in incidents if each.has_ended and service in (each.subject.service, *each.callers))
-    earliest = max(ends, default=0.0)
+    earliest = max((incident.last_bad for incident in ended), default=0.0)
     for subject in (Subject(service), Subject(service, is_tcp=True)):
         if subject in history.graph.callers:
             yield Search(history, subject, episodes.get(service, ()), earliest)
 
 
-def _trace(search: CauseSearch, earlier: Trace | None) -> Trace | None:
+def _trace(search: CauseSearch, earlier: Trace | None) -> Generator[None, None, Trace | None]:
     """Return a symptom with its present cause; None if it is no incident."""
     history, symptom = search.history, search.symptom
     if earlier is None:
-        cause = search.find()
+        cause = yield from search.find()
         return None if _is_warming_up(history, cause, symptom) else Trace(symptom, cause, symptom.began)
     if symptom.last_bad == earlier.symptom.last_bad or not _has_usual_calls(search):
         return attrs.evolve(earlier, symptom=symptom)
-    cause, since = search.find(), earlier.since
+    cause = yield from search.find()
+    since = earlier.since
     is_other_cause = (cause.subject, cause.measure.kind) != (earlier.cause.subject, earlier.cause.measure.kind)
     if is_other_cause and symptom.last_bad - symptom.began > MINUTE:
         # Within the first minute, the reports about the true cause were only late.
@@ -304,12 +322,17 @@ def _hidden(
     """Return the incidents whose bad calls now have a later cause. They cannot have shown a recovery."""
     explained = {incident.subject for incident in current}
     candidates = (each for each in before if each.subject not in explained and each.subject.service in affected)
-    return [each for each in candidates if not _was_only_affected(history, each, current)]
+    by_caller = _by_caller(current)
+    return [each for each in candidates if not _was_only_affected(history, each, by_caller)]
 
 
-def _was_only_affected(history: History, incident: Incident, current: Sequence[Incident]) -> bool:
+def _by_caller(incidents: Iterable[Incident]) -> Mapping[str, Sequence[Incident]]:
+    return grouped((caller, incident) for incident in incidents for caller in incident.callers)
+
+
+def _was_only_affected(history: History, incident: Incident, by_caller: Mapping[str, Sequence[Incident]]) -> bool:
     """A latency that grows slowly passes the limit at the callers first."""
-    deeper = (other for other in current if incident.subject.service in other.callers)
+    deeper = by_caller.get(incident.subject.service, ())
     is_slow = incident.kind is Kind.SLOW
     return any(
         other.began <= incident.began + history.span or (is_slow and other.kind is Kind.SLOW) for other in deeper
@@ -321,10 +344,11 @@ def _ended(
 ) -> list[Incident]:
     """Return the earlier incidents that stay visible, the latest first."""
     continuing = {incident.subject for incident in current}
+    by_caller = _by_caller(current)
     ended = []
     for incident in before:
         if not incident.has_ended:
-            if incident.subject in continuing or _was_only_affected(history, incident, current):
+            if incident.subject in continuing or _was_only_affected(history, incident, by_caller):
                 continue
             ending = endings.get(incident.subject, Ending.RECOVERED)
             # It stays visible for an hour from this moment.

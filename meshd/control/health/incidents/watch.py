@@ -17,11 +17,13 @@ from meshd.control.health.incidents.downtime_entries import join_downtimes
 from meshd.control.health.incidents.entries import Entry, incident_entries
 from meshd.control.health.incidents.history import CallGraph, History, owners_of, service_of
 from meshd.control.health.incidents.platforms import PlatformWatch
-from meshd.control.health.incidents.rules import Assessment, assess
+from meshd.control.health.incidents.rules import Assessment, Incident, assess
 from meshd.control.health.incidents.screening import Screening
 
 MAX_SEARCHES: Final = 20
-"""The services that one round searches. Those that have waited longest come first."""
+"""The services that a round searches first. Those that have waited longest are chosen."""
+MAX_SWEEPS: Final = 4
+"""The rounds in a row that search all services without a symptom, because many have got worse together."""
 PAUSE_FACTOR: Final = 20.0
 """A round is followed by a pause this many times as long, so a large outage takes little CPU time."""
 MAX_PAUSE: Final = 20.0
@@ -47,9 +49,12 @@ class IncidentWatch:
     _scopes: ChangeScopes = attrs.field(factory=ChangeScopes, kw_only=True)
     _screening: Screening = attrs.field(factory=Screening, init=False)
     _assessment: Assessment = attrs.field(factory=Assessment, init=False)
+    _shown: Sequence[Incident] = attrs.field(default=(), init=False)
+    """Its incidents, except while many services still wait for their search."""
     _graph: CallGraph = attrs.field(factory=lambda: CallGraph.of((), {}), init=False)
     _generation: int = attrs.field(default=0, init=False)
     _searched_at: dict[str, float] = attrs.field(factory=dict, init=False)
+    _sweeps_left: int = attrs.field(default=0, init=False)
     _reported: trio.Event = attrs.field(factory=trio.Event, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -58,7 +63,7 @@ class IncidentWatch:
     def entries(self) -> Sequence[Entry]:
         """Return the incidents that continue, and then those that have ended within the last hour."""
         self.platforms.update()
-        entries = incident_entries(self._assessment.incidents, self._wall_clock())
+        entries = incident_entries(self._shown, self._wall_clock())
         return join_downtimes(entries, self.platforms.downtimes, self.platforms.states)
 
     def _read(self, report: Report) -> None:
@@ -69,7 +74,7 @@ class IncidentWatch:
     async def run(self) -> None:
         """Assess the mesh whenever a slot is complete, until cancelled. A mesh without bad calls costs nothing."""
         # After a bug has ended this job, its last result must not stay for ever.
-        self._assessment, pause = Assessment(), 0.0
+        self._assessment, self._shown, pause = Assessment(), (), 0.0
         while True:
             if not (self._assessment.traces or self._worse_services()):
                 self._reported = trio.Event()
@@ -78,23 +83,43 @@ class IncidentWatch:
             await trio.sleep(max(until_next_slot, pause))
             began = trio.current_time()
             await self.update()
-            pause = min(PAUSE_FACTOR * (trio.current_time() - began), MAX_PAUSE)
+            pause = 0.0 if self._sweeps_left else min(PAUSE_FACTOR * (trio.current_time() - began), MAX_PAUSE)
 
     async def update(self) -> None:
-        """Assess the mesh once."""
+        """Assess the mesh once. If that finds new symptoms, all services that have got worse are searched."""
         worse = self._worse_services()
         self._searched_at = {service: self._searched_at.get(service, 0.0) for service in worse}
         if not (worse or self._assessment.traces):
+            self._sweeps_left, self._shown = 0, self._assessment.incidents
             return
-        services = sorted(worse, key=self._searched_at.__getitem__)[:MAX_SEARCHES]
-        self._searched_at |= dict.fromkeys(services, self._wall_clock())
-        steps = assess(self._history(), self._assessment, services)
+        history, assessment = self._history(), self._assessment
+        if not self._sweeps_left:
+            first = sorted(worse, key=self._searched_at.__getitem__)[:MAX_SEARCHES]
+            assessment = await self._assess(history, assessment, first, only_new=False)
+            if len(first) < len(worse) and assessment.services - self._assessment.services:
+                self._sweeps_left = MAX_SWEEPS
+        if self._sweeps_left:
+            known = assessment.services
+            others = [service for service in worse if service not in known]
+            assessment = await self._assess(history, assessment, others, only_new=True)
+            has_spread = bool(assessment.services - self._assessment.services)
+            self._sweeps_left = self._sweeps_left - 1 if has_spread else 0
+        self._assessment = assessment
+        # The next sweep can take longer than a notification waits for further incidents.
+        if not self._sweeps_left or len(set(worse) - assessment.services) <= MAX_SEARCHES:
+            self._shown = assessment.incidents
+
+    async def _assess(
+        self, history: History, before: Assessment, services: Sequence[str], *, only_new: bool
+    ) -> Assessment:
+        self._searched_at |= dict.fromkeys(services, history.now)
+        steps = assess(history, before, services, only_new=only_new)
         while True:
             try:
                 next(steps)
             except StopIteration as stop:
-                self._assessment = stop.value
-                return
+                assessment: Assessment = stop.value
+                return assessment
             await trio.lowlevel.checkpoint()
 
     def _worse_services(self) -> list[str]:

@@ -40,7 +40,7 @@ _REPLACEMENTS: Final = str.maketrans(
 
 def outbox_message(outbox: Outbox, continuing: Sequence[str]) -> bytes:
     """Return the message with all waiting notices. ``continuing``: the services whose incidents have not ended."""
-    if len(outbox.notices) <= MAX_FULL_NOTICES and not outbox.dropped:
+    if len(outbox.notices) <= MAX_FULL_NOTICES and not outbox.dropped and all(each.text for each in outbox.notices):
         sections = [_section(_heading(notice.kind), notice.text) for notice in outbox.notices]
         return _encode("\n".join(sections))
     lines = list(_summary_lines(outbox.notices))
@@ -66,7 +66,7 @@ def _summary_lines(notices: Sequence[Notice]) -> Iterator[str]:
 
 def _continuing_lines(notices: Sequence[Notice], continuing: Sequence[str]) -> list[str]:
     """Return the first lines of the latest incidents that are still open."""
-    texts = {notice.name: notice.text for notice in notices if notice.kind in (BEGAN, WORSENED)}
+    texts = {notice.name: notice.text for notice in notices if notice.kind in (BEGAN, WORSENED) and notice.text}
     lines = [text.partition("\n")[0][:MAX_LINE_LENGTH] for name, text in texts.items() if name in continuing]
     return [f"  {line}" for line in lines[-MAX_FULL_NOTICES:]]
 

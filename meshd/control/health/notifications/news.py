@@ -24,6 +24,7 @@ from meshd.control.health.notifications.state import (
     NotificationState,
     Outbox,
 )
+from meshd.grouping import grouped
 from meshd.protocol.messages.rollouts import BY_OPERATOR, FAILED, RolloutRow, version_name
 from meshd.text import first_names
 from meshd.units import HOURS, SECONDS
@@ -76,10 +77,11 @@ def with_incidents(
             if caller is not None and service not in continuing and _may_be_withdrawn(caller, now):
                 announced[entry.service], outbox = _merge(announced[entry.service], caller, outbox)
                 announced[service] = attrs.evolve(_ended(caller, now), was_withdrawn=True)
+    by_service = grouped((entry.service, entry) for entry in entries)
     for incident in tuple(announced.values()):
         if incident.has_ended or incident.service in continuing:
             continue
-        if text := _end_text(incident, entries, now, watching_since):
+        if text := _end_text(incident, by_service.get(incident.service, ()), now, watching_since):
             announced[incident.service] = _ended(incident, now)
             outbox = add_notices(outbox, [_end_notice(incident, text, now)])
     return attrs.evolve(state, incidents=_retained(announced.values(), now), outbox=outbox)
@@ -130,14 +132,14 @@ def _start_text(entry: Entry) -> str:
     return "\n".join((entry.text, *(f"  {line}" for line in lines if line)))
 
 
-def _end_text(incident: AnnouncedIncident, entries: Sequence[Entry], now: float, watching_since: float) -> str:
+def _end_text(incident: AnnouncedIncident, own: Sequence[Entry], now: float, watching_since: float) -> str:
     """Return how an incident without a continuing entry has ended; "" if that is not known yet."""
     has_missed_start = watching_since > incident.announced_at
     if has_missed_start and now - incident.seen_at < CONFIRM_INTERVAL + MAX_LAG:
         # A control plane that knows the calls before the incident may still see it.
         return ""
-    for entry in entries:
-        if entry.service == incident.service and entry.last_bad > incident.old_until:
+    for entry in own:
+        if entry.last_bad > incident.old_until:
             first = f"\n  it was first reported at {clock_text(incident.announced_at)} UTC"
             return entry.text + first if has_missed_start else entry.text
     if now - max(incident.seen_at, watching_since) < UNSEEN_TIMEOUT:

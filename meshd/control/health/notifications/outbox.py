@@ -10,8 +10,9 @@ import attrs
 from meshd.control.health.notifications.state import BEGAN, AnnouncedIncident, Notice, Outbox
 from meshd.units import SECONDS
 
-MAX_NOTICES: Final = 100
-"""The file of the shared state may have 512 KiB."""
+MAX_NOTICES: Final = 2000
+MAX_TEXTS: Final = 50
+"""Of earlier notices, a summary needs only the kind and the name. The file of the shared state may have 512 KiB."""
 QUIET_TIME: Final = 6 * SECONDS
 """Notices wait for more until none has come for this time. A large outage is found in rounds of five seconds."""
 MAX_DELAY: Final = 30 * SECONDS
@@ -26,10 +27,17 @@ MAX_PAUSE: Final = 600 * SECONDS
 
 def add_notices(outbox: Outbox, notices: Sequence[Notice]) -> Outbox:
     """Return the outbox with more notices. The oldest ones make room."""
-    waiting = (*outbox.notices, *notices)
+    if not notices:
+        return outbox
+    waiting = [*outbox.notices, *notices]
+    for index in range(max(0, len(outbox.notices) - MAX_TEXTS), len(waiting) - MAX_TEXTS):
+        waiting[index] = attrs.evolve(waiting[index], text="")
     excess = max(0, len(waiting) - MAX_NOTICES)
     return attrs.evolve(
-        outbox, notices=waiting[excess:], first_number=outbox.first_number + excess, dropped=outbox.dropped + excess
+        outbox,
+        notices=tuple(waiting[excess:]),
+        first_number=outbox.first_number + excess,
+        dropped=outbox.dropped + excess,
     )
 
 

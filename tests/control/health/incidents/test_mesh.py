@@ -1,6 +1,7 @@
 """The reports of real proxies reach the verdict, the graph and ``describe``."""
 
 import json
+from functools import partial
 
 import pytest
 import trio
@@ -8,6 +9,9 @@ import trio
 from meshd.control.api.operator.roles import ANONYMOUS
 from meshd.testing import Mesh, respond
 from tests.support.builders.resources import resource
+from tests.support.mesh.shop import open_shop
+
+__all__ = ["open_shop"]
 
 pytestmark = pytest.mark.slow
 STOCK = "stock.default.svc.cluster.local"
@@ -100,6 +104,81 @@ async def test_each_instance_has_its_own_figures(mesh: Mesh):
     for workload in ((name, ""), (f"{name}.account", f"{host}:8080"), ("pod-7f9c", host)):
         assert activity.rows_of_workloads("default", [workload]) == rows[1:]
         assert not activity.rows_of_workloads("other", [workload])
+
+
+def route(name, rule):
+    return resource("VirtualService", name, f"{{hosts: [{name}], http: [{{{rule}}}]}}")
+
+
+TO_STOCK = "route: [{destination: {host: stock}}]"
+ABORT = "fault: {abort: {httpStatus: 503, percentage: {value: 100}}}"
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        f"{ABORT}, {TO_STOCK}",
+        f"fault: {{delay: {{fixedDelay: 5s, percentage: {{value: 100}}}}}}, {TO_STOCK}",
+        "route: [{destination: {host: stock, subset: empty}}]",
+        "route: [{destination: {host: stock, subset: v2}}]",
+    ],
+    ids=["abort", "delay", "empty subset", "other version"],
+)
+async def test_an_instance_that_gets_no_request_is_not_named(mesh: Mesh, open_shop, rule):
+    shop = await open_shop(mesh)
+    stock = await mesh.service("stock", v1=200, v2=200)
+    await mesh.service("web")
+    subsets = ", ".join(f"{{name: {name}, labels: {{version: {name}}}}}" for name in ("v1", "v2", "empty"))
+    await shop.apply(resource("DestinationRule", "stock", f"{{host: stock, subsets: [{subsets}]}}"), force=True)
+    await send(mesh, 40)
+    if "v2" in rule:
+        await stock.workloads[1].sidecar.kill()
+    assert "version" in await shop.apply(route("stock", rule), force=True)
+    async with trio.open_nursery() as nursery:
+        for _ in range(45 * 3):
+            nursery.start_soon(partial(call_briefly, mesh))
+            await mesh.sleep(1 / 3)
+    (line,) = await incidents(mesh)
+    assert "(v1, " not in json.dumps(line)
+    assert "meshd rollback" in line["mend"]
+
+
+async def call_briefly(mesh):
+    with trio.move_on_after(2):
+        await mesh.call("web", "GET http://stock/items")
+
+
+@pytest.mark.parametrize("stopped", ["app", "sidecar"])
+@pytest.mark.parametrize("changed", ["db", "blog"])
+async def test_a_change_of_another_service_is_not_blamed_for_a_stopped_one(mesh: Mesh, open_shop, changed, stopped):
+    shop = await open_shop(mesh)
+    stock = await mesh.service("stock")
+    for name in ("web", "db", "blog"):
+        await mesh.service(name)
+    for _ in range(40):
+        await mesh.call("stock", "GET http://db/")
+        await mesh.call("web", "GET http://blog/")
+        await send(mesh, 1)
+    await shop.apply(route(changed, f"timeout: 9s, route: [{{destination: {{host: {changed}}}}}]"))
+    await mesh.sleep(1)
+    await getattr(stock.workloads[0], stopped).stop()
+    await send(mesh, 40)
+    assert [line["service"] for line in await incidents(mesh)] == [STOCK]
+    assert "meshd rollback" not in json.dumps(await verdict(mesh))
+
+
+async def test_a_change_of_a_called_service_can_be_the_cause_of_the_errors_of_an_application(mesh: Mesh, open_shop):
+    shop = await open_shop(mesh)
+    await mesh.service("stock", [200] * 120 + [500] * 1000)
+    for name in ("web", "db"):
+        await mesh.service(name)
+    for _ in range(40):
+        await mesh.call("stock", "GET http://db/")
+        await send(mesh, 1)
+    await shop.apply(route("db", "directResponse: {status: 200}"))
+    await send(mesh, 40)
+    (line,) = await incidents(mesh)
+    assert "meshd rollback" in line["mend"]
 
 
 async def test_a_site_that_loses_its_route(mesh: Mesh):

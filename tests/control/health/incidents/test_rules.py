@@ -6,6 +6,7 @@ from itertools import groupby
 import attrs
 import pytest
 
+from meshd.control.health.incidents.watch import MAX_SEARCHES
 from meshd.control.releases.rises import Scope
 from meshd.control.store.changes import Change
 from tests.control.health.incidents.simulation import PAGE, START, Shop, host_of, live_healthy
@@ -422,6 +423,21 @@ async def test_names_the_client_behind_a_rise():
     await shop.run(50)
     assert shop.places() == ["stock"]
     assert "/s, most of them from batch" in shop.text()
+
+
+async def test_many_services_that_fail_together_appear_together():
+    shop, names = Shop(rate=0), [f"s{number}" for number in range(3 * MAX_SEARCHES)]
+    for name in names:
+        shop.add(name, started=START - 86400)
+        shop.clients["batch", name, lambda: "/"] = 2
+    await shop.run(20)
+    shop.faults |= {name: [always(500)] for name in names}
+    counts = []
+    for _ in range(7):
+        await shop.run(5)
+        counts.append(len(shop.watch.entries()))
+    assert min(filter(None, counts)) >= len(names) - MAX_SEARCHES
+    assert counts[-1] == len(names)
 
 
 async def test_two_incidents_have_two_entries():

@@ -54,15 +54,23 @@ def test_a_summary_describes_the_incidents_that_continue():
     assert text_of(notices, ["c"]).endswith("Incidents that continue: 1; see 'meshd check'\n  c: it fails\n```")
 
 
+def test_a_summary_counts_each_kind_of_a_large_outage():
+    notices = [Notice(kind, f"s{number}", "x" * 1000, 0) for kind in (BEGAN, ENDED) for number in range(700)]
+    text = text_of(notices)
+    assert "Incident began (700): s0, " in text
+    assert "Incident ended (700): s0, " in text
+    assert sum(len(notice.text) for notice in add_notices(Outbox(), notices).notices) < 100_000
+
+
 def test_a_summary_counts_what_it_does_not_name():
     text = text_of([Notice(BEGAN, f"s{number}", "", 0) for number in range(MAX_NOTICES + 5)])
-    assert text.startswith("meshd: Summary of 105 events\n```\nIncident began (100): s5, s6, ")
-    assert text.endswith("86 more\nNot listed: 5 earlier events\nIncidents that continue: 7; see 'meshd check'\n```")
+    assert text.startswith("meshd: Summary of 2005 events\n```\nIncident began (2000): s5, s6, ")
+    assert text.endswith("1986 more\nNot listed: 5 earlier events\nIncidents that continue: 7; see 'meshd check'\n```")
 
 
-@pytest.mark.parametrize(("before", "during", "dropped"), [(2, 1, 0), (105, 10, 0), (2, 105, 5)])
+@pytest.mark.parametrize(("before", "during", "dropped"), [(2, 1, 0), (2005, 10, 0), (2, 2005, 5)])
 def test_events_during_a_post_are_in_the_next_message(before, during, dropped):
     posted = add_notices(Outbox(), [Notice(BEGAN, "a", "", 0)] * before)
     later = [Notice(ENDED, "a", "", 1)] * during
     outbox = after_success(add_notices(posted, later), posted, 2)
-    assert (list(outbox.notices), outbox.dropped) == (later[dropped:], dropped)
+    assert ([notice.kind for notice in outbox.notices], outbox.dropped) == ([ENDED] * (during - dropped), dropped)
