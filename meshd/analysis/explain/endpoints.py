@@ -20,6 +20,7 @@ from meshd.grouping import grouped
 from meshd.net.address import Address
 from meshd.net.http.headers import RequestHead
 from meshd.protocol.snapshot.cluster import (
+    OVERPROVISIONING,
     Balancing,
     Cluster,
     Discovery,
@@ -35,9 +36,7 @@ from meshd.protocol.snapshot.root import Snapshot
 from meshd.proxy.addresses import parse_authority_address
 from meshd.proxy.dns.records import unreachable_port_reason
 from meshd.proxy.reasons import blocked_host_reason, closed_connection_reason, missing_destination_reason
-from meshd.proxy.upstream.discovery import unknown_endpoint_reason, workload_name
-from meshd.proxy.upstream.hosts import no_endpoints_reason
-from meshd.proxy.upstream.weights import OVERPROVISIONING
+from meshd.proxy.upstream.names import no_endpoints_reason, unknown_endpoint_reason, workload_name
 from meshd.request.exchange import ConnectionInfo
 from meshd.text import format_count
 

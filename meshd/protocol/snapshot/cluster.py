@@ -13,6 +13,9 @@ from typing import Final
 
 import attrs
 
+OVERPROVISIONING: Final = 140
+"""The load that a host can take, in percent of its share (Envoy's default)."""
+
 
 class Discovery(StrEnum):
     """The source of a cluster's endpoints."""

@@ -45,6 +45,7 @@ from meshd.proxy.upstream.balancer import RequestSource
 from meshd.proxy.upstream.cluster import Upstream
 from meshd.proxy.upstream.endpoint import Host, HostKey, StreamHandle, Waiter
 from meshd.proxy.upstream.hosts import NO_HOST
+from meshd.proxy.upstream.names import unknown_endpoint_reason, workload_name
 from meshd.proxy.upstream.pool import Connector
 from meshd.request.exchange import ConnectionInfo
 
@@ -322,17 +323,3 @@ class HeadlessUpstream(Upstream):
         if host is None and name:
             raise no_healthy_upstream_error(unknown_endpoint_reason(self.cluster, name))
         return host
-
-
-def workload_name(cluster: Cluster, authority: bytes) -> str:
-    """The name ``db-0`` in ``db-0.db`` and its longer forms. "" when a request names the service itself or another host."""
-    called = host_of(authority).decode("ascii", "replace").rstrip(".")
-    # Each name of a service is the beginning of its full name.
-    service = f"{cluster.service.lower()}."
-    name, _, domain = called.partition(".")
-    return name if domain and service.startswith(f"{domain}.") and not service.startswith(f"{called}.") else ""
-
-
-def unknown_endpoint_reason(cluster: Cluster, name: str) -> str:
-    """Why the workload that a client named does not exist."""
-    return f"no endpoint of {cluster.service} is called {name}"

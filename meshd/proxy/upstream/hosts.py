@@ -19,6 +19,7 @@ from meshd.errors import no_healthy_upstream_error
 from meshd.protocol.snapshot.cluster import Balancing, Cluster, Endpoint
 from meshd.proxy.upstream.balancer import Balancer, RequestSource, balancer_for
 from meshd.proxy.upstream.endpoint import Host, HostKey
+from meshd.proxy.upstream.names import no_endpoints_reason
 
 if TYPE_CHECKING:
     from meshd.proxy.upstream.hashing import ConsistentHashBalancer
@@ -26,19 +27,6 @@ if TYPE_CHECKING:
 
 
 NO_HOST: Final[Sequence[Host]] = ()
-
-
-def no_endpoints_reason(cluster: Cluster) -> str:
-    """Why a cluster has no endpoint, as far as the configuration shows."""
-    if not cluster.service:
-        return cluster.health_problem or f"{cluster.name} has no endpoint"
-    if cluster.health_problem:
-        return f"{cluster.service} has no healthy endpoint: {cluster.health_problem}"
-    if cluster.external and not cluster.subset:
-        return f"{cluster.service} has no endpoints: add `endpoints` to its ServiceEntry"
-    if cluster.subset:
-        return f"no endpoint of {cluster.service} has the labels of subset {cluster.subset}"
-    return f"{cluster.service} has no endpoints: none of its workloads is running and healthy (`meshd proxy-status` shows the reasons)"
 
 
 def _active_requests(host: Host) -> int:

@@ -20,19 +20,16 @@ from __future__ import annotations
 import heapq
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Generic, TypeVar
 
 import attrs
 
-from meshd.protocol.snapshot.cluster import BackendUtilization, Cluster, Warmup, Zones
+from meshd.protocol.snapshot.cluster import OVERPROVISIONING, BackendUtilization, Cluster, Warmup, Zones
 from meshd.protocol.snapshot.zones import TOTAL_SHARES, zone_shares
 from meshd.proxy.upstream.balancer import Balancer, Candidate, EarliestDeadline, RequestSource
 from meshd.proxy.upstream.endpoint import Host
 from meshd.proxy.upstream.utilization import ReportedLoad
 from meshd.units import MILLISECONDS
-
-OVERPROVISIONING: Final = 140
-"""The load that a host can take, in percent of its share (Envoy's default)."""
 
 
 def priority_health_percent(healthy: int, present: int) -> int:

@@ -111,6 +111,23 @@ def test_what_is_no_json(data: bytes) -> None:
         decode_json(data, Keys)
 
 
+def test_a_row_has_a_type_for_each_item() -> None:
+    assert read([["a", 1]], tuple[tuple[str, float], ...]) == (("a", 1.0),)
+    for wrong, message in ((["a"], "expected a list of 2 items"), (["a", "b"], r"\[1\]: expected a number")):
+        with pytest.raises(ConfigError, match=message):
+            read(wrong, tuple[str, float])
+
+
+def test_a_value_that_its_class_rejects() -> None:
+    @attrs.frozen
+    class Port:
+        number: int = attrs.field(validator=attrs.validators.gt(0))
+
+    with pytest.raises(ConfigError, match="must be > 0") as raised:
+        read([{"number": 1}, {"number": 0}], tuple[Port, ...])
+    assert raised.value.path == "[1]"
+
+
 def test_kinds_that_would_be_read_loosely_are_refused() -> None:
     @attrs.frozen
     class Loose:

@@ -10,7 +10,7 @@ from meshd.net.address import Address
 from meshd.net.memory import MemoryNetwork
 from meshd.protocol.snapshot.cluster import Discovery
 from meshd.protocol.snapshot.matches import Direction
-from meshd.proxy.upstream.discovery import workload_name
+from meshd.proxy.upstream.names import workload_name
 from meshd.request.exchange import ConnectionInfo
 from tests.support.builders.snapshots import cluster, endpoint, forward, gateway, gateway_to, outbound, route
 from tests.support.fakes.backends import FakeUpstream, answer

@@ -39,6 +39,7 @@ from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
 from meshd.net.clients.http import ClientContext, ServiceClient
+from meshd.net.clients.json import decode_json
 from meshd.net.clients.service import TEMPORARY_STATUSES, Limits, Service, ServiceError, Trust, UntrustedServerError
 from meshd.net.log_limit import ProblemLog
 from meshd.protocol.snapshot.codec import read_json
@@ -467,9 +468,6 @@ class Vault:
         headers = [("content-type", "application/json"), *([("x-vault-token", token)] if token else [])]
         # A repeated signature does no harm, and the response to the first request may have been lost.
         response = await client.request("POST", path, headers=headers, body=json.dumps(body).encode(), repeatable=True)
-        # Import it only here, because loading it takes time.
-        from meshd.net.clients.json import decode_json
-
         try:
             return decode_json(response.body, kind)
         except ConfigError as error:
