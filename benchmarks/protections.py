@@ -14,8 +14,8 @@ from pathlib import Path
 from benchmarks.analysis import write
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.registry import run
+from meshd.analysis.protections.analyzer import check_protections
 from meshd.analysis.protections.changes import next_report
-from meshd.analysis.protections.findings import check_protections
 from meshd.config.documents.offline import merge_entries, read_paths
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.config.yaml.loader import Loader

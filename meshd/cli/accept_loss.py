@@ -48,7 +48,7 @@ async def _accept_at_proxy(name: str, source: str) -> None:
 
     from meshd.app.process.runtime import open_dependencies
     from meshd.cli.clients.changes import is_outcome_lost, unconfirmed_change
-    from meshd.cli.clients.control import hot_restart_directory
+    from meshd.cli.clients.meshes import hot_restart_directory
     from meshd.cli.clients.proxy import client_of, find_proxies
 
     async with open_dependencies() as deps:

@@ -119,6 +119,8 @@ ALIASES: Final[Mapping[str, str]] = {"status": "proxy-status", "ps": "proxy-stat
 """Short names. Those with two letters are from istioctl."""
 SERVER_COMMANDS: Final = frozenset({"demo", "up", "control", "sidecar", "run", "gateway", "agent", "capture"})
 """These commands can run for months. A user waits for all others, so their time matters more than their memory."""
+COMPILED_COMMANDS: Final = SERVER_COMMANDS | {"test", "propose", "diff"}
+"""These commands serve or evaluate many requests, so they use the compiled modules."""
 INTRO_TEXT: Final = """\
 A service mesh in one program. It uses Istio's configuration.
 

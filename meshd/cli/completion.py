@@ -202,7 +202,7 @@ def _local_proxies() -> Iterable[str]:
     """The proxies of this user on this machine."""
     import trio
 
-    from meshd.cli.clients.control import hot_restart_directory
+    from meshd.cli.clients.meshes import hot_restart_directory
     from meshd.cli.clients.proxy import find_proxies
 
     return [proxy.name for proxy in trio.run(find_proxies, (), hot_restart_directory(os.environ))]

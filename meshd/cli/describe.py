@@ -111,7 +111,7 @@ def describe_from_files(name: str, namespace: str, paths: Sequence[Path]) -> Des
     from meshd.analysis.explain.config import MeshConfiguration
     from meshd.analysis.repository.runner import analyse
     from meshd.analysis.repository.selection import Request
-    from meshd.cli.analyze.remote import fetch_registrations
+    from meshd.cli.analyze.registrations import fetch_registrations
     from meshd.cli.explain.local import load_mesh_configuration
     from meshd.control.sources.sidecars.workloads import drop_redeclared_services, join_groups
 

@@ -29,6 +29,7 @@ from meshd import streams
 from meshd.app.process import journal
 from meshd.errors import ConfigError, MeshdError, StartError, describe_os_error
 from meshd.internals.bytecode import BYTECODE
+from meshd.internals.compiled import remove_finder
 
 INTERRUPTED = 130
 TERMINATED = 143
@@ -84,14 +85,14 @@ def run_or_report_bug() -> NoReturn:
 def run_command() -> NoReturn:
     """Run the command and exit. Only a bug raises another exception."""
     # No library is imported before this line, so that a failed import gets a report, too.
-    from meshd.cli.commands import COMMANDS, OPERATOR_COMMANDS, SERVER_COMMANDS, build_application
+    from meshd.cli.commands import COMMANDS, OPERATOR_COMMANDS, build_application
 
     try:
         try:
             sys.argv[1:] = normalize_arguments(sys.argv[1:])
             command = sys.argv[1] if sys.argv[1:] and sys.argv[1] in COMMANDS else ""
             if command and command != "version":
-                prepare_imports(is_server=command in SERVER_COMMANDS)
+                prepare_imports(command)
             if os.geteuid() == 0 and command in OPERATOR_COMMANDS:
                 switch_to_service_user()
             if command not in ENDLESS_COMMANDS:
@@ -111,8 +112,13 @@ def run_command() -> NoReturn:
     sys.exit(0)
 
 
-def prepare_imports(*, is_server: bool) -> None:
+def prepare_imports(command: str) -> None:
     """Make the imports of a command faster."""
+    from meshd.cli.commands import COMPILED_COMMANDS, SERVER_COMMANDS
+
+    is_server = command in SERVER_COMMANDS
+    if command not in COMPILED_COMMANDS:
+        remove_finder()
     BYTECODE.recall(collects=is_server)
     if not is_server:
         from meshd.internals.classes import defer_classes

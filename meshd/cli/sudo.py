@@ -107,7 +107,7 @@ def find_systemd_user(
 def _has_own_mesh(environ: Mapping[str, str]) -> bool:
     """Whether root has a mesh of its own: a running one, a login, or the identity of ``meshd join``."""
     from meshd.app.state import JOINED_DIRECTORY, state_home
-    from meshd.cli.clients.control import has_own_control_plane
+    from meshd.cli.clients.meshes import has_own_control_plane
 
     # Without HOME, as in cloud-init and in timers of systemd, this is the directory of the units.
     user_state = state_home(environ)

@@ -121,7 +121,7 @@ class Bytecode:
         if sys.implementation.cache_tag and INTERNAL.is_active:
             self._path = Path(importlib.util.cache_from_source(__file__)).with_suffix(".classes")
             self._stored = _CacheFile(self._path)
-            _attrs_globals().update(compile=self._compile, eval=_define_methods)
+            _attrs_globals().update(compile=self._compile, eval=_define_methods if collects else eval)
             if patterns.INTERNAL.is_active:
                 vars(re).update(compile=self._compile_pattern)
             # The collections of ``_compile`` need not look at the modules that are already loaded.

@@ -34,6 +34,7 @@ _GENERATED: Final = (
 )
 _CLASS_VARIABLES: Final = ("ClassVar", "typing.ClassVar")
 _NEED_SLOTS: Final = (functools.cached_property, type(attrs.field()))
+_OF_SLOTTED_CLASS: Final = frozenset({"__slots__", "__attrs_attrs__"})
 _LOCK: Final = threading.RLock()
 
 _unfinished: dict[type, tuple[Callable[[type], type], type]] = {}
@@ -47,7 +48,7 @@ class _Placeholder:
         self._name = name
 
     def __get__(self, instance: object, owner: type) -> Any:
-        # A class has no subclass yet, or Python is creating one and asks for ``__init_subclass__``.
+        # With ``__init_subclass__``, the owner is a new subclass of the unfinished class.
         for each in owner.__mro__:
             _finish(each)
         if self._name == "__init_subclass__":
@@ -75,28 +76,33 @@ def _finish(kind: type) -> None:
 
 def _needs_attrs(member: object) -> bool:
     """Whether attrs would give this member of a class a slot, or correct its reference to the class for ``super()``."""
-    if isinstance(member, property):
-        member = member.fget
-    elif isinstance(member, classmethod | staticmethod):
-        member = member.__func__
-    return isinstance(member, _NEED_SLOTS) or (isinstance(member, FunctionType) and member.__closure__ is not None)
+    if type(member) is FunctionType:
+        return member.__closure__ is not None
+    if type(member) is property:
+        return _needs_attrs(member.fget)
+    if type(member) is classmethod or type(member) is staticmethod:
+        return _needs_attrs(member.__func__)
+    return type(member) in _NEED_SLOTS
 
 
 def _defer(decorate: Callable[[type], type], definition: type) -> type:
     """The class for a definition. It is unfinished if the definition is a usual one."""
     annotations = vars(definition).get("__annotations__", {})
-    is_plain = type(definition) is type and definition.__bases__ == (object,)
+    ancestors = definition.__mro__[1:-1]
+    is_plain = type(definition) is type and all(vars(each).keys() >= _OF_SLOTTED_CLASS for each in ancestors)
     # Without ``from __future__ import annotations``, Python 3.14 stores a function instead.
     has_text_annotations = "__annotate_func__" not in vars(definition) and set(map(type, annotations.values())) <= {str}
     if not (is_plain and has_text_annotations and definition.__module__.startswith(_OWN_MODULES)):
         return decorate(definition)
     fields = [name for name, text in annotations.items() if not text.startswith(_CLASS_VARIABLES)]
-    slots = {*fields, "__dict__", "__weakref__"}
-    members = {name: member for name, member in vars(definition).items() if name not in slots}
+    omitted = {*fields, "__dict__", "__weakref__"}
+    members = {name: member for name, member in vars(definition).items() if name not in omitted}
     if "__init__" in members or "__init_subclass__" in members or any(map(_needs_attrs, members.values())):
         return decorate(definition)
-    members.update(__slots__=(*fields, "__weakref__"), __qualname__=definition.__qualname__)
-    kind = type(definition.__name__, (), _PLACEHOLDERS | members)
+    inherited = {name for each in ancestors for name in vars(each)["__slots__"]}
+    own_slots = tuple(name for name in (*fields, "__weakref__") if name not in inherited)
+    members.update(__slots__=own_slots, __qualname__=definition.__qualname__)
+    kind = type(definition.__name__, definition.__bases__, _PLACEHOLDERS | members)
     _unfinished[kind] = decorate, definition
     return kind
 

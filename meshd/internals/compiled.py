@@ -102,6 +102,12 @@ FINDER = LibraryFinder(os.path.dirname(os.path.dirname(os.path.dirname(__file__)
 """The finder of this process."""
 
 
+def remove_finder() -> None:
+    """Use the ``.py`` files, unless the library is in use already. To check and load it takes longer than a few requests."""
+    if FINDER in sys.meta_path and LIBRARY not in sys.modules:
+        sys.meta_path.remove(FINDER)
+
+
 def install_finder() -> None:
     """Let Python find the compiled modules before the ``.py`` files."""
     if FINDER.modules:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from meshd.app.up.project import MARK
-from meshd.cli.clients import control
+from meshd.cli.clients import meshes
 from meshd.cli.commands import COMMANDS
 from meshd.cli.sudo import HOME, OPERATOR_COMMANDS, RUNTIME, SYSTEMD_MARKER, ServiceUser, find_service_user
 from tests.support.system.programs import run_command
@@ -33,7 +33,7 @@ def test_all_commands_exist() -> None:
 
 
 def test_error_messages_know_the_same_directories() -> None:
-    assert (control.RUNTIME, control.SYSTEMD_MARKER) == (RUNTIME, SYSTEMD_MARKER)
+    assert (meshes.RUNTIME, meshes.SYSTEMD_MARKER) == (RUNTIME, SYSTEMD_MARKER)
 
 
 @pytest.mark.parametrize("words", [["token", "create"], ["check"], ["join", "https://a:15012#sha256:ab", "t"]])

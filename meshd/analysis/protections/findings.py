@@ -7,15 +7,12 @@ from contextlib import suppress
 
 import attrs
 
-from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
-from meshd.analysis.analyzers.meshd.authz import SERVICE_PORT
-from meshd.analysis.analyzers.meshd.idle_limits import NEVER_ENABLED
-from meshd.analysis.analyzers.meshd.protections import PROTECTION_CODES, PROTECTS_NO_WORKLOAD, SELECTOR_CODES
+from meshd.analysis.analyzers.context import AnalyzerContext, finding_of
+from meshd.analysis.analyzers.meshd.protections import PROTECTS_NO_WORKLOAD, SELECTOR_CODES
 from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.protections.coverage import Coverage, Evidence, KnownProxy, Policy
 from meshd.analysis.protections.gaps import GapCheck, restricts_traffic
-from meshd.analysis.protections.patches import patch_problems
 from meshd.analysis.protections.rewrites import rewrite_problems
 from meshd.analysis.protections.rules import RuleCheck
 from meshd.analysis.protections.selectors import SelectorCheck
@@ -30,24 +27,10 @@ from meshd.config.yaml.document import Document
 from meshd.errors import ConfigError
 
 
-@analyzer(
-    "meshd.Protection",
-    "each security policy is in force, and no way leads around it",
-    *PROTECTION_CODES,
-    SERVICE_PORT,
-    NEVER_ENABLED,
-)
-def check_protections(context: AnalyzerContext) -> Iterable[Finding]:
+def file_findings(context: AnalyzerContext) -> Iterator[Finding]:
     """The findings of files."""
-    if not has_protections(context.mesh):
-        return ()
     config = MeshConfiguration(context.documents, context.mesh, proxies=context.registered_proxies)
     return _findings(Coverage(config), protections_of(context.mesh))
-
-
-def has_protections(mesh: Mesh) -> bool:
-    """Whether there is anything to analyze."""
-    return bool(protections_of(mesh) or mesh.envoy_filters)
 
 
 def running_findings(
@@ -101,6 +84,8 @@ def _problems(coverage: Coverage, policies: Iterable[Policy], *, with_patches: b
     with suppress(ConfigError):
         yield from rewrite_problems(coverage)
     if with_patches and coverage.mesh.envoy_filters:
+        from meshd.analysis.protections.patches import patch_problems
+
         yield from patch_problems(coverage)
 
 

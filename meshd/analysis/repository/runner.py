@@ -18,7 +18,7 @@ from meshd.analysis.analyzers.meshd.ingress import NO_CLASS, is_for_nginx
 from meshd.analysis.analyzers.meshd.protections import with_likely_causes, without_explained
 from meshd.analysis.analyzers.registry import ALL_ANALYZERS, ANALYZERS, CODES, combine_findings, run
 from meshd.analysis.analyzers.suppression import suppressions_from_annotations
-from meshd.analysis.protections.findings import check_protections
+from meshd.analysis.protections.analyzer import check_protections
 from meshd.analysis.repository.absence import AbsenceCheck, Certainty, unread_reason
 from meshd.analysis.repository.content import Content, read_content, read_store
 from meshd.analysis.repository.extent import extent_of

@@ -10,6 +10,7 @@ import attrs
 import trio
 
 from meshd.analysis.analyzers.meshd.protections import without_explained
+from meshd.analysis.protections.analyzer import has_protections
 from meshd.analysis.protections.changes import (
     ProtectionReport,
     admission_findings,
@@ -18,7 +19,6 @@ from meshd.analysis.protections.changes import (
     next_report,
     without_restarting,
 )
-from meshd.analysis.protections.findings import has_protections
 from meshd.app.control.changes import BackgroundAnalysis, PlannedMeshes
 from meshd.app.control.envoy import MAX_ADMISSION_DOCUMENTS
 from meshd.config.model.findings import Finding

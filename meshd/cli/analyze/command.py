@@ -236,7 +236,7 @@ def _analyze_files(request: Request, against: str | None) -> _Analysis:
     from datetime import UTC, datetime
 
     from meshd.analysis.repository.runner import Surroundings, documents_text, report_of, run_analysis
-    from meshd.cli.analyze.remote import fetch_registrations
+    from meshd.cli.analyze.registrations import fetch_registrations
 
     registered = fetch_registrations(request.paths)
     additional: tuple[Analyzer, ...] = ()
@@ -274,7 +274,8 @@ def _compare_files(request: Request, surroundings: Surroundings, revision: str) 
 
 def _fetch_report(control: str, request: Request) -> _Analysis:
     """The findings of a running control plane. "" selects the control plane of this user."""
-    from meshd.cli.clients.control import belongs_to_systemd, has_default_control_plane, resolve_control_plane
+    from meshd.cli.clients.control import resolve_control_plane
+    from meshd.cli.clients.meshes import belongs_to_systemd, has_default_control_plane
 
     if not control and not has_default_control_plane():
         hint = (

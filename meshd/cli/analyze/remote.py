@@ -1,37 +1,23 @@
-"""Gets findings and registered services from a running control plane."""
+"""Gets findings from a running control plane."""
 
 from __future__ import annotations
 
-import json
-import logging
 import re
-from collections.abc import Iterable
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 import attrs
 
 from meshd.analysis.repository.selection import Report, Request, is_unreadable, select_findings
-from meshd.cli.clients.control import CONTROL_LIMITS, api_service, find_local_control_plane, query_control_plane
+from meshd.cli.clients.control import CONTROL_LIMITS, query_control_plane
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import NOT_ANALYZED, Finding
 from meshd.config.yaml.origins import Origin
-from meshd.errors import UNREACHABLE, MeshdError, StartError
+from meshd.errors import UNREACHABLE, StartError
 from meshd.net.clients.service import Service
 from meshd.protocol.messages.operator import FindingRow
-from meshd.protocol.messages.proxy import RegistrationsResponse, read
-
-if TYPE_CHECKING:
-    from meshd.config.model.proxy import ProxyAttributes
-    from meshd.config.yaml.document import Document
-
-logger = logging.getLogger(__name__)
 
 FALLBACK_HINT = "analyze its files with `meshd analyze PATH`"
 """The advice if no control plane can give the findings."""
 
-SHORT_LIMITS = attrs.evolve(CONTROL_LIMITS, answer=5.0, total=5.0)
-"""Seconds to wait. Files can be analyzed without this response."""
 ENVOY_LIMITS = attrs.evolve(CONTROL_LIMITS, answer=120.0, total=120.0, tries=1)
 """The control plane may translate for a minute."""
 
@@ -46,42 +32,6 @@ class RemoteFinding(Finding):
 
     def to_json(self) -> dict[str, str]:
         return {**super().to_json(), "documentationUrl": self.documentation_url}
-
-
-@attrs.frozen
-class Registrations:
-    """What the proxies of a running mesh add to its files."""
-
-    documents: tuple[Document, ...] = ()
-    """The services and workloads of the sidecars."""
-    proxies: tuple[ProxyAttributes, ...] = ()
-
-
-def fetch_registrations(paths: Iterable[Path]) -> Registrations:
-    """What proxies have registered, if these paths are the store of this user's running control plane.
-
-    Without it, the analysis would report each registered service without a resource as unknown. If the control
-    plane does not respond, or is too old for this request, the result is empty.
-    """
-    descriptor = find_local_control_plane()
-    if descriptor is None:
-        return Registrations()
-    from meshd.control.registry.status import scope_of
-    from meshd.control.sources.sidecars.workloads import Workload, documents
-
-    try:
-        plain = query_control_plane(api_service(descriptor, SHORT_LIMITS), dict[str, Any], "registrations")
-        response = read(RegistrationsResponse, json.dumps(plain).encode(), limit=SHORT_LIMITS.body * 2, lenient=True)
-        if response.store and any(Path(response.store).resolve().is_relative_to(path.resolve()) for path in paths):
-            workloads = tuple(
-                Workload(each.namespace, each.service_account, each.node, each.registration, each.home)
-                for each in response.workloads
-            )
-            proxies = tuple(scope_of(workload, "cluster.local") for workload in workloads)
-            return Registrations(documents(workloads), proxies)
-    except MeshdError as error:
-        logger.debug("the control plane does not return the registered services", extra={"error": str(error)})
-    return Registrations()
 
 
 def fetch_findings(service: Service, request: Request) -> Report:

@@ -27,7 +27,8 @@ from meshd.app.process.resources import processors
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.process.versions import library_versions
 from meshd.certs.tls.clients import client_context
-from meshd.cli.clients.control import find_local_control_plane, hot_restart_directory, resolve_control_plane
+from meshd.cli.clients.control import resolve_control_plane
+from meshd.cli.clients.meshes import find_local_control_plane, hot_restart_directory
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, find_proxies
 from meshd.errors import MeshdError, StartError
 from meshd.masking import mask_data, mask_file, mask_text

@@ -19,12 +19,8 @@ from meshd.app.up.project import find_project
 from meshd.certs.acme.records import ORDERING
 from meshd.certs.local.issuer import LOCAL_CA, ROOT_FILE
 from meshd.certs.local.trust import SAVED_ROOT, trust_text
-from meshd.cli.clients.control import (
-    has_default_control_plane,
-    hot_restart_directory,
-    query_control_plane,
-    resolve_control_plane,
-)
+from meshd.cli.clients.control import query_control_plane, resolve_control_plane
+from meshd.cli.clients.meshes import has_default_control_plane, hot_restart_directory
 from meshd.cli.clients.proxy import AdminEndpoint, certificate_rows, client_of, find_proxies
 from meshd.cli.clients.runner import map_concurrently, run_async
 from meshd.cli.output import print_message

@@ -32,14 +32,8 @@ from meshd.cli.check.machine import (
     with_standalone_gateways,
 )
 from meshd.cli.check.state import LIMITS, inspect_machine, problem_kind_of
-from meshd.cli.clients.control import (
-    ConsoleRefused,
-    ControlPlaneNotFound,
-    default_state,
-    has_default_control_plane,
-    query_control_plane,
-    resolve_control_plane,
-)
+from meshd.cli.clients.control import ConsoleRefused, query_control_plane, resolve_control_plane
+from meshd.cli.clients.meshes import ControlPlaneNotFound, default_state, has_default_control_plane
 from meshd.cli.clients.releases import ReleaseTooOldError
 from meshd.cli.clock import wall_clock
 from meshd.control.api.served_certs import merge_statuses

@@ -31,7 +31,7 @@ from meshd.cli.check.machine import (
     ProxyStatus,
     SelectingPolicies,
 )
-from meshd.cli.clients.control import count_processes, hot_restart_directory
+from meshd.cli.clients.meshes import count_processes, hot_restart_directory
 from meshd.cli.clients.proxy import (
     AdminEndpoint,
     client_of,

@@ -10,6 +10,7 @@ from typing import Final
 
 import attrs
 
+from meshd.cli.clients.meshes import control_flag
 from meshd.cli.output import print_message
 from meshd.errors import UNREACHABLE, MeshdError, StartError
 from meshd.net.clients.service import Service, ServiceError, UntrustedServerError, response_error_message
@@ -34,7 +35,6 @@ CHANGES: Final = {
 UNCERTAIN_CODES: Final = (UNCERTAIN_CODE, "not_agreed", "incomplete")
 """With these errors, the control plane has itself lost the response of its store, or of another control plane."""
 MAY_BE_MADE: Final = "the change may have been made"
-API_PORT: Final = 15012
 MAX_REASON_LENGTH: Final = 4000
 
 
@@ -46,11 +46,6 @@ class ControlService(Service):
     """``https://HOST:PORT``."""
     is_login: bool = False
     """Whether the credential is that of a login. Even a loopback address may then be a tunnel to another machine."""
-
-
-def control_flag(url: str) -> str:
-    """The shortest flag that names a control plane."""
-    return "--control " + url.removeprefix("https://").removesuffix(f":{API_PORT}")
 
 
 def is_change(service: Service, path: str, body: bytes | None) -> bool:

@@ -23,7 +23,7 @@ from meshd.app.hot_restart.takeover import read_greeting
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.up.project import find_project
 from meshd.certs.tls.clients import client_context
-from meshd.cli.clients.control import needs_sudo
+from meshd.cli.clients.meshes import needs_sudo
 from meshd.cli.clients.releases import ReleaseTooOldError, fetch_proxy_release
 from meshd.cli.clients.runner import map_concurrently
 from meshd.config.model.hosts import matches_workload_name, select_proxies

@@ -5,7 +5,6 @@ Everything here is a gate for 0.8.0, the oldest supported release.
 
 from __future__ import annotations
 
-import functools
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -15,12 +14,16 @@ from meshd.cli.clients.runner import open_client, run_async
 from meshd.errors import UNREACHABLE, StartError
 from meshd.net.clients.http import ServiceClient
 from meshd.net.clients.service import Service, ServiceError
-from meshd.protocol.snapshot.formats import TOO_OLD, UPGRADE_HINT
+from meshd.net.http.client import ClientResponse
+from meshd.protocol.snapshot.formats import FORMAT_HEADER, TOO_OLD, UPGRADE_HINT
 from meshd.text import json_object
 
 API_PROBE: Final = "notifications/test"
 CONSOLE_PROBE: Final = "console/sites.js"
 """A control plane of 0.8.0 does not tell its release, but was the first with these paths. A GET of them has no effect."""
+
+SUPPORTED_URLS: Final[set[str]] = set()
+"""The control planes that this command has checked."""
 
 
 class ReleaseTooOldError(StartError):
@@ -51,7 +54,12 @@ async def is_control_plane_too_old(client: ServiceClient, path: str = API_PROBE)
     return False
 
 
-@functools.cache
+def note_release(service: Service, response: ClientResponse) -> None:
+    """Remember that a control plane is supported, if its response shows that."""
+    if response.headers.get(FORMAT_HEADER) is not None:
+        SUPPORTED_URLS.add(service.url)
+
+
 def require_supported_control_plane(service: Service) -> None:
     """Check the release of a control plane, once for all requests of a command.
 
@@ -59,7 +67,9 @@ def require_supported_control_plane(service: Service) -> None:
         ReleaseTooOldError: it is too old.
         ServiceError: it does not respond. The error counts as unsent, because the command's own request is.
     """
-    path = API_PROBE
+    if service.url in SUPPORTED_URLS:
+        return
+    url, path = service.url, API_PROBE
     if service.url.endswith("/debug/"):
         service, path = attrs.evolve(service, url=service.url.removesuffix("debug/")), CONSOLE_PROBE
 
@@ -74,6 +84,7 @@ def require_supported_control_plane(service: Service) -> None:
         raise
     if too_old:
         raise ReleaseTooOldError(service.name)
+    SUPPORTED_URLS.add(url)
 
 
 async def fetch_proxy_release(client: ServiceClient) -> str:

@@ -14,8 +14,8 @@ import trio
 
 from meshd.app.up.project import find_project
 from meshd.certs.x509.crypto import describe
-from meshd.cli.clients.changes import API_PORT
-from meshd.cli.clients.control import (
+from meshd.cli.clients.meshes import (
+    API_PORT,
     NO_SERVICE,
     belongs_to_systemd,
     default_login,

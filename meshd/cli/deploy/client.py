@@ -15,7 +15,8 @@ import trio
 
 from meshd.capture.docker.containers import COMPOSE_PROJECT, INJECT, ROLE
 from meshd.capture.docker.project import COMPOSE_DIRECTORY
-from meshd.cli.clients.control import belongs_to_systemd, has_default_control_plane, send_operator_request
+from meshd.cli.clients.control import send_operator_request
+from meshd.cli.clients.meshes import belongs_to_systemd, has_default_control_plane
 from meshd.cli.clients.runner import run_async
 from meshd.cli.deploy.docker import Docker, DockerError
 from meshd.cli.deploy.mesh import ControlPlane, find_control

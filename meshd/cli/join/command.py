@@ -36,7 +36,7 @@ def upstream_address(text: str) -> Address:
 
 def start_command(namespace: str, account: str) -> str:
     """How to start the proxy that uses the certificate of this service account."""
-    from meshd.cli.clients.control import runs_as_service_user
+    from meshd.cli.clients.meshes import runs_as_service_user
 
     by_systemd = runs_as_service_user()
     if is_gateway(namespace, account):

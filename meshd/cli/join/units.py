@@ -14,7 +14,7 @@ import trio
 from meshd.app.environment_file import parse_variables, with_variables
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.app.settings import is_empty_directory
-from meshd.cli.clients.control import hot_restart_directory
+from meshd.cli.clients.meshes import hot_restart_directory
 from meshd.cli.clients.proxy import client_of, fetch_application_problem, find_proxies, unready_reason
 from meshd.cli.options.parsers import PORT_OFFSETS
 from meshd.cli.output import print_message

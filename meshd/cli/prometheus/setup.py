@@ -16,7 +16,8 @@ import attrs
 
 from meshd.app.paths import SYSTEMD_MARKER
 from meshd.app.up.project import find_project
-from meshd.cli.clients.control import CONTROL_LIMITS, find_local_control_plane, needs_sudo, request_error
+from meshd.cli.clients.control import CONTROL_LIMITS, request_error
+from meshd.cli.clients.meshes import find_local_control_plane, needs_sudo
 from meshd.cli.clients.runner import open_client, run_async
 from meshd.cli.operator.credentials import add_operator, has_credential
 from meshd.cli.output import print_message

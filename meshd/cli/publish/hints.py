@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from meshd.cli.clients.control import runs_as_service_user
+from meshd.cli.clients.meshes import runs_as_service_user
 from meshd.config.yaml.document import CLUSTER_PREFIX
 from meshd.protocol.messages.operator import ObjectRow
 

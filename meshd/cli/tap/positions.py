@@ -13,7 +13,8 @@ from typing import Final
 
 import attrs
 
-from meshd.cli.clients.control import has_default_control_plane, query_control_plane, resolve_control_plane
+from meshd.cli.clients.control import query_control_plane, resolve_control_plane
+from meshd.cli.clients.meshes import has_default_control_plane
 from meshd.errors import MeshdError
 from meshd.net.clients.service import Limits
 from meshd.protocol.messages.operator import ObjectsRequest, ObjectsResponse

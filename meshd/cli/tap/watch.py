@@ -11,7 +11,8 @@ import attrs
 import trio
 
 from meshd.app.process.runtime import open_dependencies
-from meshd.cli.clients.control import check_release, hot_restart_directory, request_error, resolve_control_plane
+from meshd.cli.clients.control import check_release, request_error, resolve_control_plane
+from meshd.cli.clients.meshes import hot_restart_directory
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, fetch_from_proxies, find_proxies
 from meshd.cli.clients.runner import open_client
 from meshd.cli.tap.text import Record

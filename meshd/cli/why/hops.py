@@ -11,7 +11,8 @@ from typing import NamedTuple
 import attrs
 
 from meshd.app.process.runtime import open_dependencies
-from meshd.cli.clients.control import hot_restart_directory, query_control_plane, resolve_control_plane
+from meshd.cli.clients.control import query_control_plane, resolve_control_plane
+from meshd.cli.clients.meshes import hot_restart_directory
 from meshd.cli.clients.proxy import AdminEndpoint, client_of, fetch_from_proxies, find_proxies
 from meshd.cli.tap.text import Hop, sort_hops
 from meshd.cli.tap.watch import Notify, report_hanging

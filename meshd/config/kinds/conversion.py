@@ -23,6 +23,7 @@ import re
 import types
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import StrEnum
+from functools import partial
 from typing import Annotated, Any, Final, Protocol, TypeAlias, TypeVar, Union, get_args, get_origin
 
 import attrs
@@ -317,17 +318,19 @@ class Converter:
 
     def _compile_class(self, cls: type) -> _Class:
         attrs.resolve_types(cls)
-        nulls: frozenset[str] = getattr(cls, "NULL_ITEMS", frozenset())
         fields: dict[str, _Field] = {}
         for each in attrs.fields(cls):
             if not each.init or each.metadata.get("derived"):
                 continue
-            shape = self._shape(each.type)
             name = each.name.removesuffix("_")
-            if name in nulls and isinstance(shape, _List | _Map):
-                shape = attrs.evolve(shape, nulls=True)
-            fields[name] = _Field(each.name, shape, each.default)
+            fields[name] = _Field(each.name, partial(self._field_shape, cls, name, each.type), each.default)
         return _Class.of(cls, fields, protobuf=self._protobuf)
+
+    def _field_shape(self, cls: type, name: str, field_type: Any) -> _Shape:
+        shape = self._shape(field_type)
+        if name in getattr(cls, "NULL_ITEMS", ()) and isinstance(shape, _List | _Map):
+            return attrs.evolve(shape, nulls=True)
+        return shape
 
 
 class _Shape(Protocol):
@@ -418,13 +421,21 @@ class _Map:
         return Map({key: self.item.check(each, (*path, key), problems) for key, each in items})
 
 
-@attrs.frozen
+@attrs.define(eq=False)
 class _Field:
     """One attribute: its name in Python, and its shape."""
 
     attribute: str
-    shape: _Shape
+    _make_shape: Callable[[], _Shape]
     default: Any
+    _shape: _Shape | None = None
+
+    @property
+    def shape(self) -> _Shape:
+        """It is prepared when a document sets the field. A few files use a small part of all classes."""
+        if self._shape is None:
+            self._shape = self._make_shape()
+        return self._shape
 
     @property
     def required(self) -> bool:
@@ -444,7 +455,7 @@ class _Class:
     old_names: Map[str, str]
     protobuf: bool
     plain_fields: dict[str, tuple[str, Parse]]
-    """Fields that cause no finding."""
+    """Fields that cause no finding, and that a document has set so far."""
     required: tuple[str, ...]
     """Attributes of the class."""
 
@@ -466,7 +477,7 @@ class _Class:
             frozenset(getattr(resource, "BOOKKEEPING", ())),
             getattr(resource, "OLD_NAMES", Map()),
             protobuf,
-            {name: (each.attribute, each.shape.make) for name, each in fields.items() if name not in findings},
+            {},
             tuple(each.attribute for each in fields.values() if each.required),
         )
 
@@ -476,7 +487,7 @@ class _Class:
         plain_fields = self.plain_fields
         arguments: dict[str, Any] = {}
         for key, each in value.items():
-            field = plain_fields.get(key)
+            field = plain_fields.get(key) or self._add_plain_field(key)
             if field is None:
                 if key in self.bookkeeping:
                     continue
@@ -487,6 +498,12 @@ class _Class:
             if attribute not in arguments:
                 raise ValueError
         return self.resource(**arguments)
+
+    def _add_plain_field(self, name: str) -> tuple[str, Parse] | None:
+        field = self.fields.get(name)
+        if field is None or name in self.findings:
+            return None
+        return self.plain_fields.setdefault(name, (field.attribute, field.shape.make))
 
     def check(self, value: object, path: Path, problems: list[Problem]) -> Any:
         if not isinstance(value, dict):

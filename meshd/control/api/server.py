@@ -76,7 +76,7 @@ from meshd.protocol.messages.proxy import (
     read,
     write,
 )
-from meshd.protocol.snapshot.formats import is_too_old, unsupported_release
+from meshd.protocol.snapshot.formats import FORMAT, FORMAT_HEADER, is_too_old, unsupported_release
 
 if TYPE_CHECKING:
     from meshd.control.api.operator.whole_mesh import WholeMesh
@@ -431,6 +431,8 @@ async def respond(stream: ServerStream, answer: Response) -> None:
         # The request was rejected before its body was read. The rest of the body is not needed.
         stream.close_after()
     head = ResponseHead(answer.status, Headers.of(answer.headers), length=len(answer.body))
+    if (stream.request.headers.get(b"user-agent") or b"").startswith(b"meshd/"):
+        head.headers.add(FORMAT_HEADER, b"%d" % FORMAT)
     if answer.status == 304:
         head.length = None
     body = b"" if stream.request.method == b"HEAD" else answer.body

@@ -115,7 +115,13 @@ class ServiceClient:
         return ServiceError(self.name, f"did not respond: {reason}", temporary=True)
 
     async def fetch_json(
-        self, kind: type[T], path: str = "", *, body: bytes | None = None, repeatable: bool | None = None
+        self,
+        kind: type[T],
+        path: str = "",
+        *,
+        body: bytes | None = None,
+        repeatable: bool | None = None,
+        on_response: Callable[[ClientResponse], None] = lambda _response: None,
     ) -> T:
         """Send a request and decode its JSON response. The method is GET, or POST if there is a body.
 
@@ -124,6 +130,7 @@ class ServiceClient:
             path: The path after the URL of the service.
             body: JSON to post.
             repeatable: As for ``request``.
+            on_response: Gets a successful response, before it is decoded.
 
         Raises:
             ServiceError: as for ``request``, or the response has another structure.
@@ -134,7 +141,8 @@ class ServiceClient:
         response = await self.request(
             "GET" if body is None else "POST", path, headers=headers, body=body or b"", repeatable=repeatable
         )
-        # cattrs costs 6 MB, which a sidecar without JSON responses does not need.
+        on_response(response)
+        # Most sidecars read no JSON responses.
         from meshd.net.clients.json import decode_json
 
         try:

@@ -41,6 +41,8 @@ FIRST_FORMAT: Final = 13
 FORMAT: Final = 14
 """The format that this release reads. The first addition in a release increases it."""
 
+FORMAT_HEADER: Final = b"x-meshd-format"
+"""The header with ``FORMAT`` in a control plane's responses to commands. Those of 0.8.0 lack it."""
 TOO_OLD: Final = f"older than meshd {FIRST_RELEASE}"
 UPGRADE_HINT: Final = f"upgrade it to {FIRST_RELEASE} or later"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.analysis.analyzers.context import AnalyzerContext
-from meshd.analysis.protections.findings import check_protections
+from meshd.analysis.protections.analyzer import check_protections
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_policy, app_service, http_gateway, ingress_policy, resource
 from tests.support.builders.scopes import USERS, to

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.analysis.protections.findings import check_protections
+from meshd.analysis.protections.analyzer import check_protections
 from tests.analysis.analyzers.cases import istio, join, pod, service, summaries
 from tests.support.builders.resources import http_gateway, route_to
 

@@ -9,7 +9,7 @@ from meshd.app.launcher.session import advertise
 from meshd.app.proxy.discovery import find_control
 from meshd.app.settings import ControlAccess
 from meshd.app.up.project import find_project, find_runtime, link_of, mark_project
-from meshd.cli.clients.control import runtime_directory
+from meshd.cli.clients.meshes import runtime_directory
 from meshd.control import discovery
 from meshd.errors import StartError
 

@@ -12,8 +12,8 @@ import trio
 from meshd.app.hot_restart.protocol import create_handover_socket
 from meshd.app.launcher.session import advertise
 from meshd.app.paths import DEMO_LINK
-from meshd.cli.clients import control, proxy
-from meshd.cli.clients.control import hot_restart_directory, runtime_directory
+from meshd.cli.clients import control, meshes, proxy
+from meshd.cli.clients.meshes import hot_restart_directory, runtime_directory
 from meshd.cli.clients.state import control_state
 from meshd.control import discovery
 from meshd.errors import MeshdError, StartError
@@ -74,7 +74,7 @@ def test_a_control_plane_of_systemd_needs_a_login(tmp_path: Path, monkeypatch: p
     """Users who installed the systemd units have a control plane, but not as their own user."""
     unit = tmp_path / "meshd-control.service"
     unit.symlink_to("/usr/lib/systemd/system/meshd-control.service")
-    monkeypatch.setattr(control, "ENABLED_UNIT", unit)
+    monkeypatch.setattr(meshes, "ENABLED_UNIT", unit)
     monkeypatch.delenv("MESHD_RUNTIME_DIR", raising=False)
     with pytest.raises(StartError, match=r"meshd operator add \$USER --role admin`, and then the `meshd login`"):
         control.resolve_control_plane("", fallback_hint="")
@@ -88,9 +88,9 @@ def test_a_control_plane_of_systemd_needs_a_login(tmp_path: Path, monkeypatch: p
 
 def test_sudo_on_a_machine_without_a_control_plane(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`sudo meshd` on a machine that has only sidecars."""
-    monkeypatch.setattr(control, "SYSTEMD_MARKER", tmp_path)
+    monkeypatch.setattr(meshes, "SYSTEMD_MARKER", tmp_path)
     monkeypatch.setenv("MESHD_RUNTIME_DIR", str(tmp_path))
-    monkeypatch.setattr(control, "RUNTIME", tmp_path)
+    monkeypatch.setattr(meshes, "RUNTIME", tmp_path)
     with pytest.raises(StartError, match="run this command on the machine of the control plane"):
         control.resolve_control_plane("", fallback_hint="")
     with pytest.raises(StartError, match="run this command on the machine of the control plane"):
@@ -98,8 +98,8 @@ def test_sudo_on_a_machine_without_a_control_plane(tmp_path: Path, monkeypatch: 
 
 
 def test_proxies_of_systemd_need_sudo(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(control, "SYSTEMD_MARKER", tmp_path)
-    monkeypatch.setattr(control, "RUNTIME", tmp_path)
+    monkeypatch.setattr(meshes, "SYSTEMD_MARKER", tmp_path)
+    monkeypatch.setattr(meshes, "RUNTIME", tmp_path)
     monkeypatch.delenv("MESHD_RUNTIME_DIR", raising=False)
     with pytest.raises(StartError, match="run this command with `sudo`"):
         trio.run(proxy.find_proxies, (), tmp_path)

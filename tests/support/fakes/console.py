@@ -12,6 +12,7 @@ class Console(ThreadedServer):
     def __init__(self) -> None:
         super().__init__(ConsoleHandler)
         self.answers: dict[str, tuple[int, bytes]] = {}
+        self.paths: list[str] = []
 
     @property
     def address(self) -> Address:
@@ -22,6 +23,7 @@ class ConsoleHandler(Handler):
     server: Console
 
     def do_GET(self) -> None:
+        self.server.paths.append(self.path)
         status, body = self.server.answers.get(self.path.removesuffix("?wait=1"), (404, b"<html>"))
         self.reply(status, body)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from meshd.analysis.analyzers.context import AnalyzerContext, analyzer, finding_of
 from meshd.config.kinds.problems import Level
@@ -11,7 +11,9 @@ from meshd.config.kinds.registry import NETWORKING
 from meshd.config.model.codes import Code
 from meshd.config.model.findings import Finding
 from meshd.config.model.patches.effects import DISABLED, HttpTranslator, Insertion, RouteSetting
-from meshd.config.model.patches.translation import TranslatedPatch
+
+if TYPE_CHECKING:
+    from meshd.config.model.patches.translation import TranslatedPatch
 
 NEVER_ENABLED: Final = Code(
     "MD0266",
