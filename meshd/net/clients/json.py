@@ -113,7 +113,7 @@ def _read_list(read: _Read, value: Any) -> tuple[Any, ...]:
     items = []
     try:
         for each in value:
-            items.append(read(each))  # noqa: PERF401 - the error needs the position
+            items.append(read(each))
     except _InvalidValue as error:
         error.add_step(f"[{len(items)}]")
         raise
@@ -123,8 +123,7 @@ def _read_list(read: _Read, value: Any) -> tuple[Any, ...]:
 def _read_row(readers: tuple[_Read, ...], value: Any) -> tuple[Any, ...]:
     if len(_read_exactly(list, value)) != len(readers):
         raise _InvalidValue(f"expected a list of {len(readers)} items, found {len(value)}")
-    remaining = iter(readers)
-    return _read_list(lambda each: next(remaining)(each), value)
+    return _read_list(lambda pair: pair[0](pair[1]), list(zip(readers, value, strict=True)))
 
 
 def _read_mapping(read: _Read, value: Any) -> dict[str, Any]:
