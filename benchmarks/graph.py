@@ -18,17 +18,19 @@ import trio
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.control.api.proxy.handlers import PollLimits, ProxyApi
 from meshd.control.api.requests import Caller, Request
-from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.api import ServiceGraphApi
 from meshd.control.graph.builder import SLOT, SLOTS, CallReports, report_interval
 from meshd.control.graph.routes import RouteReports
+from meshd.control.health.incidents.changes import ChangeScopes
+from meshd.control.health.incidents.downtime_watch import DowntimeWatch
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.publisher import Publisher
-from meshd.control.registry.proxies import Nodes
 from meshd.net.address import Address
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.graph import CLIENT, SERVER, Signals, Starts, TrafficRow
 from meshd.protocol.messages.proxy import Registration, write
+from tests.support.builders.control_parts import make_nodes
+from tests.support.builders.instances import activity_of, inventory_of
 
 CALLS = 3
 MINUTE = 60
@@ -82,11 +84,15 @@ def resident() -> int:
 async def main(proxies: int) -> None:
     """Measure, and print it."""
     clock = Clock()
-    nodes = Nodes(clock)
+    nodes = make_nodes(clock)
     publisher: Publisher[Any, Any] = Publisher(lambda *_: None, lambda *_: None)  # type: ignore[arg-type, return-value]
     polling = ProxyApi(publisher, nodes, epoch="", bundle_version=str, secrets=lambda *_: None, limits=PollLimits())
     calls = CallReports()
-    incidents = IncidentWatch(calls, RouteReports(), ServiceActivity(calls, nodes, clock), clock)
+    inventory = inventory_of(nodes, calls, clock)
+    activity, downtimes = activity_of(nodes, calls, inventory, clock), DowntimeWatch(inventory, calls, clock)
+    incidents = IncidentWatch(
+        calls, RouteReports(), activity, clock, downtimes, long_polls=lambda _: (), scopes=ChangeScopes()
+    )
     api = ServiceGraphApi(calls, nodes, polling, clock)
     for number in range(proxies):
         said = Registration(service=f"workload-{number}", labels=(("version", "v1"),))

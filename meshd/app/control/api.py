@@ -95,6 +95,7 @@ def create_context(
         effect_of=lambda document: effect_of(document, publisher.mesh),
         ordered=health.orders,
         rollouts=watchers.rollouts,
+        inventory=registry.inventory,
         activity=watchers.activity,
         explainer=watchers.explainer,
         calls=watchers.calls,

@@ -22,6 +22,7 @@ from meshd.control.ca.authority import Authority
 from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.graph.builder import CallReports
+from meshd.control.instances.inventory import Inventory
 from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import NodeFile, Nodes
@@ -45,6 +46,7 @@ class ProxyRegistry:
     agents: NodeAgentApi
     docker: DockerApi
     graph: CallReports
+    inventory: Inventory
     rotation: RootRotation
     """It waits until the proxies trust a new root."""
     peers: Peers
@@ -82,7 +84,16 @@ def open_registry(startup: Startup, state: OpenState, ca: Ca, ports: Ports) -> P
         startup.add_jobs(partial(state.secret_access.run, publisher, nodes))
     startup.add_jobs(agents.run)
     secrets = SecretFinder(publisher, state.secret_access)
-    return ProxyRegistry(nodes, services, secrets, agents, docker, CallReports(), rotation, peers)
+    graph = CallReports()
+    inventory = Inventory(
+        nodes,
+        graph,
+        containers=docker.statuses,
+        mesh=lambda: publisher.mesh,
+        gone=services.gone_hosts,
+        wall_clock=clock,
+    )
+    return ProxyRegistry(nodes, services, secrets, agents, docker, graph, inventory, rotation, peers)
 
 
 def _open_nodes(startup: Startup, state: OpenState, services: ServiceMemory) -> Nodes:

@@ -20,8 +20,8 @@ from meshd.app.control.stores import is_etcd
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.control.api.context import RolloutControl
-from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import CallReports, report_interval
+from meshd.control.instances.inventory import Inventory
 from meshd.control.kubernetes.rollouts import RolloutReporter
 from meshd.control.registry.status import Node
 from meshd.control.releases.builds import Registered
@@ -37,11 +37,10 @@ from meshd.telemetry.metrics.prometheus import Registry
 
 @attrs.frozen(eq=False)
 class Releases:
-    """The Rollouts, their functions for operators, and the instances that they judge."""
+    """The Rollouts, and their functions for operators."""
 
     rollouts: Rollouts
     control: RolloutControl
-    activity: ServiceActivity
 
 
 def open_rollouts(
@@ -58,13 +57,6 @@ def open_rollouts(
             return True
         return peers.is_read and all(peers.local().name < each.name for each in peers.running)
 
-    def rows() -> tuple[RolloutRow, ...]:
-        return _with_findings(rollouts.rows(), pipeline.rollout_findings())
-
-    history = pipeline.changer.history
-    activity = ServiceActivity(
-        registry.graph, nodes, clock, lambda: history.recorded.changes, rows, registry.docker.statuses
-    )
     files = ProgressFiles(state.directory / DIRECTORY)
     state.required.load(files.load)
     deps = RolloutDependencies(
@@ -75,7 +67,7 @@ def open_rollouts(
         mesh=lambda: state.publisher.mesh,
         publish=pipeline.on_rollout,
         may_decide=may_decide,
-        instances=lambda: _instances(nodes.local_and_remote, activity),
+        instances=lambda: _instances(nodes.local_and_remote, registry.inventory),
         callers=partial(_callers, registry.graph),
         report_interval=lambda: report_interval(len(nodes)),
     )
@@ -85,7 +77,11 @@ def open_rollouts(
     startup.add_jobs(rollouts.run)
     if is_kubernetes(settings.store):
         _report_to_cluster(startup, rollouts, pipeline)
-    return Releases(rollouts, RolloutControl(rows, rollouts.command), activity)
+
+    def rows() -> tuple[RolloutRow, ...]:
+        return _with_findings(rollouts.rows(), pipeline.rollout_findings())
+
+    return Releases(rollouts, RolloutControl(rows, rollouts.command))
 
 
 def _report_to_cluster(startup: Startup, rollouts: Rollouts, pipeline: ConfigPipeline) -> None:
@@ -122,11 +118,10 @@ def _with_findings(rows: Sequence[RolloutRow], findings: Iterable[Finding]) -> t
     return tuple(map(with_findings, rows))
 
 
-def _instances(nodes: Iterable[Node], activity: ServiceActivity) -> Iterator[Registered]:
+def _instances(nodes: Iterable[Node], inventory: Inventory) -> Iterator[Registered]:
     @cache
     def restarts_by_proxy() -> dict[object, int]:
-        services = activity.by_service().values()
-        return {instance.key: instance.restarts for instances in services for instance in instances}
+        return {instance.proxy: instance.restarts for instance in inventory.all() if instance.started}
 
     def restarts_of(node: Node) -> int | None:
         return restarts_by_proxy().get(node.key)

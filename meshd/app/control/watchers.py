@@ -24,7 +24,7 @@ from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import report_interval
 from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.health.incidents.changes import ChangeScopes
-from meshd.control.health.incidents.platforms import PlatformWatch
+from meshd.control.health.incidents.downtime_watch import DowntimeWatch
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.health.notifications.log import IncidentLog
 from meshd.control.peers.table import Peers
@@ -60,12 +60,14 @@ def open_watchers(
     startup: Startup, state: OpenState, ca: Ca, registry: ProxyRegistry, pipeline: ConfigPipeline, *, releases: Releases
 ) -> Watchers:
     """Create them with the recorded calls of the last run."""
-    clock, nodes, graph, activity = startup.deps.wall_clock, registry.nodes, registry.graph, releases.activity
+    clock, nodes, graph, inventory = startup.deps.wall_clock, registry.nodes, registry.graph, registry.inventory
 
     def mesh() -> Mesh | None:
         return state.publisher.mesh
 
-    platforms = PlatformWatch(activity, clock, mesh, registry.services.gone_hosts)
+    history = pipeline.changer.history
+    activity = ServiceActivity(graph, nodes, inventory, clock, lambda: history.recorded.changes, releases.control.rows)
+    downtimes = DowntimeWatch(inventory, graph, clock)
 
     @cache
     def explainer() -> Explainer:
@@ -82,7 +84,7 @@ def open_watchers(
             authority=ca.authority,
             nodes=nodes,
             activity=activity,
-            faults=platforms.describe_faults,
+            faults=downtimes.describe_faults,
         )
 
     names, evaluate = ComparedNameSearch(mesh, clock), partial(_evaluate, explainer, pipeline, registry.peers)
@@ -91,10 +93,10 @@ def open_watchers(
     scopes = ChangeScopes()
     guards = _open_guards(state, registry, pipeline.changer, calls, scopes)
     incidents = IncidentWatch(
-        graph, calls.route_reports, activity, clock, platforms, long_polls=calls.long_polls, scopes=scopes
+        graph, calls.route_reports, activity, clock, downtimes, long_polls=calls.long_polls, scopes=scopes
     )
     log = IncidentLog(incidents.entries)
-    startup.add_jobs(calls.run, guards.run, guards.follow_history, platforms.run, incidents.run, log.run)
+    startup.add_jobs(calls.run, guards.run, guards.follow_history, downtimes.run, incidents.run, log.run)
     return Watchers(releases.control, activity, explainer, calls, guards, incidents)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from meshd.control.graph.instances import MAX_RESTART_PAUSE, Instance, instance_names
+from meshd.control.instances.instance import Instance, short_names
 from meshd.control.store.changes import Change
 from meshd.grouping import grouped
 from meshd.protocol.messages.operator import Event
@@ -19,6 +19,8 @@ RESTART: Final = "restart"
 
 MIN_RELEASE_DELAY: Final = 30.0
 """Seconds. Versions that start within this time have started together, so none of them is new."""
+MAX_RESTART_PAUSE: Final = 120.0
+"""Seconds from a crash to the start that belongs to it. Docker waits up to a minute."""
 MAX_EVENTS: Final = 100
 """The latest events that a chart shows."""
 
@@ -52,10 +54,13 @@ def instance_events(instances: Sequence[Instance]) -> Iterator[Event]:
     for version, own in grouped((instance.version, instance) for instance in instances).items():
         first_starts[version] = min(own, key=_first_start)
     oldest = min(map(_first_start, instances), default=0.0)
-    for instance, name in instance_names(instances).items():
-        for moment in instance.restart_times:
+    names = short_names(instances)
+    for instance in instances:
+        name = names[instance.id]
+        restart_times = [crash.at for crash in instance.crashes if crash.at <= instance.started]
+        for moment in restart_times:
             yield Event(moment, RESTART, f"instance {name} restarted")
-        is_restart = any(instance.started <= moment + MAX_RESTART_PAUSE for moment in instance.restart_times)
+        is_restart = any(instance.started <= moment + MAX_RESTART_PAUSE for moment in restart_times)
         if is_restart or not instance.started:
             continue
         is_first = first_starts[instance.version] is instance and instance.started == _first_start(instance)

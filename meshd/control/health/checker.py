@@ -257,7 +257,7 @@ class Health:
 
     def _check_instances(self, entries: Sequence[Entry]) -> tuple[tuple[str, ...], Iterable[Line]]:
         """Return the services whose faults are explained, and the warnings about those without an incident."""
-        covered, states = covered_services(entries), self.incidents.platforms.states
+        covered, states = covered_services(entries), self.incidents.downtimes.states
         return tuple(dict.fromkeys((*covered, *warned_services(states)))), fault_lines(states, covered)
 
     def _check_orders(self, nodes: Iterable[Node]) -> Iterator[Line]:

@@ -142,6 +142,12 @@ class Instance:
         return self.is_in_mesh and (self.is_in_crash_loop or self.state in (State.FAILED, State.SILENT))
 
     @property
+    def has_problem(self) -> bool:
+        """Whether it is faulty, waits or is stopped. The last two can explain failed calls."""
+        explains_failures = self.state in (State.WAITING, State.STOPPED)
+        return self.is_faulty or (explains_failures and self.is_in_mesh and self.is_present)
+
+    @property
     def address(self) -> str:
         """Its host with the port of its sidecar; "" if it has none, as a gateway."""
         return address_text(self.host, self.port)

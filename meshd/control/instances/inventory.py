@@ -103,7 +103,7 @@ class Inventory:
         self._read_inputs: tuple[object, ...] = ()
         self._read_at = -math.inf
         reports.readers.append(self._read_report)
-        nodes.on_leave = self._note_leave
+        nodes.on_leave.add(self._note_leave)
 
     def of(self, service: str) -> tuple[Instance, ...]:
         """Return the present instances of a service, by its host. Those without a service are under their workload."""

@@ -34,6 +34,7 @@ from meshd.control.sources.sidecars.claims import Claim
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.control.sources.sidecars.workloads import ORIGIN, RegisteredEntries, Workload
 from meshd.control.state.files import load_or_set_aside
+from meshd.control.subscribers import Subscribers
 from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net.backoff import Backoff
@@ -143,7 +144,7 @@ class Nodes:
         self.former: dict[tuple[str, str], tuple[ProxyAttributes, tuple[str, ...]]] = {}
         """The last proxy that has left, with its other names, by identity and workload. Jobs run only for a moment."""
         self._service_refusal = service_refusal
-        self.on_leave: Callable[[NodeKey], None] = lambda _key: None
+        self.on_leave: Subscribers[NodeKey] = Subscribers()
         """Called when a proxy has unregistered."""
         self._pods = PodIndex()
         self._listed: Callable[[], ListedClusters] = ListedClusters

@@ -98,6 +98,7 @@ def make_api_context(state, wall_clock, **given) -> ApiContext:
     """The context of a control plane without a store. The caller gives the CA, the publisher and the registry."""
     defaults = {
         **{name: Unused() for name in ("changer", "guards", "health", "explainer", "activity", "rotation")},
+        "inventory": Unused(),
         **dict.fromkeys(("network", "review", "check_secrets", "notifier", "effect_of")),
         "limits": ApiLimits(),
         "store": "",

@@ -165,7 +165,7 @@ class CauseSearch:
         """Whether all its instances have stopped, or have started only a moment ago and after the symptom."""
         history, instances = self.history, self.history.instances.get(subject.service, ())
         since = max(self.symptom.began + history.span, self.symptom.last_bad - history.span)
-        return bool(instances) and all(each.started > since or history.has_left(each) for each in instances)
+        return bool(instances) and all(each.started > since or not each.is_registered for each in instances)
 
     def _by_missing_calls(self, above: Comparison, subject: Subject) -> Iterator[_Explanation]:
         """Docker removes the name of a stopped container, so its callers fail before a proxy sees a call."""

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from meshd.control.graph.builder import HOUR
-from meshd.control.health.incidents.faults import Fault, FaultKind
+from meshd.control.instances.instance import Instance, InstanceId, State
 from meshd.protocol.messages.health import RESTART_PERIOD
 
 MIN_DURATION: Final = RESTART_PERIOD
@@ -24,9 +24,9 @@ MAX_ENDED: Final = 1000
 
 @attrs.frozen
 class ServiceState:
-    """The faults of a service at one moment, the most important first."""
+    """The instances of a service that have a problem at one moment, the most important first."""
 
-    faults: tuple[Fault, ...] = ()
+    faults: tuple[Instance, ...] = ()
     works: bool = True
     """Whether any of its instances works."""
 
@@ -41,9 +41,9 @@ class Downtime:
     """The last time at which an instance was down, or has crashed."""
     last_seen: float
     """The same, but a crash loop counts until its instance has run for long enough."""
-    faults: tuple[Fault, ...]
+    faults: tuple[Instance, ...]
     """Those at ``last_seen``."""
-    looping: frozenset[str] = frozenset()
+    looping: frozenset[InstanceId] = frozenset()
     """The instances that have been in a crash loop."""
     last_down: float = 0.0
     """The last time at which no instance worked."""
@@ -59,6 +59,19 @@ class Downtime:
     def is_down(self) -> bool:
         """Whether no instance works. A moment between two crashes does not count."""
         return self.last_seen - self.last_down < MIN_DURATION
+
+
+def service_state(service: str, instances: Sequence[Instance]) -> ServiceState:
+    """Return the state of a service, or of a workload without one."""
+    faults = [instance for instance in instances if instance.has_problem and instance.owner == service]
+    # Without a service, nothing tells which instances do the same work.
+    is_unknown = any(not (fault.services or fault.is_gateway) for fault in faults)
+    works = is_unknown or any(instance.may_work for instance in instances)
+    return ServiceState(tuple(sorted(faults, key=_importance)), works)
+
+
+def _importance(instance: Instance) -> tuple[object, ...]:
+    return not instance.is_in_crash_loop, not instance.is_faulty, instance.state is State.STOPPED, instance.id
 
 
 def follow_downtimes(
@@ -80,17 +93,17 @@ def follow_downtimes(
 
 
 def _follow(service: str, before: Downtime | None, state: ServiceState, now: float) -> Downtime | None:
-    looping = frozenset(fault.instance for fault in state.faults if fault.kind is FaultKind.CRASH_LOOP)
+    looping = frozenset(fault.id for fault in state.faults if fault.is_in_crash_loop)
     if before is not None:
         # An instance stays in its loop if its owner gives up, or names another reason for a moment.
-        looping |= before.looping & {fault.instance for fault in state.faults}
-    failed = [fault for fault in state.faults if fault.kind >= FaultKind.FAILED]
-    causes = [fault for fault in failed if fault.instance in looping or not state.works]
+        looping |= before.looping & {fault.id for fault in state.faults}
+    failed = [fault for fault in state.faults if fault.is_faulty]
+    causes = [fault for fault in failed if fault.id in looping or not state.works]
     if not causes:
         return None if before is None else _without_faults(before, state, now)
-    last_bad = max(now if fault.last_crash is None else min(fault.last_crash, now) for fault in causes)
+    last_bad = max(_last_bad(fault, now) for fault in causes)
     if before is None:
-        began = min(fault.first_crash or now for fault in causes)
+        began = min(fault.loop_began or now for fault in causes)
         before = Downtime(service, began, last_bad, now, ())
     return attrs.evolve(
         before,
@@ -100,6 +113,13 @@ def _follow(service: str, before: Downtime | None, state: ServiceState, now: flo
         looping=looping or before.looping,
         last_down=before.last_down if state.works else now,
     )
+
+
+def _last_bad(instance: Instance, now: float) -> float:
+    """An instance in a crash loop may run now."""
+    if instance.state in (State.FAILED, State.SILENT) or not instance.crashes:
+        return now
+    return min(instance.crashes[-1].at, now)
 
 
 def _without_faults(downtime: Downtime, state: ServiceState, now: float) -> Downtime:

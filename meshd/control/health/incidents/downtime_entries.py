@@ -9,9 +9,10 @@ import attrs
 
 from meshd.control.health.incidents.downtime import Downtime, ServiceState
 from meshd.control.health.incidents.entries import Entry, entry_text, sort_entries
-from meshd.control.health.incidents.faults import Fault, FaultKind
 from meshd.control.health.incidents.text import Headline, service_name
 from meshd.control.health.lines import first_details
+from meshd.control.instances.instance import Instance, State
+from meshd.grouping import grouped
 from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Check, Line
 from meshd.protocol.messages.operator import GraphNode
 from meshd.text import first_names, format_count
@@ -25,15 +26,18 @@ def join_downtimes(
     entries: Sequence[Entry], downtimes: Sequence[Downtime], states: Mapping[str, ServiceState]
 ) -> list[Entry]:
     """Return the entries about calls with the faults of their services, and those of the other downtimes."""
-    joined = list(entries)
+    remaining = grouped((entry.service, entry) for entry in entries)
     incidents = [downtime for downtime in downtimes if downtime.is_incident]
+    joined = []
     for downtime in incidents:
-        same = [entry for entry in entries if entry in joined and _overlap(entry, downtime)]
+        own = remaining.get(downtime.service, [])
+        same = [entry for entry in own if _overlap(entry, downtime)]
         if downtime.has_ended and any(not entry.has_ended for entry in same):
             # The incident continues with its calls.
             continue
-        joined = [entry for entry in joined if entry not in same]
+        remaining[downtime.service] = [entry for entry in own if entry not in same]
         joined.append(_join(downtime, same))
+    joined += (entry for own in remaining.values() for entry in own)
     followed = {downtime.service for downtime in incidents if not downtime.has_ended}
     for index, entry in enumerate(joined):
         if not entry.has_ended and entry.service not in followed and entry.service in states:
@@ -71,13 +75,12 @@ def fault_lines(states: Mapping[str, ServiceState], covered: Collection[str]) ->
         yield Line(PROXIES, WARNING, text + first_names(map(_name_of, others), 10), check=Check.CONTAINERS.value)
 
 
-def _warnings_of(state: ServiceState) -> list[Fault]:
-    return [fault for fault in state.faults if fault.kind > FaultKind.STOPPED and fault.needs_warning]
+def _warnings_of(state: ServiceState) -> list[Instance]:
+    faults = (fault for fault in state.faults if fault.state is not State.STOPPED)
+    return [fault for fault in faults if not (fault.is_unhealthy or fault.may_be_standby)]
 
 
 def _overlap(entry: Entry, downtime: Downtime) -> bool:
-    if entry.service != downtime.service:
-        return False
     starts_in_time = not downtime.has_ended or entry.began <= downtime.last_seen
     return starts_in_time and (not entry.has_ended or entry.last_bad >= downtime.began)
 
@@ -110,7 +113,7 @@ def _join(downtime: Downtime, same: Sequence[Entry]) -> Entry:
 
 def _with_faults(entry: Entry, state: ServiceState) -> Entry:
     # A stopped instance explains nothing while another one works.
-    faults = [fault for fault in state.faults if fault.kind > FaultKind.STOPPED or not state.works]
+    faults = [fault for fault in state.faults if fault.state is not State.STOPPED or not state.works]
     if not faults:
         return entry
     level = ERROR if any(fault.is_unhealthy for fault in faults) else entry.state
@@ -119,7 +122,7 @@ def _with_faults(entry: Entry, state: ServiceState) -> Entry:
 
 def _entry_of(downtime: Downtime) -> Entry:
     name, faults = _name_of(downtime.service), downtime.faults
-    if all(fault.is_silent for fault in faults):
+    if all(fault.state is State.SILENT for fault in faults):
         headline = Headline("no instance has reported", "no instance reported")
     elif not downtime.looping:
         headline = Headline("no instance has worked", "no instance worked")
@@ -151,7 +154,7 @@ def _entry_of(downtime: Downtime) -> Entry:
     )
 
 
-def _details(faults: Sequence[Fault]) -> tuple[str, ...]:
+def _details(faults: Sequence[Instance]) -> tuple[str, ...]:
     return first_details([fault.text for fault in faults])
 
 

@@ -9,7 +9,8 @@ import attrs
 from meshd.control.graph.builder import HOUR, MINUTE
 from meshd.control.health.incidents.endings import Ending
 from meshd.control.health.incidents.rules import Incident
-from meshd.control.health.incidents.text import Headline, clock_text
+from meshd.control.health.incidents.text import Headline
+from meshd.control.instances.instance import clock_text
 from meshd.protocol.messages.health import WARNING
 
 

@@ -11,7 +11,8 @@ from meshd.control.graph.builder import MINUTE
 from meshd.control.graph.events import CHANGE, RELEASE, RESTART, START, events_between, instance_events
 from meshd.control.health.incidents.history import View
 from meshd.control.health.incidents.parts import Breakdown
-from meshd.control.health.incidents.text import clock_text, service_name
+from meshd.control.health.incidents.text import service_name
+from meshd.control.instances.instance import clock_text
 from meshd.protocol.messages.operator import Event
 from meshd.text import format_count
 

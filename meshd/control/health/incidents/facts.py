@@ -19,7 +19,6 @@ from meshd.control.graph.builder import (
     good_calls,
 )
 from meshd.control.graph.events import CHANGE
-from meshd.control.graph.instances import Instance
 from meshd.control.graph.routes import Route
 from meshd.control.health.incidents import measures
 from meshd.control.health.incidents.causes import Cause
@@ -38,6 +37,7 @@ from meshd.control.health.incidents.text import (
     rate_text,
     service_name,
 )
+from meshd.control.instances.instance import Instance
 from meshd.control.releases.verdict import percent
 from meshd.protocol.messages.rollouts import version_name
 from meshd.text import first_names
@@ -173,7 +173,7 @@ def _typical_measure(shown: Comparison, reason: Reason) -> Measure:
 
 def _instances_of(breakdown: Breakdown, parts: Sequence[Part] | None = None) -> list[Instance]:
     own = breakdown.history.instances.get(breakdown.subject.service, ())
-    return [instance for instance in own if parts is None or Part(View.INSTANCE, instance.key) in parts]
+    return [instance for instance in own if parts is None or Part(View.INSTANCE, instance.proxy) in parts]
 
 
 def _name_instances(breakdown: Breakdown, instances: Sequence[Instance]) -> str:
@@ -232,11 +232,11 @@ def _silent_instances(breakdown: Breakdown, sent: Comparison, served: Comparison
     # Timeouts are counted long after the instance has stopped.
     begin = max(breakdown.began + SLOT, breakdown.last_bad - MINUTE)
     for instance in _instances_of(breakdown):
-        timeline = history.timeline(breakdown.subject, Part(View.INSTANCE, instance.key))
+        timeline = history.timeline(breakdown.subject, Part(View.INSTANCE, instance.proxy))
         earlier = timeline.steady(breakdown.began - 2 * MINUTE, breakdown.began)
         expected = earlier.per_second(earlier[REQUESTS]) * (breakdown.last_bad - begin)
         has_stopped = expected >= MIN_MISSING_CALLS and not timeline.between(begin, breakdown.last_bad)[REQUESTS]
-        if has_stopped and failing & {"", instance.version} and not history.has_left(instance):
+        if has_stopped and failing & {"", instance.version} and instance.is_registered:
             silent.append(instance)
     if silent:
         yield f"no response was reported by {_name_instances(breakdown, silent)}"

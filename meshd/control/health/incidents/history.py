@@ -32,9 +32,10 @@ from meshd.control.graph.builder import (
     TrafficHistory,
     add_counters,
 )
-from meshd.control.graph.instances import Instance
 from meshd.control.graph.routes import Route, with_graph_buckets
+from meshd.control.graph.served import ServedCalls
 from meshd.control.health.incidents.polls import is_long_poll
+from meshd.control.instances.instance import Instance, Platform
 from meshd.grouping import grouped
 from meshd.protocol.messages.graph import SERVER
 from meshd.protocol.messages.operator import Event, GraphNode
@@ -219,11 +220,11 @@ def _with_owner(target: GraphNode, owners: Mapping[str, str]) -> GraphNode:
     return GraphNode(owners[host], owners[host], "", "service", owners[host])
 
 
-def owners_of(instances: Mapping[str, Sequence[Instance]]) -> dict[str, str]:
+def owners_of(instances: Mapping[str, Sequence[Instance]], served: Mapping[object, ServedCalls]) -> dict[str, str]:
     """Return the service that has last had each address of a pod or container."""
-    pairs = [(each, service) for service, own in instances.items() for each in own if each.location.has_platform]
-    pairs.sort(key=lambda pair: pair[0].reported_at)
-    return {instance.location.host: service for instance, service in pairs if instance.location.host}
+    pairs = [(each, service) for service, own in instances.items() for each in own if each.host]
+    pairs.sort(key=lambda pair: served[pair[0].proxy].reported_at)
+    return {instance.host: service for instance, service in pairs if instance.id.platform is not Platform.PROCESS}
 
 
 def service_of(node: GraphNode) -> str:
@@ -240,10 +241,11 @@ class History:
     lateness: float
     """The seconds after which all proxies have reported a moment."""
     instances: Mapping[str, Sequence[Instance]] = attrs.field(factory=dict)
+    served: Mapping[object, ServedCalls] = attrs.field(factory=dict)
+    """The calls of each of these instances, by its proxy."""
     routes: Callable[[str], Mapping[Route, TrafficHistory]] = lambda _service: {}
     events: Callable[[str], Sequence[Event]] = lambda _service: ()
     """Returns the changes of the configuration and the steps of a Rollout."""
-    has_left: Callable[[Instance], bool] = lambda _instance: False
     streams: Callable[[str], Container[Route]] = lambda _service: ()
     declared_polls: Callable[[str], Iterable[str]] = lambda _service: ()
     """Returns the paths that the owner of a service has declared as long polls."""
@@ -281,7 +283,12 @@ class History:
     def is_stopped(self, service: str) -> bool:
         """Whether a service had instances, and all of them have left the mesh."""
         instances = self.instances.get(service, ())
-        return bool(instances) and all(map(self.has_left, instances))
+        return bool(instances) and not any(instance.is_registered for instance in instances)
+
+    def serving_since(self, instance: Instance) -> float:
+        """Return when an instance has begun to serve after its last start; 0 if it has had no calls."""
+        first_call = self.served[instance.proxy].first_call
+        return first_call and max(first_call, instance.ready_since if instance.restarts else instance.started)
 
     def long_polls(self, service: str) -> frozenset[str]:
         """Return the declared paths of a service, and of all services to which it may pass its requests on."""
@@ -347,15 +354,17 @@ class History:
             if view is View.INSTANCE and len(instances) > MAX_COMPARED_INSTANCES:
                 instances = nlargest(MAX_COMPARED_INSTANCES, instances, key=self._recent_failures)
             for instance in instances:
-                history = instance.connections if subject.is_tcp else instance.requests
-                keys = {View.INSTANCE: instance.key, View.VERSION: instance.version}
+                served = self.served[instance.proxy]
+                history = served.connections if subject.is_tcp else served.requests
+                keys = {View.INSTANCE: instance.proxy, View.VERSION: instance.version}
                 if not history.is_empty:
                     yield keys.get(view), history
 
     def _recent_failures(self, instance: Instance) -> tuple[int, float]:
-        minutes, now = instance.requests.minutes, int(self.now // MINUTE)
+        served = self.served[instance.proxy]
+        minutes, now = served.requests.minutes, int(self.now // MINUTE)
         recent = (minutes.of(minute) for minute in (now - 1, now))
-        return sum(each.get(ERRORS, 0) + each.get(GIVEN_UP, 0) for each in recent), instance.reported_at
+        return sum(each.get(ERRORS, 0) + each.get(GIVEN_UP, 0) for each in recent), served.reported_at
 
     def _read(self, histories: Sequence[TrafficHistory]) -> tuple[list[int], list[Counters]]:
         """Return the bounds of all periods, and the sum of the histories in each."""

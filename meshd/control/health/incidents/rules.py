@@ -234,9 +234,10 @@ def _is_warming_up(history: History, cause: Cause, symptom: Symptom) -> bool:
         return measure.share(calls).bad
 
     first_start = max(symptom.began - history.span, symptom.last_bad - history.span - WARM_UP_TIME)
-    new = [each for each in history.instances.get(cause.subject.service, ()) if each.serving_since >= first_start]
+    instances = history.instances.get(cause.subject.service, ())
+    new = [instance for instance in instances if history.serving_since(instance) >= first_start]
     has_replaced = history.timeline(cause.subject).before(first_start, ())[REQUESTS] > 0
-    at_new = sum(slow_calls(Part(View.INSTANCE, instance.key)) for instance in new)
+    at_new = sum(slow_calls(Part(View.INSTANCE, instance.proxy)) for instance in new)
     return has_replaced and bool(new) and at_new >= slow_calls(SERVED) / 2
 
 

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from meshd.control.graph.builder import HOUR, UNKNOWN_CALLERS, UNKNOWN_HOSTS, WAITING, duration_quantile
-from meshd.control.graph.instances import Instance, instance_names
 from meshd.control.health.incidents.measures import LATENCY_FACTOR, Comparison, Kind
+from meshd.control.instances.instance import Instance, clock_text, short_names
 from meshd.control.releases.verdict import percent
 from meshd.durations import describe_milliseconds
 from meshd.protocol.messages.operator import GraphNode
@@ -57,18 +56,13 @@ def short_name(node: GraphNode) -> tuple[str, str]:
 
 def instance_text(instance: Instance, siblings: Sequence[Instance], now: float) -> str:
     """Return an instance with the facts that tell it from the others."""
-    name, machine = instance_names(siblings)[instance], instance.location.machine
+    name, machine = short_names(siblings)[instance.id], instance.machine
     facts = [instance.version] if instance.version else []
-    if machine not in name and any(other.location.machine != machine for other in siblings):
+    if machine not in name and any(other.machine != machine for other in siblings):
         facts.append(machine)
     if instance.started > now - HOUR:
         facts.append(f"{'restarted' if instance.restarts else 'started'} {clock_text(instance.started)}")
     return f"{name} ({', '.join(facts)})" if facts else name
-
-
-def clock_text(moment: float) -> str:
-    """Return the minute in UTC. The control plane does not know the time zone of the reader."""
-    return datetime.fromtimestamp(moment, UTC).strftime("%H:%M")
 
 
 def duration_text(milliseconds: float) -> str:

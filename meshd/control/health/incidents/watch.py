@@ -14,9 +14,9 @@ from meshd.control.graph.builder import SLOT, CallReports, Report, build_graph_e
 from meshd.control.graph.routes import RouteReports
 from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.downtime_entries import join_downtimes
+from meshd.control.health.incidents.downtime_watch import DowntimeWatch
 from meshd.control.health.incidents.entries import Entry, incident_entries
 from meshd.control.health.incidents.history import CallGraph, History, owners_of, service_of
-from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.rules import Assessment, Incident, assess
 from meshd.control.health.incidents.screening import Screening
 
@@ -40,13 +40,11 @@ class IncidentWatch:
     _routes: RouteReports
     _activity: ServiceActivity
     _wall_clock: Callable[[], float]
-    platforms: PlatformWatch = attrs.Factory(
-        lambda self: PlatformWatch(self._activity, self._wall_clock), takes_self=True
-    )
+    downtimes: DowntimeWatch
     """The creator also runs this."""
-    _long_polls: Callable[[str], Iterable[str]] = attrs.field(default=lambda _service: (), kw_only=True)
+    _long_polls: Callable[[str], Iterable[str]] = attrs.field(kw_only=True)
     """Returns the paths that a service declares."""
-    _scopes: ChangeScopes = attrs.field(factory=ChangeScopes, kw_only=True)
+    _scopes: ChangeScopes = attrs.field(kw_only=True)
     _screening: Screening = attrs.field(factory=Screening, init=False)
     _assessment: Assessment = attrs.field(factory=Assessment, init=False)
     _shown: Sequence[Incident] = attrs.field(default=(), init=False)
@@ -62,9 +60,9 @@ class IncidentWatch:
 
     def entries(self) -> Sequence[Entry]:
         """Return the incidents that continue, and then those that have ended within the last hour."""
-        self.platforms.update()
+        self.downtimes.update()
         entries = incident_entries(self._shown, self._wall_clock())
-        return join_downtimes(entries, self.platforms.downtimes, self.platforms.states)
+        return join_downtimes(entries, self.downtimes.downtimes, self.downtimes.states)
 
     def _read(self, report: Report) -> None:
         self._screening.add(report)
@@ -132,15 +130,16 @@ class IncidentWatch:
         instances = activity.by_service()
         if reports.generation != self._generation:
             self._generation = reports.generation
-            self._graph = CallGraph.of(build_graph_edges(reports.accounts, reports.nodes), owners_of(instances))
+            edges = build_graph_edges(reports.accounts, reports.nodes)
+            self._graph = CallGraph.of(edges, owners_of(instances, activity.served))
         return History(
             self._graph,
             self._wall_clock(),
             activity.lateness,
             instances=instances,
+            served=activity.served,
             routes=self._routes.histories,
             events=activity.mesh_events,
-            has_left=activity.instances.has_left,
             streams=cache(self._routes.streams),
             declared_polls=self._long_polls,
             concerns=self._scopes.concerns,

@@ -12,7 +12,6 @@ from typing import Final
 import attrs
 
 from meshd.control.health.incidents.entries import Entry
-from meshd.control.health.incidents.text import clock_text
 from meshd.control.health.notifications.outbox import add_notices, without_start
 from meshd.control.health.notifications.state import (
     BEGAN,
@@ -24,6 +23,7 @@ from meshd.control.health.notifications.state import (
     NotificationState,
     Outbox,
 )
+from meshd.control.instances.instance import clock_text
 from meshd.grouping import grouped
 from meshd.protocol.messages.rollouts import BY_OPERATOR, FAILED, RolloutRow, version_name
 from meshd.text import first_names

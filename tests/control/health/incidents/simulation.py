@@ -9,18 +9,19 @@ from collections import Counter, defaultdict
 
 import attrs
 
-from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import SLOT, CallReports
 from meshd.control.graph.routes import RouteReports
 from meshd.control.health.incidents.changes import ChangeScopes
+from meshd.control.health.incidents.downtime_watch import DowntimeWatch
 from meshd.control.health.incidents.lines import incident_lines
 from meshd.control.health.incidents.watch import IncidentWatch
-from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import NodeKey, workload_of
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.protocol.messages.graph import CLIENT, LOST, SERVER, OutcomeRow, Signals, Starts, TrafficRow, upper_bound
 from meshd.protocol.messages.proxy import Registration
+from tests.support.builders.control_parts import make_nodes
+from tests.support.builders.instances import activity_of, inventory_of
 
 START = 1_800_021_600.0
 """14:00 UTC."""
@@ -65,9 +66,10 @@ class Shop:
 
     def __init__(self, seed=0, *, has_routes=True, rate=5.0):
         self.rng, self.now, self.has_routes = random.Random(seed), START, has_routes
-        self.nodes, self.reports, self.routes = Nodes(self.clock), CallReports(), RouteReports()
+        self.nodes, self.reports, self.routes = make_nodes(self.clock), CallReports(), RouteReports()
         self.changes = []
-        self.activity = ServiceActivity(self.reports, self.nodes, self.clock, lambda: self.changes)
+        self.inventory = inventory_of(self.nodes, self.reports, self.clock)
+        self.activity = activity_of(self.nodes, self.reports, self.inventory, self.clock, lambda: self.changes)
         self.long_polls, self.scopes = defaultdict(tuple), ChangeScopes()
         """The declared paths by host."""
         self.watch = IncidentWatch(
@@ -75,6 +77,7 @@ class Shop:
             self.routes,
             self.activity,
             self.clock,
+            DowntimeWatch(self.inventory, self.reports, self.clock),
             long_polls=self.long_polls.__getitem__,
             scopes=self.scopes,
         )

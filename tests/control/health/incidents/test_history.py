@@ -3,31 +3,30 @@
 import pytest
 
 from meshd.control.graph.builder import CallReports, TrafficHistory, build_graph_edges
-from meshd.control.graph.instances import Instance, Location
+from meshd.control.graph.served import ServedCalls
 from meshd.control.health.incidents.history import CallGraph, Subject, owners_of
 from meshd.control.health.incidents.pauses import unusual_pause
+from meshd.control.instances.instance import Platform
 from meshd.protocol.messages.graph import LOST, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphNode
+from tests.support.builders.instances import instance
 
 
 @pytest.mark.parametrize(
-    ("address", "host", "has_platform", "service"),
+    ("address", "host", "platform", "service"),
     [
-        ("172.18.0.6:8080", "172.18.0.6", True, "search"),
-        ("[fd00::6]:8080", "fd00::6", True, "search"),
-        ("172.18.0.6:8080", "172.18.0.6", False, "172.18.0.6:8080"),
-        ("172.18.0.7:8080", "172.18.0.6", True, "172.18.0.7:8080"),
+        ("172.18.0.6:8080", "172.18.0.6", Platform.DOCKER, "search"),
+        ("[fd00::6]:8080", "fd00::6", Platform.DOCKER, "search"),
+        ("172.18.0.6:8080", "172.18.0.6", Platform.PROCESS, "172.18.0.6:8080"),
+        ("172.18.0.7:8080", "172.18.0.6", Platform.DOCKER, "172.18.0.7:8080"),
     ],
 )
-def test_calls_to_the_address_of_a_container_count_for_its_service(address, host, has_platform, service):
+def test_calls_to_the_address_of_a_container_count_for_its_service(address, host, platform, service):
     reports, row = CallReports(), TrafficRow(LOST, "tcp", service=address, requests=9, errors=9)
     reports.add("web", GraphNode("a/web", "web", "a", "sidecar"), Signals(5, (row,)), 1000)
-    location = Location("name", host, has_platform=has_platform)
-    instances = {
-        name: [Instance(name, f"a/{name}", name, "", location, reported_at=at)]
-        for name, at in (("search", 990), ("earlier", 500))
-    }
-    graph = CallGraph.of(build_graph_edges(reports.accounts, reports.nodes), owners_of(instances))
+    served = {"search": ServedCalls(reported_at=990), "earlier": ServedCalls(reported_at=500)}
+    instances = {name: [instance(name, platform, host=host, proxy=name)] for name in served}
+    graph = CallGraph.of(build_graph_edges(reports.accounts, reports.nodes), owners_of(instances, served))
     assert list(graph.callers) == [Subject(service, is_tcp=True)]
 
 

@@ -659,7 +659,7 @@ async def test_names_an_instance_that_restarts_again_and_again():
         await shop.run(pause)
     assert shop.text() == (
         "stock: an instance has been in a crash loop since 14:02 UTC\n"
-        "  instance 10.0.0.6 (v1, restarted 14:02) has restarted 3 times since 14:02"
+        "  instance 10.0.0.6:15006: it has restarted 3 times since 14:02"
     )
     shop.stop(instance)
     await shop.run(30)

@@ -9,20 +9,19 @@ import pytest
 from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.loader import ObjectLoader
-from meshd.control.graph.activity import ServiceActivity
 from meshd.control.graph.builder import CallReports
 from meshd.control.graph.routes import RouteReports
+from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.downtime_entries import (
     covered_services,
     fault_lines,
     join_downtimes,
     warned_services,
 )
+from meshd.control.health.incidents.downtime_watch import DowntimeWatch
 from meshd.control.health.incidents.entries import Entry
-from meshd.control.health.incidents.platforms import PlatformWatch
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.health.verdict import merge_health
-from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import NodeKey, workload_of
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.control.sources.sidecars.workloads import Workload
@@ -32,7 +31,9 @@ from meshd.protocol.messages.health import ERROR, INCIDENTS, WARNING, HealthResp
 from meshd.protocol.messages.problems import NEVER_LISTENED, PAUSED, STOPPING
 from meshd.protocol.messages.proxy import START_PERIOD, ContainerPort, Registration
 from tests.control.health.incidents.simulation import START, host_of
+from tests.support.builders.control_parts import make_nodes
 from tests.support.builders.documents import documents
+from tests.support.builders.instances import activity_of, inventory_of
 from tests.support.builders.resources import app_service
 
 DB = host_of("db")
@@ -50,13 +51,27 @@ class Cluster:
 
     def __init__(self, clock):
         self.clock = clock
-        self.nodes, self.reports = Nodes(self.time), CallReports()
+        self.nodes, self.reports = make_nodes(self.time), CallReports()
         self.containers, self.mesh, self.gone = [], None, []
-        self.activity = ServiceActivity(
-            self.reports, self.nodes, self.time, containers=lambda: {"host": self.containers}
+        self.inventory = inventory_of(
+            self.nodes,
+            self.reports,
+            self.time,
+            containers=lambda: {"host": self.containers},
+            mesh=lambda: self.mesh,
+            gone=lambda: self.gone,
         )
-        self.platforms = PlatformWatch(self.activity, self.time, lambda: self.mesh, lambda: self.gone)
-        self.watch = IncidentWatch(self.reports, RouteReports(), self.activity, self.time, self.platforms)
+        self.activity = activity_of(self.nodes, self.reports, self.inventory, self.time)
+        self.downtimes = DowntimeWatch(self.inventory, self.reports, self.time)
+        self.watch = IncidentWatch(
+            self.reports,
+            RouteReports(),
+            self.activity,
+            self.time,
+            self.downtimes,
+            long_polls=tuple,
+            scopes=ChangeScopes(),
+        )
         self.changes = []
 
     def time(self):
@@ -76,7 +91,7 @@ class Cluster:
 
     def warnings(self):
         covered = covered_services(self.watch.entries())
-        return [(line.text, *line.details) for line in fault_lines(self.platforms.states, covered)]
+        return [(line.text, *line.details) for line in fault_lines(self.downtimes.states, covered)]
 
     def register(self, name="db-1", *, is_container=False, **fields):
         ports = {"ports": (ContainerPort(80),)} if is_container else {"app_port": 80}
@@ -149,8 +164,8 @@ async def test_a_service_whose_only_pod_has_no_image(mock_clock):
     db.set_pods(db.pod(state=NO_IMAGE))
     db.wait(10)
     assert db.warnings() == [("db: 1 instance has a problem", "pod db-1: ImagePullBackOff in the container app")]
-    assert list(warned_services(db.platforms.states)) == [DB]
-    assert db.platforms.describe_faults(DB) == ("pod db-1: ImagePullBackOff in the container app",)
+    assert list(warned_services(db.downtimes.states)) == [DB]
+    assert db.downtimes.describe_faults(DB) == ("pod db-1: ImagePullBackOff in the container app",)
     db.wait(10)
     assert db.text() == (
         "error db: no instance has worked since 14:00 UTC\npod db-1: ImagePullBackOff in the container app"
@@ -172,7 +187,7 @@ async def test_a_failed_pod_beside_a_ready_one_is_only_a_warning(mock_clock):
     db.set_pods(db.pod(state=NO_IMAGE), db.running())
     db.wait(60)
     assert (db.changes, len(db.warnings())) == ([], 1)
-    assert not list(warned_services(db.platforms.states))
+    assert not list(warned_services(db.downtimes.states))
 
 
 @pytest.mark.parametrize(
@@ -236,7 +251,7 @@ async def test_the_growing_backoff_of_a_container_is_one_crash_loop(mock_clock):
     assert db.text() == (
         "error db: an instance has been in a crash loop since 14:00 UTC\n"
         "no instance works\n"
-        "on host, the container db-1 has had 7 restarts, and last exited with code 3"
+        "the container db-1 on host: it has had 7 restarts, and last exited with code 3"
     )
     assert [row.restarts for row in db.activity.rows(DB)] == [7]
     # Docker has given up.
@@ -274,11 +289,11 @@ async def test_a_container_that_does_not_work(mock_clock, condition, fields, det
     db.register(is_container=True, problem=NEVER_LISTENED, problem_kind="never_listened")
     other = db.register("db-2", is_container=True)
     db.wait(60)
-    assert db.warnings() == [("db: 1 instance has a problem", f"on host, the container db-1 {detail}")]
+    assert db.warnings() == [("db: 1 instance has a problem", f"the container db-1 on host: it {detail}")]
     assert not db.changes
     db.nodes.remove(other.key)
     db.wait(20)
-    assert db.text() == f"error db: no instance has worked since 14:01 UTC\non host, the container db-1 {detail}"
+    assert db.text() == f"error db: no instance has worked since 14:01 UTC\nthe container db-1 on host: it {detail}"
 
 
 @pytest.mark.parametrize("condition", ["stopped", "exited", "restarted", "loopback", "of a later release"])
@@ -317,7 +332,7 @@ async def test_a_replaced_instance_has_not_crashed(mock_clock, is_container):
         db.wait(10)
         if not is_container:
             db.nodes.remove(node.key)
-    assert [instance.restarts for instance in db.activity.instances] == [0]
+    assert [instance.restarts for instance in db.inventory.all()] == [0]
     assert [event.kind for event in db.activity.events(DB)] == ["start"]
 
 
@@ -347,12 +362,12 @@ async def test_a_service_has_one_entry_for_its_calls_and_its_instances(mock_cloc
     db = Cluster(mock_clock)
 
     def joined(*entries):
-        return join_downtimes(entries, db.platforms.downtimes, db.platforms.states)
+        return join_downtimes(entries, db.downtimes.downtimes, db.downtimes.states)
 
     db.set_container("stopped")
     db.wait(5)
     (entry,) = joined(calls_entry(db, 5, 0, has_ended=False))
-    assert (entry.state, entry.details) == (WARNING, ("on host, the container db-1 was stopped", "affected: web"))
+    assert (entry.state, entry.details) == (WARNING, ("the container db-1 on host: it was stopped", "affected: web"))
 
     db.set_container("failed", exit_code=1)
     db.wait(60)

@@ -1,0 +1,20 @@
+"""Instances and inventories with defaults."""
+
+from meshd.control.graph.activity import ServiceActivity
+from meshd.control.instances.builds import Build
+from meshd.control.instances.instance import Instance, InstanceId, Platform, State
+from meshd.control.instances.inventory import Inventory
+
+
+def instance(name="web-1", platform=Platform.PROCESS, **fields):
+    defaults = {"title": f"instance {name}", "namespace": "default", "services": ("web",), "workload": "default/web"}
+    defaults |= {"build": Build("", ""), "state": State.SERVING}
+    return Instance(id=InstanceId(platform, "", name), **defaults | fields)
+
+
+def inventory_of(nodes, reports, clock, *, containers=dict, mesh=lambda: None, gone=tuple):
+    return Inventory(nodes, reports, containers=containers, mesh=mesh, gone=gone, wall_clock=clock)
+
+
+def activity_of(nodes, reports, inventory, clock, changes=tuple):
+    return ServiceActivity(reports, nodes, inventory, clock, changes, tuple)
