@@ -185,9 +185,9 @@ class ChangeGuards:
     scope_of: Callable[[Sequence[Document], Sequence[Document]], Scope]
     """Returns the calls that a change from some resources to others can affect."""
     routes: RouteReports
-    record: RecordedCallsApi | None = attrs.field(default=None, kw_only=True)
+    record: RecordedCallsApi
     """The calls that are replayed before a guarded change."""
-    on_change: Callable[[Sequence[Change], str, Scope], None] = lambda _changes, _previous, _scope: None
+    on_change: Callable[[Sequence[Change], str, Scope], None]
     """Gets the history, its version before the last changes, and their scope."""
     _guards: dict[str, Guard] = attrs.field(factory=dict, init=False)
     _suspects: list[_Suspect] = attrs.field(factory=list, init=False)
@@ -230,7 +230,7 @@ class ChangeGuards:
 
     async def _replay(self, request: ChangeRequest) -> TrafficResponse:
         """Return what a change would do to the recent calls."""
-        if self.record is None or not request.texts:
+        if not request.texts:
             return TrafficResponse()
         replay = TrafficRequest(int(HOUR), request.texts, request.namespace, time_limit=REPLAY_TIME)
         try:
@@ -463,7 +463,6 @@ class ChangeGuards:
 
     def _have_all_succeeded(self, watch: Watch) -> bool:
         """Whether each kind of calls that has succeeded before a change did so again. That refutes a prediction."""
-        assert self.record is not None
         # The first report after the change also has earlier calls.
         repeated_after = watch.started + 2 * self.interval()
         calls = self.record.record.since(watch.started - HOUR)

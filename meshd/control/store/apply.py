@@ -134,33 +134,33 @@ class ChangeDependencies:
     record: Callable[..., None]
     """Writes a line of the audit log. If this fails, the change is rejected."""
     work: Work
-    warn: Callable[[_Documents, _Documents, tuple[Finding, ...]], Awaitable[tuple[Finding, ...]]] | None = None
+    warn: Callable[[_Documents, _Documents, tuple[Finding, ...]], Awaitable[tuple[Finding, ...]]]
     """Returns warnings beyond the given findings. They refuse no change, so it is called after the write."""
-    validating: ValidatingStore | None = None
+    validating: ValidatingStore | None
     """A store with its own validation, instead of ``writable``."""
-    registered: Callable[[], tuple[Document, ...]] = tuple
+    registered: Callable[[], tuple[Document, ...]]
     """Returns the generated resources of all registered workloads."""
-    source_problem: Callable[[], str] = str
+    source_problem: Callable[[], str]
     """Returns why the store cannot be read, "" if it can."""
-    without_certificate: Level | None = Level.ERROR
+    without_certificate: Level | None
     """The level of the finding about a missing certificate, for ``Loader``."""
-    catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+    catch_up: Callable[[], Awaitable[None]]
     """Reads what the store holds now. ``settled`` then tells when this is in force."""
-    errors: Callable[[], Sequence[Finding]] = tuple
+    errors: Callable[[], Sequence[Finding]]
     """Returns the errors for which a part of the store is not in force."""
-    rescan: Callable[[], None] = lambda: None
+    rescan: Callable[[], None]
     """Starts reading the whole store, and not only the written texts."""
-    definitions: Callable[[], tuple[Document, ...]] = tuple
+    definitions: Callable[[], tuple[Document, ...]]
     """Returns the valid or last valid resources of all texts, including those that another text overrides."""
-    accept_loss: Callable[[str], Awaitable[None]] | None = None
+    accept_loss: Callable[[str], Awaitable[None]]
     """``Supervisor.accept_loss``."""
-    pending: Callable[[], Pending | None] = lambda: None
+    pending: Callable[[], Pending | None]
     """Returns the change by hand that is not published yet."""
-    kept: Callable[[], Collection[Place]] = tuple
+    kept: Callable[[], Collection[Place]]
     """``FileReader.kept``."""
-    drop: Callable[[Collection[Key]], None] = lambda _keys: None
+    drop: Callable[[Collection[Key]], None]
     """``FileReader.drop``."""
-    notes: Callable[[], tuple[Finding, ...]] = tuple
+    notes: Callable[[], tuple[Finding, ...]]
     """Returns what the store has to say about its last write."""
 
     def read_text(self, name: str) -> bytes | None:
@@ -521,7 +521,7 @@ class ConfigurationChanger:
     async def _with_warnings(
         self, before: _Documents, after: _Documents, findings: tuple[Finding, ...]
     ) -> tuple[Finding, ...]:
-        return findings if self.deps.warn is None else (*findings, *await self.deps.warn(before, after, findings))
+        return (*findings, *await self.deps.warn(before, after, findings))
 
     def _verify(self, plan: Plan, present: StoreView, options: ChangeOptions) -> tuple[Finding, ...]:
         """Return an error for each resource that would not be as the plan reports it.

@@ -29,10 +29,12 @@ from meshd.control.peers.exchange import PeerExchange
 from meshd.control.peers.table import Peers
 from meshd.control.quotas.api import QuotaUsageApi
 from meshd.control.registry.proxies import NodeLimits, Nodes
+from meshd.control.releases.guards import ChangeGuards
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.staleness.gate import StaleGate
 from meshd.control.store.api import ChangeApi
+from meshd.control.store.apply import ChangeDependencies
 from meshd.control.store.history import VersionHistory
 
 PACKAGE = Path(meshd.app.control.__file__).parent
@@ -40,7 +42,7 @@ PARTS = (
     *(OpenState, Ca, ProxyRegistry, Watchers, ServedApi, Explainer, RemoteClusters),
     *(ApiContext, RolloutControl, CertificateOrders, ControlApi, ProxyApi, DockerApi, ChangeApi, QuotaUsageApi),
     *(ServiceGraphApi, RecordedCallsApi, HealthApi, Health, StaleGate, RootRotation, Peers, PeerExchange),
-    *(Nodes, ClaimFiles, ServiceMemory, VersionHistory),
+    *(Nodes, ClaimFiles, ServiceMemory, VersionHistory, ChangeDependencies, ChangeGuards),
 )
 # These objects are data of the module that changes them.
 VALUES = {"explain.py": "config", "kubernetes/secret_access.py": "review", "backup/archive.py": "member"}

@@ -79,6 +79,8 @@ class Control:
             interval=lambda: 5.0,
             scope_of=lambda *_: self.scope,
             routes=RouteReports(),
+            record=None,
+            on_change=lambda *_: None,
         )
 
     def report(self, calls):

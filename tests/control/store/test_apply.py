@@ -88,6 +88,15 @@ def changer_for(store: FakeKeeper, directory: Path, audit: list[str]) -> Configu
         record=lambda event, **_: audit.append(event),
         work=inline,
         validating=store,
+        warn=AsyncMock(return_value=()),
+        source_problem=str,
+        without_certificate=Level.ERROR,
+        catch_up=AsyncMock(),
+        rescan=lambda: None,
+        accept_loss=AsyncMock(),
+        pending=lambda: None,
+        drop=lambda _keys: None,
+        **dict.fromkeys(("registered", "errors", "definitions", "kept", "notes"), tuple),
     )
     history = VersionHistory(History(directory), inline, lambda: 0.0, lambda *_: None)
     history.recorded = ConfigurationHistory(changes=(Change("1", 0.0),))
