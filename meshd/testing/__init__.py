@@ -8,7 +8,6 @@ names of this module are therefore loaded when they are first used.
 
 from __future__ import annotations
 
-import importlib
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -66,7 +65,10 @@ _MODULES = {
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(importlib.import_module(f"{__name__}.{_MODULES.get(name, 'apps')}"), name)
+    # A run without a mesh does not need attrs.
+    from meshd.testing.loader import load_module
+
+    value = getattr(load_module(f"{__name__}.{_MODULES.get(name, 'apps')}"), name)
     globals()[name] = value
     return value
 

@@ -12,16 +12,47 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Generator
+import sys
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import pytest
 
+from meshd import testing
+
 if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+
     from meshd.testing.mesh import Mesh
 
 ORIGINAL_FUNCTION: pytest.StashKey[Callable[..., Any]] = pytest.StashKey()
+
+
+class _PlainFinder:
+    """Finds meshd's modules as Python does without pytest.
+
+    pytest rewrites the assertions in the whole package of a plugin. For that, it would compile a thousand modules again.
+    """
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if not name.startswith("meshd."):
+            return None
+        others = [
+            each for each in sys.meta_path if each is not self and not type(each).__module__.startswith("_pytest.")
+        ]
+        return next(
+            filter(None, (each.find_spec(name, path, target) for each in others if hasattr(each, "find_spec"))), None
+        )
+
+
+_FINDER = _PlainFinder()
+
+
+def pytest_addoption() -> None:
+    """Put the finder before that of pytest. This is the first hook, and a ``conftest.py`` may import meshd."""
+    sys.meta_path[:] = [_FINDER, *(each for each in sys.meta_path if each is not _FINDER)]
 
 
 @pytest.fixture
@@ -52,9 +83,7 @@ class UnopenedMesh:
     def run(self, test: Callable[[Mesh], Awaitable[Any]]) -> Any:
         """Open the mesh, and call an async function with it. Returns the function's result."""
         __tracebackhide__ = True
-        from meshd.testing.runner import run_mesh
-
-        return run_mesh(test, self._seed, **self._options)
+        return testing.run_mesh(test, self._seed, **self._options)
 
     def __getattr__(self, name: str) -> NoReturn:
         __tracebackhide__ = True

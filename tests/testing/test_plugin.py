@@ -49,7 +49,7 @@ def test_others_are_left_alone():
 
 
 def run(directory: Path, *more: str) -> str:
-    """The output of a pytest without the plugins of this machine: their imports, and the rewriting of meshd, take long."""
+    """The output of a pytest without the plugins of this machine: their imports take long."""
     alone = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(ROOT), "COLUMNS": "150"}
     result = run_command(
         [sys.executable, "-m", "pytest", "-p", "meshd.testing.plugin", "-p", "no:cacheprovider", "-rA", *more],
@@ -181,3 +181,35 @@ def test_a_run_without_a_mesh_loads_none_of_it() -> None:
 def test_every_name_is_there() -> None:
     assert all(getattr(meshd.testing, name) for name in meshd.testing.__all__)
     assert set(meshd.testing.__all__) <= set(dir(meshd.testing))
+
+
+LOADED = """
+import gc, sys
+
+import attrs
+
+
+def loaded():
+    return [module for name, module in sys.modules.items() if name.startswith("meshd.")]
+
+
+def test_without_a_mesh():
+    assert len(loaded()) < 6
+
+
+async def test_with_a_mesh(mesh):
+    assert [module for module in loaded() if "@pytest_ar" in vars(module)] in ([], [sys.modules["meshd.testing.plugin"]])
+    assert (gc.isenabled(), gc.get_freeze_count(), attrs.frozen) == (True, 0, FROZEN)
+
+
+FROZEN = attrs.frozen
+"""
+
+
+@pytest.mark.slow
+def test_it_loads_meshd_late_and_unchanged_and_leaves_the_process_as_it_was(tmp_path: Path) -> None:
+    # pytest does this for the package of an installed plugin.
+    (tmp_path / "conftest.py").write_text("import pytest\npytest.register_assert_rewrite('meshd.app', 'meshd.net')")
+    (tmp_path / "test_loaded.py").write_text(LOADED)
+    output = run(tmp_path)
+    assert "2 passed" in output, output
