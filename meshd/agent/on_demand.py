@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from meshd.agent.client import Channel
 from meshd.agent.spool import Spool
@@ -18,6 +18,9 @@ from meshd.errors import ConfigError
 from meshd.protocol.snapshot.packs import WRITTEN_FORMAT, digests_of, split_packs
 from meshd.protocol.snapshot.root import Snapshot
 
+if TYPE_CHECKING:
+    from meshd.agent.shared_parts import SharedParts
+
 BATCH_SIZE: Final = 32
 """The packs of one request. With 10,000 services, the response has about 400 KiB."""
 
@@ -25,9 +28,11 @@ BATCH_SIZE: Final = 32
 class OnDemandStore:
     """The packs of a ``ConfigPoller``."""
 
-    def __init__(self, keystore: Keystore | None) -> None:
+    def __init__(self, keystore: Keystore | None, shared: SharedParts | None = None) -> None:
         self._keystore = keystore
-        self._spool = Spool(None if keystore is None else keystore.directory)
+        self._shared = shared
+        directory = None if keystore is None else keystore.directory
+        self._spool = Spool(directory) if shared is None else Spool(None, shared.codecs)
         self.applied: frozenset[str] = frozenset()
 
     def load(self, snapshot: Snapshot) -> Snapshot:
@@ -59,16 +64,23 @@ class OnDemandStore:
         digests = digests_of(snapshot)
         # The packs of an interrupted attempt stay if they are still current, so the next attempt is shorter.
         self._spool.keep(self.applied.union(digests))
-        for pack in split_packs(included):
-            self._spool.add(pack)
-        await self._download(channel, digests)
+        if self._shared is None:
+            await self._download(channel, digests, included)
+            return self._spool.attach(snapshot)
+        async with self._shared.turn():
+            self._spool.borrow(digests, self._shared.packs)
+            if self._spool.missing(digests):
+                await self._download(channel, digests, included)
+                self._shared.packs.update(self._spool.packs)
         return self._spool.attach(snapshot)
 
     async def repair(self, channel: Channel) -> None:
         """Fetch the packs again that could not be read. Raises as ``fetch``."""
         await self._download(channel, self.applied)
 
-    async def _download(self, channel: Channel, digests: Iterable[str]) -> None:
+    async def _download(self, channel: Channel, digests: Iterable[str], included: bytes = b"") -> None:
+        for pack in split_packs(included):
+            self._spool.add(pack)
         missing = self._spool.missing(digests)
         for offset in range(0, len(missing), BATCH_SIZE):
             batch = tuple(missing[offset : offset + BATCH_SIZE])

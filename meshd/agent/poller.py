@@ -54,6 +54,7 @@ from meshd.protocol.snapshot.root import SecretRef, Snapshot
 
 if TYPE_CHECKING:
     from meshd.agent.on_demand import OnDemandStore
+    from meshd.agent.shared_parts import SharedParts
 
 log = logging.getLogger(__name__)
 
@@ -94,6 +95,7 @@ class ConfigPoller:
         bundle_version: Callable[[], str],
         report_headers: Callable[[], ReportHeaders],
         check_release: Callable[[Channel], Awaitable[None]],
+        shared: SharedParts | None = None,
     ) -> None:
         """Create a poller without a configuration.
 
@@ -105,6 +107,7 @@ class ConfigPoller:
             bundle_version: Returns the version of the trusted roots.
             report_headers: Returns the reports for a poll.
             check_release: Raises ``ConfigError`` if the control plane of a channel has an unsupported release.
+            shared: Has what other proxies of this process have already downloaded.
         """
         self._limits = control.config.limits
         self._holder = control.holder
@@ -115,6 +118,7 @@ class ConfigPoller:
         self._bundle_version = bundle_version
         self._report_headers = report_headers
         self._check_release = check_release
+        self._shared = shared
         self.applied = ""
         self.confirmed = ""
         """The version that the control plane counts as applied: the last one that had no ``unconfirmed_reason``."""
@@ -138,7 +142,7 @@ class ConfigPoller:
         """Those that had changed again when they were fetched. If that change is undone, no new configuration follows."""
         self._max_parts = 0
         """With more parts, unused ones are searched for."""
-        self._memo = decoder.DecodeMemo()
+        self._memo = decoder.DecodeMemo(None if shared is None else shared.codecs)
         self._ignored_parts: tuple[str, ...] = ()
         self._epoch = ""
         self._generation = 0
@@ -198,7 +202,7 @@ class ConfigPoller:
             # Only sidecars in large meshes have on-demand services.
             from meshd.agent.on_demand import OnDemandStore
 
-            self._on_demand = OnDemandStore(self._keystore)
+            self._on_demand = OnDemandStore(self._keystore, self._shared)
         return self._on_demand
 
     async def poll(self, channel: Channel, *, waits: bool = True) -> PollResult:
@@ -458,7 +462,7 @@ class ConfigPoller:
         # After a failure, some parts may be on disk. They are checked after the next successful attempt.
         on_disk = self._on_disk
         self._on_disk = None
-        for digest in names - before:
+        for digest in keystore.unshared(names - before):
             data = parts.get(digest) or self._on_demand_store().compressed(digest)
             if data is None:
                 # A newer configuration or the repair of this file follows.

@@ -90,7 +90,8 @@ class Agent:
         self._callbacks = callbacks
         self._config = config
         self._deps = deps
-        self._keystore = Keystore.open(config.state_dir, deps.resources) if config.state_dir is not None else None
+        stored = None if deps.shared_parts is None else deps.shared_parts.stored
+        self._keystore = None if config.state_dir is None else Keystore.open(config.state_dir, deps.resources, stored)
         self._state_directory = str(config.state_dir.absolute()) if config.state_dir is not None else ""
         self._control = ControlClient(config, deps, holder=credentials.identity)
         self._control.origin.load(self._keystore)
@@ -106,6 +107,7 @@ class Agent:
             bundle_version=lambda: self._enrolment.bundle_version,
             report_headers=self._report_headers,
             check_release=self._check_release,
+            shared=deps.shared_parts,
         )
         self.call_reports = CallReportSender(deps.rng, callbacks.calls, self._save_compared_names)
         self._registration = config.registration

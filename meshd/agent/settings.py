@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
+from typing import TYPE_CHECKING
 
 import attrs
 
@@ -17,6 +18,9 @@ from meshd.net.handover import TransferableResources
 from meshd.net.timers import Timers
 from meshd.protocol.messages.proxy import Registration
 from meshd.units import KIB, MIB, SECONDS
+
+if TYPE_CHECKING:
+    from meshd.agent.shared_parts import SharedParts
 
 
 @attrs.frozen
@@ -96,6 +100,7 @@ class AgentDependencies:
     """Finds a join token on this machine, if none is configured; "" if there is none."""
     own_address: Callable[[], str] | None = None
     """Returns the present address of this machine, or raises ``OSError``. None: the registered address is fixed."""
+    shared_parts: SharedParts | None = None
 
 
 @attrs.frozen

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import os
 import weakref
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -95,10 +95,10 @@ class SpooledPack(Pack):
 class Spool:
     """The packs of one process. Created with the first snapshot that has packs."""
 
-    def __init__(self, directory: Path | None) -> None:
+    def __init__(self, directory: Path | None, codecs: Codecs | None = None) -> None:
         """``directory``: the place of the file; None to keep all packs in memory."""
         self.directory = directory
-        self._codecs = Codecs()
+        self._codecs = codecs or Codecs()
         self.packs: dict[str, SpooledPack] = {}
         self._size = 0
         self._file: _File | None = None
@@ -119,6 +119,13 @@ class Spool:
             self._store(pack, compressed)
             self.packs[digest] = pack
         return digest
+
+    def borrow(self, digests: Iterable[str], packs: Mapping[str, SpooledPack]) -> None:
+        """Take the missing ones from the packs of other spools."""
+        for digest in self.missing(digests):
+            if (pack := packs.get(digest)) is not None:
+                self.packs[digest] = pack
+                self._size += pack.size
 
     def _store(self, pack: SpooledPack, compressed: bytes) -> None:
         try:

@@ -72,11 +72,14 @@ class SavedOrigin:
 class Keystore:
     """A private directory. Created by ``Keystore.open``, and closed by the caller of that function."""
 
-    def __init__(self, directory: Path, lock: int, resources: TransferableResources) -> None:
+    def __init__(
+        self, directory: Path, lock: int, resources: TransferableResources, shared_parts: dict[str, bytes] | None
+    ) -> None:
         self.directory = directory
         """The private directory."""
         self._resources = resources
         self._parts = directory / "parts"
+        self._shared_parts = shared_parts
         # The lock's descriptor is None after the close.
         self._lock: int | None = lock
         self._secrets: dict[str, list[SecretMaterial] | None] = dict.fromkeys((SECRETS, *SECRET_FILES))
@@ -85,12 +88,18 @@ class Keystore:
         self.problem = ""
 
     @classmethod
-    def open(cls, directory: Path, resources: TransferableResources | None = None) -> Keystore:
+    def open(
+        cls,
+        directory: Path,
+        resources: TransferableResources | None = None,
+        shared_parts: dict[str, bytes] | None = None,
+    ) -> Keystore:
         """Open and lock a directory. Create it if it does not exist.
 
         Args:
             directory: The directory.
             resources: Contains the lock of a previous process, if there is one, and receives ours.
+            shared_parts: It gets the parts in place of the directory, and loses none (``agent/shared_parts.py``).
 
         Raises:
             ConfigError: it cannot be made private or locked, or another process uses it.
@@ -103,7 +112,7 @@ class Keystore:
         if lock is None:
             lock = _lock(directory)
         resources.hold_lock(name, lock)
-        return cls(directory, lock, resources)
+        return cls(directory, lock, resources, shared_parts)
 
     def close(self) -> None:
         """Release the directory. Idempotent."""
@@ -190,6 +199,8 @@ class Keystore:
 
     def load_unchecked(self, digest: str) -> bytes | None:
         """Return the data that ``save_part`` has stored, or None. The caller compares it with the digest."""
+        if self._shared_parts is not None:
+            return self._shared_parts.get(digest)
         if not _DIGEST.fullmatch(digest):
             return None
         try:
@@ -202,6 +213,9 @@ class Keystore:
 
         A damaged part is detected by its digest when it is read, and is replaced when it is stored again.
         """
+        if self._shared_parts is not None:
+            self._shared_parts[digest] = data
+            return
         path = self._parts / digest
         if not _DIGEST.fullmatch(digest):
             return
@@ -211,6 +225,10 @@ class Keystore:
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
             with os.fdopen(descriptor, "wb") as file:
                 file.write(data)
+
+    def unshared(self, digests: set[str]) -> set[str]:
+        """Those of these parts that no other proxy has stored for this one."""
+        return digests if self._shared_parts is None else digests.difference(self._shared_parts)
 
     def save_parts(self, parts: Mapping[str, bytes]) -> None:
         """Store several parts, by their digests."""
@@ -239,7 +257,7 @@ class Keystore:
     def remove_parts(self, digests: Iterable[str]) -> None:
         """Delete these parts."""
         with self._recording_failure("parts"):
-            for digest in digests:
+            for digest in self.unshared(set(digests)):
                 files.remove(self._parts / digest)
 
     def load_secrets(self) -> dict[str, SecretMaterial]:

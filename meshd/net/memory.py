@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import errno
 import os
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 
 import trio
@@ -418,6 +418,8 @@ class MemoryNetwork:
         self._wires: list[Wire] = []
         self._machines: set[str] = set()
         self._listeners: dict[tuple[str, str, int], MemoryListener] = {}
+        self._taken_ports: Counter[tuple[str, int]] = Counter()
+        self._prune_at = 0
         self._next_port = 32768
 
     @property
@@ -453,29 +455,31 @@ class MemoryNetwork:
         if wire.latency:
             await trio.sleep(2 * wire.latency)
         await listener.offer(wire)
-        self._wires = [*self.wires, wire]
+        if len(self._wires) >= self._prune_at:
+            self._prune_at = len(self.wires) * 9 // 8
+        self._wires.append(wire)
         return wire.client
 
     def _listen(self, machine: str, address: Address, backlog: int) -> MemoryListener:
         host = LOOPBACK if is_loopback(address.host) else address.host
         port = address.port or self._free_port(machine)
-        for owner, bound, taken in self._listeners:
-            if owner == machine and taken == port and bound == host:
-                raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
         key = (machine, host, port)
+        if key in self._listeners:
+            raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
 
         def forget() -> None:
             del self._listeners[key]
+            self._taken_ports[machine, port] -= 1
 
         listener = MemoryListener(Address(address.host, port), backlog, forget)
         self._listeners[key] = listener
+        self._taken_ports[machine, port] += 1
         return listener
 
     def _free_port(self, machine: str) -> int:
-        taken = {port for owner, _, port in self._listeners if owner == machine}
         while True:
             self._next_port = self._next_port + 1 if self._next_port < 60999 else 32768
-            if self._next_port not in taken:
+            if not self._taken_ports[machine, self._next_port]:
                 return self._next_port
 
 

@@ -17,6 +17,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
 from meshd.errors import ConfigError
+from meshd.testing.declarations import Declarations
 
 
 def read_yaml_files(paths: Iterable[str | Path], beside: Path | None) -> list[tuple[Path, bytes]]:
@@ -114,6 +115,7 @@ class MemoryStore:
         self._changes = 0
         self._read = -1
         self._changed = trio.Event()
+        self._declarations: Declarations | None = None
 
     @property
     def clean(self) -> bool:
@@ -151,6 +153,13 @@ class MemoryStore:
         """All valid documents, ordered by file name."""
         return tuple(entry.document for entry in self._entries() if entry.document is not None)
 
+    @property
+    def declarations(self) -> Declarations:
+        """The services in the documents."""
+        if self._declarations is None:
+            self._declarations = Declarations(self.documents)
+        return self._declarations
+
     async def run(self, publish: Callable[[SourceSet], None]) -> None:
         while True:
             changed, self._read = self._changed, self._changes
@@ -168,6 +177,7 @@ class MemoryStore:
         return self._newest
 
     def _notify(self) -> None:
+        self._declarations = None
         self._changes += 1
         self._changed.set()
         self._changed = trio.Event()

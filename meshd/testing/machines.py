@@ -17,6 +17,7 @@ from typing import Generic, TypeVar
 import attrs
 import trio
 
+from meshd.agent.shared_parts import SharedParts
 from meshd.app.process.runtime import ProcessDependencies, Program, expected_error
 from meshd.certs.x509.crypto import LocalKeyMaker
 from meshd.control.sources.files import inline
@@ -103,6 +104,7 @@ class SimulatedMachine:
     nursery: trio.Nursery
     listens: Callable[[Address], bool] = lambda _address: False
     """Whether a program listens at an address of the machine."""
+    shared_parts: SharedParts | None = None
 
 
 @attrs.frozen(eq=False)
@@ -193,6 +195,7 @@ class Process(Generic[P]):
             key_maker=LocalKeyMaker(),
             hostname=host.hostname,
             work=inline,
+            shared_parts=host.shared_parts,
         )
         try:
             with run.scope:

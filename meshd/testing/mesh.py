@@ -276,7 +276,7 @@ class Mesh:
             by_version: The behaviour of each workload, by its label ``version``.
         """
         scripts = topology.version_scripts(name, behaviour, versions, by_version, self.service)
-        declared = topology.find_declaration(name, namespace, self.store.documents)
+        declared = self.store.declarations.find(name, namespace)
         spec = WorkloadSpec(
             name,
             namespace,
@@ -312,7 +312,7 @@ class Mesh:
         The versions come from the Deployments that the Service selects, or else from the subsets of its
         DestinationRule. Without both, there is one workload without a version. Responses have its name.
         """
-        declarations = topology.declared_services(self.store.documents, self.services)
+        declarations = topology.declared_services(self.store.declarations, self.services)
         return [
             self.service(each.name, versions=dict.fromkeys(each.versions, DEFAULT_RESPONSE), namespace=each.namespace)
             for each in declarations
@@ -400,7 +400,7 @@ class Mesh:
         source = topology.find_workload(caller, self.services) or next(
             (each for each in self.gateways if each.name == caller), None
         )
-        if source is None and (declared := topology.caller_service(caller, self.store.documents, self.services)):
+        if source is None and (declared := topology.caller_service(caller, self.store.declarations, self.services)):
             # The configuration declares this service. A caller needs no behaviour, so it is added automatically.
             source = self.service(declared.name, namespace=declared.namespace).workload
         if source is None:

@@ -176,7 +176,7 @@ class ControlProcess(Process[ControlPlane]):
     def token(self, service_account: str, *, namespace: str = "default", ttl: float = 600.0, node: str = "") -> str:
         """A join token, as from ``meshd token create``."""
         tokens = TokenStore(self.state / "tokens", self._host.wall_clock)
-        return tokens.create(namespace, service_account, ttl=ttl, node=node)[1]
+        return tokens.create(namespace, service_account, ttl=ttl, node=node, prune=False)[1]
 
     def access(self, service_account: str, namespace: str) -> ControlAccess:
         """The settings with which a proxy of this account reaches it, with a new token."""

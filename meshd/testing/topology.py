@@ -11,14 +11,11 @@ from urllib.parse import urlsplit
 import attrs
 
 from meshd.config.kinds.conversion import suggestion
-from meshd.config.kinds.kubernetes import Service as KubernetesService
-from meshd.config.kinds.networking.destination_rule import DestinationRule
 from meshd.config.kinds.networking.virtual_service import VirtualService
-from meshd.config.model.discovery.kubernetes import known_workload, service_account_of
-from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import overlaps, resolve, service_host
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.flow import flow_yaml
+from meshd.testing.declarations import Declarations, DeclaredService
 from meshd.text import similar_names
 
 if TYPE_CHECKING:
@@ -33,24 +30,6 @@ DNS_LABEL = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 VERSION = re.compile(r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?")
 """A label's value (Kubernetes)."""
 ACCOUNT = re.compile(r"[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?")
-CONTROLLERS = frozenset({"Deployment", "StatefulSet", "DaemonSet", "ReplicaSet"})
-
-
-@attrs.frozen
-class DeclaredService:
-    """A service that the configuration declares.
-
-    ``known`` is False when it declares none; all other fields are then empty. ``labels`` are those of its selector.
-    ``versions`` come from its Deployments or subsets ("" for one without a version).
-    """
-
-    name: str
-    namespace: str
-    known: bool = True
-    labels: Mapping[str, str] = attrs.Factory(dict)
-    account: str = ""
-    port: int = 0
-    versions: tuple[str, ...] = ("",)
 
 
 def version_scripts(
@@ -94,7 +73,8 @@ def check_service(spec: WorkloadSpec, versions: Iterable[str], protocol: str, se
         raise ValueError(f"{protocol!r} is not a protocol of a service: it must be one of {', '.join(PROTOCOLS)}")
     if not 0 < spec.port < 65536:
         raise ValueError(f"{spec.port} is not a port: expected 1 to 65535")
-    if any((each.name, each.namespace) == (name, namespace) for each in services.values()):
+    namesakes = filter(None, (services.get(name), services.get(f"{name}.{namespace}")))
+    if any(each.namespace == namespace for each in namesakes):
         raise ValueError(
             f"there is already a service {name!r} in namespace {namespace!r};"
             " change its responses with .behave(...), give all its versions at once, or use another name for these workloads"
@@ -140,41 +120,18 @@ def service_document(spec: WorkloadSpec, protocol: str) -> str:
     return f"{head}  selector: {{meshd.dev/service: {flow_yaml(spec.service)}}}\n  ports:\n" + "\n".join(lines)
 
 
-def find_declaration(name: str, namespace: str, documents: Iterable[Document]) -> DeclaredService:
-    """The declaration of a service in the configuration."""
-    documents = tuple(documents)
-    for each in documents:
-        if isinstance(each.resource, KubernetesService) and (each.name, each.namespace) == (name, namespace):
-            return _declared_service(each, documents)
-    return DeclaredService(name, namespace, known=False)
-
-
-def caller_service(
-    caller: str, documents: Iterable[Document], services: Mapping[str, Service]
-) -> DeclaredService | None:
+def caller_service(caller: str, declarations: Declarations, services: Mapping[str, Service]) -> DeclaredService | None:
     """The declared service of a caller that the test has not added: ``productpage``, ``productpage.shop``."""
     name, _, namespace = caller.partition(".")
+    wanted = (name, namespace or "default")
     return next(
-        (
-            each
-            for each in declared_services(documents, services)
-            if each.name == name and each.namespace == (namespace or "default")
-        ),
-        None,
+        (each for each in declared_services(declarations, services) if (each.name, each.namespace) == wanted), None
     )
 
 
-def declared_services(documents: Iterable[Document], services: Mapping[str, Service]) -> tuple[DeclaredService, ...]:
+def declared_services(declarations: Declarations, services: Mapping[str, Service]) -> tuple[DeclaredService, ...]:
     """The declared services that the test has not added."""
-    documents = tuple(documents)
-    taken = {(each.name, each.namespace) for each in services.values()}
-    return tuple(
-        _declared_service(document, documents)
-        for document in documents
-        if isinstance(document.resource, KubernetesService)
-        and document.resource.selector
-        and (document.name, document.namespace) not in taken
-    )
+    return declarations.others({(each.name, each.namespace) for each in services.values()})
 
 
 def required_services(
@@ -211,40 +168,6 @@ def _concerns_hosts(document: Document, hosts: set[str]) -> bool:
 def _destination_hosts(rule: VirtualService) -> Iterator[str]:
     routes: tuple[Any, ...] = (*rule.http, *rule.tcp, *rule.tls)
     return (each.destination.host for route in routes for each in route.route)
-
-
-def _declared_service(document: Document, documents: Sequence[Document]) -> DeclaredService:
-    service: KubernetesService = document.resource
-    first = service.ports[0] if service.ports else None
-    target = (first.targetPort or first.port) if first is not None else 0
-    pods = list(_pod_templates(service, document.namespace, documents))
-    versions = tuple(dict.fromkeys(labels.get("version", "") for labels, _ in pods))
-    return DeclaredService(
-        document.name,
-        document.namespace,
-        labels=dict(service.selector),
-        account=pods[0][1] if pods else "",
-        port=target if isinstance(target, int) else first.port if first is not None else 0,
-        versions=versions or tuple(dict.fromkeys(_subset_versions(document, documents))) or ("",),
-    )
-
-
-def _pod_templates(
-    service: KubernetesService, namespace: str, documents: Sequence[Document]
-) -> Iterator[tuple[Mapping[str, str], str]]:
-    """Labels and service account of the Deployments and similar resources that a Service selects."""
-    for document in documents:
-        known = known_workload(document) if document.kind in CONTROLLERS and document.namespace == namespace else None
-        if known is not None and selects(service.selector.items(), known.labels):
-            yield known.labels, service_account_of(known.spec)
-
-
-def _subset_versions(service: Document, documents: Sequence[Document]) -> Iterator[str]:
-    host = service_host(service.name, service.namespace)
-    for document in documents:
-        rule = document.resource
-        if isinstance(rule, DestinationRule) and resolve(rule.host, document.namespace) == host:
-            yield from (subset.labels["version"] for subset in rule.subsets if "version" in subset.labels)
 
 
 def find_workload(name: str, services: Mapping[str, Service]) -> Workload | None:

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import attrs
 import trio
 
+from meshd.agent.shared_parts import SharedParts
 from meshd.app.proxy.gateway import GatewayRole
 from meshd.app.proxy.role import Role
 from meshd.app.proxy.sidecar import SidecarRole
@@ -328,6 +329,8 @@ class WorkloadSpec:
 
 FIRST_BIND_PORT = 20_000
 """The local port of a workload's first bind."""
+MAX_SEPARATE_MACHINES = 5
+"""Their proxies download and store their whole configuration. Later ones share it, or a mesh would cost workloads times services."""
 
 
 def bind_of(text: str, port: int) -> ServiceBind:
@@ -383,13 +386,15 @@ class Machines:
         self._by_ip: dict[str, tuple[Workload, str]] = {}
         self._machines = 0
         self._outsiders = 0
+        self._shared_parts = SharedParts()
 
     def host(self, ip: str, hostname: str) -> SimulatedMachine:
         """The environment of a process on a machine."""
         make_rng = partial(make_seeded_random, self._seed)
         machine = self.network.machine(ip)
+        shared = self._shared_parts if self._machines > MAX_SEPARATE_MACHINES else None
         return SimulatedMachine(
-            machine, self.resolver, hostname, self._clocks.of(ip), make_rng, self._nursery, machine.listens
+            machine, self.resolver, hostname, self._clocks.of(ip), make_rng, self._nursery, machine.listens, shared
         )
 
     def workload(self, name: str, script: Script, spec: WorkloadSpec, control: ControlProcess) -> Workload:

@@ -52,7 +52,8 @@ from meshd.net.timers import Timers
 from meshd.net.writes import limit_writes
 
 if TYPE_CHECKING:
-    # Only a proxy with a control plane needs this.
+    # Only a proxy with a control plane needs these.
+    from meshd.agent.shared_parts import SharedParts
     from meshd.certs.x509.keygen import KeyMaker
 
 logger = logging.getLogger(__name__)
@@ -109,6 +110,7 @@ class ProcessDependencies:
     max_open_files: int = open_files.UNLIMITED
     forward_proxy: ForwardProxy = ForwardProxy()
     port_access: PortAccess = PortAccess()
+    shared_parts: SharedParts | None = None
 
 
 class Program(Protocol):
@@ -162,6 +164,20 @@ def freeze_loaded_objects() -> None:
     gc.enable()
 
 
+@attrs.define
+class _Sharing:
+    key_maker: KeyMaker | None = None
+    """None if this process has loaded its own modules."""
+
+
+_SHARING = _Sharing()
+
+
+def share_modules(key_maker: KeyMaker) -> None:
+    """This process is about to fork, and has the library for keys. The forks then need no child process for it."""
+    _SHARING.key_maker = key_maker
+
+
 def _begin_serving() -> None:
     BYTECODE.keep()
     limit_writes()
@@ -170,8 +186,10 @@ def _begin_serving() -> None:
 def _collect_loaded() -> None:
     """Free the garbage of loading modules, also among the excluded objects.
 
-    In a proxy with a control plane this takes some 50 ms and saves 2 MB.
+    In a proxy with a control plane this takes some 50 ms and saves 2 MB. A fork would copy the memory that it shares.
     """
+    if _SHARING.key_maker is not None:
+        return
     gc.unfreeze()
     gc.collect()
     gc.freeze()
@@ -237,6 +255,7 @@ async def open_dependencies(*, forwards: bool = False) -> AsyncIterator[ProcessD
                 timers,
                 rng,
                 wall_clock,
+                key_maker=_SHARING.key_maker,
                 resources=resources,
                 on_ready=_begin_serving,
                 on_loaded=_collect_loaded,

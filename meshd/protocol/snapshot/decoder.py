@@ -77,8 +77,8 @@ BRANCHES: Final[dict[str, Any]] = {
 class DecodeMemo:
     """Caches the values of the last call by digest, and forgets those that the call did not use."""
 
-    def __init__(self) -> None:
-        self.codecs = Codecs()
+    def __init__(self, codecs: Codecs | None = None) -> None:
+        self.codecs = codecs or Codecs()
         self.listed: Mapping[str, tuple[tuple[str, str], ...]] = {}
         self.branches: dict[str, Branch] = {}
         self.tables: tuple[tuple[str, str], tuple[RouteTable, ...]] = (("", ""), ())

@@ -52,6 +52,7 @@ from meshd.testing.cases.schema import (
     fields_with_values,
 )
 from meshd.testing.client import CALL_TIMEOUT, Call
+from meshd.testing.declarations import Declarations
 from meshd.testing.mesh import Mesh
 from meshd.testing.responses import Answer, Expectation, Mismatch, Text, TimeRange, compare_fields
 from meshd.testing.runner import run_mesh
@@ -126,6 +127,7 @@ class _CaseRunner:
         self._test = suite.test
         self._mesh = mesh
         self._documents = documents
+        self._declarations = Declarations(documents)
         hosts = {*self._test.services, *self._test.names}
         self._unsimulated = unsimulated_resources(documents, hosts, suite.file.parent)
         mesh.store.put_documents("configuration", documents)
@@ -204,7 +206,7 @@ class _CaseRunner:
     def _prepare(self, case: Case) -> None:
         """Add all workloads that a case needs, and set their responses."""
         hosts = {name for name in (_host(case), case.from_) if name}
-        known = topology.declared_services(self._documents, self._mesh.services)
+        known = topology.declared_services(self._declarations, self._mesh.services)
         for declared in topology.required_services(hosts, self._documents, known):
             self._add(declared.name, Service(namespace=declared.namespace))
         if case.through:
@@ -225,7 +227,7 @@ class _CaseRunner:
             self._set_responses(name, given)
 
     def _add(self, name: str, service: Service) -> None:
-        declared = topology.find_declaration(name, service.namespace, self._documents)
+        declared = self._declarations.find(name, service.namespace)
         versions: Mapping[str, Any] = service.versions or dict.fromkeys(declared.versions, service.answers)
         try:
             self._mesh.service(

@@ -194,6 +194,7 @@ def _agent_dependencies(
         partial(find_local_token, access, os.environ),
         # Without an address in its flags, a sidecar follows the address of its machine.
         own_address=find_route(access).source if identity.registration.anywhere else None,
+        shared_parts=deps.shared_parts,
     )
 
 
