@@ -8,8 +8,9 @@ from pathlib import Path
 import trio
 
 from meshd.app.demo.plan import Member, Plan
-from meshd.app.launcher.children import Children, Streams
+from meshd.app.launcher.children import Children
 from meshd.app.launcher.session import Report, wait_control_plane
+from meshd.app.launcher.spares import Streams
 from meshd.children import describe_exit, wait_exit
 from meshd.errors import StartError
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 import signal
 import subprocess
 from collections.abc import Collection, Mapping, Sequence
-from typing import IO, Final
+from typing import Final
 
 import attrs
 import trio
 
+from meshd.app.launcher.spares import PYTHON, Job, Spare, Streams
 from meshd.app.process.tree import ProcessTree
-from meshd.children import die_with_parent, wait_exit
+from meshd.children import Child, die_with_parent, wait_exit
 from meshd.units import SECONDS
 
 STOP_TIMEOUT: Final = 8 * SECONDS
@@ -22,32 +23,21 @@ LEFTOVER_TIMEOUT: Final = 2 * SECONDS
 """The same for processes that have outlived their parent."""
 MAX_STOP_TIME: Final = APPLICATION_TIMEOUT + STOP_TIMEOUT + 2 * LEFTOVER_TIMEOUT
 
-Stream = int | IO[bytes] | None
-
-
-@attrs.frozen(kw_only=True)
-class Streams:
-    """The standard streams of a child, as for ``subprocess.Popen``. None is the stream of the launcher."""
-
-    stdin: Stream = subprocess.DEVNULL
-    stdout: Stream = subprocess.DEVNULL
-    stderr: Stream = subprocess.PIPE
-
 
 @attrs.define(eq=False)
 class Children:
     """The processes, by name."""
 
     environment: Mapping[str, str]
+    spares: list[Spare] = attrs.field(factory=list)
+    """A command takes one from this list, if it can. The caller discards the rest."""
     is_stopping: bool = attrs.field(default=False, init=False)
-    _processes: dict[str, subprocess.Popen[bytes]] = attrs.field(factory=dict, init=False)
-    _applications: list[subprocess.Popen[bytes]] = attrs.field(factory=list, init=False)
+    _processes: dict[str, Child] = attrs.field(factory=dict, init=False)
+    _applications: list[Child] = attrs.field(factory=list, init=False)
     _tree: ProcessTree | None = attrs.field(default=None, init=False)
     """All processes at the beginning of the stop."""
 
-    def start(
-        self, name: str, command: Sequence[str], streams: Streams, *, has_application: bool = False
-    ) -> subprocess.Popen[bytes]:
+    def start(self, name: str, command: Sequence[str], streams: Streams, *, has_application: bool = False) -> Child:
         """Start a process. It replaces an earlier one with this name, which must have ended.
 
         Args:
@@ -58,21 +48,24 @@ class Children:
         """
         # If the launcher is killed, `meshd run` must still stop its application.
         death_signal = signal.SIGTERM if has_application else signal.SIGKILL
-        # trio.run_process does not work here: see ``die_with_parent``.
-        process = subprocess.Popen(  # noqa: S603 - our own command line
-            command,
-            env=self.environment,
-            stdin=streams.stdin,
-            stdout=streams.stdout,
-            stderr=streams.stderr,
-            # Ctrl-C in the terminal is for the launcher, which then stops its processes in order.
-            start_new_session=streams.stdin is not None,
-            preexec_fn=die_with_parent(death_signal),  # noqa: PLW1509 - one system call, nothing that a thread could hold
-        )
+        # Ctrl-C in the terminal is for the launcher, which then stops its processes in order.
+        job = Job(command, self.environment, streams.stdin is not None, death_signal)
+        process = self._start_spare(job, streams) or _start_program(job, streams)
         self._processes[name] = process
         if has_application:
             self._applications.append(process)
         return process
+
+    def _start_spare(self, job: Job, streams: Streams) -> Child | None:
+        if not self.spares or tuple(job.command[: len(PYTHON)]) != PYTHON:
+            return None
+        spare = self.spares.pop(0)
+        try:
+            spare.start(job, streams)
+        except OSError:
+            spare.discard()
+            return None
+        return spare
 
     def signal(self, name: str, number: int) -> None:
         """Send a signal to a running process."""
@@ -104,7 +97,7 @@ class Children:
         """Kill all remaining processes at once."""
         self._begin_stop().send_signal(signal.SIGKILL)
         for process in self._processes.values():
-            process.kill()
+            process.send_signal(signal.SIGKILL)
             process.wait()
 
     def _begin_stop(self) -> ProcessTree:
@@ -114,10 +107,23 @@ class Children:
         return self._tree
 
 
-async def _stop(processes: Collection[subprocess.Popen[bytes]], grace_period: float) -> None:
+def _start_program(job: Job, streams: Streams) -> Child:
+    # trio.run_process does not work here: see ``die_with_parent``.
+    return subprocess.Popen(  # noqa: S603 - our own command line
+        job.command,
+        env=job.environment,
+        stdin=streams.stdin,
+        stdout=streams.stdout,
+        stderr=streams.stderr,
+        start_new_session=job.has_own_session,
+        preexec_fn=die_with_parent(signal.Signals(job.death_signal)),  # noqa: PLW1509 - one system call, no lock
+    )
+
+
+async def _stop(processes: Collection[Child], grace_period: float) -> None:
     running = [process for process in processes if process.poll() is None]
     for process in running:
-        process.terminate()
+        process.send_signal(signal.SIGTERM)
     with trio.move_on_after(grace_period):
         for process in running:
             await wait_exit(process)

@@ -13,13 +13,22 @@ import sys
 from meshd.errors import MeshdError
 from meshd.internals.bytecode import BYTECODE
 
+LAZY_FLAG = "--lazy"
+"""Before the module: its start matters more than its memory and its first responses, as for a short command."""
+
 
 def main() -> None:
     """The first argument is the module. It gets the other arguments."""
     gc.disable()
-    name = sys.argv.pop(1)
+    is_lazy = sys.argv[1] == LAZY_FLAG
+    name = sys.argv[1 + is_lazy]
+    del sys.argv[1 : 2 + is_lazy]
     try:
-        BYTECODE.recall()
+        BYTECODE.recall(collects=not is_lazy)
+        if is_lazy:
+            from meshd.internals.classes import defer_classes
+
+            defer_classes()
         module = importlib.import_module(name)
         BYTECODE.keep()
         module.main()

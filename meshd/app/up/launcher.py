@@ -17,8 +17,9 @@ import trio
 from meshd.app.launcher.children import Children
 from meshd.app.launcher.ports import PortReservations
 from meshd.app.launcher.session import Session, advertise, run_launcher
+from meshd.app.launcher.spares import Spare, can_fork, fork_spares
 from meshd.app.process import journal
-from meshd.app.process.runtime import open_dependencies
+from meshd.app.process.runtime import open_dependencies, share_modules
 from meshd.app.proxy.command import check_program
 from meshd.app.up import files, plan
 from meshd.app.up.client import MeshClient
@@ -64,11 +65,13 @@ def run(settings: UpSettings) -> int:
     wanted = plan.wanted_ports(entries, environ)
     files.check_store()
     _check_command(settings.command, entries)
+    lock = open_locked(Path.cwd())
+    if lock is None:
+        _join_running_mesh(settings)
+    spares = _fork_spares(len(started) + bool(settings.command))
     with contextlib.ExitStack() as stack:
-        lock = open_locked(Path.cwd())
-        if lock is None:
-            _join_running_mesh(settings)
         stack.callback(os.close, lock)
+        stack.callback(_discard, spares)
         mark_project(Path(), os.environ)
         reservations = stack.enter_context(contextlib.closing(PortReservations()))
         gateway = reservations.take_address(settings.port)
@@ -78,7 +81,23 @@ def run(settings: UpSettings) -> int:
         write_project(runtime, Project(ports, gateway.port, variables, os.getpid()))
         excluded = tuple(entry for entry in entries if entry not in started)
         layout = Layout(started, excluded, runtime, gateway, console, tuple(variable_notes(environ, wanted, ports)))
-        return run_launcher(partial(_main, layout, settings))
+        return run_launcher(partial(_main, layout, settings, spares))
+
+
+def _fork_spares(sidecars: int) -> list[Spare]:
+    """One process for the control plane, one for the gateway, and one for each sidecar."""
+    if not can_fork():
+        return []
+    # Without a fork, only the control plane needs the library for keys.
+    from meshd.certs.x509.crypto import LocalKeyMaker
+
+    share_modules(LocalKeyMaker())
+    return fork_spares(2 + sidecars, plan.SHARED_MODULES)
+
+
+def _discard(spares: Sequence[Spare]) -> None:
+    for spare in spares:
+        spare.discard()
 
 
 def _check_command(command: Command, entries: Sequence[Entry]) -> None:
@@ -134,11 +153,11 @@ def _environment(runtime: Path) -> Mapping[str, str]:
     return without_settings(os.environ) | {RUNTIME_VARIABLE: str(runtime)}
 
 
-async def _main(layout: Layout, settings: UpSettings) -> int:
+async def _main(layout: Layout, settings: UpSettings, spares: list[Spare]) -> int:
     # With a command, standard output belongs to it.
     stream = sys.stderr if settings.command else sys.stdout
     output = Output(stream, [entry.name for entry in layout.entries], colour=settings.colour)
-    session = Session(Children(_environment(layout.runtime)), output.report)
+    session = Session(Children(_environment(layout.runtime), spares), output.report)
     with contextlib.ExitStack() as resources:
         # The readers of the output outlive the work, because processes also write while they stop.
         async with open_dependencies() as deps, trio.open_nursery() as output_nursery:

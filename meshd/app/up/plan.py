@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 import attrs
 
+from meshd.app.launcher.spares import PYTHON
 from meshd.app.settings import ListenAddress
 from meshd.app.up.procfile import Entry
 from meshd.errors import WRONG_USAGE, StartError
@@ -31,8 +31,28 @@ RELEASE_SERVICE: Final = "release"
 COMMAND_SERVICE: Final = "tests"
 """The identity of the command after ``--``."""
 
-_PYTHON: Final = (sys.executable, "-P", "-m")
-"""Without ``-P``, a file of the project could replace a module of meshd or Python."""
+SHARED_MODULES: Final = (
+    "ctypes",
+    "encodings.idna",
+    "meshd.agent.call_sender",
+    "meshd.agent.parts",
+    "meshd.app.proxy.certs.files",
+    "meshd.app.proxy.run",
+    "meshd.app.proxy.sources.control",
+    "meshd.app.up.membership",
+    "meshd.certs.tls.pinning",
+    "meshd.certs.tls.servers",
+    "meshd.certs.tls.system",
+    "meshd.certs.tls.trust_source",
+    "meshd.cli.main",
+    "meshd.cli.run",
+    "meshd.protocol.snapshot.filters",
+    "meshd.proxy.admin.clusters",
+    "meshd.proxy.tls.handshakes",
+    "meshd.telemetry.calls.counter",
+)
+"""Several of these processes need them, so the launcher loads them before it forks."""
+
 _LOADER: Final = "meshd.app.process.launcher"
 _SHELL: Final = ("/bin/sh", "-c", 'read -r _ && exec /bin/sh -c "$0" 2>&1')
 """It waits for an empty line, which the launcher sends when all services can be called. The application's errors go to
@@ -108,21 +128,21 @@ def wanted_ports(entries: Sequence[Entry], variables: Mapping[str, str]) -> dict
 
 def control_command(layout: Layout) -> Command:
     """The command line of the control plane."""
-    return (*_PYTHON, _LOADER, "meshd.app.up.control", str(layout.runtime), str(layout.console))
+    return (*PYTHON, _LOADER, "--lazy", "meshd.app.up.control", str(layout.runtime), str(layout.console))
 
 
 def gateway_command(layout: Layout) -> Command:
     """The command line of the gateway."""
-    return (*_PYTHON, _LOADER, "meshd.app.up.gateway", str(layout.runtime), str(layout.gateway))
+    return (*PYTHON, _LOADER, "meshd.app.up.gateway", str(layout.runtime), str(layout.gateway))
 
 
 def entry_command(entry: Entry) -> Command:
     """The command line of a Procfile's entry with its sidecar."""
     flags = ("--service", entry.service, "--upstream", "auto", "--log-format", "json", "--access-log", "off")
-    return (*_PYTHON, "meshd", "run", *flags, "--", *_SHELL, entry.command)
+    return (*PYTHON, "meshd", "run", *flags, "--", *_SHELL, entry.command)
 
 
 def client_command(command: Command) -> Command:
     """The command line of the user's command with its sidecar."""
     flags = ("--service", COMMAND_SERVICE, "--log-level", "warning", "--access-log", "off")
-    return (*_PYTHON, "meshd", "run", *flags, "--", *command)
+    return (*PYTHON, "meshd", "run", *flags, "--", *command)

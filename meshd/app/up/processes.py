@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import subprocess
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -17,13 +16,14 @@ from typing import Final
 import attrs
 import trio
 
-from meshd.app.launcher.children import Children, Streams
+from meshd.app.launcher.children import Children
+from meshd.app.launcher.spares import Streams
 from meshd.app.proxy.auto_upstream import EXPOSED_FIELD, LISTENS_FIELD
 from meshd.app.up.lines import OwnAddress, format_record, is_notable
 from meshd.app.up.output import OWN_NAME, LineReader, Output, open_terminal
 from meshd.app.up.plan import Command, entry_command
 from meshd.app.up.procfile import Entry
-from meshd.children import wait_exit
+from meshd.children import Child, wait_exit
 from meshd.net.address import Address
 from meshd.text import json_object
 
@@ -65,7 +65,7 @@ class Process:
     """A process of meshd."""
 
     name: str
-    child: subprocess.Popen[bytes]
+    child: Child
     log: ProcessLog
     readers: tuple[LineReader, ...]
 
@@ -117,7 +117,7 @@ class Starter:
         log = ProcessLog(entry.name, self.output, lambda: False, verbose=self.verbose)
         return Member(entry, self._follow_log(name, child, log, reader), terminal.master)
 
-    def _follow_log(self, name: str, child: subprocess.Popen[bytes], log: ProcessLog, *others: LineReader) -> Process:
+    def _follow_log(self, name: str, child: Child, log: ProcessLog, *others: LineReader) -> Process:
         assert child.stderr is not None
         self.resources.enter_context(child.stderr)
         reader = self._run_reader(LineReader(child.stderr.fileno(), log.handle_line))

@@ -13,8 +13,8 @@ from typing import Final, NoReturn
 import attrs
 import trio
 
-from meshd.app.launcher.children import Streams
 from meshd.app.launcher.session import POLL_INTERVAL, READY_TIMEOUT, Session
+from meshd.app.launcher.spares import Streams
 from meshd.app.settings import AUTO_PORT
 from meshd.app.up import plan
 from meshd.app.up.client import MeshClient

@@ -1,5 +1,6 @@
 """`meshd up` with real processes."""
 
+import os
 import re
 import signal
 import sys
@@ -11,10 +12,10 @@ import pytest
 import trio
 
 from meshd.app.process.sockets import select_search
-from meshd.app.process.tree import ProcessTree
+from meshd.app.process.tree import ProcessTree, read_proc
 from tests.support.system.http import status_and_text
 from tests.support.system.ports import free_port
-from tests.support.system.programs import Program, answering, finished, running, until
+from tests.support.system.programs import Program, answering, finished, needs_linux, run_command, running, until
 
 pytestmark = pytest.mark.slow
 
@@ -83,6 +84,40 @@ def test_a_project_from_start_to_stop(tmp_path):
         processes = ProcessTree([up.process.pid])
         assert up.stop() == 0
         assert (processes.pids(), runtime.exists()) == (set(), False)
+
+
+@needs_linux
+def test_the_processes_share_their_modules_and_nothing_else(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+    monkeypatch.setenv("MESHD_JOIN_TOKEN", "launcher-secret")
+    write_procfile(tmp_path, one="echo $((6 * 7)); sleep 600", other="echo $((6 * 7)); sleep 600")
+    with running_up(tmp_path) as up:
+        up.wait_for(r"(?s)\| 42\n.*\| 42\n")
+        children = [each.pid for each in read_proc() if each.parent == up.process.pid]
+        files = [
+            {str(link.readlink()) for link in Path(f"/proc/{pid}/fd").glob("*") if link.exists()} for pid in children
+        ]
+        for pid, own in zip(children, files, strict=True):
+            assert os.getsid(pid) == pid
+            assert b"launcher-secret" not in Path(f"/proc/{pid}/environ").read_bytes()
+            assert str(tmp_path) not in own, "it has the launcher's lock"
+        sockets = [name for own in files for name in own if name.startswith("socket:")]
+        assert len(sockets) == len(set(sockets))
+        commands = " ".join(Path(f"/proc/{pid}/cmdline").read_text() for pid in children)
+        assert re.findall(r"meshd (up|run --service \w+)", commands) == ["run --service one", "run --service other"]
+        imported = re.findall(r"\| one: import time:.*\| +(\S+)", up.text)
+        assert 0 < len(imported) < 15, "add them to SHARED_MODULES"
+        keys = {path.read_bytes() for path in (tmp_path / "run/projects").glob("*/state/*/identity.json")}
+        assert len({re.search(rb"PRIVATE KEY(.*?)END", each)[1] for each in keys}) == 3
+
+
+def test_a_launcher_that_cannot_fork_starts_programs(tmp_path):
+    """A closed standard input has the same effect as macOS."""
+    write_procfile(tmp_path, web="sleep 600")
+    script = f'exec "$0" -P -m meshd {" ".join(UP)} -- sh -c "exit 7" <&-'
+    places = {name: str(tmp_path / "run") for name in ("MESHD_RUNTIME_DIR", "XDG_STATE_HOME")}
+    result = run_command(["sh", "-c", script, sys.executable], cwd=tmp_path, env={**os.environ, **places})
+    assert result.returncode == 7, result.stderr
 
 
 @pytest.mark.parametrize("signals", [[signal.SIGINT], [signal.SIGTERM, signal.SIGINT], [signal.SIGKILL]], ids=str)
