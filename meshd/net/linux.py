@@ -18,7 +18,7 @@ import socket
 import struct
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -407,6 +407,24 @@ _GET_ADDRESSES: Final = 22
 _INTERFACE_ADDRESS: Final = struct.Struct("=BB6x")
 """The family and the prefix length in ``struct ifaddrmsg``."""
 _IFA_ADDRESS: Final = 1
+_ADDRESS_GROUPS: Final = 0x1 | 0x10 | 0x40
+"""``RTMGRP_LINK``, ``RTMGRP_IPV4_IFADDR`` and ``RTMGRP_IPV4_ROUTE``."""
+
+
+def open_address_monitor() -> socket.socket:
+    """A non-blocking socket that gets a message for each change of an interface, an IPv4 address or an IPv4 route.
+
+    Raises:
+        OSError: the system has no such sockets.
+    """
+    if sys.platform == "linux":
+        with ExitStack() as unless_bound:
+            kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+            monitor = unless_bound.enter_context(socket.socket(socket.AF_NETLINK, kind, _NETLINK_ROUTE))
+            monitor.bind((0, _ADDRESS_GROUPS))
+            unless_bound.pop_all()
+            return monitor
+    raise OSError("only Linux reports changes of its addresses")
 
 
 def attached_networks() -> list[str]:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import subprocess
 from collections.abc import Collection, Mapping
-from pathlib import Path
 from typing import Final
 
 import trio
@@ -17,6 +17,8 @@ from meshd.net import linux
 from meshd.net.address import Address
 
 LSOF: Final = "lsof"
+MAX_WATCHED_FILES: Final = 64
+"""The open files of a tree that are always worth reading. Beyond them, the machine's listeners may be the shorter list."""
 
 
 class ProcSockets:
@@ -26,28 +28,49 @@ class ProcSockets:
         self._tree = tree
         self._listeners: Mapping[int, Address] = {}
         self._addresses: frozenset[Address] = frozenset()
+        self._sockets: set[str] | None = None
+        """Those of the tree at the last idle search."""
+        self._unchanged_searches = 0
 
-    async def find(self) -> frozenset[Address]:
-        """The present addresses."""
+    async def find(self, *, is_idle: bool = False) -> frozenset[Address]:
+        """The present addresses. While no request needs them, only a change in the tree leads to a look at the machine."""
         # The process may have no descriptor left for the moment.
         with contextlib.suppress(OSError):
+            if is_idle and self._is_unchanged():
+                return self._addresses
             listeners = linux.list_listeners()
             if listeners != self._listeners:
-                files = _open_files(self._tree.pids())
+                files = _open_sockets(_descriptors(self._tree.pids()))
                 self._addresses = frozenset(each for inode, each in listeners.items() if f"socket:[{inode}]" in files)
                 self._listeners = listeners
         return self._addresses
 
+    def _is_unchanged(self) -> bool:
+        descriptors = _descriptors(self._tree.current_pids())
+        if len(descriptors) > MAX_WATCHED_FILES + len(self._listeners):
+            return False
+        sockets = _open_sockets(descriptors)
+        self._unchanged_searches = self._unchanged_searches + 1 if sockets == self._sockets else 0
+        self._sockets = sockets
+        # An open socket may begin to listen later. So the machine is asked again, after twice as many searches each time.
+        return self._unchanged_searches.bit_count() > 1
 
-def _open_files(pids: Collection[int]) -> set[str]:
-    files: set[str] = set()
+
+def _descriptors(pids: Collection[int]) -> list[str]:
+    paths: list[str] = []
     for pid in pids:
         # A process may end or close a file at any time.
         with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
-            for link in Path(f"/proc/{pid}/fd").iterdir():
-                with contextlib.suppress(FileNotFoundError):
-                    files.add(str(link.readlink()))
-    return files
+            paths += (f"/proc/{pid}/fd/{name}" for name in os.listdir(f"/proc/{pid}/fd"))  # noqa: PTH208 - it is faster
+    return paths
+
+
+def _open_sockets(descriptors: Collection[str]) -> set[str]:
+    files: set[str] = set()
+    for path in descriptors:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+            files.add(os.readlink(path))  # noqa: PTH115 - it is faster
+    return {name for name in files if name.startswith("socket:")}
 
 
 class LsofSockets:
@@ -56,7 +79,7 @@ class LsofSockets:
     def __init__(self, tree: ProcessTree) -> None:
         self._tree = tree
 
-    async def find(self) -> frozenset[Address]:
+    async def find(self, *, is_idle: bool = False) -> frozenset[Address]:  # noqa: ARG002 - there is no cheaper way
         """The present addresses."""
         pids = ",".join(map(str, self._tree.pids()))
         if not pids:

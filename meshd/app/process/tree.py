@@ -77,6 +77,26 @@ def read_proc() -> Iterator[Process]:
             yield Process(int(directory.name), int(fields[1]), int(fields[2]), fields[19])
 
 
+def read_offspring(pid: int) -> bytes:
+    """A value that changes when a process gets or loses a child, or ends. Only files of this process are read (Linux).
+
+    Raises:
+        OSError: it has ended, or the system does not list children.
+    """
+    fields = _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
+    if not fields or fields[0] == ZOMBIE.encode():
+        raise ProcessLookupError
+    threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208 - a path takes longer than the call
+    children = b"".join(_read(f"/proc/{pid}/task/{thread}/children") for thread in threads)
+    # The page faults of ended children also show one that came and went, and may have left a daemon.
+    return b" ".join((fields[8], fields[19], children))
+
+
+def _read(path: str) -> bytes:
+    with open(path, "rb", buffering=0) as file:  # noqa: PTH123 - a path takes longer than the call
+        return file.readall()
+
+
 def run_ps() -> Iterator[Process]:
     """The processes on other systems."""
     command = ("/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "state=", "-o", "lstart=")
@@ -111,6 +131,8 @@ class ProcessTree:
         self._groups = set(pids)
         """The groups that outlive their leader. The kernel does not reuse the ID of a group that has members."""
         self._members = find_members(processes, (process for process in processes if process.pid in pids))
+        self._offspring: dict[int, bytes] | None = None
+        """That of each member before the last search of ``current_pids``."""
 
     def pids(self) -> set[int]:
         """Search for the members that run now."""
@@ -122,11 +144,23 @@ class ProcessTree:
         self._groups &= pids | {member.group for member in self._members}
         return pids
 
+    def current_pids(self) -> set[int]:
+        """As ``pids``, but it reads the other processes of the machine only if a member may have come or gone."""
+        offspring = None
+        with contextlib.suppress(OSError):
+            # Without the list of processes, a member has no start time, and /proc may have other IDs.
+            if IS_LINUX and all(member.started for member in self._members):
+                offspring = {member.pid: read_offspring(member.pid) for member in self._members}
+        if offspring is not None and offspring == self._offspring:
+            return set(offspring)
+        self._offspring = offspring
+        return self.pids()
+
     async def follow(self) -> NoReturn:
         """Search regularly. Without a group of its own, a member is lost if its parent ends before the next search."""
         while True:
             started = trio.current_time()
-            self.pids()
+            self.current_pids()
             await trio.sleep(search_pause(trio.current_time() - started))
 
     def send_signal(self, number: int) -> None:

@@ -15,19 +15,20 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from typing import Final
+from typing import Final, Protocol
 
 import attrs
 import trio
 
-from meshd.app.process.tree import search_pause
+from meshd.app.process.tree import SEARCH_INTERVAL, search_pause
 from meshd.app.proxy.port_choice import PortChoice, is_exposed
 from meshd.app.settings import AUTO_PORT, AUTO_UPSTREAM
 from meshd.errors import ConnectionLost
 from meshd.net.abc import AcknowledgedConnection, Connection, Listener, Network
 from meshd.net.address import Address
+from meshd.net.timers import next_tick
 from meshd.protocol.snapshot.cluster import Cluster, Endpoint, EndpointGroup
 from meshd.protocol.snapshot.names import inbound_cluster
 from meshd.protocol.snapshot.root import Snapshot
@@ -44,6 +45,10 @@ The time does not begin with each attempt, so retries cannot multiply it.
 """
 WAITING_INTERVAL: Final = 0.05 * SECONDS
 """Between two searches for the port while a request waits."""
+IDLE_TIME: Final = 10 * SECONDS
+"""After this time without a request or a new address, searches are less frequent. The next request waits for one."""
+IDLE_FACTOR: Final = 8
+"""The pause between two searches is then this many times as long, or half of that while the application has no port."""
 ACCEPT_PAUSES: Final = (0.001, 0.002, 0.005, 0.01, 0.02, *(0.05,) * 100)
 """Seconds between the checks whether a connection is accepted. After the last one, the server counts as busy."""
 MAX_RESETS: Final = 2
@@ -52,7 +57,13 @@ LISTENS_FIELD: Final = "listens"
 EXPOSED_FIELD: Final = "exposed"
 """The fields of the log line about a new address."""
 
-FindSockets = Callable[[], Awaitable[frozenset[Address]]]
+
+class FindSockets(Protocol):
+    """A search of ``app/process/sockets.py``."""
+
+    async def __call__(self, *, is_idle: bool) -> frozenset[Address]:
+        """The addresses of the application. ``is_idle``: no request has come since the last search."""
+        ...
 
 
 class AutoUpstream:
@@ -69,6 +80,10 @@ class AutoUpstream:
         """The end of the wait; infinite while the application listens, and before its start."""
         self._searched = trio.Event()
         self._search_now = trio.Event()
+        self._has_request = False
+        """Whether one has come since the beginning of the last search."""
+        self._is_resting = False
+        """Whether the last search may be too old for a request."""
 
     @property
     def unready_reason(self) -> str:
@@ -82,19 +97,33 @@ class AutoUpstream:
     async def follow(self, find_sockets: FindSockets, preferred_port: int, apply: Callable[[Snapshot], None]) -> None:
         """Search until cancelled, which means that the application has exited. ``preferred_port`` is 0 for none."""
         self._choice = PortChoice(preferred_port)
+        last_activity = trio.current_time()
         try:
             while True:
                 self._search_now = trio.Event()
-                started = trio.current_time()
-                self._update(await find_sockets(), apply)
-                pause = search_pause(trio.current_time() - started)
-                await trio.sleep(WAITING_INTERVAL)
-                with trio.move_on_after(pause):
-                    await self._search_now.wait()
+                started, before = trio.current_time(), self._choice
+                has_request, self._has_request = self._has_request, False
+                self._update(await find_sockets(is_idle=not has_request), apply)
+                if has_request or self._choice != before:
+                    last_activity = started
+                self._is_resting = started > last_activity + IDLE_TIME
+                await self._pause(search_pause(trio.current_time() - started))
         finally:
+            self._is_resting = False
             self._choice = attrs.evolve(self._choice, address=None)
             self._deadline = -math.inf
             self._searched.set()
+
+    async def _pause(self, seconds: float) -> None:
+        if self._is_resting:
+            factor = IDLE_FACTOR if self._choice.address else IDLE_FACTOR / 2
+            # On a tick, the process wakes up for its other checks, too.
+            deadline = factor * (seconds - SEARCH_INTERVAL) + next_tick(factor * SEARCH_INTERVAL)
+        else:
+            await trio.sleep(WAITING_INTERVAL)
+            deadline = trio.current_time() + seconds
+        with trio.move_on_at(deadline):
+            await self._search_now.wait()
 
     def _update(self, listening: frozenset[Address], apply: Callable[[Snapshot], None]) -> None:
         now = trio.current_time()
@@ -136,10 +165,12 @@ class AutoUpstream:
         # After the deadline, a request still waits for one search, because the application may have just returned.
         has_searched = False
         while True:
-            if self._choice.address is not None:
+            self._has_request = True
+            # Another program may have taken the port during a long pause.
+            if self._choice.address is not None and not self._is_resting:
                 with suppress(ConnectionLost):
                     return await network.connect(self._choice.address, source=source)
-            if has_searched and trio.current_time() >= self._deadline:
+            if has_searched and not self._is_resting and trio.current_time() >= self._deadline:
                 raise ConnectionLost(self._failure_reason())
             self._search_now.set()
             await self._searched.wait()

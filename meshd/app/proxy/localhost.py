@@ -9,20 +9,22 @@ from __future__ import annotations
 import socket
 import sys
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, NoReturn
 
 import attrs
 import trio
 
-from meshd.net.linux import default_route_interface, own_addresses
+from meshd.net.linux import default_route_interface, open_address_monitor, own_addresses
 from meshd.protocol.snapshot.filters import FilterSpec, LocalSites
 from meshd.protocol.snapshot.listener import FilterChain
 from meshd.protocol.snapshot.root import Snapshot
 
 REFRESH_INTERVAL: Final = 2.0
 """Seconds. Docker before 28 can change the default route when the gateway joins a network."""
+MAX_MESSAGES: Final = 1000
+"""The changes of the network that one check reads."""
 _CONTAINER_MARKS: Final = (".dockerenv", "run/.containerenv")
 _HOST_BRIDGES: Final = ("docker", "br-", "podman", "cni")
 """A container that sees one of these has the network of its host, whose default route leads to a router."""
@@ -61,6 +63,7 @@ class LocalClients:
     """Created by ``GatewayRole``."""
 
     _find: Callable[[], MachineAddresses]
+    _open_monitor: Callable[[], socket.socket] = open_address_monitor
     _addresses: MachineAddresses = attrs.field(default=MachineAddresses(), init=False)
     _applied: Snapshot | None = attrs.field(default=None, init=False)
     """The running snapshot as it was received, if it has such sites."""
@@ -89,10 +92,29 @@ class LocalClients:
 
     async def follow(self, apply: Callable[[Snapshot], None]) -> NoReturn:
         """Apply the snapshot again after the addresses have changed, until cancelled."""
-        while True:
-            await trio.sleep(REFRESH_INTERVAL)
-            if self._applied is not None and self._find() != self._addresses:
-                apply(self._applied)
+        monitor: socket.socket | None = None
+        with ExitStack() as stack:
+            while True:
+                await trio.sleep(REFRESH_INTERVAL)
+                # A search reads the interface of each container of the machine.
+                if self._applied is None or (monitor is not None and not _take_messages(monitor)):
+                    continue
+                with suppress(OSError):
+                    monitor = monitor or stack.enter_context(self._open_monitor())
+                if self._find() != self._addresses:
+                    apply(self._applied)
+
+
+def _take_messages(monitor: socket.socket) -> bool:
+    """Whether there was one. The kernel reports lost messages as an error."""
+    for count in range(MAX_MESSAGES):
+        try:
+            monitor.recv(1)
+        except BlockingIOError:
+            return count > 0
+        except OSError:
+            break
+    return True
 
 
 def _has_local_sites(snapshot: Snapshot) -> bool:

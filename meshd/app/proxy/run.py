@@ -28,7 +28,7 @@ from meshd.app.proxy.command import RunningCommand, check_program, environment, 
 from meshd.app.proxy.sidecar import SidecarRole, create_sidecar, with_hot_restart
 from meshd.app.proxy.start import ProxyProgram
 from meshd.app.settings import Application, SidecarSettings
-from meshd.children import shell_exit_code, wait_exit
+from meshd.children import shell_exit_code, wait_exit, wait_reported_exit
 from meshd.control import discovery
 from meshd.net.owners import run_job
 from meshd.units import SECONDS
@@ -175,7 +175,8 @@ class ApplicationRunner:
 
     async def _stop_with_mesh(self, mesh: Path) -> None:
         """The next `meshd up` has another CA, so this sidecar could never join it."""
-        while discovery.find(mesh) is not None:  # noqa: ASYNC110 - it is another process
+        while (control := discovery.find(mesh)) is not None:
+            await wait_reported_exit(control.pid)
             await trio.sleep(MESH_CHECK_INTERVAL)
         if not self._stopping:
             logger.warning("stopping, because `meshd up` has ended: start that again, and then this command")

@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from meshd.app.process import tree as tree_module
 from meshd.app.process.sockets import LsofSockets, ProcSockets, parse_lsof
 from meshd.app.process.tree import Process, ProcessTree, find_members, read_proc, run_ps
+from meshd.net import linux
 from meshd.net.address import Address
 from meshd.net.linux import list_listeners
 from tests.support.system.programs import needs_linux
@@ -49,6 +51,59 @@ async def test_the_port_of_a_process_that_has_lost_its_parent(search):
         finally:
             assert await tree.terminate(30)
         assert await search(tree).find() == set()
+
+
+STEPS = """
+import os, socket
+def step(port=0):
+    print(port, flush=True)
+    input()
+def port_of(sock):
+    return sock.getsockname()[1]
+step()
+server = socket.create_server(("127.0.0.1", 0))
+step(port_of(server))
+server.close()
+server = socket.socket()
+server.bind(("127.0.0.1", 0))
+step()
+server.listen()
+step(port_of(server))
+server.close()
+step()
+if os.fork() == 0:
+    if os.fork() == 0:
+        server = socket.create_server(("127.0.0.1", 0))
+        step(port_of(server))
+    os._exit(0)
+os.wait()
+os.read(os.pipe()[0], 1)
+"""
+
+
+@pytest.mark.slow
+@needs_linux
+@pytest.mark.skipif(not Path(f"/proc/self/task/{os.getpid()}/children").exists(), reason="needs CONFIG_PROC_CHILDREN")
+async def test_idle_searches_rarely_read_the_machine_and_find_each_change(monkeypatch):
+    reads = []
+    monkeypatch.setattr(linux, "list_listeners", lambda: reads.append("listeners") or list_listeners())
+    monkeypatch.setattr(tree_module, "read_proc", lambda: reads.append("processes") or read_proc())
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    with subprocess.Popen([sys.executable, "-Sc", STEPS], start_new_session=True, **pipes) as child:  # noqa: ASYNC220
+        tree = ProcessTree([child.pid])
+        search = ProcSockets(tree)
+        try:
+            for number in range(6):
+                child.stdin.write(b"\n" * bool(number))
+                port = int(child.stdout.readline())
+                reads.clear()
+                results = [await search.find(is_idle=True) for _ in range(100)]
+                # Only a socket that was open before it listened needs more than one search.
+                expected = {Address("127.0.0.1", port)} if port else set()
+                assert results[-1 if number == 3 else 0] == expected
+                assert len(reads) < 25
+        finally:
+            tree.send_signal(signal.SIGKILL)
 
 
 @needs_linux

@@ -21,11 +21,13 @@ class FakeApplication:
     network: MemoryNetwork = attrs.Factory(MemoryNetwork)
     listeners: list = attrs.Factory(list)
     moves: list[Address] = attrs.Factory(list)
+    searches: list[bool] = attrs.Factory(list)
     upstream: AutoUpstream = attrs.Factory(lambda: AutoUpstream(lambda _client, _server: False))
     running: trio.CancelScope = attrs.Factory(trio.CancelScope)
 
     async def run(self):
-        async def find():
+        async def find(*, is_idle):
+            self.searches.append(is_idle)
             return frozenset(listener.address for listener in self.listeners)
 
         def apply(snapshot):
@@ -61,6 +63,23 @@ async def test_a_connection_waits_for_the_start_and_for_a_restart_at_another_por
     nursery.start_soon(application.listen_after, 2, NEW)
     assert await application.connect() == NEW
     assert application.moves == [OLD, NEW]
+
+
+async def test_an_idle_sidecar_searches_rarely_but_before_the_next_request(application, autojump_clock):
+    await application.listen_after(0, OLD)
+    assert await application.connect() == OLD
+    await trio.sleep(20)
+    application.searches.clear()
+    await trio.sleep(100)
+    assert application.searches == [True] * 25
+
+    # The application moves, and another program takes its port.
+    application.listeners.pop().close()
+    foreign = application.network.listen(OLD)
+    await application.listen_after(0, NEW)
+    moved = trio.current_time()
+    assert (await application.connect(), trio.current_time()) == (NEW, moved)
+    foreign.close()
 
 
 async def test_retries_do_not_multiply_the_wait(application, autojump_clock):

@@ -44,7 +44,10 @@ async def test_a_gateway_follows_the_address_of_its_host(nursery, autojump_clock
     text = ingress_routes("shop.localhost", "{route: [{destination: {host: web}}]}")
     proxy = await start_proxy(nursery, text, GATEWAY)
     addresses = [MachineAddresses(container_host=(CLIENT,))]
-    clients = LocalClients(lambda: addresses[-1])
+    searches = []
+    kernel, monitor = socket.socketpair(type=socket.SOCK_DGRAM)
+    monitor.setblocking(False)
+    clients = LocalClients(lambda: searches.append(1) or addresses[-1], lambda: monitor)
 
     def apply(snapshot):
         proxy.running.apply(clients.adapt(snapshot))
@@ -53,6 +56,10 @@ async def test_a_gateway_follows_the_address_of_its_host(nursery, autojump_clock
     apply(compile_snapshot(Mesh.of((*SERVICES, *documents(text))), GATEWAY))
     nursery.start_soon(clients.follow, apply)
     assert await proxy.status(host="shop.localhost") == 200
+    await trio.sleep(10 * REFRESH_INTERVAL)
+    assert len(searches) == 2, "without a change, it does not read the interfaces again"
     addresses.append(MachineAddresses(container_host=("172.18.0.1",)))
+    with kernel:
+        kernel.send(b"a new route")
     await trio.sleep(2 * REFRESH_INTERVAL)
     assert await proxy.status(host="shop.localhost") == 403
