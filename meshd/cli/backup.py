@@ -29,8 +29,8 @@ from meshd.cli.output import print_message
 from meshd.cli.state import SECRET, KeyOption
 from meshd.cli.sudo import acting_as, create_home, find_systemd_user
 from meshd.config.documents.input import STDIN
-from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
+from meshd.control.state.names import SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import UNUSABLE, ConfigError, StartError
 from meshd.streams import require_delivery

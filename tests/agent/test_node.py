@@ -19,7 +19,6 @@ from meshd.agent.client import ControlPlaneConnectionStatus
 from meshd.agent.node import NodeAgent
 from meshd.agent.node_svids import NodeFile, NodeKeys
 from meshd.agent.settings import AgentConfig, AgentDependencies
-from meshd.app.control.ca import rotation_steps
 from meshd.certs.authority import Lifetimes, Subject
 from meshd.certs.jwt.tokens import read_token
 from meshd.certs.spiffe.federation import FederatedTrust, write_federated_roots
@@ -29,6 +28,7 @@ from meshd.certs.x509.crypto import LocalKeyMaker, accept, describe
 from meshd.control.audit import unexpired_certificates
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.control.ca.jwt import replace_keys
+from meshd.control.ca.signing.rotation import rotation_steps
 from meshd.errors import IdentityError, StartError
 from meshd.net import clock_jumps
 from meshd.net.address import Address

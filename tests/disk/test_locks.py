@@ -21,7 +21,7 @@ from meshd.control.health.notifications.state import NotificationState
 from meshd.control.health.notifications.store import NotificationStore
 from meshd.control.quotas.counters import QuotaUsageFile
 from meshd.control.replicas.agreement import SingleControlPlane
-from meshd.control.replicas.sync import is_copy_locked, lock_copy
+from meshd.control.replicas.lock import is_copy_locked, lock_copy
 from meshd.disk.locks import LockError, open_locked
 from meshd.errors import ConfigError, StartError
 

@@ -11,11 +11,11 @@ from meshd.app.control.api import open_whole_mesh
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.federation import read_banned
 from meshd.certs.spiffe.id import SpiffeId
-from meshd.control.api.operator.bans import BanEditor
 from meshd.control.api.operator.roles import Role
 from meshd.control.api.requests import Caller
 from meshd.control.api.server import ControlApi, bearer_credential
 from meshd.control.ca.acceptance import _revocation_problem
+from meshd.control.ca.ban_editor import BanEditor
 from meshd.control.ca.signing.rotation import PROPAGATION_TIME
 from meshd.net.http.headers import Headers
 from meshd.protocol.messages.operator import BanRequest

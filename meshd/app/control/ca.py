@@ -35,8 +35,7 @@ from meshd.control.ca.bundle import BundleEndpoint
 from meshd.control.ca.federation import Endpoint, FederatedDomains
 from meshd.control.ca.issuer import ControlIdentity, Issuer
 from meshd.control.ca.jwt import JWT_DIRECTORY, JwtAuthority
-from meshd.control.ca.signing.roots import OwnCa, Roots
-from meshd.control.ca.signing.rotation import Reports, RotationSteps
+from meshd.control.ca.signing.roots import OwnCa
 from meshd.control.ca.signing.source import Source
 from meshd.control.ca.signing.upstream import PROBE_LIMITS, Renewal, UpstreamCa, Vault
 from meshd.control.ca.signing.vault import VaultSettings
@@ -247,16 +246,6 @@ def _register_metrics(registry: Registry, authority: Authority, issuer: Issuer) 
     )
     for name, text, count in counts:
         registry.counter(f"citadel_server_{name}", text).labels().follow(count)
-
-
-def rotation_steps(state: Path, trust_domain: str, wall_clock: Callable[[], float], name: str = "") -> RotationSteps:
-    """The steps of a root rotation in a state directory.
-
-    ``name`` is for a control plane, which reports its progress there.
-    """
-    return RotationSteps(
-        OwnCa(state, trust_domain, wall_clock), Roots(state, wall_clock), Reports(state, wall_clock, name)
-    )
 
 
 def _attestation_methods(settings: ControlSettings, deps: ProcessDependencies) -> AttestationMethods:

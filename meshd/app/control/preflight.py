@@ -18,7 +18,7 @@ from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.stores import check_store, is_etcd, is_lost_store
 from meshd.control import discovery
-from meshd.control.ca.authority import SIGNING_ROOT
+from meshd.control.state.names import SIGNING_ROOT
 from meshd.disk import files
 from meshd.disk.locks import LockError, open_locked
 from meshd.errors import ConfigError, StartError, describe_os_error

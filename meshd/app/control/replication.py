@@ -22,24 +22,17 @@ from meshd.app.control.startup import Startup
 from meshd.app.control.stores import etcd_client, etcd_of
 from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
 from meshd.control.audit import AuditLog
-from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.ca.jwt import JWT_DIRECTORY, JwtAuthority
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.quotas.counters import SharedQuotas
 from meshd.control.replicas import receipts
 from meshd.control.replicas.checkpoint import Checkpoint
+from meshd.control.replicas.lock import LOCK, lock_copy
 from meshd.control.replicas.quotas import QuotaUsageSync
 from meshd.control.replicas.state import CREATE_KEY_HINT, Encryption, StateFiles, StateStore
-from meshd.control.replicas.sync import (
-    INITIAL_MARK,
-    LOCK,
-    RETRY_DELAY,
-    StateCopy,
-    initialize_copy,
-    lock_copy,
-    read_mark,
-)
+from meshd.control.replicas.sync import INITIAL_MARK, RETRY_DELAY, StateCopy, initialize_copy, read_mark
 from meshd.control.replicas.transactions import Replica
+from meshd.control.state.names import AUDIT_LOG, SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.service import Limits, ServiceError

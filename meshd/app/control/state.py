@@ -27,9 +27,9 @@ from meshd.config.documents.source import Source
 from meshd.config.extensions import quota
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.control.audit import AuditLog
-from meshd.control.ca.authority import AUDIT_LOG
 from meshd.control.publisher import Publisher
 from meshd.control.quotas.counters import QUOTAS_FILE, SharedQuotas
+from meshd.control.state.names import AUDIT_LOG
 from meshd.control.state.required import RequiredState
 from meshd.errors import ConfigError
 from meshd.protocol.snapshot.filters import Quota

@@ -10,15 +10,13 @@ from typing import Any
 
 from cryptography.x509.oid import NameOID
 
-from meshd.app.control.ca import rotation_steps
 from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.crypto import describe, load_certificates
 from meshd.cli.clients.state import control_state, state_directory_change, write_audit_entry
 from meshd.cli.clock import wall_clock
-from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.signing.roots import root_id
-from meshd.control.ca.signing.rotation import Report, RotationRefused, RotationSteps
-from meshd.control.ca.signing.upstream import UpstreamCa
+from meshd.control.ca.signing.rotation import Report, RotationRefused, RotationSteps, rotation_steps
+from meshd.control.state.names import SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError, StartError
 
@@ -67,6 +65,8 @@ def rotate(state: Path | None, step: str, *, force: bool) -> str:
 
     ``all`` lets the control plane take all steps.
     """
+    from meshd.control.ca.signing.upstream import UpstreamCa
+
     steps = _open_rotation(state)
     upstream = UpstreamCa(steps.own_ca.state, "", "")
     # The last intermediate stays in the directory after a move from Vault to files.

@@ -9,12 +9,17 @@ from __future__ import annotations
 from pathlib import Path
 
 from meshd.certs.spiffe.id import SpiffeId
-from meshd.cli.clients.control import send_operator_request
-from meshd.cli.clients.state import control_state, find_control_plane_of, state_directory_change, write_audit_entry
+from meshd.cli.clients.state import (
+    ask_remote_control_plane,
+    control_state,
+    find_control_plane_of,
+    state_directory_change,
+    write_audit_entry,
+)
 from meshd.cli.clock import wall_clock
-from meshd.control.api.operator.bans import BanEditor, NotBanned
 from meshd.control.audit import unexpired_certificates
-from meshd.control.ca.authority import AUDIT_LOG
+from meshd.control.ca.ban_editor import BanEditor, NotBanned
+from meshd.control.state.names import AUDIT_LOG
 from meshd.errors import WRONG_USAGE, ConfigError, StartError
 from meshd.protocol.messages.operator import BanRequest, BanRow, BansResponse
 
@@ -29,7 +34,7 @@ def ban(state: Path | None, request: BanRequest, control: str = "") -> BanRow:
         MeshdError: the control plane rejects the request.
     """
     if control:
-        return send_operator_request(control, BansResponse, "bans", request).bans[0]
+        return ask_remote_control_plane(control, BansResponse, "bans", request).bans[0]
     directory = control_state(state)
     try:
         editor = _ban_editor(directory)
@@ -55,7 +60,7 @@ def unban(state: Path | None, request: BanRequest, control: str = "") -> BanRow:
         MeshdError: the control plane rejects the request.
     """
     if control:
-        return send_operator_request(control, BansResponse, "bans/lift", request).bans[0]
+        return ask_remote_control_plane(control, BansResponse, "bans/lift", request).bans[0]
     directory = control_state(state)
     try:
         editor = _ban_editor(directory)
@@ -73,7 +78,7 @@ def unban(state: Path | None, request: BanRequest, control: str = "") -> BanRow:
 def list_bans(state: Path | None, control: str = "") -> tuple[BanRow, ...]:
     """All current bans."""
     if control:
-        return send_operator_request(control, BansResponse, "bans").bans
+        return ask_remote_control_plane(control, BansResponse, "bans").bans
     return _ban_editor(control_state(state)).rows()
 
 

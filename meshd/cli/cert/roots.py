@@ -23,8 +23,8 @@ from meshd.certs.x509.roots import check_pin_format
 from meshd.cli.clients.logins import modification_time
 from meshd.cli.clock import wall_clock
 from meshd.control import discovery
-from meshd.control.ca.authority import BANS_DIRECTORY, SIGNING_ROOT
 from meshd.control.ca.bans import Bans
+from meshd.control.state.names import BANS_DIRECTORY, SIGNING_ROOT
 from meshd.errors import WRONG_USAGE, IdentityError, MeshdError, StartError
 from meshd.protocol.messages.proxy import BundleResponse
 from meshd.unknown import Unknown

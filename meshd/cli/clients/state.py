@@ -6,14 +6,13 @@ A change is replicated to the other control planes, and written to the audit log
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-
-import trio
+from typing import TypeVar
 
 from meshd.app.up.project import find_project
-from meshd.certs.x509.crypto import describe
 from meshd.cli.clients.meshes import (
     API_PORT,
     NO_SERVICE,
@@ -27,14 +26,16 @@ from meshd.cli.clients.meshes import (
 from meshd.cli.clock import wall_clock
 from meshd.control import discovery
 from meshd.control.audit import AuditLog
-from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.replicas import receipts
-from meshd.control.replicas.sync import FILE, is_copy_locked
+from meshd.control.replicas.lock import FILE, is_copy_locked
+from meshd.control.state.names import AUDIT_LOG, SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import UNREACHABLE, IdentityError, StartError
 from meshd.net.address import Address, is_loopback
 from meshd.net.linux import is_listening, own_addresses
 from meshd.unknown import Unknown, UnknownResult
+
+T = TypeVar("T")
 
 REPLICATION_TIMEOUT = 15.0
 POLL_INTERVAL = 0.02
@@ -61,7 +62,7 @@ def state_directory_change(state: Path) -> Iterator[Callable[[], None]]:
         )
 
     def replicate() -> None:
-        trio.run(_wait_for_replication, state)
+        _wait_for_replication(state)
 
     yield replicate
     replicate()
@@ -85,12 +86,12 @@ def write_audit_entry(state: Path, event: str, **fields: str) -> None:
         audit.close()
 
 
-async def _wait_for_replication(state: Path) -> None:
+def _wait_for_replication(state: Path) -> None:
     receipt = receipts.request_replication(state)
-    with trio.move_on_after(REPLICATION_TIMEOUT):
-        while receipt.exists():  # noqa: ASYNC110 - another process removes it
-            await trio.sleep(POLL_INTERVAL)
-        return
+    for _ in range(round(REPLICATION_TIMEOUT / POLL_INTERVAL)):
+        if not receipt.exists():
+            return
+        time.sleep(POLL_INTERVAL)
     receipts.acknowledge_replication([receipt])
     reason = Unknown(
         "the other control planes have not confirmed it",
@@ -126,6 +127,13 @@ def _local_state() -> Path:
         demo = find_local_control_plane(announce=True)
         state = Path(demo.state) if demo and demo.state else state
     return state
+
+
+def ask_remote_control_plane(control: str, kind: type[T], path: str, request: object = None) -> T:
+    """``send_operator_request``, for commands that usually read a state directory and need no HTTP client."""
+    from meshd.cli.clients.control import send_operator_request
+
+    return send_operator_request(control, kind, path, request)
 
 
 def last_login_url() -> str:
@@ -181,6 +189,8 @@ def ca_hash_of(state: Path) -> str:
     Raises:
         StartError: there is no certificate.
     """
+    from meshd.certs.x509.crypto import describe
+
     path = state / SIGNING_ROOT
     try:
         pem = files.read(path) or b""

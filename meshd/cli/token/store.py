@@ -11,8 +11,8 @@ from typing import Any
 
 import attrs
 
-from meshd.cli.clients.control import send_operator_request
 from meshd.cli.clients.state import (
+    ask_remote_control_plane,
     ca_hash_of,
     control_state,
     external_url,
@@ -36,7 +36,7 @@ def create_token(
         URL for ``meshd join`` on another machine.
     """
     if control:
-        created = send_operator_request(
+        created = ask_remote_control_plane(
             control, TokenResponse, "tokens", TokenRequest(service_account, namespace, int(ttl), node)
         )
         row = {"token": created.token, **attrs.asdict(created.made), "ca_hash": created.ca_hash}
@@ -68,7 +68,7 @@ def _create(state: Path, namespace: str, service_account: str, ttl: float, node:
 def list_tokens(state: Path | None, control: str = "") -> list[dict[str, Any]]:
     """All join tokens."""
     if control:
-        return [attrs.asdict(row) for row in send_operator_request(control, TokensResponse, "tokens").tokens]
+        return [attrs.asdict(row) for row in ask_remote_control_plane(control, TokensResponse, "tokens").tokens]
     now = wall_clock()
     return [_row(token, now) for token in _store(control_state(state)).list()]
 
@@ -80,7 +80,7 @@ def revoke_token(state: Path | None, token_id: str, control: str = "") -> None:
         StartError: there is no token with this ID.
     """
     if control:
-        send_operator_request(control, TokensResponse, "tokens/revoke", RevokeRequest(token_id))
+        ask_remote_control_plane(control, TokensResponse, "tokens/revoke", RevokeRequest(token_id))
         return
     directory = control_state(state)
     with state_directory_change(directory):

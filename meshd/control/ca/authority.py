@@ -34,6 +34,7 @@ from meshd.control.ca.signing.roots import OwnCa, Roots, root_id, valid_roots
 from meshd.control.ca.signing.source import Source
 from meshd.control.replicas.agreement import Agreement, SingleControlPlane
 from meshd.control.state.files import load_state, read_state
+from meshd.control.state.names import AUDIT_LOG, BANS_DIRECTORY, SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE
@@ -42,14 +43,8 @@ from meshd.text import NotText, read_text
 
 log = logging.getLogger(__name__)
 
-BANS_DIRECTORY: Final = "bans"
-"""The directory with the bans, within the state directory."""
-SIGNING_ROOT: Final = "signing-root.pem"
-"""The file with the root certificate that joining proxies must pin, within the state directory. It also marks the
-directory as a state directory."""
 PREVIOUS_CA: Final = "previous-ca.json"
 """The file with the intermediate CA that signs while proxies get a new root, within the state directory."""
-AUDIT_LOG: Final = "audit.log"
 ROTATE_COMMANDS: Final = "`meshd ca rotate prepare` and `meshd ca rotate activate --force`"
 FUTURE_ROOT_HINT: Final = f"if the clock is right, {ROTATE_COMMANDS} create a new root; then restart all proxies, and rejoin the other machines"
 

@@ -21,10 +21,10 @@ from typing import Final
 import attrs
 
 from meshd.control.audit import AuditLog, certificate_expiry, unexpired_lines
-from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.replicas.changes import ChangeLog
 from meshd.control.replicas.state import REPORTS_PREFIX, StateFiles, StateStore
 from meshd.control.state.files import parse_object, read_state
+from meshd.control.state.names import AUDIT_LOG, SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import ConfigError
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 import secrets
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
@@ -20,9 +19,9 @@ import trio
 
 from meshd.certs.x509.roots import split_pem
 from meshd.control.audit import unexpired_lines
-from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.bans import Ban
 from meshd.control.replicas.changes import ChangeLog, Step
+from meshd.control.replicas.lock import FILE
 from meshd.control.replicas.state import (
     REPORTS_PREFIX,
     StateFiles,
@@ -32,9 +31,9 @@ from meshd.control.replicas.state import (
     needs_no_agreement,
 )
 from meshd.control.state.files import UnreadableState, load_state
+from meshd.control.state.names import SIGNING_ROOT
 from meshd.control.subscribers import Subscribers
 from meshd.disk import files
-from meshd.disk.locks import open_locked
 from meshd.errors import ConfigError
 from meshd.net.clients.service import ServiceError
 from meshd.protocol.snapshot.codec import read_json
@@ -42,9 +41,6 @@ from meshd.units import SECONDS
 
 log = logging.getLogger(__name__)
 
-
-FILE: Final = "replica.json"
-LOCK: Final = "replica.lock"
 
 RETRY_DELAY: Final = 2 * SECONDS
 
@@ -82,19 +78,6 @@ def read_mark(state: Path) -> SyncMark | None:
         raise ConfigError(
             f"the file cannot be read: {error}; remove it to get the shared state again", origin=str(state / FILE)
         ) from error
-
-
-def lock_copy(state: Path) -> int | None:
-    """Lock a directory's copy until the descriptor is closed. Return None if another process has locked it."""
-    return open_locked(state / LOCK)
-
-
-def is_copy_locked(state: Path) -> bool:
-    """Whether a control plane uses the directory's copy."""
-    descriptor = lock_copy(state)
-    if descriptor is not None:
-        os.close(descriptor)
-    return descriptor is None
 
 
 @attrs.define(eq=False)

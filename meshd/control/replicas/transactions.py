@@ -23,10 +23,11 @@ import trio
 
 from meshd.control.audit import AuditLog, certificate_expiry
 from meshd.control.replicas.agreement import SharedStateUnavailable
+from meshd.control.replicas.lock import FILE
 from meshd.control.replicas.quotas import QuotaUsageSync
 from meshd.control.replicas.receipts import acknowledge_replication, pending_receipts
 from meshd.control.replicas.state import REPORTS_PREFIX
-from meshd.control.replicas.sync import FILE, StateCopy
+from meshd.control.replicas.sync import StateCopy
 from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net.clients.etcd import WatchBatch

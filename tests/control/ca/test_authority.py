@@ -20,8 +20,9 @@ from meshd.certs.spiffe.federation import FederatedTrust
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.ca_keys import CaMaterial, make_root
 from meshd.certs.x509.crypto import describe, key_to_pem
-from meshd.control.ca.authority import AUDIT_LOG, PREVIOUS_CA, SIGNING_ROOT, Authority, RevocationLists, open_authority
+from meshd.control.ca.authority import PREVIOUS_CA, Authority, RevocationLists, open_authority
 from meshd.control.ca.issuer import ControlIdentity
+from meshd.control.state.names import AUDIT_LOG, SIGNING_ROOT
 from meshd.errors import ConfigError
 from tests.support.builders.pki import REVIEWS, make_ca, make_crl
 from tests.support.fakes.authorities import StaticSource

@@ -13,8 +13,8 @@ import pytest
 import trio
 
 from meshd.certs.spiffe.federation import read_banned
-from meshd.control.api.operator.bans import BanEditor
 from meshd.control.audit import AuditLog, unexpired_certificates
+from meshd.control.ca.ban_editor import BanEditor
 from meshd.control.ca.bans import IDENTITY, NODE, SERIAL, Ban, Bans, active_bans, check_name, node_names
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.operator import BanRequest

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from meshd.control.api.requests import Refusal
-from meshd.control.ca.authority import AUDIT_LOG
 from meshd.control.health.verdict import merge_health
+from meshd.control.state.names import AUDIT_LOG
 from meshd.control.store.apply import ChangeResult, ConfigurationChanger, DryRunResult
 from meshd.errors import ConfigError, MeshdError
 from meshd.protocol.messages.evaluation import TrafficRequest, TrafficResponse

@@ -11,14 +11,15 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from meshd.app.control.ca import rotation_steps
 from meshd.certs.x509.ca_keys import make_root
 from meshd.control.audit import AuditLog, unexpired_certificates
-from meshd.control.ca.authority import SIGNING_ROOT, open_authority
+from meshd.control.ca.authority import open_authority
 from meshd.control.ca.bans import IDENTITY, Ban, Bans
+from meshd.control.ca.signing.rotation import rotation_steps
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas.mirror import Mirror, merge
 from meshd.control.replicas.state import StateFiles, StateStore
+from meshd.control.state.names import SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import ConfigError, IdentityError
 from tests.control.replicas.nodes import SEAL, WEB, ReplicaNode

@@ -12,11 +12,12 @@ import trio
 
 from meshd.certs.x509.ca_keys import make_root
 from meshd.control.autosave import encode_json
-from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.tokens import Token
 from meshd.control.replicas.changes import MAX_NAMES_PER_STEP
+from meshd.control.replicas.lock import is_copy_locked, lock_copy
 from meshd.control.replicas.state import NoEncryption, StateFiles, StateStore
-from meshd.control.replicas.sync import INITIAL_MARK, StateCopy, initialize_copy, is_copy_locked, lock_copy, read_mark
+from meshd.control.replicas.sync import INITIAL_MARK, StateCopy, initialize_copy, read_mark
+from meshd.control.state.names import SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.net.clients.etcd import Event

@@ -10,12 +10,11 @@ import trio
 import trio.lowlevel
 from trio.testing import MockClock
 
-from meshd.app.control.ca import rotation_steps
 from meshd.control.api.operator.roles import Role
 from meshd.control.audit import AuditLog
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.bans import IDENTITY, Ban
-from meshd.control.ca.signing.rotation import RootRotation
+from meshd.control.ca.signing.rotation import RootRotation, rotation_steps
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.replicas import receipts
 from meshd.control.replicas.agreement import SharedStateUnavailable

@@ -17,7 +17,7 @@ import trio
 from trio.testing import MockClock
 
 from meshd.config.documents import offline
-from meshd.control.replicas.sync import LOCK
+from meshd.control.replicas.lock import LOCK
 from meshd.disk import files
 from meshd.internals.scheduler import seeded_scheduler
 from meshd.testing.machines import wires_of

@@ -13,11 +13,10 @@ import trio
 
 from meshd.agent.client import BootstrapTrust, Channel, ControlClient, ControlError, ControlPlaneRequest, Reply
 from meshd.agent.settings import AgentConfig, AgentDependencies
-from meshd.app.control.ca import rotation_steps
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.crypto import LocalKeyMaker, make_key_and_request
-from meshd.control.ca.signing.rotation import RotationSteps
+from meshd.control.ca.signing.rotation import RotationSteps, rotation_steps
 from meshd.net.abc import Network
 from meshd.net.address import Address
 from meshd.net.http.h1.client import H1ClientConnection

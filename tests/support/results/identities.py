@@ -3,7 +3,7 @@
 import json
 import os
 
-from meshd.control.replicas.sync import FILE, lock_copy
+from meshd.control.replicas.lock import FILE, lock_copy
 from tests.support.results.lost import Remote
 from tests.support.system.programs import FREE_PORTS, QUIET, running_control, running_forked
 

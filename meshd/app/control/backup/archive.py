@@ -28,8 +28,8 @@ from meshd.certs.x509.ca_keys import load_key
 from meshd.certs.x509.crypto import load_certificates, spki
 from meshd.config.yaml.legacy import read_yaml_1_1
 from meshd.config.yaml.writer import to_yaml
-from meshd.control.ca.authority import SIGNING_ROOT
 from meshd.control.ca.signing.roots import root_id
+from meshd.control.state.names import SIGNING_ROOT
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.snapshot.codec import cached_codec
 from meshd.text import json_object

@@ -25,7 +25,6 @@ from meshd.app.control.replication import open_shared_state
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.control import discovery
 from meshd.control.audit import unexpired_lines
-from meshd.control.ca.authority import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.quotas.counters import QUOTAS_FILE
 from meshd.control.replicas import sync
@@ -34,6 +33,7 @@ from meshd.control.replicas.checkpoint import Checkpoint
 from meshd.control.replicas.kubernetes.client import SecretClient
 from meshd.control.replicas.state import REPORTS_PREFIX, is_shared_name
 from meshd.control.state.check import StateCheck, repair_hint
+from meshd.control.state.names import AUDIT_LOG, SIGNING_ROOT
 from meshd.control.state.table import KEPT_FILES, InBackup, names_with
 from meshd.disk import files
 from meshd.errors import ConfigError, MeshdError

@@ -16,8 +16,8 @@ from meshd.app.control.preflight import LOCK_FILE, is_locked
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.checkpoint import Checkpoint
+from meshd.control.replicas.lock import lock_copy
 from meshd.control.replicas.mirror import Mirror
-from meshd.control.replicas.sync import lock_copy
 from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net.log_limit import ProblemLog

@@ -21,7 +21,7 @@ import math
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import attrs
 from cryptography import x509
@@ -31,19 +31,22 @@ from meshd.certs.spiffe.svid import utc_text
 from meshd.certs.x509.ca_keys import MAX_BACKDATE
 from meshd.certs.x509.crl import list_blocks
 from meshd.certs.x509.crypto import load_certificates
-from meshd.control.ca.authority import SIGNING_ROOT, Authority, cross_sign_root
+from meshd.control.ca.authority import Authority, cross_sign_root
 from meshd.control.ca.jwt import JWT_DIRECTORY, replace_keys
 from meshd.control.ca.signing.roots import OwnCa, Roots, Successor, lock_roots, root_id
 from meshd.control.ca.signing.schedule import RotationState, Step, due_step, external_root_step
 from meshd.control.discovery import JOIN_FILE
-from meshd.control.registry.status import Node
 from meshd.control.replicas.agreement import SharedStateUnavailable, SingleControlPlane
 from meshd.control.state.files import UnreadableState, list_state, load_state
+from meshd.control.state.names import SIGNING_ROOT
 from meshd.disk import files
 from meshd.errors import MeshdError
 from meshd.net import clock_jumps
 from meshd.text import format_count
 from meshd.units import MIB, SECONDS
+
+if TYPE_CHECKING:
+    from meshd.control.registry.status import Node
 
 log = logging.getLogger(__name__)
 
@@ -537,3 +540,13 @@ class RootRotation:
 def _warn_if_forced(step: Step, proxies: ProxiesWithoutRoot) -> None:
     if step is Step.FORCE:
         log.warning("a new root signs now, although some proxies do not trust it yet", extra={"proxies": str(proxies)})
+
+
+def rotation_steps(state: Path, trust_domain: str, wall_clock: Callable[[], float], name: str = "") -> RotationSteps:
+    """The steps of a root rotation in a state directory.
+
+    ``name`` is for a control plane, which reports its progress there.
+    """
+    return RotationSteps(
+        OwnCa(state, trust_domain, wall_clock), Roots(state, wall_clock), Reports(state, wall_clock, name)
+    )

@@ -14,11 +14,11 @@ import typer
 from meshd.app.control.backup.archive import Backup, lost_root, pack, root_ids
 from meshd.app.control.backup.create import Installation
 from meshd.app.control.backup.rollback import prepare_state, warnings
-from meshd.app.control.ca import rotation_steps
 from meshd.cli import backup as commands
 from meshd.control.api.operator.credentials import OperatorStore, Role
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.bans import NODE, Ban, Bans
+from meshd.control.ca.signing.rotation import rotation_steps
 from meshd.control.ca.tokens import TokenStore
 from meshd.errors import ConfigError, IdentityError, StartError
 

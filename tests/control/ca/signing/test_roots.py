@@ -2,10 +2,10 @@
 
 import pytest
 
-from meshd.app.control.ca import rotation_steps
 from meshd.control.api.operator.credentials import OperatorStore, Role
 from meshd.control.ca.authority import open_authority
 from meshd.control.ca.signing.roots import OwnCa
+from meshd.control.ca.signing.rotation import rotation_steps
 from meshd.control.ca.tokens import TokenStore
 from meshd.errors import ConfigError, IdentityError
 
