@@ -20,7 +20,7 @@ from meshd.app.control.backup.restore import CONFIGURATION, REPLACEABLE_PARTS, R
 from meshd.app.control.backup.settings import read_settings, store_variables
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.replication import run_command
-from meshd.app.control.stores import is_etcd
+from meshd.app.control.store_url import is_etcd
 from meshd.cli.clients.meshes import ENABLED_UNIT, belongs_to_systemd, default_state
 from meshd.cli.clock import format_time, wall_clock
 from meshd.cli.options.shared import expand_flag_groups

@@ -17,12 +17,12 @@ from meshd.app.settings import ListenAddress, MeshFiles
 from meshd.certs.spiffe.id import SpiffeId
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.acme import AcmeFlags
+from meshd.cli.options.kubernetes import service_address
 from meshd.cli.options.notify import NotifyFlags
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.control.ca.signing.vault import LOGIN_FORMS, Login, VaultSettings
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.errors import IdentityError
-from meshd.protocol.messages.proxy import is_name
 
 
 class CaFlags(NamedTuple):
@@ -176,16 +176,6 @@ def endpoint_id(text: str) -> EndpointId:
         return EndpointId(parsers.trust_domain(domain), str(SpiffeId.parse(identity)))
     except IdentityError as error:
         raise typer.BadParameter(f"{error}; expected DOMAIN=spiffe://...") from error
-
-
-def service_address(text: str | ServiceAddress) -> ServiceAddress:
-    """Parse ``NAMESPACE/NAME``."""
-    if isinstance(text, ServiceAddress):
-        return text
-    namespace, slash, name = text.partition("/")
-    if not (slash and is_name(namespace) and is_name(name)):
-        raise typer.BadParameter(f"{text!r}: expected NAMESPACE/NAME, as in meshd-system/meshd-control")
-    return ServiceAddress(namespace, name)
 
 
 class SourceFlags(NamedTuple):
@@ -550,7 +540,7 @@ def _check_identity_flags(identities: IdentityFlags, nodes: NodeFlags, ca: CaFla
 def _check_state_flags(store: Path, mesh: MeshFlags) -> None:
     """Reject flags for the shared state that do not fit the store."""
     if mesh.state_key is not None:
-        from meshd.app.control.stores import is_etcd
+        from meshd.app.control.store_url import is_etcd
 
         if not is_etcd(store):
             raise typer.BadParameter("this needs --store etcd://HOST:PORT", param_hint="--state-key")

@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from meshd.app.process.runtime import run
-from meshd.cli.control import service_address
 from meshd.cli.options import parsers, shared
+from meshd.cli.options.kubernetes import service_address
 from meshd.cli.output import print_message
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.text import format_count

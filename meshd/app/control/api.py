@@ -17,7 +17,7 @@ from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.proxies import ProxyRegistry
 from meshd.app.control.startup import Ports, Startup
 from meshd.app.control.state import OpenState
-from meshd.app.control.stores import is_etcd
+from meshd.app.control.store_url import is_etcd
 from meshd.app.control.watchers import Watchers
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.spiffe.svid import Identity

@@ -13,7 +13,7 @@ from meshd.app.control.kubernetes.store import own_cluster, server_for_url
 from meshd.app.control.kubernetes.webhooks import CONFIGURATION
 from meshd.app.control.peers import open_etcd_roster
 from meshd.app.control.settings import ControlSettings
-from meshd.app.control.stores import etcd_of, is_etcd
+from meshd.app.control.store_url import etcd_of, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.control.ca.new_root import ExistingMesh, check_new_ca
 from meshd.control.kubernetes.existing_mesh import find_mesh

@@ -11,7 +11,7 @@ from meshd.app.control.kubernetes.store import SCHEME as KUBERNETES
 from meshd.app.control.kubernetes.store import is_kubernetes, pod_namespace, server_for_url
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.startup import Ports, Startup
-from meshd.app.control.stores import EtcdSettings, etcd_client, etcd_of, is_etcd
+from meshd.app.control.store_url import EtcdSettings, etcd_client, etcd_of, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.control.ca.signing.rotation import RootRotation
 from meshd.control.peers.directory import DirectoryRoster

@@ -16,7 +16,7 @@ import attrs
 from meshd.app.control.backup.location import Location, write_location
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
-from meshd.app.control.stores import check_store, is_etcd, is_lost_store
+from meshd.app.control.store_url import check_store, is_etcd, is_lost_store
 from meshd.control import discovery
 from meshd.control.state.names import SIGNING_ROOT
 from meshd.disk import files

@@ -16,10 +16,9 @@ import trio
 
 from meshd.app.control.ca import open_signing_authority
 from meshd.app.control.kubernetes.state import ClusterState, open_secret_client, state_store_of
-from meshd.app.control.lost_ca import check_no_mesh
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.startup import Startup
-from meshd.app.control.stores import etcd_client, etcd_of
+from meshd.app.control.store_url import etcd_client, etcd_of
 from meshd.app.process.runtime import ProcessDependencies, expected_error, open_dependencies
 from meshd.control.audit import AuditLog
 from meshd.control.ca.jwt import JWT_DIRECTORY, JwtAuthority
@@ -143,6 +142,9 @@ async def initialize_shared_state(
     Raises:
         ConfigError: it cannot be loaded; see ``initialize_copy``.
     """
+    # Commands that use this module do not need the rest of a control plane.
+    from meshd.app.control.lost_ca import check_no_mesh
+
     if cluster is not None:
         shared = await _open_copy(state_store_of(cluster.client), state, deps, cluster)
     else:

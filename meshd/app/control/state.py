@@ -20,7 +20,8 @@ from meshd.app.control.kubernetes.tokens import may_list_secrets
 from meshd.app.control.lost_ca import check_no_mesh
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.startup import Startup, as_start_error
-from meshd.app.control.stores import OpenStore, is_etcd, open_store
+from meshd.app.control.store_url import is_etcd
+from meshd.app.control.stores import OpenStore, open_store
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import Source

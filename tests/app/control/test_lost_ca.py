@@ -11,7 +11,7 @@ from meshd.app.control.kubernetes.webhooks import CONFIGURATION
 from meshd.app.control.lost_ca import check_no_mesh
 from meshd.app.control.peers import open_etcd_roster
 from meshd.app.control.settings import CaFiles, ControlSettings
-from meshd.app.control.stores import etcd_of
+from meshd.app.control.store_url import etcd_of
 from meshd.certs.x509.ca_keys import make_root
 from meshd.control.ca.signing.roots import root_id
 from meshd.control.kubernetes.admission.service_name import ServiceAddress

@@ -11,7 +11,7 @@ import pytest
 from meshd.app.control.peers import open_etcd_roster
 from meshd.app.control.replication import initialize_shared_state, load_state, read_key, save_state
 from meshd.app.control.settings import ControlSettings
-from meshd.app.control.stores import etcd_of
+from meshd.app.control.store_url import etcd_of
 from meshd.control.ca.authority import open_authority
 from meshd.control.peers.table import Peer
 from meshd.errors import ConfigError, StartError

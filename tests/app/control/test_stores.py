@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.app.control.stores import SCHEME, find_etcd, is_etcd, services_of
+from meshd.app.control.store_url import SCHEME, find_etcd, is_etcd, services_of
 from meshd.errors import ConfigError
 from meshd.net.address import Address
 

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from meshd.app.control.replication import LIMITS
-from meshd.app.control.stores import EtcdSettings, services_of
+from meshd.app.control.store_url import EtcdSettings, services_of
 from meshd.app.process.runtime import ProcessDependencies, open_dependencies
 from meshd.certs.tls.clients import client_context
 from meshd.control.replicas.agreement import SharedStateUnavailable

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import trio
 
-from meshd.app.control.stores import EtcdSettings, services_of
+from meshd.app.control.store_url import EtcdSettings, services_of
 from meshd.app.process.runtime import open_dependencies
 from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import SourceLost, SourceSet

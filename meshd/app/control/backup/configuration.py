@@ -19,7 +19,7 @@ from meshd.app.control.backup.location import Location
 from meshd.app.control.backup.state import check_unused
 from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.kubernetes import store as kubernetes
-from meshd.app.control.stores import ETCD_MARK, SHARED_ETCD_MARK, etcd_client, etcd_of, is_etcd
+from meshd.app.control.store_url import ETCD_MARK, SHARED_ETCD_MARK, etcd_client, etcd_of, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.documents.files import has_suffix
 from meshd.config.yaml.loader import Loader

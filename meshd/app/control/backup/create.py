@@ -19,7 +19,7 @@ from meshd.app.control.backup.location import Location, read_location
 from meshd.app.control.backup.settings import read_permissions, read_settings
 from meshd.app.control.backup.state import open_state
 from meshd.app.control.preflight import LOCK_FILE, is_locked
-from meshd.app.control.stores import PREFIX, check_store, is_etcd
+from meshd.app.control.store_url import PREFIX, check_store, is_etcd
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.config.documents.files import as_typed
 from meshd.config.documents.readings import REMOVAL_REST

@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 
 from meshd.app.control.kubernetes.store import is_kubernetes
-from meshd.app.control.stores import is_etcd
+from meshd.app.control.store_url import is_etcd
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.disk import files
 from meshd.errors import ConfigError

@@ -28,7 +28,7 @@ from meshd.app.control.backup.settings import (
 from meshd.app.control.backup.state import DirectoryState, RemoteState, open_state
 from meshd.app.control.backup.undo import UndoLog
 from meshd.app.control.kubernetes.store import is_kubernetes
-from meshd.app.control.stores import is_etcd
+from meshd.app.control.store_url import is_etcd
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.disk import files
 from meshd.errors import ConfigError

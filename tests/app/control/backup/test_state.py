@@ -15,7 +15,7 @@ from meshd.app.control.backup.create import Installation, create_backup, create_
 from meshd.app.control.backup.location import Location
 from meshd.app.control.backup.restore import Restore, RestoreOptions
 from meshd.app.control.replication import open_shared_state
-from meshd.app.control.stores import ETCD_MARK, SHARED_ETCD_MARK, etcd_client, etcd_of
+from meshd.app.control.store_url import ETCD_MARK, SHARED_ETCD_MARK, etcd_client, etcd_of
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.replicas.state import StateStore
 from meshd.control.state.files import source_file

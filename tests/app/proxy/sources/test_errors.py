@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.app.control.stores import check_store
+from meshd.app.control.store_url import check_store
 from meshd.config.documents.starter import MINIMAL_GATEWAY
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.errors import StartError
