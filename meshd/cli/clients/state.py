@@ -91,7 +91,7 @@ def _wait_for_replication(state: Path) -> None:
     for _ in range(round(REPLICATION_TIMEOUT / POLL_INTERVAL)):
         if not receipt.exists():
             return
-        time.sleep(POLL_INTERVAL)
+        time.sleep(POLL_INTERVAL)  # noqa: TID251 - these commands do not load Trio
     receipts.acknowledge_replication([receipt])
     reason = Unknown(
         "the other control planes have not confirmed it",

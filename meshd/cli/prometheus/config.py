@@ -10,9 +10,9 @@ from typing import Final
 
 from meshd.config.yaml.nodes import MappingNode, Node, SequenceNode, read_node, to_node, write_node
 from meshd.config.yaml.writer import to_yaml
-from meshd.control.registry.targets import CONTROL_JOB
 from meshd.errors import ConfigError
 from meshd.net.address import Address
+from meshd.protocol.messages.admin import CONTROL_JOB
 
 JOB: Final = "meshd"
 RULES_FILE: Final = "meshd-alerts.yaml"

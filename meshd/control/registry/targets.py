@@ -19,10 +19,9 @@ from meshd.control.peers.table import Peer
 from meshd.control.registry.status import Node
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal, is_loopback, is_private_address, is_wildcard_host
-from meshd.protocol.messages.admin import METRICS, RELAY
+from meshd.protocol.messages.admin import CONTROL_JOB, METRICS, RELAY
 from meshd.protocol.messages.proxy import CONTROL_NAMESPACE, Registration
 
-CONTROL_JOB = "meshd-control"
 RELAYED = ":0"
 """The address of a proxy whose metrics the control plane relays. It is stored in the shared state."""
 

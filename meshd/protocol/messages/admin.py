@@ -9,6 +9,8 @@ import attrs
 from meshd.protocol.messages.validators import require
 from meshd.units import MIB
 
+CONTROL_JOB = "meshd-control"
+
 LOGGING: Final = "/logging"
 METRICS: Final = "/stats/prometheus"
 PAGES: Final = (LOGGING, "/stats", METRICS, "/clusters", "/server_info", "/secrets")

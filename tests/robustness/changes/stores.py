@@ -58,7 +58,7 @@ class SharedEtcd:
         self.latencies = rng.choice(((0.0,), (0.001, 0.001, 0.05, 0.3)))
         self._key = directory / "state.key"
         self._key.write_text("A" * 43 + "=")
-        monkeypatch.setattr("meshd.app.control.stores.EtcdClient", self._connect)
+        monkeypatch.setattr("meshd.app.control.store_url.EtcdClient", self._connect)
 
     def settings(self, control: str) -> dict:
         """The port tells the links apart."""

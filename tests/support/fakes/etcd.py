@@ -30,7 +30,7 @@ class FakeEtcd:
 
     def install(self, monkeypatch) -> Path:
         """Let all clients use this etcd. Returns the value for ``--store``."""
-        monkeypatch.setattr("meshd.app.control.stores.EtcdClient", lambda *_: FakeClient(self))
+        monkeypatch.setattr("meshd.app.control.store_url.EtcdClient", lambda *_: FakeClient(self))
         return Path("etcd://127.0.0.1:1")
 
     def put(self, key: str, value: bytes | None) -> None:
