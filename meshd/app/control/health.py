@@ -75,6 +75,8 @@ def open_health(
         publisher=state.publisher,
         rotation=registry.rotation,
         nodes=registry.nodes,
+        inventory=registry.inventory,
+        gone=registry.services.gone_hosts,
         secrets=registry.secrets,
         agents=registry.agents,
         docker=registry.docker,

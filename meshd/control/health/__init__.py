@@ -3,6 +3,8 @@
 ``verdict.py`` turns the ``Facts`` of a mesh into the lines that all three share. ``api.py`` collects the facts from all
 control planes, caches the result for consoles, and hides personal data from viewers.
 
+``instances.py`` writes the lines about instances. It reads only the inventory of ``control/instances/``.
+
 ``incidents/`` finds incidents in the last hour of the service graph, which ``control/graph/served.py`` keeps for
 each instance. A simulated shop (``tests/control/health/incidents/``) tests these rules in both directions: each fault
 is found at the right place, and a healthy day has no incident.

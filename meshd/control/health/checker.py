@@ -45,16 +45,18 @@ from meshd.control.health.control_plane import (
     check_vault,
 )
 from meshd.control.health.failures import recent_requests
-from meshd.control.health.incidents.downtime_entries import covered_services, fault_lines, warned_services
+from meshd.control.health.incidents.downtime_entries import covered_services
 from meshd.control.health.incidents.entries import Entry
 from meshd.control.health.incidents.failing import join_changes, with_failures, without_explained
 from meshd.control.health.incidents.lines import incident_lines
 from meshd.control.health.incidents.watch import IncidentWatch
+from meshd.control.health.instances import CLOSED, GONE, check_instances
 from meshd.control.health.lines import label, report
 from meshd.control.health.notifications.notifier import Notifier
 from meshd.control.health.reports import check_reports
 from meshd.control.health.requests import RecentRequests, check_requests
-from meshd.control.health.services import check_closed_services, check_east_west_gateways
+from meshd.control.health.services import check_east_west_gateways, find_closed_services
+from meshd.control.instances.inventory import Inventory
 from meshd.control.kubernetes.admission.ca_bundle import WebhookCaBundleUpdater
 from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
@@ -115,6 +117,9 @@ class Health:
     publisher: Publisher[object, ProxyAttributes]
     rotation: RootRotation
     nodes: Nodes
+    inventory: Inventory
+    gone: Callable[[], Iterable[str]]
+    """Returns the hosts of the services that have lost all their proxies."""
     secrets: SecretLookup
     agents: NodeAgentApi
     docker: DockerApi
@@ -213,15 +218,19 @@ class Health:
         self, local_lines: Sequence[Line], targets: Sequence[RecentRequests], *, restarted: bool
     ) -> HealthResponse:
         entries = self.incidents.entries()
-        explained, faults = self._check_instances(entries)
+        explained = covered_services(entries)
+        changed = trio.current_time() < self._changed_at + RESTART_PERIOD
+        mesh = self.publisher.mesh
+        settled_mesh = mesh if isinstance(mesh, Mesh) and not changed else None
+        outages = dict.fromkeys(find_closed_services(settled_mesh), CLOSED) | dict.fromkeys(self.gone(), GONE)
         lines = (
             *local_lines,
+            *check_instances(self.inventory, outages, explained),
             *label(Check.CONSOLE, self.warnings),
             *label(Check.ROOTS, self._check_roots()),
             *label(Check.PROXIES, self._check_proxies()),
             *label(Check.NODE_CAPTURE, self.capture.check()),
             *label(Check.CONTAINERS, (*self.docker.check(), *self.nodes.sites.check())),
-            *faults,
             *label(Check.PROXIES, self.exposure(list(self._connected()))),
             *label(Check.PROXIES, self.missing_roles(list(self._connected())) if self.missing_roles else ()),
             *check_outages(self._connected()),
@@ -229,11 +238,8 @@ class Health:
             *check_refused_callers(self._connected(), self.nodes.documents, self.docker.container_at),
             *label(Check.REQUESTS, self._check_traffic(targets, entries)),
             *label(Check.ROLLOUTS, check_rollouts(self.rollouts())),
+            *label(Check.PROXIES, check_east_west_gateways(settled_mesh) if settled_mesh else ()),
         )
-        changed = trio.current_time() < self._changed_at + RESTART_PERIOD
-        if isinstance(mesh := self.publisher.mesh, Mesh) and not changed:
-            lines += tuple(label(Check.PROXIES, check_closed_services(mesh, explained)))
-            lines += tuple(label(Check.PROXIES, check_east_west_gateways(mesh)))
         covered = [FindingRow(**finding.to_json()) for finding in self._covered_findings()]
         return HealthResponse(
             self.wall_clock(),
@@ -252,13 +258,11 @@ class Health:
         entries, changes = join_changes(entries, self.guards.suspect_changes())
         added = [*incident_lines(entries), *changes, *self.guards.check()]
         is_failing = any(each.state != OK and each.part in (INCIDENTS, TRAFFIC) for each in added)
-        yield from (each for each in traffic if each.state != OK or not is_failing)
+        # The proxy of a caller counts a denied connection as opened.
+        rows = (row for node in self._connected() for row in node.refused_callers.rows)
+        is_denying = any(row.kind == ProblemKind.DENIED_CALLER for row in rows)
+        yield from (each for each in traffic if each.state != OK or not (is_failing or is_denying))
         yield from added
-
-    def _check_instances(self, entries: Sequence[Entry]) -> tuple[tuple[str, ...], Iterable[Line]]:
-        """Return the services whose faults are explained, and the warnings about those without an incident."""
-        covered, states = covered_services(entries), self.incidents.downtimes.states
-        return tuple(dict.fromkeys((*covered, *warned_services(states)))), fault_lines(states, covered)
 
     def _check_orders(self, nodes: Iterable[Node]) -> Iterator[Line]:
         """The machine of a gateway judges its other certificates itself."""

@@ -7,12 +7,13 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from meshd.protocol.messages.health import CONTROL, HERE, INCIDENTS, PROXIES, TRAFFIC, Check, Line
+from meshd.protocol.messages.health import CONTROL, ERROR, HERE, INCIDENTS, OK, PROXIES, TRAFFIC, WARNING, Check, Line
 from meshd.text import format_count
 from meshd.unknown import Unknown
 
 PARTS: Final = (INCIDENTS, CONTROL, PROXIES, TRAFFIC, HERE)
 """The order of the lines."""
+SEVERITIES: Final = {OK: 0, WARNING: 1, ERROR: 2}
 MAX_DETAILS: Final = 3
 RETRY_HINT: Final = "check again in a few seconds"
 _PLURAL_VERBS: Final = {"is": "are", "has": "have", "does": "do"}

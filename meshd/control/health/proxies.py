@@ -8,14 +8,11 @@ from typing import Any, Final
 
 import attrs
 
-from meshd.config.model.hosts import service_host
 from meshd.control.health.certificates import check_served_certificates
-from meshd.control.health.containers import check_gone_containers
 from meshd.control.health.lines import RETRY_HINT, Predicate, as_unknown, first_details, label, predicate, report
 from meshd.control.health.rows import status_rows
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Check, Line
-from meshd.protocol.messages.problems import ApplicationFault
-from meshd.protocol.messages.proxy import GoneContainer, NodesResponse
+from meshd.protocol.messages.proxy import NodesResponse
 from meshd.text import format_count
 
 Row = Mapping[str, Any]
@@ -32,9 +29,7 @@ _DISCONNECTED: Final = (
 """The states of proxies that are not connected, with the text and the fix."""
 
 
-def check_nodes(
-    nodes: NodesResponse, now: float, *, complete: bool = True, changed: bool = False, covered: Collection[str] = ()
-) -> Iterator[Line]:
+def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, changed: bool = False) -> Iterator[Line]:
     """Yield all lines about the proxies of a control plane.
 
     Args:
@@ -42,22 +37,21 @@ def check_nodes(
         now: Seconds since the epoch.
         complete: False if other control planes may have more proxies.
         changed: Whether the configuration has just changed.
-        covered: The hosts of the services for which another line says why their instances do not work.
     """
     expected = [each for each in nodes.absent if each.expected]
-    keys = {(each.name, each.namespace, each.service_account) for each in expected}
+    # If their control plane does not respond, its error is their reason. Another line says that they are unknown.
+    unknown = [each for each in nodes.absent if each.expected or each.reason in nodes.incomplete]
+    keys = {(each.name, each.namespace, each.service_account) for each in unknown}
     others = tuple(each for each in nodes.nodes if (each.name, each.namespace, each.service_account) not in keys)
     if expected:
         text = (
             f"the control plane has just started, and is waiting for {format_count(len(expected), 'proxy', 'proxies')}"
         )
         yield as_unknown(Line(PROXIES, OK, text, hint=RETRY_HINT, check=Check.PROXIES.value))
-    if (rows := status_rows(attrs.evolve(nodes, nodes=others))) or (complete and not expected):
+    if (rows := status_rows(attrs.evolve(nodes, nodes=others))) or (complete and not (unknown or nodes.incomplete)):
         stuck = {f"{each.name}.{each.namespace}" for each in nodes.stuck}
         updating = {row["name"] for row in rows} - stuck if changed else set()
-        gone, containers = _gone_services(nodes, covered)
-        yield from label(Check.PROXIES, check_proxies(rows, gone, now, updating=updating, covered=covered))
-        yield from label(Check.PROXIES, check_gone_containers(containers))
+        yield from label(Check.PROXIES, check_proxies(rows, now, updating=updating))
     if complete and not (changed or expected or nodes.incomplete):
         hint = "start `meshd gateway` with these labels and without --config, or correct the selector"
         yield from label(Check.PROXIES, report(PROXIES, WARNING, UNSERVED_GATEWAYS, nodes.unserved, hint))
@@ -68,13 +62,6 @@ def check_nodes(
         yield attrs.evolve(line, hint=hint)
 
 
-def _gone_services(nodes: NodesResponse, covered: Collection[str]) -> tuple[list[str], list[GoneContainer]]:
-    """Return the services without a proxy that have no containers, and the containers of the others."""
-    explained = {*covered, *(container.host for container in nodes.containers)}
-    containers = [container for container in nodes.containers if container.host not in covered]
-    return [host for host in nodes.gone if host not in explained], containers
-
-
 UNSERVED_GATEWAYS: Final = "some Gateways select no running gateway of this mesh, so their routes are not in use"
 
 
@@ -82,7 +69,7 @@ def is_changing(nodes: NodesResponse) -> bool:
     """Whether a problem may end within seconds: a change, a start, or a new connection."""
     return any(
         row["status"] in ("STALE", "UNKNOWN")
-        or (row["starting"] and _health_problem(row))
+        or (row["starting"] and row["health"] == "UNHEALTHY")
         or (row["kind"], row["status"]) == ("agent", "NEVER")
         for row in status_rows(nodes)
     )
@@ -102,23 +89,14 @@ class _ProxyCheck:
     state: str = ERROR
     follows_changes: bool = False
     """Whether the problem is normal for some seconds after a change."""
-    is_in_incidents: bool = False
-    """Whether the incident of a proxy's service has the problem."""
     contradicts_success: Callable[[Row], str] = lambda _row: ""
     """A problem of another check, with which the success text would be wrong."""
 
 
-def check_proxies(
-    rows: Sequence[Row],
-    gone: Sequence[str],
-    now: float,
-    *,
-    updating: Collection[str] = (),
-    covered: Collection[str] = (),
-) -> Iterator[Line]:
-    """Check whether the proxies are connected, run their configuration, and have a healthy service.
+def check_proxies(rows: Sequence[Row], now: float, *, updating: Collection[str] = ()) -> Iterator[Line]:
+    """Check whether the proxies are connected, run their configuration, and have a valid certificate.
 
-    ``updating``: the names of the proxies that may still be applying a recent change. ``covered``: see ``check_nodes``.
+    ``updating``: the names of the proxies that may still be applying a recent change.
     """
     yield from _connection_lines(rows)
     yield from _expiry_lines(rows, now)
@@ -129,20 +107,12 @@ def check_proxies(
         yield Line(PROXIES, OK, predicate("is", "starting").about(len(starting), len(rows)), first_details(details))
     running = [row for row in connected if row["name"] not in starting]
     for check in (*_PROXY_CHECKS, _certificate_check(now)) if running else ():
-        judged = running
-        if check.is_in_incidents and covered:
-            judged = [row for row in running if service_host(row["service"], row["namespace"]) not in covered]
-        if line := _failure_line(check, judged, len(connected), updating):
+        if line := _failure_line(check, running, len(connected), updating):
             yield line
         elif any(map(check.contradicts_success, running)):
             continue
-        elif check.success_texts and not (check.is_in_incidents and covered):
+        elif check.success_texts:
             yield Line(PROXIES, OK, check.success_texts[0 if len(running) == len(rows) else 1])
-    if gone:
-        text = f"{format_count(len(gone), 'service')} without any proxy: callers get status 503"
-        yield Line(
-            PROXIES, WARNING, text, first_details(gone), "start a proxy, or remove the service with `meshd forget NAME`"
-        )
 
 
 def _connection_lines(rows: Sequence[Row]) -> Iterator[Line]:
@@ -177,17 +147,12 @@ def _failure_line(check: _ProxyCheck, rows: Sequence[Row], total: int, updating:
 
 def _startup_waits(rows: Sequence[Row]) -> dict[str, str]:
     """What each new proxy still waits for, by name. Proxies with a real problem are left out."""
-    served = {(row["namespace"], row["service"]) for row in rows if row["healthy"]}
     waits = {}
     for row in rows:
         if not row["starting"] or row["reason"] or row["held_back"] or row["status"] == "REFUSED":
             continue
         if row["status"] == "NEVER":
             waits[row["name"]] = "it is waiting for its first configuration"
-        elif reason := _health_problem(row):
-            # Without another instance, the callers of the service get errors now.
-            if row["problem_kind"] == ApplicationFault.NOT_PROBED or (row["namespace"], row["service"]) in served:
-                waits[row["name"]] = reason
         elif row["status"] == "STALE":
             waits[row["name"]] = "it is waiting for the latest configuration"
     return waits
@@ -212,10 +177,6 @@ def _refusal_reason(row: Row) -> str:
 def _outdated_version(row: Row) -> str:
     is_outdated = row["status"] == "STALE" and row["published"] and not _refusal_reason(row)
     return f"runs {row['version']}, not {row['published']}" if is_outdated else ""
-
-
-def _health_problem(row: Row) -> str:
-    return row["trouble"] or "the service does not respond" if row["health"] == "UNHEALTHY" else ""
 
 
 def _expiry(row: Row, now: float) -> str:
@@ -247,13 +208,6 @@ _PROXY_CHECKS: Final = (
         "`meshd wait` returns when all proxies have it",
         WARNING,
         follows_changes=True,
-    ),
-    _ProxyCheck(
-        _health_problem,
-        ("all services respond to their sidecars", "the services of the others respond to their sidecars"),
-        predicate("has", "an unhealthy service"),
-        "start or fix the application, or correct --upstream or its probe",
-        is_in_incidents=True,
     ),
     _ProxyCheck(
         lambda row: format_count(row["ejected"], "endpoint") if row["ejected"] else "",

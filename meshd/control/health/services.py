@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 
 from meshd.config.model.discovery.announcements import INSTANCE_ROUTING
 from meshd.config.model.mesh import Mesh
 from meshd.control.health.lines import report
-from meshd.protocol.messages.health import (
-    PROXIES,
-    WARNING,
-    Line,
-)
+from meshd.protocol.messages.health import PROXIES, WARNING, Line
 
 
 def check_east_west_gateways(mesh: Mesh) -> Iterator[Line]:
@@ -26,14 +22,10 @@ def check_east_west_gateways(mesh: Mesh) -> Iterator[Line]:
     yield from report(PROXIES, WARNING, text, sorted(mesh.networks.partly_announced), hint)
 
 
-def check_closed_services(mesh: Mesh, covered: Collection[str] = ()) -> Iterator[Line]:
-    """Name the TCP services whose address would refuse connections without the mesh. ``covered`` have other lines."""
-    closed = (
-        f"{host}: {reason}"
-        for (host, _), reason in sorted(mesh.health_problems.items())
-        if host not in covered
-        and any(each.addresses and not port.protocol.http for each in mesh.by_host.get(host, ()) for port in each.ports)
-    )
-    text = "some TCP services have no ready workload; `connect` still succeeds, so clients do not try their next host"
-    hint = "repair the workloads; for failover, give clients one Service that selects all of them"
-    yield from report(PROXIES, WARNING, text, closed, hint)
+def find_closed_services(mesh: Mesh | None) -> Iterator[str]:
+    """Yield the TCP services whose address would refuse connections without the mesh."""
+    if mesh is None:
+        return
+    for host, _ in mesh.health_problems:
+        if any(each.addresses and not port.protocol.http for each in mesh.by_host.get(host, ()) for port in each.ports):
+            yield host

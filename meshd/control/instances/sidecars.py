@@ -108,9 +108,11 @@ def _with_state(instance: Instance, proxy: Proxy) -> Instance:
         )
     if registration.failure or not registration.healthy:
         reason = registration.failure or "the service does not respond"
-        if proxy.is_starting or registration.fault is ApplicationFault.NOT_PROBED:
+        if registration.fault is ApplicationFault.NOT_PROBED:
             return attrs.evolve(instance, state=State.STARTING, reason=reason)
         state = State.STOPPED if registration.fault is ApplicationFault.STOPPED else State.FAILED
+        if proxy.is_starting:
+            state = State.STARTING
         hint = "start or fix the application, or correct --upstream or its probe"
         return attrs.evolve(instance, state=state, reason=reason, hint=hint, is_unhealthy=True)
     if proxy.is_absent:

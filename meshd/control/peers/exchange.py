@@ -167,6 +167,7 @@ class PeerExchange:
                     is_connected,
                     node.counts_calls,
                     node.ejected(now),
+                    is_starting=now < node.start_deadline,
                 )
 
     async def run(self) -> None:
@@ -255,4 +256,5 @@ def _node_of(proxy: PeerProxy, now: float) -> Node:
     scope = attrs.evolve(scope_of(proxy.workload, SpiffeId.parse(proxy.spiffe_id).trust_domain), labels=proxy.labels)
     node = Node(NodeKey(proxy.spiffe_id, proxy.workload.node), proxy.workload, scope, math.inf)
     node.counts_calls, node.ejections, node.reported_at = proxy.counts_calls, proxy.ejections, now
+    node.start_deadline = math.inf if proxy.is_starting else -math.inf
     return node

@@ -31,6 +31,8 @@ class PeerProxy:
     connected: bool = True
     counts_calls: bool = False
     ejections: Ejections = NO_EJECTIONS
+    is_starting: bool = False
+    """Whether its application still has time to start."""
 
 
 @attrs.frozen

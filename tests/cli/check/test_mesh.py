@@ -12,7 +12,7 @@ from meshd.cli.check.machine import check_proxy_readiness
 from meshd.cli.check.mesh import check_mesh
 from meshd.control.health.certificates import check_served_certificates
 from meshd.control.health.configuration import check_findings
-from meshd.control.health.proxies import check_proxies
+from meshd.control.health.proxies import check_nodes, check_proxies
 from meshd.control.health.rows import status_rows
 from meshd.protocol.messages.health import ERROR, OK, WARNING
 from meshd.protocol.messages.operator import FindingRow
@@ -24,7 +24,6 @@ from meshd.protocol.messages.proxy import (
     NodeStatus,
     SilentNode,
     StartingNode,
-    UnhealthyNode,
 )
 from meshd.units import DAYS
 
@@ -35,18 +34,17 @@ WELL = NodeStatus(
 OTHER = attrs.evolve(WELL, name="db.one.80")
 
 
-def problems(*nodes: NodeStatus, gone: tuple[str, ...] = (), **more: Any) -> dict[str, tuple[str, tuple[str, ...]]]:
+def problems(*nodes: NodeStatus, **more: Any) -> dict[str, tuple[str, tuple[str, ...]]]:
     """What is not well: text, state and details."""
     rows = status_rows(NodesResponse(nodes, **more))
-    return {line.text: (line.state, line.details) for line in check_proxies(rows, gone, NOW) if line.state != OK}
+    return {line.text: (line.state, line.details) for line in check_proxies(rows, NOW) if line.state != OK}
 
 
 def test_a_mesh_that_is_well() -> None:
-    lines = list(check_proxies(status_rows(NodesResponse((WELL, OTHER))), (), NOW))
+    lines = list(check_proxies(status_rows(NodesResponse((WELL, OTHER))), NOW))
     assert [line.text for line in lines] == [
         "2 proxies, all connected",
         "all run their configuration",
-        "all services respond to their sidecars",
         "all have a valid mesh certificate",
     ]
     assert {line.state for line in lines} == {OK}
@@ -56,7 +54,7 @@ def test_a_mesh_that_is_well() -> None:
 
 def test_a_proxy_that_is_behind_does_not_run_its_configuration() -> None:
     rows = status_rows(NodesResponse((WELL, attrs.evolve(OTHER, status="STALE", published="b"))))
-    assert "all run their configuration" not in [line.text for line in check_proxies(rows, (), NOW)]
+    assert "all run their configuration" not in [line.text for line in check_proxies(rows, NOW)]
 
 
 KEY = ("db.one.80", "shop", "web")
@@ -68,7 +66,6 @@ KEY = ("db.one.80", "shop", "web")
         ({"status": "REFUSED", "reason": "no port"}, {}, "1 of 2 proxies could not apply its configuration", ERROR, "no port"),
         ({"status": "NEVER"}, {}, "1 of 2 proxies could not apply its configuration", ERROR, "it has not applied any configuration yet"),
         ({"status": "STALE", "published": "b"}, {}, "1 of 2 proxies does not have the latest configuration yet", WARNING, "runs a, not b"),
-        ({"healthy": False}, {"unhealthy": (UnhealthyNode(*KEY, "refused"),)}, "1 of 2 proxies has an unhealthy service", ERROR, "refused"),
         ({"certificate_expiry": NOW - 1}, {}, "1 of 2 proxies has an expired mesh certificate", ERROR, "at 2027-01-15T07:59:59Z"),
         ({}, {"behind": (LaggingNode(*KEY, ("quotas",)),)}, "1 of 2 proxies is on an old release that does not support the whole configuration", WARNING, "quotas"),
         ({"status": "STALE", "published": ""}, {"behind": (LaggingNode(*KEY, held_back="too old"),)}, "1 of 2 proxies could not apply its configuration", ERROR, "too old"),
@@ -82,38 +79,28 @@ def test_what_is_wrong_with_a_proxy(
 
 
 NEW = (StartingNode(*KEY),)
-ALONE = {"service": "db", "healthy": False}
 
 
-@pytest.mark.parametrize(
-    ("change", "kind"),
-    [
-        ({"status": "NEVER", "applied": ""}, ""),
-        ({"status": "STALE", "published": "b"}, ""),
-        ({"healthy": False}, "unhealthy"),
-        (ALONE, "not_probed"),
-    ],
-)
-def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any], kind: str) -> None:
-    nodes, unhealthy = (WELL, attrs.evolve(OTHER, **change)), (UnhealthyNode(*KEY, kind and "a problem", kind),)
-    assert problems(*nodes, unhealthy=unhealthy, starting=NEW) == {}
-    assert good(*nodes, unhealthy=unhealthy, starting=NEW)[1:3] == [
+@pytest.mark.parametrize("change", [{"status": "NEVER", "applied": ""}, {"status": "STALE", "published": "b"}])
+def test_a_proxy_that_has_just_started_has_not_failed(change: dict[str, Any]) -> None:
+    nodes = (WELL, attrs.evolve(OTHER, **change))
+    assert problems(*nodes, starting=NEW) == {}
+    assert good(*nodes, starting=NEW)[1:3] == [
         "1 of 2 proxies is starting",
         "the others run their configuration",
     ]
-    assert problems(*nodes, unhealthy=unhealthy), "after the start period, it is a problem"
+    assert problems(*nodes), "after the start period, it is a problem"
 
 
-@pytest.mark.parametrize("change", [{"status": "REFUSED"}, {"status": "NEVER", "reason": "no port"}, ALONE])
+@pytest.mark.parametrize("change", [{"status": "REFUSED"}, {"status": "NEVER", "reason": "no port"}])
 def test_the_start_period_hides_no_failure(change: dict[str, Any]) -> None:
     assert [state for state, _ in problems(WELL, attrs.evolve(OTHER, **change), starting=NEW).values()] == [ERROR]
 
 
 def test_who_is_not_there() -> None:
-    found = problems(WELL, silent=(SilentNode(OTHER, NOW - 60),), gone=("a", "b", "c", "d"))
+    found = problems(WELL, silent=(SilentNode(OTHER, NOW - 60),))
     assert found == {
         "1 of 2 proxies is silent": (ERROR, ("db.one.80.shop: no request since 2027-01-15T07:59:00Z",)),
-        "4 services without any proxy: callers get status 503": (WARNING, ("a", "b", "c", "and 1 more")),
     }
     assert problems() == {"no proxy is connected": (WARNING, ())}
     assert check_proxy_readiness({"one": "", "two": "not ready: no certificate"}).details == (
@@ -123,7 +110,7 @@ def test_who_is_not_there() -> None:
 
 def good(*nodes: NodeStatus, **more: Any) -> list[str]:
     """The texts of the checks without a problem."""
-    return [line.text for line in check_proxies(status_rows(NodesResponse(nodes, **more)), (), NOW) if line.state == OK]
+    return [line.text for line in check_proxies(status_rows(NodesResponse(nodes, **more)), NOW) if line.state == OK]
 
 
 RESTORED = attrs.evolve(OTHER, last_seen=0.0, status="NEVER", applied="", healthy=False)
@@ -141,7 +128,6 @@ def test_a_killed_proxy_does_not_run_its_configuration() -> None:
     assert list(problems(WELL, OTHER, absent=killed)) == ["1 of 2 proxies is not connected"]
     assert good(WELL, OTHER, absent=killed) == [
         "the others run their configuration",
-        "the services of the others respond to their sidecars",
         "the others have a valid mesh certificate",
     ]
 
@@ -157,11 +143,11 @@ def test_rows_for_programs_have_the_same_state_as_the_table() -> None:
     }
 
 
-def test_services_whose_proxies_all_stopped_are_reported() -> None:
-    assert list(problems(gone=("a",))) == [
-        "no proxy is connected",
-        "1 service without any proxy: callers get status 503",
-    ]
+def test_the_proxies_of_a_control_plane_that_does_not_respond_are_no_error() -> None:
+    nodes = NodesResponse((OTHER,), absent=(AbsentNode(*KEY, "b: timeout"),), incomplete=("b: timeout",))
+    assert not list(check_nodes(nodes, NOW))
+    silent = attrs.evolve(nodes, silent=(SilentNode(WELL, NOW - 60),))
+    assert [line.text for line in check_nodes(silent, NOW)] == ["1 of 1 proxy is silent"]
 
 
 def test_the_findings_of_the_configuration() -> None:

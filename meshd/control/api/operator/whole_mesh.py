@@ -201,9 +201,11 @@ class WholeMesh:
             for path in (health_path, findings_path, "/v1/nodes"):
                 request_nursery.start_soon(fetch, path)
         findings = chain(local.findings, *responses[findings_path].read(tuple[FindingRow, ...]))
+        health = responses[health_path]
+        failures = {**responses["/v1/nodes"].failures, **health.failures}
         return attrs.evolve(
             local,
-            health=_merge_health(local.health, responses[health_path]),
+            health=_merge_health(local.health, PeerResponses(health.bodies, failures)),
             nodes=self._merge_nodes(local.nodes, responses["/v1/nodes"]),
             findings=tuple(dict.fromkeys(findings)),
         )

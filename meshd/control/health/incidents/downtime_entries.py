@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import attrs
 
 from meshd.control.health.incidents.downtime import Downtime, ServiceState
 from meshd.control.health.incidents.entries import Entry, entry_text, sort_entries
-from meshd.control.health.incidents.text import Headline, service_name
+from meshd.control.health.incidents.text import Headline, name_of
 from meshd.control.health.lines import first_details
 from meshd.control.instances.instance import Instance, State
 from meshd.grouping import grouped
-from meshd.protocol.messages.health import ERROR, PROXIES, WARNING, Check, Line
-from meshd.protocol.messages.operator import GraphNode
-from meshd.text import first_names, format_count
+from meshd.protocol.messages.health import ERROR, WARNING
 
-MAX_FAULT_LINES: Final = 5
-"""The services with lines of their own. The others share one."""
 NONE_WORKS: Final = "no instance works"
 
 
@@ -48,36 +44,6 @@ def join_downtimes(
 def covered_services(entries: Sequence[Entry]) -> tuple[str, ...]:
     """Return the services whose continuing entries list the faults of their instances."""
     return tuple(dict.fromkeys(entry.service for entry in entries if entry.has_faults and not entry.has_ended))
-
-
-def warned_services(states: Mapping[str, ServiceState]) -> Iterator[str]:
-    """Yield the services for which ``fault_lines`` says why they have no working instance."""
-    for service, state in states.items():
-        has_error = any(fault.is_unhealthy for fault in state.faults)
-        if not (state.works or has_error) and _warnings_of(state):
-            yield service
-
-
-def fault_lines(states: Mapping[str, ServiceState], covered: Collection[str]) -> Iterator[Line]:
-    """Yield a warning for each service with faults that no other line has."""
-    by_service = {}
-    for service, state in sorted(states.items()):
-        faults = _warnings_of(state)
-        if faults and service not in covered:
-            by_service[service] = faults
-    services = list(by_service)
-    for service in services[:MAX_FAULT_LINES]:
-        faults = by_service[service]
-        text = f"{_name_of(service)}: {format_count(len(faults), 'instance has', 'instances have')} a problem"
-        yield Line(PROXIES, WARNING, text, _details(faults), faults[0].hint, Check.CONTAINERS.value, service)
-    if others := services[MAX_FAULT_LINES:]:
-        text = f"instances of {format_count(len(others), 'more service')} have problems: "
-        yield Line(PROXIES, WARNING, text + first_names(map(_name_of, others), 10), check=Check.CONTAINERS.value)
-
-
-def _warnings_of(state: ServiceState) -> list[Instance]:
-    faults = (fault for fault in state.faults if fault.state is not State.STOPPED)
-    return [fault for fault in faults if not (fault.is_unhealthy or fault.may_be_standby)]
 
 
 def _overlap(entry: Entry, downtime: Downtime) -> bool:
@@ -121,7 +87,7 @@ def _with_faults(entry: Entry, state: ServiceState) -> Entry:
 
 
 def _entry_of(downtime: Downtime) -> Entry:
-    name, faults = _name_of(downtime.service), downtime.faults
+    name, faults = name_of(downtime.service), downtime.faults
     if all(fault.state is State.SILENT for fault in faults):
         headline = Headline("no instance has reported", "no instance reported")
     elif not downtime.looping:
@@ -156,10 +122,3 @@ def _entry_of(downtime: Downtime) -> Entry:
 
 def _details(faults: Sequence[Instance]) -> tuple[str, ...]:
     return first_details([fault.text for fault in faults])
-
-
-def _name_of(service: str) -> str:
-    namespace, slash, workload = service.partition("/")
-    if slash:
-        return service_name(GraphNode(service, workload, namespace, ""))
-    return service_name(GraphNode(service, service, "", "", service))

@@ -47,6 +47,14 @@ def service_name(node: GraphNode) -> str:
     return name if namespace in ("", "default") else f"{name}.{namespace}"
 
 
+def name_of(service: str) -> str:
+    """The same for the host of a service, or the ID of a workload without one."""
+    namespace, slash, workload = service.partition("/")
+    if slash:
+        return service_name(GraphNode(service, workload, namespace, ""))
+    return service_name(GraphNode(service, service, "", "", service))
+
+
 def short_name(node: GraphNode) -> tuple[str, str]:
     """Return the name of the service of a workload, and its namespace; "" for a host outside the mesh."""
     if host := _MESH_HOST.fullmatch(node.service):

@@ -14,13 +14,12 @@ from meshd.control.graph.routes import RouteReports
 from meshd.control.health.incidents.changes import ChangeScopes
 from meshd.control.health.incidents.downtime_entries import (
     covered_services,
-    fault_lines,
     join_downtimes,
-    warned_services,
 )
 from meshd.control.health.incidents.downtime_watch import DowntimeWatch
 from meshd.control.health.incidents.entries import Entry
 from meshd.control.health.incidents.watch import IncidentWatch
+from meshd.control.health.instances import check_instances
 from meshd.control.health.verdict import merge_health
 from meshd.control.registry.status import NodeKey, workload_of
 from meshd.control.sources.kubernetes.conversion import trim_object
@@ -91,7 +90,8 @@ class Cluster:
 
     def warnings(self):
         covered = covered_services(self.watch.entries())
-        return [(line.text, *line.details) for line in fault_lines(self.downtimes.states, covered)]
+        lines = check_instances(self.inventory, {}, covered)
+        return [(line.text, *line.details) for line in lines if line.state != "ok"]
 
     def register(self, name="db-1", *, is_container=False, **fields):
         ports = {"ports": (ContainerPort(80),)} if is_container else {"app_port": 80}
@@ -163,8 +163,7 @@ async def test_a_service_whose_only_pod_has_no_image(mock_clock):
     db = Cluster(mock_clock)
     db.set_pods(db.pod(state=NO_IMAGE))
     db.wait(10)
-    assert db.warnings() == [("db: 1 instance has a problem", "pod db-1: ImagePullBackOff in the container app")]
-    assert list(warned_services(db.downtimes.states)) == [DB]
+    assert db.warnings() == [("db: 1 of 1 instance has a problem", "pod db-1: ImagePullBackOff in the container app")]
     assert db.downtimes.describe_faults(DB) == ("pod db-1: ImagePullBackOff in the container app",)
     db.wait(10)
     assert db.text() == (
@@ -187,7 +186,6 @@ async def test_a_failed_pod_beside_a_ready_one_is_only_a_warning(mock_clock):
     db.set_pods(db.pod(state=NO_IMAGE), db.running())
     db.wait(60)
     assert (db.changes, len(db.warnings())) == ([], 1)
-    assert not list(warned_services(db.downtimes.states))
 
 
 @pytest.mark.parametrize(
@@ -289,7 +287,7 @@ async def test_a_container_that_does_not_work(mock_clock, condition, fields, det
     db.register(is_container=True, problem=NEVER_LISTENED, problem_kind="never_listened")
     other = db.register("db-2", is_container=True)
     db.wait(60)
-    assert db.warnings() == [("db: 1 instance has a problem", f"the container db-1 on host: it {detail}")]
+    assert db.warnings() == [("db: 1 of 2 instances has a problem", f"the container db-1 on host: it {detail}")]
     assert not db.changes
     db.nodes.remove(other.key)
     db.wait(20)
