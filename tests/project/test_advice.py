@@ -35,8 +35,6 @@ ONLY_WITH_KUBERNETES = {
     "config/yaml/parser.py": "a template of a chart",
     "control/health/capture.py": "the DaemonSet",
     "control/health/incidents/faults.py": "the fault of a pod",
-    "control/releases/builds.py": "the last crash of a pod",
-    "control/releases/rollout_status.py": "the problem of a pod that does not start",
 }
 CHOSEN_BY_PLATFORM = ("cli/istioctl.py", "cli/publish/hints.py", "control/ca/new_root.py")
 

@@ -91,6 +91,7 @@ def open_registry(startup: Startup, state: OpenState, ca: Ca, ports: Ports) -> P
         containers=docker.statuses,
         mesh=lambda: publisher.mesh,
         gone=services.gone_hosts,
+        pod_events=startup.pod_events.of,
         wall_clock=clock,
     )
     return ProxyRegistry(nodes, services, secrets, agents, docker, graph, inventory, rotation, peers)

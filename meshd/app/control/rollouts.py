@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from functools import cache, partial
+from collections.abc import Iterable, Sequence
+from functools import partial
 
 import attrs
 
@@ -21,16 +21,12 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.control.api.context import RolloutControl
 from meshd.control.graph.builder import CallReports, report_interval
-from meshd.control.instances.inventory import Inventory
 from meshd.control.kubernetes.rollouts import RolloutReporter
-from meshd.control.registry.status import Node
-from meshd.control.releases.builds import Registered
 from meshd.control.releases.causes import CallGraph
 from meshd.control.releases.rises import accounts_by_caller
 from meshd.control.releases.rollout_files import DIRECTORY, ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
 from meshd.grouping import grouped
-from meshd.protocol.messages.builds import BUILD
 from meshd.protocol.messages.rollouts import RolloutRow
 from meshd.telemetry.metrics.prometheus import Registry
 
@@ -67,7 +63,7 @@ def open_rollouts(
         mesh=lambda: state.publisher.mesh,
         publish=pipeline.on_rollout,
         may_decide=may_decide,
-        instances=lambda: _instances(nodes.local_and_remote, registry.inventory),
+        instances=registry.inventory.of,
         callers=partial(_callers, registry.graph),
         report_interval=lambda: report_interval(len(nodes)),
     )
@@ -116,26 +112,6 @@ def _with_findings(rows: Sequence[RolloutRow], findings: Iterable[Finding]) -> t
         return attrs.evolve(row, message="; ".join((row.message, *reasons)), errors=tuple(errors))
 
     return tuple(map(with_findings, rows))
-
-
-def _instances(nodes: Iterable[Node], inventory: Inventory) -> Iterator[Registered]:
-    @cache
-    def restarts_by_proxy() -> dict[object, int]:
-        return {instance.proxy: instance.restarts for instance in inventory.all() if instance.started}
-
-    def restarts_of(node: Node) -> int | None:
-        return restarts_by_proxy().get(node.key)
-
-    for node in nodes:
-        scope, registration = node.scope, node.workload.registration
-        labels = dict(scope.labels)
-        if registration.ports and BUILD not in labels:
-            # The container has a build, but its registration has no room for more labels.
-            scope = attrs.evolve(scope, labels=(*scope.labels, (BUILD, "")))
-        elif not (node.workload.serves or node.pod or BUILD in labels):
-            continue
-        is_serving = registration.healthy and not registration.problem
-        yield Registered(scope, node.key.name, is_serving, partial(restarts_of, node))
 
 
 class RolloutMetrics:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Final, NamedTuple
 
 import attrs
 
+from meshd.config.kinds.fields import Map
 from meshd.control.instances.builds import Build
 from meshd.control.registry.status import NodeKey
 
@@ -77,6 +78,8 @@ class Instance:
     namespace: str
     services: tuple[str, ...]
     """The hosts of all its services. Its faults are reported for the first."""
+    portless_services: tuple[str, ...] = ()
+    """Those whose named ports a pod lacks, so that it is no endpoint of them."""
     workload: str
     """Its ID in the service graph."""
     build: Build
@@ -91,6 +94,7 @@ class Instance:
     """Whether its own sidecar has found the failure."""
     may_be_standby: bool = False
     """Whether only a readiness probe fails. In some applications, only the leader is ready."""
+    lacks_image: bool = False
 
     created: float = 0.0
     started: float = 0.0
@@ -112,11 +116,16 @@ class Instance:
     """The name of its machine, pod or container."""
     version: str = ""
     """As in telemetry."""
+    labels: Mapping[str, str] = Map()
+    uid: str = ""
+    """Both only for a pod, and the UID only while it is not ready or has crashed."""
     proxy: NodeKey | None = None
     """Its present or last proxy."""
     is_registered: bool = False
     """Whether that proxy has not unregistered. It may be silent."""
     is_gateway: bool = False
+    has_proxy_container: bool = False
+    """Whether a pod has the container of the injection. Only that can hold it for a Rollout."""
     is_in_mesh: bool = True
     """False if it is not meant to have a proxy. Its faults are then not reported."""
     is_present: bool = True
@@ -126,6 +135,27 @@ class Instance:
     def owner(self) -> str:
         """The service for which its faults are reported, or else its workload."""
         return self.services[0] if self.services else self.workload
+
+    @property
+    def is_pod(self) -> bool:
+        return self.id.platform is Platform.KUBERNETES
+
+    @property
+    def has_build(self) -> bool:
+        """False if only its label can tell its version, as with systemd."""
+        return bool(self.build.id) or self.id.platform is Platform.DOCKER
+
+    @property
+    def exists(self) -> bool:
+        """Whether it is an endpoint, or is about to become one."""
+        if self.build.is_of_deployment:
+            return self.state is not State.STOPPED
+        if self.is_pod and self.build.id:
+            # Only the pod tells its build, and that is not known yet.
+            return False
+        if self.state is State.SILENT or self.id.platform is Platform.PROCESS:
+            return self.is_registered and self.port > 0
+        return self.is_registered or self.is_ready or self.id.platform is Platform.ENDPOINT
 
     @property
     def is_ready(self) -> bool:
@@ -179,6 +209,8 @@ def follow_instance(before: Instance | None, seen: Instance, now: float) -> Inst
         created=seen.created or before.created,
         first_started=before.first_started or seen.started,
         ready_since=ready_since,
+        # The status of a pod has no crash after a reboot.
+        restarts=max(seen.restarts, before.restarts) if seen.is_pod else seen.restarts,
         crashes=tuple(crashes[-MAX_CRASHES:]),
     )
 

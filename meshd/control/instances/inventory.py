@@ -20,7 +20,7 @@ from meshd.control.graph.builder import HOUR, CallReports, Report
 from meshd.control.instances.docker import Container, container_id, read_container
 from meshd.control.instances.endpoints import read_endpoints
 from meshd.control.instances.instance import Instance, InstanceId, Platform, State, follow_instance
-from meshd.control.instances.kubernetes import pod_id, read_pod, read_unlisted_pod
+from meshd.control.instances.kubernetes import EventsOf, pod_id, read_pod, read_unlisted_pod
 from meshd.control.instances.processes import Demand, read_process
 from meshd.control.instances.sidecars import Proxy, silent_proxy
 from meshd.control.instances.starts import StartHistory, record_starts
@@ -74,6 +74,7 @@ class Inventory:
         containers: Returns what the agents of Docker machines report, by machine.
         mesh: Returns the published mesh, once there is one.
         gone: Returns the hosts of the services that have lost all their proxies, and that nobody has removed.
+        pod_events: Returns the events of a pod.
         wall_clock: Seconds since the epoch.
     """
 
@@ -85,12 +86,14 @@ class Inventory:
         containers: Callable[[], Mapping[str, Sequence[ContainerStatus]]],
         mesh: Callable[[], Mesh | None],
         gone: Callable[[], Collection[str]],
+        pod_events: EventsOf,
         wall_clock: Callable[[], float],
     ) -> None:
         self._nodes = nodes
         self._containers = containers
         self._mesh = mesh
         self._gone = gone
+        self._pod_events = pod_events
         self._wall_clock = wall_clock
         self._reporters: dict[NodeKey, _Reporter] = {}
         self._pods = ChunkCache(_live_pods)
@@ -154,7 +157,9 @@ class Inventory:
             instance = self._instances.get(instance_id)
             is_unchanged = has_same_services and own == self._sources.get(instance_id)
             if instance is None or not (is_unchanged and _is_settled(instance)):
-                instance = follow_instance(instance, _read(instance_id, own, mesh, now, demand), now)
+                instance = follow_instance(
+                    instance, _read(instance_id, own, mesh, now, demand, events=self._pod_events), now
+                )
             instances[instance_id] = instance
         self._sources, self._instances = sources, instances
         present = (instance for instance in instances.values() if instance.is_present)
@@ -216,10 +221,12 @@ def _find_place(proxy: Proxy, pods: PodIndex) -> InstanceId:
     return container_id(proxy.workload) or InstanceId(platform, proxy.key.spiffe_id, proxy.key.name)
 
 
-def _read(instance_id: InstanceId, sources: _Sources, mesh: Mesh | None, now: float, demand: Demand) -> Instance:
+def _read(
+    instance_id: InstanceId, sources: _Sources, mesh: Mesh | None, now: float, demand: Demand, *, events: EventsOf
+) -> Instance:
     pod, container, proxy = sources
     if pod is not None:
-        return read_pod(pod, proxy, mesh, now)
+        return read_pod(pod, proxy, mesh, now, events)
     if instance_id.platform is Platform.DOCKER:
         return read_container(instance_id, container, proxy, mesh)
     assert proxy is not None

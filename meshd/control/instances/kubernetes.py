@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import attrs
 
 from meshd.config.kinds.fields import look_up, look_up_list, look_up_text
-from meshd.config.model.discovery.kubernetes import PROXY, controller_of
+from meshd.config.model.discovery.kubernetes import PROXY, controller_of, named_ports
+from meshd.config.model.discovery.services import Service
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.instances.builds import Build
 from meshd.control.instances.instance import Crash, Instance, InstanceId, Platform, State, clock_text
 from meshd.control.instances.sidecars import Proxy, read_sidecar, selecting_services
-from meshd.control.registry.pods import PodProblem, last_crash_of, problem_of
+from meshd.control.registry.pods import PodProblem, last_crashes_of, problem_of
+from meshd.control.sources.kubernetes.events import PodEvent
 from meshd.protocol.messages.builds import (
     POD_CONTENT,
-    POD_CRASHES,
     POD_HELD,
-    POD_UNREADY,
+    POD_UID,
     RESTARTED_AT,
+    SINCE_START,
     TEMPLATE_HASH,
     build_key,
     epoch_seconds,
@@ -30,11 +33,17 @@ from meshd.text import format_count, mask_unprintable
 from meshd.units import MINUTES, SECONDS
 
 START_TIME: Final = 10 * MINUTES
-"""For a pod to get a node, and to become ready. Source: the default ``progressDeadlineSeconds`` of a Deployment."""
+"""For each step of a pod's start. Source: the default ``progressDeadlineSeconds`` of a Deployment."""
 BACKOFF_RESET_TIME: Final = 10 * MINUTES
 """After a run of this length, the kubelet forgets the earlier crashes of a container."""
 MIN_STABLE_TIME: Final = 60 * SECONDS
 """A container has left its crash loop after running for this time, and for twice as long as before its last crash."""
+USUAL_START_TIME: Final = 30 * SECONDS
+"""The events of a pod are read once it has made no progress for this time."""
+_STANDBY_REASONS: Final = frozenset({"ReadinessProbe", "ReadinessGatesNotReady"})
+
+EventsOf = Callable[[str, str, str], Sequence[PodEvent] | None]
+"""``PodEvents.of``."""
 
 
 def pod_id(pod: Document) -> InstanceId:
@@ -42,29 +51,58 @@ def pod_id(pod: Document) -> InstanceId:
     return InstanceId(Platform.KUBERNETES, pod.namespace, pod.name)
 
 
-def read_pod(pod: Document, proxy: Proxy | None, mesh: Mesh | None, now: float) -> Instance:
+def read_pod(pod: Document, proxy: Proxy | None, mesh: Mesh | None, now: float, events_of: EventsOf) -> Instance:
     """Return the instance of a pod, which need not have a proxy yet."""
-    crash, crashes = last_crash_of(pod), pod.status.get(POD_CRASHES)
+    hosts = selecting_services(mesh, pod.namespace, pod.labels)
+    services = [service for host in hosts for service in mesh.by_host.get(host, ())] if mesh else []
+    services = [service for service in services if service.namespace == pod.namespace]
+    has_proxy_container = _has_proxy_container(pod)
+    is_in_mesh = (has_proxy_container or proxy is not None) and not _is_of_job(pod.labels)
+    reader = _Reader(pod, now, events_of if is_in_mesh else lambda *_: None)
+    # The sidecar reports its own restarts, which are none of the application.
+    crashes = [crash for crash in last_crashes_of(pod) if crash.container != PROXY]
     instance = Instance(
         id=pod_id(pod),
         title=mask_unprintable(f"pod {pod.name}"),
         namespace=pod.namespace,
-        services=selecting_services(mesh, pod.namespace, pod.labels),
+        services=hosts,
+        portless_services=tuple(service.host for service in services if not _has_port(pod, service)),
         workload=f"{pod.namespace}/{controller_of(pod.name, pod.labels, pod.status)}",
         build=_build_of(pod),
         state=State.SERVING,
         hint=_hint(pod),
         created=epoch_seconds(pod.creation_timestamp),
-        started=crash.running_since or crash.finished if crash else 0.0,
-        restarts=int(look_up(crashes, "count") or 0),
-        crashes=(Crash(crash.finished, str(crash)),) if crash else (),
+        started=max((crash.running_since or crash.finished for crash in crashes), default=0.0),
+        restarts=sum(crash.number for crash in crashes),
+        crashes=tuple(Crash(crash.finished, reader.explain(crash)) for crash in crashes),
         host=str(pod.status.get("podIP") or ""),
         machine=pod.name,
         version=pod.labels.get("version", ""),
-        is_in_mesh=_is_in_mesh(pod),
+        labels=pod.labels,
+        uid=look_up_text(pod.status, POD_UID),
+        has_proxy_container=has_proxy_container,
+        is_in_mesh=is_in_mesh,
     )
-    instance = _with_state(instance, pod, now)
+    if _is_held(pod, services, proxy):
+        instance = reader.with_crash_loop(attrs.evolve(instance, state=State.HELD))
+    else:
+        instance = reader.with_state(instance)
     return instance if proxy is None else _with_sidecar(instance, read_sidecar(instance.id, proxy, mesh))
+
+
+def _has_port(pod: Document, service: Service) -> bool:
+    names = named_ports(pod.resource.get("spec"))
+    return any(isinstance(port.target, int) or port.target in names for port in service.ports)
+
+
+def _is_held(pod: Document, services: Iterable[Service], proxy: Proxy | None) -> bool:
+    """The probe of a proxy also fails without a Rollout. After a promotion, it takes a moment to succeed."""
+    hold = pod.status.get(POD_HELD)
+    splits = [service.split for service in services if service.split is not None]
+    if not (hold and splits):
+        return False
+    is_connected = proxy is not None and proxy.silent is None
+    return (hold == SINCE_START and is_connected) or any(split.unready_reason(pod.labels) for split in splits)
 
 
 def read_unlisted_pod(instance_id: InstanceId, proxy: Proxy, mesh: Mesh | None) -> Instance:
@@ -90,17 +128,20 @@ def _with_sidecar(instance: Instance, sidecar: Instance) -> Instance:
         is_registered=sidecar.is_registered,
         is_gateway=sidecar.is_gateway,
     )
-    if instance.state is State.SERVING and sidecar.state is State.FAILED:
-        # A sidecar that the user has added probes the application itself.
-        reason, hint = sidecar.reason, sidecar.hint
-        return attrs.evolve(instance, state=State.FAILED, reason=reason, hint=hint, is_unhealthy=True, is_in_mesh=True)
-    return instance
+    if sidecar.state is not State.FAILED or instance.state in (State.HELD, State.STOPPED):
+        return instance
+    # A sidecar that the user has added probes the application itself.
+    if instance.state is not State.FAILED and not instance.is_in_crash_loop:
+        instance = attrs.evolve(instance, reason=sidecar.reason, hint=sidecar.hint)
+    return attrs.evolve(instance, state=State.FAILED, is_unhealthy=True, may_be_standby=False)
 
 
-def _is_in_mesh(pod: Document) -> bool:
+def _is_of_job(labels: Mapping[str, str]) -> bool:
     """The failures of a Job's pods concern only that Job."""
-    if "batch.kubernetes.io/job-name" in pod.labels or "job-name" in pod.labels:
-        return False
+    return "batch.kubernetes.io/job-name" in labels or "job-name" in labels
+
+
+def _has_proxy_container(pod: Document) -> bool:
     spec = pod.resource.get("spec")
     containers = (*look_up_list(spec, "containers"), *look_up_list(spec, "initContainers"))
     return any(look_up(container, "name") == PROXY for container in containers)
@@ -120,59 +161,71 @@ def _build_of(pod: Document) -> Build:
     )
 
 
-def _with_state(instance: Instance, pod: Document, now: float) -> Instance:
-    problem, crash = problem_of(pod), last_crash_of(pod)
-    if problem is not None:
-        return _with_problem(instance, pod, problem, now)
-    conditions = look_up_list(pod.status, "conditions")
-    if not conditions and pod.status.get("phase") != "Pending":
+@attrs.frozen
+class _Reader:
+    pod: Document
+    now: float
+    events_of: EventsOf
+
+    def explain(self, problem: PodProblem) -> str:
+        """Return the reason. A normal start costs no request for events."""
+        is_early = problem.starting_since is not None and self.now < problem.starting_since + USUAL_START_TIME
+        is_old = problem.running_since and self.now > problem.running_since + BACKOFF_RESET_TIME
+        if not problem.needs_events or is_early or is_old:
+            return str(problem)
+        return problem.explain(
+            self.events_of(self.pod.cluster, self.pod.namespace, look_up_text(self.pod.status, POD_UID))
+        )
+
+    def with_state(self, instance: Instance) -> Instance:
+        problem, conditions = problem_of(self.pod), look_up_list(self.pod.status, "conditions")
+        if problem is not None:
+            return self._with_problem(instance, problem)
+        if any(look_up_text(condition, "status") == "True" for condition in conditions):
+            return self.with_crash_loop(instance)
+        if conditions or self.pod.status.get("phase") == "Pending":
+            # The saved copy of a cluster may be from a release that has named the reason otherwise.
+            return attrs.evolve(instance, state=State.STARTING)
         # The source removes the conditions of a pod that is being deleted.
         return attrs.evolve(instance, state=State.STOPPED, reason="it is being deleted")
-    if POD_HELD in pod.status:
-        instance = attrs.evolve(instance, state=State.HELD)
-    elif not any(look_up_text(condition, "status") == "True" for condition in conditions):
-        instance = attrs.evolve(instance, state=State.STARTING)
-    if crash is not None and _is_in_crash_loop(crash, now):
-        reason = f"it runs again after {crash}; {format_count(crash.restarts, 'restart')}"
-        return attrs.evolve(instance, reason=reason, hint=_hint(pod, crash), is_in_crash_loop=True)
-    if reason := _unready_reason(pod, now):
-        return attrs.evolve(instance, state=State.FAILED, reason=mask_unprintable(reason), may_be_standby=True)
-    return instance
 
-
-def _with_problem(instance: Instance, pod: Document, problem: PodProblem, now: float) -> Instance:
-    instance = attrs.evolve(instance, state=State.FAILED, reason=str(problem), hint=_hint(pod, problem))
-    if problem.reason == "SchedulingGated":
-        return attrs.evolve(instance, state=State.STARTING)
-    # Some kubelets show the last exit instead of CrashLoopBackOff during their pause.
-    is_repeated = problem.restarts and problem.finished - problem.started < BACKOFF_RESET_TIME
-    if problem.reason == "CrashLoopBackOff" or is_repeated:
-        reason = f"{problem}; {format_count(problem.restarts, 'restart')}"
-        return attrs.evolve(instance, reason=reason, is_in_crash_loop=True)
-    if problem.reason == "Unschedulable" and now < instance.created + START_TIME:
+    def _with_problem(self, instance: Instance, problem: PodProblem) -> Instance:
+        instance = attrs.evolve(
+            instance,
+            state=State.FAILED,
+            reason=self.explain(problem),
+            hint=_hint(self.pod, problem),
+            may_be_standby=problem.reason in _STANDBY_REASONS and problem.container != PROXY,
+            lacks_image=problem.is_about_image,
+        )
+        # Some kubelets show the last exit instead of CrashLoopBackOff during their pause.
+        is_repeated = problem.restarts and problem.finished - problem.started < BACKOFF_RESET_TIME
+        if problem.reason == "CrashLoopBackOff" or is_repeated:
+            reason = f"{instance.reason}; {format_count(problem.restarts, 'restart')}"
+            return attrs.evolve(instance, reason=reason, is_in_crash_loop=True)
+        if problem.starting_since is None:
+            return self.with_crash_loop(instance) if problem.is_about_probe else instance
+        # After a reboot, the application starts again without a crash.
+        instance = attrs.evolve(instance, started=max(instance.started, problem.starting_since))
+        if self.now > problem.starting_since + START_TIME:
+            reason = f"it has not become ready since {clock_text(problem.starting_since)}: {instance.reason}"
+            return attrs.evolve(instance, reason=reason)
         # The cluster may be adding a node or a volume.
-        return attrs.evolve(instance, state=State.WAITING)
-    return instance
+        state = State.WAITING if problem.reason == "Unschedulable" else State.STARTING
+        return self.with_crash_loop(attrs.evolve(instance, state=state, may_be_standby=False))
 
-
-def _unready_reason(pod: Document, now: float) -> str:
-    """Return "" if the application is ready, or may still be starting."""
-    unready = pod.status.get(POD_UNREADY)
-    if not unready:
-        return ""
-    container = look_up_text(unready, "container")
-    if look_up(unready, "wasReady"):
-        return f"the readiness probe of the container {container} fails"
-    started = epoch_seconds(look_up_text(unready, "runningSince"))
-    if now > started + START_TIME:
-        return f"the container {container} has not become ready since its start at {clock_text(started)}"
-    return ""
+    def with_crash_loop(self, instance: Instance) -> Instance:
+        crash = next((each for each in reversed(last_crashes_of(self.pod)) if _is_in_crash_loop(each, self.now)), None)
+        if crash is None:
+            return instance
+        reason = f"it runs again after {self.explain(crash)}; {format_count(crash.restarts, 'restart')}"
+        return attrs.evolve(instance, reason=reason, hint=_hint(self.pod, crash), is_in_crash_loop=True)
 
 
 def _is_in_crash_loop(crash: PodProblem, now: float) -> bool:
     """Whether a container that runs now has crashed soon after an earlier restart, and may do so again."""
     last_run = crash.finished - crash.started
-    if crash.restarts < 2 or last_run >= BACKOFF_RESET_TIME:
+    if crash.number < 2 or last_run >= BACKOFF_RESET_TIME:
         return False
     stable_time = min(max(MIN_STABLE_TIME, 2 * last_run), BACKOFF_RESET_TIME)
     return now < crash.running_since + stable_time

@@ -9,10 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from meshd.config.kinds.fields import look_up_text
-from meshd.config.yaml.document import Document
+from meshd.control.instances.instance import Instance, State
 from meshd.control.releases.rollout_status import RolloutSummary
-from meshd.protocol.messages.builds import POD_UID, epoch_seconds
+from meshd.protocol.messages.builds import epoch_seconds
 from meshd.protocol.messages.rollouts import ERRORS, FAILED, HELD, PROGRESSING, PROMOTED, UNJUDGED, RolloutRow
 
 MAX_EVENT_LENGTH: Final = 1024
@@ -112,26 +111,26 @@ def events_of(existing: Mapping[str, Any], status: Mapping[str, Any], now: str) 
         yield {"metadata": {"name": name}, **fields}
 
 
-def held_pods(summary: RolloutSummary) -> Iterator[tuple[Document, str, str]]:
-    """Yield the pods that only their Rollout keeps unready, each with its UID and the reason."""
+def held_pods(summary: RolloutSummary) -> Iterator[tuple[Instance, str]]:
+    """Yield the pods that only their Rollout keeps unready, each with the reason."""
     split = summary.split
     if split is None or summary.row.canary is None:
         return
     for pod in summary.pods:
-        uid = look_up_text(pod.status, POD_UID)
-        if uid and split.version_of(pod.labels) == summary.row.canary and (reason := split.unready_reason(pod.labels)):
-            yield pod, uid, reason
+        is_held = pod.state is State.HELD and split.version_of(pod.labels) == summary.row.canary
+        if is_held and (reason := split.unready_reason(pod.labels)):
+            yield pod, reason
 
 
-def hold_event(pod: Document, uid: str, reason: str, row: RolloutRow, now: str) -> dict[str, Any]:
+def hold_event(pod: Instance, reason: str, row: RolloutRow, now: str) -> dict[str, Any]:
     """Return the Event that explains the failed readiness probes of a held pod."""
     command = f"kubectl describe rollouts.meshd.dev -n {row.namespace}"
     message = f"The sidecar keeps this pod unready, because {reason}. See `{command}`."
     level = "Normal"
     if row.phase == FAILED:
         level, message = "Warning", f"{message} {row.message}"
-    subject = {"apiVersion": "v1", "kind": "Pod", "name": pod.name, "namespace": pod.namespace, "uid": uid}
-    name = f"rollout-{uid}.{epoch_seconds(now)}"
+    subject = {"apiVersion": "v1", "kind": "Pod", "name": pod.id.name, "namespace": pod.namespace, "uid": pod.uid}
+    name = f"rollout-{pod.uid}.{epoch_seconds(now)}"
     return {"metadata": {"name": name}, **_event(subject, level, "HeldByRollout", message, now)}
 
 

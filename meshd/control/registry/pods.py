@@ -15,14 +15,15 @@ from typing import Final
 import attrs
 
 from meshd.config.documents.source import ListedClusters
-from meshd.config.kinds.fields import Labels, look_up, look_up_text
+from meshd.config.kinds.fields import Labels, look_up, look_up_list, look_up_text
 from meshd.config.model.discovery.kubernetes import service_account_of
 from meshd.config.model.discovery.localities import CLUSTER, NETWORK, NODE
 from meshd.config.yaml.document import Document
 from meshd.control.kubernetes.injection.selection import STATUS
+from meshd.control.sources.kubernetes.events import PodEvent
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.incremental.persistent import SortedMap, difference, update_groups
-from meshd.protocol.messages.builds import POD_CRASHES, POD_LAST_CRASH, POD_PROBLEM, POD_UNREADY, epoch_seconds
+from meshd.protocol.messages.builds import POD_CRASHES, POD_PROBLEM, epoch_seconds
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 from meshd.text import mask_unprintable
 
@@ -30,9 +31,17 @@ INJECTED_LABELS: Final = frozenset({NODE, WORKLOAD_NAME, CLUSTER, NETWORK})
 """The labels that the injection gives to a proxy, but not to its pod."""
 TERMINAL_PHASES: Final = frozenset({"Succeeded", "Failed"})
 _IMAGE_REASONS: Final = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
+_RUNNING_TEXTS: Final = {
+    "ReadinessProbe": "the readiness probe of the container {} fails",
+    "StartupProbe": "the startup probe of the container {} has not succeeded",
+    "Initializing": "the init container {} still runs",
+}
+_COMPLETE_REASONS: Final = frozenset({"Unschedulable", "SchedulingGated", "ReadinessGatesNotReady", "Initializing"})
+"""The reasons of a start to which no event adds anything."""
+_STOP_EXIT_CODES: Final = (0, 137, 143)
+"""Those of an application that the kubelet has stopped. The status of its pod does not say why."""
 MAX_HOSTNAME_LENGTH: Final = 63
 """The kubelet cuts longer names of pods."""
-_PROBLEM_FIELDS: Final = (POD_PROBLEM, POD_UNREADY, POD_LAST_CRASH)
 
 Key = tuple[str, str, str]
 """A namespace, a service account, and an address or a hostname."""
@@ -40,7 +49,7 @@ Key = tuple[str, str, str]
 
 @attrs.frozen
 class PodProblem:
-    """What Kubernetes says about a pod that does not run, or about a crash."""
+    """What Kubernetes says about a pod that is not ready, or about a crash. Times are seconds since the epoch."""
 
     reason: str
     """Such as ``ImagePullBackOff``, ``CrashLoopBackOff``, ``OOMKilled``, ``Unschedulable`` or ``Evicted``."""
@@ -50,18 +59,54 @@ class PodProblem:
     exit_code: int | None = None
     end_reason: str = ""
     """With ``CrashLoopBackOff``, why the container has last ended."""
-    restarts: int = attrs.field(default=0, eq=False)
-    started: float = attrs.field(default=0.0, eq=False)
-    finished: float = attrs.field(default=0.0, eq=False)
-    """The start and the end of the run that has crashed, in seconds since the epoch."""
-    running_since: float = attrs.field(default=0.0, eq=False)
+    number: int = 0
+    """How often the container has crashed, including this time."""
+    restarts: int = 0
+    started: float = 0.0
+    finished: float = 0.0
+    """The start and the end of the run that has crashed."""
+    running_since: float = 0.0
     """0 unless the container runs again."""
+    starting_since: float | None = None
+    """Set if this can be a normal part of a start: when the pod has last made progress."""
 
     @property
     def is_about_image(self) -> bool:
         return self.reason in _IMAGE_REASONS
 
+    @property
+    def is_about_probe(self) -> bool:
+        return self.reason in ("ReadinessProbe", "StartupProbe")
+
+    @property
+    def needs_events(self) -> bool:
+        """Whether only an event can have the cause."""
+        if self.exit_code is not None:
+            return self.exit_code in _STOP_EXIT_CODES and "OOMKilled" not in (self.reason, self.end_reason)
+        is_open = self.starting_since is not None or self.is_about_probe or self.reason == "NotReady"
+        return is_open and self.reason not in _COMPLETE_REASONS
+
+    def explain(self, events: Sequence[PodEvent] | None) -> str:
+        """Return the text with the cause from the pod's events. ``events``: the oldest first; None if they are unknown."""
+        if events is None and self.exit_code is not None:
+            return f"{self}; its events show whether a failed liveness probe has stopped it"
+        event = next(filter(self._is_explained_by, reversed(events or ())), None)
+        if event is not None:
+            return f"{self}: {mask_unprintable(' '.join(event.text.split()))}"
+        return f"{self}; the reason is in its events" if events is None else str(self)
+
+    def _is_explained_by(self, event: PodEvent) -> bool:
+        is_own = event.container == self.container
+        if self.exit_code is not None:
+            return is_own and event.at >= self.started and event.message.startswith(("Liveness", "Startup"))
+        if self.is_about_probe:
+            return is_own and event.message.startswith(self.reason.removesuffix("Probe"))
+        # An earlier event is about a step that the pod has passed.
+        return (is_own or not (event.container and self.container)) and event.at >= (self.starting_since or 0.0)
+
     def __str__(self) -> str:
+        if template := _RUNNING_TEXTS.get(self.reason):
+            return mask_unprintable(template.format(self.container))
         text = self.reason
         if self.end_reason:
             text += f" after {self.end_reason}"
@@ -75,30 +120,41 @@ class PodProblem:
 
 
 def problem_of(pod: Document) -> PodProblem | None:
-    """Return why a pod does not run now; None if it runs, is starting, or is being deleted."""
-    return _read_problem(pod.status.get(POD_PROBLEM))
-
-
-def last_crash_of(pod: Document) -> PodProblem | None:
-    """Return how the application of a pod has ended before its last restart; None if it has not restarted."""
-    return _read_problem(pod.status.get(POD_LAST_CRASH))
-
-
-def _read_problem(fields: object) -> PodProblem | None:
-    reason, exit_code = look_up_text(fields, "reason"), look_up(fields, "exitCode")
-    if not reason:
+    """Return why a pod is not ready; None if it is, or is being deleted."""
+    if POD_PROBLEM not in pod.status:
         return None
-    restarts = look_up(fields, "restarts")
+    problem = _read_problem(pod.status[POD_PROBLEM])
+    crash = next((each for each in last_crashes_of(pod) if each.container == problem.container), None)
+    if crash is not None and problem.reason == "CrashLoopBackOff":
+        return attrs.evolve(crash, reason=problem.reason, end_reason=crash.reason)
+    return crash if crash is not None and problem.reason == "Terminated" else problem
+
+
+def last_crashes_of(pod: Document) -> list[PodProblem]:
+    """Return the last crash of each container, also of the proxy, with the oldest first."""
+    crashes = map(_read_problem, look_up_list(pod.status, POD_CRASHES))
+    return sorted(crashes, key=lambda crash: crash.finished)
+
+
+def _read_problem(fields: object) -> PodProblem:
+    def number(name: str) -> int | None:
+        value = look_up(fields, name)
+        return value if isinstance(value, int) else None
+
+    def moment(name: str) -> float:
+        return epoch_seconds(look_up_text(fields, name))
+
     return PodProblem(
-        reason,
+        look_up_text(fields, "reason"),
         message=look_up_text(fields, "message"),
         container=look_up_text(fields, "container"),
-        exit_code=exit_code if isinstance(exit_code, int) else None,
-        end_reason=look_up_text(fields, "endReason"),
-        restarts=restarts if isinstance(restarts, int) else 0,
-        started=epoch_seconds(look_up_text(fields, "startedAt")),
-        finished=epoch_seconds(look_up_text(fields, "finishedAt")),
-        running_since=epoch_seconds(look_up_text(fields, "runningSince")),
+        exit_code=number("exitCode"),
+        number=number("number") or 0,
+        restarts=number("restarts") or 0,
+        started=moment("startedAt"),
+        finished=moment("finishedAt"),
+        running_since=moment("runningSince"),
+        starting_since=None if look_up(fields, "startingSince") is None else moment("startingSince"),
     )
 
 
@@ -134,8 +190,6 @@ class PodIndex:
     """The name of the control plane's cluster."""
     by_address: SortedMap[Key, tuple[Document, ...]] = attrs.field(factory=SortedMap)
     by_hostname: SortedMap[Key, tuple[Document, ...]] = attrs.field(factory=SortedMap)
-    with_problems: SortedMap[str, tuple[Document, ...]] = attrs.field(factory=SortedMap)
-    """By namespace, the pods that do not run, are not ready, or have crashed. They need neither an address nor a proxy."""
 
     def updated(self, documents: Sequence[Document], home: str) -> PodIndex:
         """The index after a change to these resources. The mappings stay the same objects if no pod has changed."""
@@ -149,8 +203,7 @@ class PodIndex:
         by_hostname = update_groups(
             self.by_hostname, _index_entries(removed, _hostnames), _index_entries(added, _hostnames)
         )
-        with_problems = update_groups(self.with_problems, _problem_entries(removed), _problem_entries(added))
-        return PodIndex(documents, home, by_address, by_hostname, with_problems)
+        return PodIndex(documents, home, by_address, by_hostname)
 
     def has_same_pods(self, other: PodIndex) -> bool:
         """Whether ``updated`` has found no change between the two."""
@@ -170,14 +223,6 @@ class PodIndex:
             # The user has started this proxy, perhaps with labels that the pod never had.
             registered &= set() if before is None else {*before.labels, *before.lost}
         return PodLabels(pod.labels, frozenset(registered - pod.labels.keys()), registration.address)
-
-    def restarts_of(self, workload: Workload) -> tuple[int, float]:
-        """How often the application in a proxy's pod has restarted, and when it last did, in seconds since the epoch."""
-        pod = self.pod_of(workload)
-        crashes = pod.status.get(POD_CRASHES) if pod is not None else None
-        if not isinstance(crashes, Mapping) or not isinstance(crashes.get("count"), int):
-            return 0, 0.0
-        return crashes["count"], float(epoch_seconds(str(crashes.get("last"))))
 
     def has(self, workload: Workload) -> bool:
         """Whether a proxy's pod is running. The address is no proof, because another pod may have got it."""
@@ -236,10 +281,6 @@ def _index_entries(
     for pod in pods:
         account = service_account_of(pod.resource.get("spec"))
         yield from (((pod.namespace, account, host), pod) for host in hosts_of(pod))
-
-
-def _problem_entries(pods: Iterable[Document]) -> Iterator[tuple[str, Document]]:
-    return ((pod.namespace, pod) for pod in pods if any(field in pod.status for field in _PROBLEM_FIELDS))
 
 
 def _addresses(pod: Document) -> Iterator[str]:

@@ -4,10 +4,9 @@
 the result.
 
 * ``states.py`` has a type for each state of a Rollout, and ``record.py`` their stored form.
-* The decisions know only versions: ``builds.py`` finds the builds of a service, and ``naming.py`` assigns each to a
-  version once.
+* The decisions know only versions: ``naming.py`` assigns the build of each instance to a version once.
 * ``updates.py`` follows what Deployments want, and decides which pods are held.
-* ``verdict.py`` compares calls, for Rollouts and for guards. ``crashes.py`` finds the crashes.
+* ``verdict.py`` compares calls, for Rollouts and for guards. ``crashes.py`` counts the crashes.
 * ``waiting.py`` decides how long a release waits for requests, and ``dependencies.py`` whether it gets a second try.
 
 The evidence comes from the proxies. ``protocol/messages/outcomes.py`` defines a good outcome, and

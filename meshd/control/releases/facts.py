@@ -13,7 +13,7 @@ import attrs
 
 from meshd.config.extensions.rollout import Rollout
 from meshd.control.graph.builder import MIN_REPORT_INTERVAL
-from meshd.control.releases.builds import Instance
+from meshd.control.instances.instance import Instance
 from meshd.control.releases.crashes import Crashes
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.periods import Period
@@ -68,7 +68,7 @@ class Facts:
 
     @classmethod
     def starting_at(cls, now: float, doubt: Doubt = Doubt()) -> Facts:
-        crashes = Crashes(doubt.setbacks, doubt.setbacks, doubt.setbacks, last=now, after_serving=doubt.fault)
+        crashes = Crashes.restore(doubt, now)
         return cls(crashes=crashes, now=now, step_start=now, stable_seen=now, canary_seen=now, watched_since=now)
 
     @property
@@ -101,7 +101,7 @@ class Facts:
             canary_seen = now
         crashes, has_pods = self.crashes, any(build.is_of_deployment for build in progress.builds_of(progress.canary))
         if has_stable and not has_canary and progress.canary in self.ready and not has_pods:
-            crashes = attrs.evolve(crashes, losses=crashes.losses + 1, last=now)
+            crashes = attrs.evolve(crashes, lapses=crashes.lapses + 1, last=now)
         return attrs.evolve(
             self._with_capacities(now, ready, progress),
             now=now,
@@ -113,13 +113,16 @@ class Facts:
             watched_since=self.watched_since if ready else now,
         )
 
-    def with_instances(self, instances: Sequence[Instance], progress: Progress) -> Facts:
+    def with_instances(self, instances: Sequence[Instance], progress: Progress, wall_time: float) -> Facts:
         """Return the facts that know which versions have instances, and which of those have crashed."""
         has_served = self.evidence.reported_calls.canary.good > 0
-        crashes = self.crashes.follow(instances, progress, self.now, has_served=has_served)
+        crashes = self.crashes.follow(instances, progress, self.now, wall_time, has_served=has_served)
+        crashes = crashes.follow_readiness(instances, progress, self.ready, self.now)
         if progress.stable not in self.ready:
             crashes = attrs.evolve(crashes, count=min(crashes.count, self.crashes.count))
-        existing = frozenset(map(progress.version_of, {instance.build.key for instance in instances}))
+        existing = frozenset(
+            map(progress.version_of, {instance.build.key for instance in instances if instance.exists})
+        )
         return attrs.evolve(self, crashes=crashes, existing=existing)
 
     def _with_capacities(self, now: float, ready: Mapping[str, int], progress: Progress) -> Facts:

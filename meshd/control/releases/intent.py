@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-from meshd.control.releases.builds import Build
+from meshd.control.instances.builds import Build
 from meshd.protocol.messages.builds import BuildKey
 
 DEFAULT_DEADLINE: Final = 600.0

@@ -13,7 +13,8 @@ from typing import Final
 import attrs
 
 from meshd.config.model.discovery.workloads import Backends
-from meshd.control.releases.builds import Build, Instance
+from meshd.control.instances.builds import Build
+from meshd.control.instances.instance import Instance
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Replacing
 from meshd.protocol.messages.builds import build_key
@@ -71,7 +72,7 @@ def _choose_version(
     if aborted is None:
         return None
     originals = [*_possible_originals(build, progress), *aborted]
-    if originals and not build.content and not instance.is_serving:
+    if originals and not build.content and not instance.is_ready:
         # Its tag may lead to another image, which the node has not pulled yet.
         return None
     copied = (each.version for each in reversed(originals) if build.content and each.content in ("", build.content))

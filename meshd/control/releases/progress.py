@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 
 from meshd.config.model.discovery.split import Split
-from meshd.control.releases.builds import Build
+from meshd.control.instances.builds import Build
 from meshd.control.releases.intent import Deployed, Intent
 from meshd.control.releases.states import (
     Comparing,

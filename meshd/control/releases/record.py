@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-from meshd.control.releases.builds import Build
+from meshd.control.instances.builds import Build
 from meshd.control.releases.intent import Deployed, Intent
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import (

@@ -10,7 +10,7 @@ import attrs
 from meshd.config.extensions.rollout import LABEL_PROBLEM
 from meshd.config.model.discovery.split import Split
 from meshd.config.yaml.document import Document
-from meshd.control.registry.pods import PodProblem
+from meshd.control.instances.instance import Instance, State
 from meshd.control.releases.evidence import OUTAGE_ERROR_RATE
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Confirming, Replacing
@@ -35,7 +35,7 @@ class RolloutSummary:
     row: RolloutRow
     selector: tuple[tuple[str, str], ...] = ()
     """That of its service."""
-    pods: tuple[Document, ...] = ()
+    pods: tuple[Instance, ...] = ()
     """Those that it selects in the control plane's cluster."""
     is_in_place: bool = False
     """Whether one Deployment has had several versions."""
@@ -136,23 +136,40 @@ def with_calls(row: RolloutRow, recent: Sample, direct: Sample) -> RolloutRow:
     )
 
 
-def with_unready(row: RolloutRow, waited: Mapping[str, float], problems: Mapping[str | None, PodProblem]) -> RolloutRow:
+def unready_instances(progress: Progress, instances: Iterable[Instance]) -> dict[str | None, Instance]:
+    """Return one instance of each version whose owner says why it is not ready. A failed one says most."""
+    explained = (instance for instance in instances if instance.reason and not instance.is_ready)
+    ordered = sorted(explained, key=_has_problem)
+    return {progress.version_of(instance.build.key): instance for instance in ordered}
+
+
+def _has_problem(instance: Instance) -> bool:
+    """``meshd check`` reports a container or a process that has failed."""
+    return instance.is_pod and instance.state in (State.FAILED, State.WAITING)
+
+
+def with_unready(
+    row: RolloutRow, waited: Mapping[str, float], unready: Mapping[str | None, Instance], ready: Collection[str]
+) -> RolloutRow:
     """Return the row with the new versions that are not ready for some seconds, and with the problems of pods."""
+    problems = {version: pod.reason for version, pod in unready.items() if _has_problem(pod)}
     notes = [f"no instance of {_names(waited)} has become ready"] if waited else []
-    notes += (f"a pod of {version or 'a new build'} has {problem}" for version, problem in problems.items())
-    unready = tuple(sorted(waited, key=lambda version: -waited[version]))
-    row = attrs.evolve(row, message="; ".join((row.message, *notes)), unready=unready)
+    notes += (f"a pod of {version or 'a new build'}: {problem}" for version, problem in problems.items())
+    longest_first = tuple(sorted(waited, key=lambda version: -waited[version]))
+    row = attrs.evolve(row, message="; ".join((row.message, *notes)), unready=longest_first)
+    if row.stable is not None and row.stable not in ready and row.stable in problems:
+        row = attrs.evolve(row, failing=f"it has no ready pod: {problems[row.stable]}")
     for version, seconds in waited.items():
-        problem = problems.get(version)
+        instance = unready.get(version)
         reason, hint = f"did not become ready within {MAX_START_TIME / 60:g} minutes", "see the log of its application"
-        if problem and problem.is_about_image and seconds >= MAX_PULL_TIME:
-            reason, hint = f"cannot get its image: {problem}", "correct the image or its pull secret"
+        if instance and instance.lacks_image and seconds >= MAX_PULL_TIME:
+            reason, hint = f"cannot get its image: {instance.reason}", "correct the image or its pull secret"
         elif seconds < MAX_START_TIME:
             continue
-        elif problem:
-            reason, hint = f"{reason}: {problem}", "see `kubectl describe pod` and `kubectl logs --previous`"
+        elif instance:
+            reason, hint = f"{reason}: {instance.reason}", instance.hint or hint
         if not row.warning:
-            row = attrs.evolve(row, warning=f"{version_name(version)} {reason}", hint=f"{hint}, or undo the update")
+            row = attrs.evolve(row, warning=f"{version_name(version)} {reason}", hint=f"{hint}; or undo the update")
         row = attrs.evolve(row, inactive=(*row.inactive, InactiveVersion(version, f"it {reason}", failed=True)))
     return row
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Final
@@ -17,16 +17,15 @@ import attrs
 import trio
 
 from meshd.config.extensions.rollout import Rollout, deciding_rollout, service_key
-from meshd.config.kinds.registry import CORE, MESHD
+from meshd.config.kinds.registry import MESHD
 from meshd.config.model.discovery.endpoints import ServiceKey
 from meshd.config.model.discovery.split import Split
-from meshd.config.model.discovery.workloads import Backend, Backends, ready_versions, selects
+from meshd.config.model.discovery.workloads import Backend, Backends, ready_versions
 from meshd.config.model.hosts import resolve
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.audit import AuditWriteError
-from meshd.control.graph.builder import MIN_REPORT_INTERVAL
-from meshd.control.releases.builds import Instance, Registered, find_instances
+from meshd.control.instances.instance import Instance
 from meshd.control.releases.commands import apply_request
 from meshd.control.releases.dependencies import follow_dependencies
 from meshd.control.releases.facts import RECENT_CALLS, Facts
@@ -46,6 +45,7 @@ from meshd.control.releases.rollout_status import (
     DeployFailure,
     RolloutSummary,
     rollout_row,
+    unready_instances,
     with_calls,
     with_deploy_failure,
     with_displaced,
@@ -106,6 +106,11 @@ class _Watch:
     unready_since: Mapping[str, float] = attrs.field(factory=dict)
     """The versions that have instances, but no ready one."""
     instances: Sequence[Instance] = ()
+    """The oldest first."""
+    listed: Sequence[Instance] = ()
+    """Also those that have ended, and only tell their crashes."""
+    instances_due: float = -math.inf
+    backends: Backends | None = None
     portless: Sequence[Instance] = ()
     """The pods with the service's labels that are no instances of it."""
     owners: Mapping[str, str] = attrs.field(factory=dict)
@@ -119,6 +124,22 @@ class _Watch:
     """The last calls from callers without a proxy; None once a caller has reported one itself."""
     deploy_failure: DeployFailure | None = None
     """It decides nothing, so it is not stored."""
+
+    def take_instances(self, listed: Sequence[Instance], key: ServiceKey) -> None:
+        host, namespace = key
+        own = [self._with_owner(instance) for instance in listed if instance.namespace == namespace]
+        own.sort(key=lambda instance: (instance.created, instance.build.key))
+        self.listed = [instance for instance in own if host not in instance.portless_services]
+        self.instances, self.has_instances = [instance for instance in self.listed if instance.exists], True
+        self.portless = [instance for instance in own if instance.exists and host in instance.portless_services]
+
+    def _with_owner(self, instance: Instance) -> Instance:
+        """A ReplicaSet keeps its name when another Deployment adopts it. Only those of the own cluster are watched."""
+        build = instance.build
+        owner = self.owners.get(f"{build.owner}-{build.id}") or self.owners.get(build.owner, build.owner)
+        if owner == build.owner or build.place:
+            return instance
+        return attrs.evolve(instance, build=attrs.evolve(build, owner=owner))
 
     def follow_instances(self, now: float) -> None:
         progress = self.progress
@@ -201,14 +222,10 @@ class RolloutDependencies:
     publish: Callable[[], None]
     """Builds the mesh again, with ``Rollouts.with_status``."""
     may_decide: Callable[[], bool]
-    instances: Callable[[], Iterable[Registered]]
-    """Returns the proxies of the instances, also of those that are not ready."""
-    callers: Callable[[str], set[str]] = lambda _host: set()
-    report_interval: Callable[[], float] = lambda: MIN_REPORT_INTERVAL
-
-
-def _pods_among(documents: Iterable[Document]) -> list[Document]:
-    return [each for each in documents if each.kind == "Pod" and each.key.group == CORE]
+    instances: Callable[[str], Sequence[Instance]]
+    """``Inventory.of``."""
+    callers: Callable[[str], set[str]]
+    report_interval: Callable[[], float]
 
 
 def _selection(*, is_rollout: bool) -> ChunkCache[Document, Document]:
@@ -243,10 +260,6 @@ class Rollouts:
     _wake: trio.Event = attrs.field(factory=trio.Event, init=False)
     _complete_at: float = attrs.field(factory=lambda: trio.current_time() + RESTART_PERIOD, init=False)
     """Until then, instances may be missing because their proxies have not connected again."""
-    _documents: Sequence[Document] = attrs.field(default=(), init=False)
-    _pods: ChunkCache[Document, Document] = attrs.field(factory=lambda: ChunkCache(_pods_among), init=False)
-    _instances_due: float = attrs.field(default=-math.inf, init=False)
-    _seen_backends: Mapping[ServiceKey, Backends | None] = attrs.field(factory=dict, init=False)
 
     def with_status(self, documents: Sequence[Document]) -> Sequence[Document]:
         """Note the Rollouts among the resources, and return the resources with the decisions about them."""
@@ -260,9 +273,6 @@ class Rollouts:
         for key, progress in self._stored.items():
             if progress.aborted_versions:
                 found.setdefault(key, [_implied_rollout(*key)])
-        self._documents = documents if found else ()
-        if found.keys() - before.keys():
-            self._instances_due = now
         replaced = {}
         for key, candidates in found.items():
             document, stored = deciding_rollout(candidates), self._stored.get(key, Progress(*key))
@@ -283,8 +293,7 @@ class Rollouts:
         """Note what all Deployments of a service should run, and which ReplicaSets they own."""
         watch = self._watches.get(key)
         if watch is not None and (watch.intents, watch.owners) != (intents, owners):
-            watch.intents, watch.owners = intents, owners
-            self._instances_due = -math.inf
+            watch.intents, watch.owners, watch.instances_due = intents, owners, -math.inf
             self._wake.set()
 
     def add_report(self, signals: Signals, at: float, proxy: object) -> None:
@@ -337,7 +346,7 @@ class Rollouts:
             is_new = stored != watch.stored
             latest = stored if is_new else watch.progress
             facts = watch.facts.at(now, self._ready(key, latest), watch.progress)
-            facts = facts.with_instances(watch.instances, latest)
+            facts = facts.with_instances(watch.listed, latest, self._deps.wall_clock())
             if now < self._complete_at:
                 facts = attrs.evolve(facts, canary_seen=now, watched_since=now)
             restarting = restarting_versions(latest, self._backends(key))
@@ -353,19 +362,14 @@ class Rollouts:
 
     def _find_instances(self) -> None:
         mesh, now = self._deps.mesh(), trio.current_time()
-        if mesh is None or not self._watches:
+        if mesh is None:
             return
-        # No decision may use an endpoint whose build was not seen.
-        backends = {key: mesh.backends.get(key) for key in self._watches}
-        if now < self._instances_due and backends == self._seen_backends:
-            return
-        self._instances_due, self._seen_backends = now + CHECK_INTERVAL, backends
-        owners = {key: watch.owners for key, watch in self._watches.items()}
-        found = find_instances(mesh, owners, self._pods(self._documents), self._deps.instances())
         for key, watch in self._watches.items():
-            watch.instances = [instance for instance in found[key] if instance.has_port]
-            watch.portless = [instance for instance in found[key] if not instance.has_port]
-            watch.has_instances = True
+            # No decision may use an endpoint whose build was not seen.
+            backends = mesh.backends.get(key)
+            if now >= watch.instances_due or backends != watch.backends:
+                watch.instances_due, watch.backends = now + CHECK_INTERVAL, backends
+                watch.take_instances(self._deps.instances(key[0]), key)
 
     def _backends(self, key: ServiceKey) -> Backends:
         mesh = self._deps.mesh()
@@ -474,12 +478,11 @@ class Rollouts:
         mesh = self._deps.mesh()
         if mesh is None:
             return
-        local_pods = grouped((pod.namespace, pod) for pod in self._pods(self._documents) if not pod.cluster)
         for key, watch in self._watches.items():
             host, namespace = key
             services = (service for service in mesh.by_host.get(host, ()) if service.namespace == namespace)
             selector = next((service.selector for service in services if service.is_balanced), ())
-            pods = tuple(pod for pod in local_pods.get(namespace, ()) if selector and selects(selector, pod.labels))
+            pods = tuple(pod for pod in self._deps.instances(host) if pod.is_pod and not pod.build.place)
             versions = grouped({(build.owner, build.version) for build in watch.progress.builds})
             is_in_place = any(len(versions.get(instance.build.owner, ())) > 1 for instance in watch.instances)
             row = self._row(key, watch)
@@ -500,10 +503,7 @@ class Rollouts:
         row = attrs.evolve(row, builds=running_builds(watch.progress, watch.instances))
         new = watch.progress.new_versions(watch.unready_since) - set(ready)
         waited = {each: watch.facts.now - watch.unready_since[each] for each in sorted(new)}
-        problems = {watch.progress.version_of(each.build.key): each.problem for each in watch.instances if each.problem}
-        row = with_unready(row, waited, problems)
-        if row.stable is not None and row.stable not in ready and (problem := problems.get(row.stable)):
-            row = attrs.evolve(row, failing=f"it has no ready pod: {problem}")
+        row = with_unready(row, waited, unready_instances(watch.progress, watch.instances), ready)
         row = attrs.evolve(row, pending=pending_updates(watch.progress, row.unready))
         row = with_displaced(row, displaced_owners(watch.progress, watch.instances))
         row = with_portless(row, watch.portless_owners)

@@ -85,6 +85,18 @@ class Held:
 
 
 @attrs.frozen
+class Run:
+    """An instance since its last crash."""
+
+    name: str
+    version: str = ""
+    restarts: int = 0
+    counted_until: float = 0.0
+    """Earlier crashes of the instance were counted, or are no part of the release."""
+    has_served: bool = False
+
+
+@attrs.frozen
 class Doubt:
     """What speaks against a new version, for a control plane that has not seen it."""
 
@@ -92,7 +104,8 @@ class Doubt:
     """The requests without a bad sign that clear it."""
     setbacks: int = 0
     fault: str = ""
-    """Both as in ``Crashes``."""
+    runs: tuple[Run, ...] = ()
+    """All three as in ``Crashes``."""
 
 
 @attrs.frozen

@@ -76,7 +76,7 @@ class Decision:
 
 def judge(rollout: Rollout, progress: Progress, state: Comparing | Confirming, facts: Facts, now: float) -> Decision:
     """Return the next state of a release. ``now``: seconds since the epoch."""
-    progress = attrs.evolve(progress, doubt=_doubt(progress.doubt, facts, _limits(rollout)))
+    progress = attrs.evolve(progress, doubt=_doubt(progress, facts, _limits(rollout)))
     if isinstance(state, Comparing):
         if progress.stable not in facts.ready:
             return Decision(progress, f"waiting for an instance of {version_name(progress.stable)} to compare with")
@@ -107,14 +107,14 @@ def judge(rollout: Rollout, progress: Progress, state: Comparing | Confirming, f
     return decision
 
 
-def _doubt(stored: Doubt, facts: Facts, limits: Limits) -> Doubt:
+def _doubt(progress: Progress, facts: Facts, limits: Limits) -> Doubt:
     """A bad sign counts until a control plane has seen as many good real requests, and no sign."""
-    calls, requests = _real_calls(facts), stored.requests
+    calls, requests = _real_calls(facts), progress.doubt.requests
     if _bad_sign(facts.evidence, limits):
         requests = max(requests, min(round(calls.requests + calls.hanging), MAX_DOUBT))
-    elif _missing_good_requests(stored, facts) <= 0:
+    elif _missing_good_requests(progress.doubt, facts) <= 0:
         requests = 0
-    return Doubt(requests, facts.crashes.setbacks, facts.crashes.fault)
+    return Doubt(requests, facts.crashes.setbacks, facts.crashes.fault, facts.crashes.stored_runs(progress.canary))
 
 
 def _real_calls(facts: Facts) -> Sample:

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 import attrs
 
 from meshd.config.model.discovery.split import Split
-from meshd.control.releases.builds import Build, Instance
+from meshd.control.instances.builds import Build
+from meshd.control.instances.instance import Instance
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.states import Returning

@@ -10,7 +10,6 @@ import pytest
 from meshd.config.model.discovery.split import Split
 from meshd.config.model.mesh import Mesh
 from meshd.control.sources.kubernetes.conversion import trim_object
-from meshd.protocol.messages.builds import POD_RESTARTS
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, resource
 
@@ -86,16 +85,3 @@ def unready_flags(split, *objects):
 )
 def test_which_pods_are_held(labels, is_held):
     assert bool(HOLDING.unready_reason(labels)) == is_held
-
-
-@pytest.mark.parametrize(
-    ("container", "reason", "expected"), [("web", "Error", 2), ("web", "Unknown", None), ("sidecar", "Error", None)]
-)
-def test_only_crashes_of_the_application_count(container, reason, expected):
-    restarted = {"restartCount": 2, "lastState": {"terminated": {"reason": reason}}}
-    assert pod(**{container: restarted})["status"].get(POD_RESTARTS) == expected
-
-
-def test_a_crash_counts_before_the_kubelet_restarts_the_container():
-    crashed = {"restartCount": 2, "lastState": {"terminated": {"reason": "Error", "exitCode": 1}}}
-    assert pod(web=crashed | {"state": {"waiting": {"reason": "CrashLoopBackOff"}}})["status"][POD_RESTARTS] == 3

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import attrs
 import pytest
 import trio
@@ -12,15 +10,18 @@ from meshd.app.control.kubernetes.intents import assess
 from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.split import Split
 from meshd.config.model.findings import Finding
+from meshd.control.instances.builds import Build
+from meshd.control.instances.instance import Platform, State
 from meshd.control.kubernetes.deployments import REVISION, Deployment, current_deployments, trim_controller
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.rollout_status import status_of
 from meshd.control.kubernetes.rollouts import EVENT_INTERVAL, RESYNC_INTERVAL, RolloutReporter
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.rollout_status import RolloutSummary
-from meshd.protocol.messages.builds import POD_UID, RESTARTED_AT
+from meshd.protocol.messages.builds import RESTARTED_AT
 from meshd.protocol.messages.rollouts import InactiveVersion, RolloutRow, RunningBuild
 from tests.support.builders.documents import documents
+from tests.support.builders.instances import instance
 from tests.support.builders.resources import resource
 from tests.support.fakes.objects import FakeCluster
 
@@ -170,9 +171,8 @@ async def test_unreadable_deployments(nursery, autojump_clock, status, intents, 
 async def test_the_status_has_the_problems_of_pods(nursery, autojump_clock, labels, conditions, text):
     control = ControlPlane(nursery)
     control.cluster.deploy("a", 1, conditions=conditions)
-    control.pods = documents(
-        json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db-0", "labels": labels}})
-    )
+    build = Build("", labels.get("pod-template-hash", ""), owner="db")
+    control.pods = [instance("db-0", Platform.KUBERNETES, labels=labels, build=build)]
     await control.events()
     events = await control.events(phase="stable", canary=None)
     status = control.cluster.objects[PATH]["status"]
@@ -249,10 +249,8 @@ async def test_the_status_has_the_findings_about_its_rollout(nursery, autojump_c
 
 async def test_an_event_of_a_held_pod_says_why_it_is_not_ready(nursery, autojump_clock):
     control = ControlPlane(nursery)
-    metadata = {"name": "shop-b-x2x5q", "labels": {"pod-template-hash": "b"}}
-    control.pods = documents(
-        json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "status": {POD_UID: "1234"}})
-    )
+    labels = {"pod-template-hash": "b"}
+    control.pods = [instance("shop-b-x2x5q", Platform.KUBERNETES, labels=labels, uid="1234", state=State.HELD)]
     control.split = Split("1.0", "1.1", builds=((("", "b"), "1.1"),), withheld=("1.1",))
     assert (await control.events(5)).count(("Normal", "HeldByRollout")) == 1
     (event,) = (each for each in control.cluster.objects.values() if each.get("reason") == "HeldByRollout")

@@ -16,7 +16,6 @@ from meshd.config.documents.source import ListedClusters, read_entries
 from meshd.config.model.discovery.localities import CLUSTER, NODE
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import ObjectLoader
-from meshd.control.registry.pods import PodIndex, last_crash_of, problem_of
 from meshd.control.registry.proxies import NodeFile, Nodes
 from meshd.control.registry.silent import SilentNodes
 from meshd.control.registry.status import Node, NodeKey
@@ -24,7 +23,6 @@ from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.control.sources.sidecars.workloads import Workload, documents
 from meshd.protocol.messages.proxy import WORKLOAD_NAME, Registration
 from tests.support.builders.control_parts import make_nodes
-from tests.support.builders.pods import in_state, pod_with
 from tests.support.fakes.kubernetes import make_source
 
 ADDRESS = "10.0.0.5"
@@ -61,18 +59,6 @@ def register(nodes: Nodes, labels: dict[str, str], hostname: str = "db-0", **fie
 
 def role_of(node: Node) -> str | None:
     return dict(node.scope.labels).get("role")
-
-
-@pytest.mark.parametrize(
-    ("name", "reason", "expected"),
-    [("app", "OOMKilled", (4, 1_800_000_000)), ("istio-proxy", "Error", (0, 0)), ("app", "Unknown", (0, 0))],
-)
-async def test_only_crashes_of_the_application_are_its_restarts(name, reason, expected) -> None:
-    ended = {"terminated": {"reason": reason, "finishedAt": "2027-01-15T08:00:00Z"}}
-    nodes = make_nodes(float)
-    node = register(nodes, {"app": "db"})
-    nodes.follow_pods([pod({"app": "db"}, containers_ended=({"name": name, "restartCount": 4, "lastState": ended},))])
-    assert nodes.pods.restarts_of(node.workload) == expected
 
 
 async def test_a_proxy_follows_its_pod() -> None:
@@ -244,39 +230,3 @@ async def test_forbidden_pods_are_not_listed(nursery: trio.Nursery, autojump_clo
     await source.start()
     await trio.sleep(60)
     assert (source.sets[-1].cluster, source.sets[-1].listed) == ("", not forbidden)
-
-
-KILLED = {"terminated": {"reason": "OOMKilled", "exitCode": 137}}
-NO_IMAGE = {"waiting": {"reason": "ImagePullBackOff", "message": "Back-off pulling\nimage db:9"}}
-NO_NODE = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1 nodes"}
-DISRUPTED = {"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet", "message": "low on memory"}
-
-
-@pytest.mark.parametrize(
-    ("status", "expected"),
-    [
-        (in_state(NO_IMAGE), "ImagePullBackOff in the container app (Back-off pulling image db:9)"),
-        (in_state(KILLED, "initContainerStatuses"), "OOMKilled with exit code 137 in the container app"),
-        (
-            in_state({"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 10s"}}, lastState=KILLED),
-            "CrashLoopBackOff after OOMKilled with exit code 137 in the container app",
-        ),
-        ({"conditions": [NO_NODE]}, "Unschedulable (0/1 nodes)"),
-        ({"conditions": [DISRUPTED], **in_state(KILLED)}, "Evicted (low on memory)"),
-        (in_state({"waiting": {"reason": "ContainerCreating"}}), None),
-        (in_state({"terminated": {"reason": "Completed", "exitCode": 0}}, "initContainerStatuses"), None),
-        (in_state({"terminated": {"reason": "Unknown", "exitCode": 255}}), None),
-        (in_state({"running": {}}, lastState=KILLED, restartCount=1), None),
-    ],
-)
-def test_knows_why_a_pod_without_a_proxy_does_not_run(status, expected) -> None:
-    index = PodIndex().updated([pod_with(status)], "")
-    problems = [str(problem) for each in index.with_problems.get("default", ()) if (problem := problem_of(each))]
-    assert problems == ([expected] if expected else [])
-    assert problem_of(pod_with(status, deletionTimestamp="2027-01-15T08:00:00Z")) is None
-
-
-def test_knows_how_a_running_pod_has_crashed() -> None:
-    crash = last_crash_of(pod_with(in_state({"running": {}}, lastState=KILLED, restartCount=1)))
-    assert crash is not None
-    assert (crash.reason, crash.exit_code) == ("OOMKilled", 137)

@@ -9,7 +9,9 @@ import trio
 from meshd.certs.spiffe.svid import utc_text
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.releases.builds import Build, Instance
+from meshd.control.graph.builder import MIN_REPORT_INTERVAL, CallReports
+from meshd.control.instances.builds import Build
+from meshd.control.instances.instance import Platform
 from meshd.control.releases.naming import follow_builds
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout_files import ProgressFiles
@@ -17,7 +19,9 @@ from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
 from meshd.control.replicas.agreement import SingleControlPlane
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.protocol.messages.builds import RESTARTED_AT
+from tests.support.builders import instances as builders
 from tests.support.builders.compiled import compiled
+from tests.support.builders.control_parts import make_nodes
 from tests.support.builders.documents import documents
 from tests.support.builders.resources import app_service, resource
 
@@ -26,7 +30,10 @@ NEW = Progress(*KEY)
 
 
 def instance(build_id, tag="latest", label="", owner="web", created=200, **more):
-    return Instance(Build(label, build_id, tag, owner, is_of_deployment=True, **more), created, is_serving=True)
+    build = Build(label, build_id, tag, owner, is_of_deployment=True, **more)
+    return builders.instance(
+        build_id, Platform.KUBERNETES if build_id else Platform.DOCKER, build=build, created=created
+    )
 
 
 def stable(*instances, progress=NEW):
@@ -45,17 +52,24 @@ class Cluster:
             *documents(app_service("shop", port)),
             *documents(resource("Rollout", "shop", "{}")),
         )
+        self.nodes = make_nodes(self.time)
+        inventory = builders.inventory_of(self.nodes, CallReports(), self.time, mesh=lambda: self.mesh)
         deps = RolloutDependencies(
             files=self.files,
             agreement=SingleControlPlane(),
             audit=lambda *_, **__: None,
-            wall_clock=lambda: 1000 + trio.current_time(),
+            wall_clock=self.time,
             mesh=lambda: self.mesh,
             publish=self.publish,
             may_decide=lambda: True,
-            instances=tuple,
+            instances=inventory.of,
+            callers=lambda _host: set(),
+            report_interval=lambda: MIN_REPORT_INTERVAL,
         )
         self.rollouts = Rollouts(deps)
+
+    def time(self):
+        return 1000 + trio.current_time()
 
     def add(self, template, tag, *, ready=True, digest="1", restarted="", env=(), owner="shop", port="other", **state):
         name = f"{owner}-{template}-"[:58] + "x2x5q"
@@ -74,6 +88,7 @@ class Cluster:
     def publish(self):
         self.documents = tuple(self.rollouts.with_status((*self.written, *self.objects)))
         self.mesh = Mesh.of(self.documents)
+        self.nodes.follow_pods(self.documents)
 
     async def run(self, seconds=2):
         rows = [

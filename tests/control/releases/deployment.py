@@ -8,12 +8,14 @@ from collections import Counter
 
 import attrs
 
-from meshd.control.releases.builds import Build, Instance
+from meshd.control.instances.builds import Build
+from meshd.control.instances.instance import Crash, Instance, Platform, State, follow_instance
 from meshd.control.releases.intent import DEFAULT_DEADLINE, Intent
 from meshd.control.releases.naming import follow_builds
 from meshd.control.releases.rollout import with_shares
 from meshd.control.releases.updates import follow_intents, split_with_holds
 from tests.control.releases.simulation import QUICK, Service
+from tests.support.builders.instances import instance
 
 START_TIME = 15
 MISTYPED = "typo"
@@ -29,11 +31,21 @@ class Pod:
     is_ready: bool = False
     """For Kubernetes."""
     number: int = attrs.field(factory=itertools.count().__next__)
+    known: Instance | None = None
 
-    def instance(self, is_serving):
+    def instance(self, is_serving, now):
+        """What the inventory makes of the kubelet's report, which has only the last crash."""
         build = Build("", f"hash-{self.tag}", self.tag, "shop", is_of_deployment=True, content=original(self.tag))
-        state = {"name": str(self.number), "is_serving": is_serving, "restarts": self.restarts, "last_crash": "Error"}
-        return Instance(build, self.created, **state)
+        before = self.known
+        has_crashed = self.restarts > (before.restarts if before else 0)
+        crashes = (Crash(now, "Error"),) if has_crashed else before.crashes[-1:] if before else ()
+        fields = {"title": "its pod", "build": build, "created": self.created, "restarts": self.restarts}
+        if not is_serving:
+            was_ready = before is not None and before.ready_since and not has_crashed
+            fields |= {"state": State.FAILED, "may_be_standby": True} if was_ready else {"state": State.STARTING}
+        seen = instance(str(self.number), Platform.KUBERNETES, crashes=crashes, **fields)
+        self.known = follow_instance(before, seen, now)
+        return self.known
 
 
 def original(tag):
@@ -83,6 +95,11 @@ class Deployment(Service):
         pod.restarts, pod.started = pod.restarts + 1, self.now + 5
         self.decide()
 
+    def restart_control_plane(self):
+        for pod in self.pods:
+            pod.known = pod.known and attrs.evolve(pod.known, ready_since=0.0)
+        super().restart_control_plane()
+
     def decide(self):
         for _ in range(2):
             running = [pod for pod in self.pods if pod.started <= self.now and pod.tag != MISTYPED]
@@ -90,13 +107,14 @@ class Deployment(Service):
                 pod.is_ready = pod in running and self.version_of(pod.tag) not in (None, *self.withheld)
             self._roll()
             self.instances = dict(Counter(self.version_of(pod.tag) or pod.tag for pod in running if pod in self.pods))
-            instances = [pod.instance(pod in running) for pod in self.pods]
+            instances = [pod.instance(pod in running, self.now) for pod in self.pods]
             alike = tuple(
                 f"hash-{tag}" for tag in self.sizes if tag != self.tag and original(tag) == original(self.tag)
             )
             options = {"can_hold": self.can_hold, "deadline": self.deadline, "restart_of": alike}
             intent = Intent("shop", ("", f"hash-{self.tag}"), self.replicas, **options)
-            self.facts = self.facts.at(self.now, self.instances, self.progress).with_instances(instances, self.progress)
+            self.facts = self.facts.at(self.now, self.instances, self.progress)
+            self.facts = self.facts.with_instances(instances, self.progress, self.now)
             progress = follow_intents(follow_builds(self.progress, instances, self.now), [intent], self.now)
             self._follow(with_shares(self.rollout, progress, self.facts, self.now))
             super().decide()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from meshd.control.releases.builds import Build
+from meshd.control.instances.builds import Build
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts
 from meshd.control.releases.intent import Intent

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from meshd.control.releases.builds import Build
+from meshd.control.instances.builds import Build
 from meshd.control.releases.commands import apply_request
 from meshd.control.releases.intent import Deployed, Intent
 from meshd.control.releases.progress import DELIVERY_TIME, Progress

@@ -151,6 +151,27 @@ def test_a_crash_outlasts_the_control_plane():
     assert serve(deployment, 20)[0] == "failed"
 
 
+@pytest.mark.parametrize(
+    ("seconds", "crashes", "phase"),
+    [
+        (30, {"v2": 1}, "failed"),
+        (0, {"v2": 3}, "failed"),
+        (0, {"v2": 2}, "promoted"),
+        (30, {"v1": 4, "v2": 4}, "promoted"),
+    ],
+)
+def test_crashes_count_while_no_control_plane_runs(seconds, crashes, phase):
+    deployment = release()
+    serve(deployment, seconds)
+    deployment.now += 60
+    for tag, count in crashes.items():
+        deployment.pods_of(tag)[0].restarts += count
+    for _ in range(2):
+        deployment.restart_control_plane()
+        serve(deployment, 20)
+    assert serve(deployment, 300)[0] == phase
+
+
 def test_repeated_crashes_of_both_versions_fail_no_version():
     deployment = release()
     for _ in range(4):
@@ -166,7 +187,7 @@ def test_a_crash_loop_is_found_without_callers():
     for _ in range(3):
         assert serve(deployment, 10, 0)[0] == "progressing"
         deployment.crash("v2")
-    assert deployment.progress.reason == "it has crashed or lost its readiness 3 times: Error"
+    assert deployment.progress.reason == "it has crashed or lost its readiness 3 times: Error of its pod"
 
 
 @pytest.mark.parametrize("rollout", [Rollout(), Rollout(stepDuration=10)])

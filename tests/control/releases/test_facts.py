@@ -6,7 +6,8 @@ import attrs
 import pytest
 
 from meshd.config.extensions.rollout import Rollout
-from meshd.control.releases.builds import Build, Instance
+from meshd.control.instances.builds import Build
+from meshd.control.instances.instance import Crash
 from meshd.control.releases.crashes import Crashes
 from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.periods import Period
@@ -19,6 +20,7 @@ from meshd.control.releases.states import (
 from meshd.control.releases.verdict import Sample
 from meshd.protocol.messages.outcomes import ONE_VISITOR
 from tests.control.releases.examples import BOTH, CONFIRMING, RELEASE, STABLE, comparing, deployed
+from tests.support.builders.instances import instance
 
 REPORT = {("v1", "GET /"): Sample(7), ("v2", "GET /"): Sample(5), ("v3", "GET /"): Sample(3)}
 
@@ -28,7 +30,7 @@ REPORT = {("v1", "GET /"): Sample(7), ("v2", "GET /"): Sample(5), ("v3", "GET /"
 )
 def test_a_version_is_absent_only_beside_another(ready, stable_seen, canary_seen, crashes):
     facts = BOTH.at(9, ready, RELEASE)
-    assert (facts.stable_seen, facts.canary_seen, facts.crashes.losses) == (stable_seen, canary_seen, crashes)
+    assert (facts.stable_seen, facts.canary_seen, facts.crashes.lapses) == (stable_seen, canary_seen, crashes)
     assert facts.step_start == 9
 
 
@@ -100,9 +102,12 @@ def test_the_last_step_needs_no_stable_instance_and_omits_a_single_visitor():
 
 
 def test_neither_an_eviction_nor_an_outage_of_both_versions_is_a_crash():
-    assert not BOTH.at(9, {"v1": 1}, deployed(RELEASE)).crashes.losses
-    facts = Facts().with_instances([Instance(Build("v2", ""), restarts=0)], RELEASE)
-    assert not facts.with_instances([Instance(Build("v2", ""), restarts=1)], RELEASE).crashes.count
+    assert not BOTH.at(9, {"v1": 1}, deployed(RELEASE)).crashes.lapses
+    crashed = [instance(build=Build("v2", ""), crashes=(Crash(5000),))]
+    assert [facts.with_instances(crashed, STABLE.begin("v2", 1), 5000).crashes.count for facts in (Facts(), BOTH)] == [
+        0,
+        1,
+    ]
 
 
 @pytest.mark.parametrize(

@@ -184,7 +184,8 @@ class DeploymentLife(Life):
         for _ in range(10):
             self.run(5)
             if deployment.progress.candidate == version and any(
-                deployment.facts.crashes.runs[str(pod.number)].has_served for pod in deployment.pods_of(version)[:1]
+                deployment.facts.crashes.runs[f"{pod.number} {pod.created:.0f}"].has_served
+                for pod in deployment.pods_of(version)[:1]
             ):
                 self.have_crashed.add(version)
                 deployment.crash(version)

@@ -7,7 +7,8 @@ import pytest
 import trio
 
 from meshd.capture.docker.containers import Container, registered_labels, workload_of
-from meshd.control.releases.builds import Build, Instance
+from meshd.control.instances.builds import Build
+from meshd.control.instances.instance import Platform
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.naming import MAX_BUILDS, MAX_GONE_BUILDS, follow_builds
 from meshd.control.releases.states import (
@@ -19,6 +20,7 @@ from meshd.protocol.messages.builds import build_key, creation_time, image_tag
 from meshd.protocol.messages.proxy import MAX_LABELS, Registration
 from meshd.protocol.messages.rollouts import BY_DEPLOY, RolloutRequest
 from tests.control.releases.cluster import KEY, NEW, Cluster, instance, stable
+from tests.support.builders import instances as builders
 from tests.support.builders.compiled import SIDECAR, compiled, endpoints
 
 
@@ -105,7 +107,7 @@ def test_an_upgrade_keeps_a_stored_release():
 
 def old_container(label):
     """Its registration names no build."""
-    return Instance(Build(label, ""))
+    return builders.instance(label, Platform.DOCKER, build=Build(label, ""))
 
 
 def upgraded():
@@ -234,7 +236,7 @@ async def test_a_stable_version_without_a_running_pod_is_failing(cluster):
 async def test_the_status_has_the_reason_of_kubernetes(cluster, autojump_clock, reason, seconds):
     cluster.add("b", "typo", ready=False, digest="", waiting={"reason": reason, "message": "not found"})
     row = await cluster.run()
-    assert row.message.endswith(f"a pod of typo has {reason} in the container web (not found)")
+    assert row.message.endswith(f"a pod of typo: {reason} in the container web (not found)")
     autojump_clock.jump(seconds - 10)
     assert not (await cluster.run()).warning
     autojump_clock.jump(10)

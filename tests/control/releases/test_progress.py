@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from meshd.config.extensions.rollout import Rollout
-from meshd.control.releases.builds import Build
+from meshd.control.instances.builds import Build
 from meshd.control.releases.commands import apply_request
 from meshd.control.releases.evidence import Evidence, Samples
 from meshd.control.releases.facts import Facts

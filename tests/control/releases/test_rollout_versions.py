@@ -6,7 +6,6 @@ import attrs
 import pytest
 
 from meshd.config.extensions.rollout import Rollout
-from meshd.control.releases.builds import Instance
 from meshd.control.releases.facts import Facts
 from meshd.control.releases.progress import NO_INSTANCE
 from meshd.control.releases.rollout import decide
@@ -14,6 +13,7 @@ from meshd.control.releases.states import Held, Replacing, Returning, Stable
 from meshd.control.releases.updates import follow_intents, pending_updates, split_with_holds
 from meshd.control.releases.verdict import Sample
 from tests.control.releases.examples import RELEASE, STABLE, comparing, deployed
+from tests.support.builders.instances import instance
 
 NOW = 100
 RETURNING = STABLE.with_state(Returning("v0"))
@@ -121,7 +121,7 @@ def test_one_of_two_clusters_can_ask_for_a_return():
 @pytest.mark.parametrize("ready", [1, 2])
 def test_either_version_of_a_replacement_holds_only_the_others(ready):
     progress = deployed(STABLE.with_state(Replacing("v2", "v1", 0, Stable())))
-    split = split_with_holds(progress, [Instance(progress.builds[ready], is_serving=True)])
+    split = split_with_holds(progress, [instance(build=progress.builds[ready])])
     assert (split.withheld, split.withholds_unnamed) == ((), True)
 
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 import trio
 
-from meshd.config.model.proxy import ProxyAttributes
-from meshd.control.releases.builds import Registered
+from meshd.control.graph.builder import MIN_REPORT_INTERVAL
+from meshd.control.instances.builds import build_of_labels
+from meshd.control.instances.endpoints import read_endpoints
+from meshd.control.instances.instance import State
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.rollout_files import ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
@@ -19,6 +21,7 @@ from meshd.protocol.messages.graph import CLIENT, SERVER, OutcomeRow, Signals, T
 from meshd.protocol.messages.rollouts import BY_OPERATOR
 from tests.support.builders.analysis import configuration
 from tests.support.builders.documents import documents
+from tests.support.builders.instances import instance
 from tests.support.builders.resources import app_service, resource, workload_entry
 
 KEY = ("shop.default.svc.cluster.local", "default")
@@ -27,7 +30,7 @@ ABORTED = RUNNING.abort("v2", "anna has aborted the release", 1)
 
 
 def registered(*labels):
-    return Registered(ProxyAttributes(labels=labels), "shop", is_serving=False, count_restarts=lambda: 0)
+    return instance(build=build_of_labels(dict(labels)), state=State.STARTING, is_registered=True, port=15006)
 
 
 class ControlPlane:
@@ -48,7 +51,9 @@ class ControlPlane:
             mesh=lambda: mesh,
             publish=lambda: self.published.append(self.rollouts.rows()[0].percent),
             may_decide=lambda: True,
-            instances=lambda: self.instances,
+            instances=lambda host: (*self.instances, *read_endpoints(mesh, host, ())),
+            callers=lambda _host: set(),
+            report_interval=lambda: MIN_REPORT_INTERVAL,
         )
         self.rollouts = Rollouts(deps)
         self.rollouts.with_status(documents(resource("Rollout", "shop", "{stepDuration: 1s}")))
@@ -123,8 +128,7 @@ async def test_with_a_full_disk_a_new_version_only_loses_requests(
 
 async def test_a_version_that_never_becomes_ready_fails(tmp_path, autojump_clock):
     control = ControlPlane(tmp_path, ABORTED)
-    for app, version in (("shop", "v1"), ("shop", "v3"), ("blog", "v4")):
-        control.instances.append(registered(("app", app), ("version", version)))
+    control.instances = [registered(("version", version)) for version in ("v1", "v3")]
     row = await control.decide("good")
     assert (row.unready, row.warning, row.inactive) == (("v3",), "", ABORTED.inactive)
     assert row.message.endswith("no instance of v3 has become ready")
@@ -138,7 +142,7 @@ async def test_a_version_that_never_becomes_ready_fails(tmp_path, autojump_clock
 async def test_a_new_build_that_cannot_be_stored_delays_no_rollback(tmp_path, autojump_clock):
     control = ControlPlane(tmp_path)
     control.before_write = full_disk
-    control.instances.append(registered(("app", "shop"), ("meshd.dev/build", "3fa91c2")))
+    control.instances.append(registered(("meshd.dev/build", "3fa91c2")))
     assert (await control.decide("good")).percent == 10
     assert (await control.decide("failed")).percent == 0
 

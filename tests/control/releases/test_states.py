@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.control.instances.builds import Build
 from meshd.control.releases import states
-from meshd.control.releases.builds import Build
 from meshd.control.releases.guards import Guard
 from meshd.control.releases.progress import Progress
 from meshd.control.releases.record import Record, StoredBuild, from_record, to_record

@@ -9,7 +9,7 @@ import attrs
 import pytest
 
 from meshd.config.extensions.rollout import Rollout
-from meshd.control.releases.builds import Build
+from meshd.control.instances.builds import Build
 from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.intent import Intent
 from meshd.control.releases.states import Returning
@@ -241,7 +241,7 @@ def test_a_crash_after_serving_fails_the_release(replicas, seconds):
     serve(deployment, seconds)
     deployment.crash("v2")
     assert serve(deployment, 20)[:2] == ("failed", "v1")
-    assert deployment.progress.reason == "it has crashed after serving requests: Error"
+    assert deployment.progress.reason == "it has crashed after serving requests: Error of its pod"
 
 
 @pytest.mark.parametrize("order", [("v1", "v2"), ("v2", "v1")])

@@ -12,8 +12,8 @@ def instance(name="web-1", platform=Platform.PROCESS, **fields):
     return Instance(id=InstanceId(platform, "", name), **defaults | fields)
 
 
-def inventory_of(nodes, reports, clock, *, containers=dict, mesh=lambda: None, gone=tuple):
-    return Inventory(nodes, reports, containers=containers, mesh=mesh, gone=gone, wall_clock=clock)
+def inventory_of(nodes, reports, clock, *, containers=dict, mesh=lambda: None, gone=tuple, events=lambda *_: None):
+    return Inventory(nodes, reports, containers=containers, mesh=mesh, gone=gone, pod_events=events, wall_clock=clock)
 
 
 def activity_of(nodes, reports, inventory, clock, changes=tuple):

@@ -14,10 +14,9 @@ from meshd.analysis.analyzers.meshd.deployments import (
 )
 from meshd.analysis.analyzers.suppression import without_suppressed_findings
 from meshd.config.kinds.fields import look_up_text
-from meshd.config.model.discovery.kubernetes import controller_of, known_workload
 from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.findings import problem_finding
-from meshd.config.yaml.document import Document
+from meshd.control.instances.instance import Instance
 from meshd.control.kubernetes.deployments import Deployment
 from meshd.control.kubernetes.rollouts import Assessment
 from meshd.control.releases.intent import Intent
@@ -44,7 +43,7 @@ def assess(summary: RolloutSummary, deployments: Sequence[Deployment] | None) ->
         if deployment.name in summary.portless:
             continue
         build = build_key(deployment.labels)
-        has_sidecar = all(_has_sidecar(pod) for pod in summary.pods if build_key(pod.labels) == build)
+        has_sidecar = all(pod.has_proxy_container for pod in summary.pods if pod.build.key == build)
         version = look_up_text(deployment.spec, "selector", "matchLabels", "version")
         controller = Controller(DEPLOYMENT, deployment.name, deployment.spec, version, has_sidecar)
         controllers.append(controller)
@@ -66,14 +65,9 @@ def assess(summary: RolloutSummary, deployments: Sequence[Deployment] | None) ->
     return Assessment(tuple(intents), without_suppressed_findings(findings, (document,)), owners)
 
 
-def _has_sidecar(pod: Document) -> bool:
-    workload = known_workload(pod)
-    return workload is not None and workload.has_proxy
-
-
-def _other_controllers(pods: Sequence[Document]) -> Iterator[Controller]:
+def _other_controllers(pods: Sequence[Instance]) -> Iterator[Controller]:
     """The labels of pods show their StatefulSets and DaemonSets, so these need no watch."""
-    by_name = {controller_of(pod.name, pod.labels): pod for pod in pods if "controller-revision-hash" in pod.labels}
+    by_name = {pod.build.owner: pod for pod in pods if "controller-revision-hash" in pod.labels}
     for name, pod in sorted(by_name.items()):
         kind = "StatefulSet" if "statefulset.kubernetes.io/pod-name" in pod.labels else "DaemonSet"
         yield Controller(kind, name, version=pod.labels.get("version", ""))

@@ -8,7 +8,6 @@ node ``worker``, and the endpoints of their services refer to them by name.
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
@@ -18,27 +17,11 @@ import attrs
 from meshd.config.documents.text import LAST_APPLIED
 from meshd.config.extensions.registry import KINDS
 from meshd.config.kinds.registry import FOREIGN_KINDS, GATEWAY_API, MESHD
-from meshd.config.model.discovery.kubernetes import PROXY, controller_of
+from meshd.config.model.discovery.kubernetes import controller_of
 from meshd.config.yaml.document import CLUSTER_PREFIX, Key
+from meshd.control.sources.kubernetes.pod_status import status_fields
 from meshd.control.store.changes import UNKNOWN, ConfigurationHistory
-from meshd.protocol.messages.builds import (
-    AFTER_READY,
-    ID_LENGTH,
-    NODE_UNREADY,
-    POD_CONTENT,
-    POD_CRASHES,
-    POD_HELD,
-    POD_LAST_CRASH,
-    POD_PROBLEM,
-    POD_REPLICA_SET,
-    POD_RESTARTS,
-    POD_SIDECAR_RESTARTS,
-    POD_UID,
-    POD_UNREADY,
-    RESTARTED_AT,
-    SINCE_START,
-    TEMPLATE_HASH,
-)
+from meshd.protocol.messages.builds import NODE_UNREADY, RESTARTED_AT
 from meshd.protocol.messages.proxy import WORKLOAD_NAME
 
 METADATA: Final = ("name", "namespace", "labels", "creationTimestamp")
@@ -46,11 +29,6 @@ ANNOTATIONS: Final = ("istio.io/", "meshd.dev/", RESTARTED_AT)
 """The prefixes of annotations that are used."""
 NODE_CAPTURE_FLAG: Final = "--node-capture"
 """The only argument that is kept: `meshd check` reports pods that wait for a missing ``meshd-node``."""
-MAX_MESSAGE_LENGTH: Final = 400
-"""Of a message about a pod. An application may write 4 KB into its termination message."""
-_STARTING_REASONS: Final = frozenset({None, "ContainerCreating", "PodInitializing"})
-_UNKNOWN_ENDS: Final = frozenset({None, "Unknown", "ContainerStatusUnknown"})
-"""The kubelet knows no reason for the end of a container in a reboot of the node."""
 
 USER_METADATA: Final = ("name", "namespace", "labels", "annotations")
 """User-written fields of the metadata. Kubernetes writes all others."""
@@ -96,152 +74,8 @@ def _trim_pod(value: Mapping[str, Any]) -> dict[str, Any]:
         | listed,
         "status": _select_fields(status, ("phase", "podIP"))
         | {"conditions": ready}
-        | _crash_fields(status, is_deleted=bool(metadata.get("deletionTimestamp")))
-        | ({} if metadata.get("deletionTimestamp") else _problem_field(status) or _unready_field(status))
-        | _release_fields(metadata, spec, status),
+        | status_fields(metadata, spec, status),
     }
-
-
-def _crash_fields(status: Mapping[str, Any], *, is_deleted: bool) -> dict[str, Any]:
-    """The sidecar reports its own restarts, but cannot see those of other containers."""
-    containers = [container for container in status.get("containerStatuses") or () if container.get("name") != PROXY]
-    crashed = [container for container in containers if _crashes(container)]
-    if not crashed:
-        return {}
-    latest = max(crashed, key=lambda container: str(_last_end(container).get("finishedAt") or ""))
-    end = _last_end(latest)
-    described = _describe_end(latest, end)
-    if is_deleted:
-        # It is being stopped, so its crash loop is over.
-        described.pop("runningSince", None)
-    count = sum(map(_crashes, crashed))
-    return {POD_CRASHES: {"count": count, "last": str(end.get("finishedAt") or "")}, POD_LAST_CRASH: described}
-
-
-def _problem_field(status: Mapping[str, Any]) -> dict[str, Any]:
-    """Return why a pod does not run. A container that is only starting, or fails its probe, has no such reason."""
-    for condition in status.get("conditions") or ():
-        state = condition.get("type"), condition.get("status")
-        if state == ("DisruptionTarget", "True"):
-            return {POD_PROBLEM: _describe(condition) | {"reason": "Evicted"}}
-        if state == ("PodScheduled", "False") and condition.get("reason"):
-            return {POD_PROBLEM: _describe(condition)}
-    if status.get("reason"):
-        return {POD_PROBLEM: _describe(status)}
-    # The other containers wait for the init containers.
-    for container in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
-        if problem := _container_problem(container):
-            return {POD_PROBLEM: problem}
-    return {}
-
-
-def _container_problem(container: Mapping[str, Any]) -> dict[str, Any]:
-    state = container.get("state") or {}
-    end, waiting = state.get("terminated") or {}, state.get("waiting") or {}
-    if end.get("exitCode") and end.get("reason") not in _UNKNOWN_ENDS:
-        return _describe_end(container, end)
-    if waiting.get("reason") in _STARTING_REASONS:
-        return {}
-    if waiting["reason"] == "CrashLoopBackOff":
-        # Its own message has only the delay until the next start.
-        end = _last_end(container)
-        return _describe_end(container, end) | {"reason": waiting["reason"], "endReason": str(end.get("reason") or "")}
-    return _describe(waiting) | {"container": str(container.get("name"))}
-
-
-def _describe(state: Mapping[str, Any]) -> dict[str, Any]:
-    return {"reason": str(state.get("reason") or ""), "message": str(state.get("message") or "")[:MAX_MESSAGE_LENGTH]}
-
-
-def _describe_end(container: Mapping[str, Any], end: Mapping[str, Any]) -> dict[str, Any]:
-    fields = _describe(end) | {"container": str(container.get("name")), "restarts": _crashes(container)}
-    if started := _running_since(container):
-        fields["runningSince"] = started
-    return fields | _select_fields(end, ("exitCode", "startedAt", "finishedAt"))
-
-
-def _running_since(container: Mapping[str, Any]) -> str:
-    return str(((container.get("state") or {}).get("running") or {}).get("startedAt") or "")
-
-
-def _unready_field(status: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the running container whose probe does not succeed. A Rollout makes that of the sidecar fail on purpose."""
-    for container in status.get("containerStatuses") or ():
-        if container.get("name") != PROXY and _running_since(container) and not container.get("ready"):
-            fields = {"container": str(container.get("name")), "runningSince": _running_since(container)}
-            return {POD_UNREADY: fields | {"wasReady": _was_ready(container, status)}}
-    return {}
-
-
-def _last_end(container: Mapping[str, Any]) -> Mapping[str, Any]:
-    return (container.get("lastState") or {}).get("terminated") or {}
-
-
-def _release_fields(metadata: Mapping[str, Any], spec: Mapping[str, Any], status: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what a Rollout needs to know about the pod of a Deployment."""
-    if TEMPLATE_HASH not in (metadata.get("labels") or {}):
-        return {}
-    fields: dict[str, Any] = _content_field(metadata, spec, status)
-    for owner in metadata.get("ownerReferences") or ():
-        if owner.get("controller") and owner.get("kind") == "ReplicaSet":
-            fields[POD_REPLICA_SET] = str(owner.get("name"))
-    if metadata.get("deletionTimestamp"):
-        return fields
-    listed = (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ()))
-    containers = {container.get("name"): container for container in listed}
-    sidecar = containers.pop(PROXY, {})
-    fields |= _restart_fields(containers.values(), sidecar)
-    # An init container is ready once it has completed.
-    is_application_ready = bool(containers) and all(container.get("ready") for container in containers.values())
-    if is_application_ready and sidecar.get("started") and not sidecar.get("ready"):
-        fields[POD_HELD] = AFTER_READY if _was_ready(sidecar, status) else SINCE_START
-        fields[POD_UID] = str(metadata.get("uid") or "")
-    return fields
-
-
-def _restart_fields(containers: Iterable[Mapping[str, Any]], sidecar: Mapping[str, Any]) -> dict[str, int]:
-    restarts = sum(_crashes(container) + _waits_for_restart(container) for container in containers)
-    counts = {POD_RESTARTS: restarts, POD_SIDECAR_RESTARTS: int(sidecar.get("restartCount") or 0)}
-    return {name: count for name, count in counts.items() if count}
-
-
-def _waits_for_restart(container: Mapping[str, Any]) -> bool:
-    """The kubelet counts a crash only at the next start, which can be five minutes later."""
-    return _container_problem(container).get("reason") == "CrashLoopBackOff"
-
-
-def _crashes(container: Mapping[str, Any]) -> int:
-    """The kubelet also counts the restart after a reboot of the node."""
-    if _last_end(container).get("reason") in _UNKNOWN_ENDS:
-        return 0
-    return int(container.get("restartCount") or 0)
-
-
-def _was_ready(container: Mapping[str, Any], status: Mapping[str, Any]) -> bool:
-    """Whether a pod has been ready since the start of a container. The node writes both times, in UTC."""
-    running = (container.get("state") or {}).get("running") or {}
-    for condition in status.get("conditions") or ():
-        if condition.get("type") == "Ready":
-            return str(condition.get("lastTransitionTime") or "") > str(running.get("startedAt") or "")
-    return False
-
-
-def _content_field(metadata: Mapping[str, Any], spec: Mapping[str, Any], status: Mapping[str, Any]) -> dict[str, str]:
-    """A Rollout uses this to tell the restart of a Deployment from a new build with the same tag."""
-    images = {each.get("name"): each.get("imageID") for each in status.get("containerStatuses") or ()}
-    # Other annotations and volumes differ between the pods of one template.
-    annotations = metadata.get("annotations") or {}
-    content: list[object] = [{name: text for name, text in annotations.items() if "checksum" in name}]
-    content.extend(filter(None, (_select_fields(each, ("configMap", "secret")) for each in spec.get("volumes") or ())))
-    for container in spec.get("containers") or ():
-        settings = _select_fields(container, ("name", "command", "args", "env", "envFrom"))
-        if settings.get("name") == PROXY:
-            continue
-        if not (image := images.get(settings.get("name"))):
-            return {}
-        # Nodes may pull one image from different mirrors.
-        content.append((str(image).rpartition("@")[2], settings))
-    return {POD_CONTENT: hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()[:ID_LENGTH]}
 
 
 def _trim_node(value: Mapping[str, Any]) -> dict[str, Any]:

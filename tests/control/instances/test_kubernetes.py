@@ -1,0 +1,182 @@
+"""Pods with the statuses and events of a real node (Kubernetes 1.34), about 80 seconds after their creation."""
+
+import copy
+import json
+from pathlib import Path
+
+import attrs
+import pytest
+
+from meshd.config.model.discovery.split import Split
+from meshd.config.model.mesh import Mesh
+from meshd.control.instances.instance import State, follow_instance
+from meshd.control.instances.kubernetes import START_TIME, read_pod
+from meshd.control.sources.kubernetes.conversion import trim_object
+from meshd.control.sources.kubernetes.events import read_events
+from meshd.protocol.messages.builds import epoch_seconds
+from tests.support.builders.documents import documents
+from tests.support.builders.resources import app_service, resource
+
+RECORDED = json.loads(Path(__file__).with_name("recorded_pods.json").read_text())
+NOW = epoch_seconds("2027-01-05T16:51:33Z")
+LATER = NOW + START_TIME
+REFUSED = "connect: connection refused"
+
+
+def recorded(name):
+    return copy.deepcopy(next(pod for pod in RECORDED["pods"] if pod["metadata"]["name"] == name))
+
+
+def events_of(_cluster, _namespace, uid):
+    return read_events(event for event in RECORDED["events"] if event["involvedObject"]["name"] == uid)
+
+
+def read(pod, now=NOW, events=events_of, mesh=None):
+    (document,) = documents(json.dumps({"apiVersion": "v1", "kind": "Pod", **trim_object("Pod", pod)}))
+    return read_pod(document, None, mesh, now, events)
+
+
+def condition(pod, name):
+    return next(each for each in pod["status"]["conditions"] if each["type"] == name)
+
+
+def application(pod):
+    return pod["status"]["containerStatuses"][0]
+
+
+@pytest.mark.parametrize(
+    ("name", "texts"),
+    [
+        (
+            "secret",
+            ['PodInitializing: FailedMount (MountVolume.SetUp failed for volume "v" : secret "absent" not found)'],
+        ),
+        ("sandbox", ["FailedCreatePodSandBox (Failed to create pod sandbox", "invalid argument"]),
+        ("claim", ["Unschedulable", 'persistentvolumeclaim "absent" not found']),
+        ("gated", ["SchedulingGated (example.com/quota)"]),
+        ("gate", ["ReadinessGatesNotReady", "example.com/lb"]),
+        ("init-hangs", ["the init container migrate still runs"]),
+        ("native-startup", ["the startup probe of the container sql", REFUSED]),
+        ("startup", ["the startup probe of the container app", REFUSED]),
+        ("readiness", ["the readiness probe of the container app fails", REFUSED]),
+        ("proxy-unready", ["the readiness probe of the container istio-proxy fails", REFUSED]),
+    ],
+)
+def test_a_pod_that_does_not_become_ready_fails_with_the_reason_of_kubernetes(name, texts):
+    early, late = read(recorded(name)), read(recorded(name), LATER)
+    assert (early.is_faulty, late.state, late.crashes) == (False, State.FAILED, ())
+    assert all(text in early.reason and text in late.reason for text in texts), late.reason
+    assert late.reason.startswith("it has not become ready since 16:50")
+
+
+@pytest.mark.parametrize("name", ["secret", "readiness"])
+def test_a_pod_is_reported_without_its_events(name):
+    instance = read(recorded(name), LATER, lambda *_: None)
+    assert instance.is_faulty
+    assert instance.reason.endswith("; the reason is in its events")
+
+
+@pytest.mark.parametrize(("name", "seconds"), [("good", 700), ("secret", -70), ("crashes", 0), ("claim", 700)])
+def test_events_are_read_only_if_they_can_add_something(name, seconds):
+    read(recorded(name), NOW + seconds, lambda *_: pytest.fail("a request for events"))
+
+
+@pytest.mark.parametrize(("withheld", "state"), [(("1.1",), State.HELD), ((), State.FAILED)])
+def test_an_unready_proxy_is_held_only_by_a_rollout(withheld, state):
+    pod = recorded("proxy-unready")
+    pod["metadata"]["labels"] = {"app": "shop", "pod-template-hash": "b"}
+    split = Split("1.0", "1.1", builds=((("", "b"), "1.1"),), withheld=withheld)
+    service, rollout = documents(
+        "\n---\n".join((app_service("shop", "{name: http, port: 80}"), resource("Rollout", "shop", "{}")))
+    )
+    mesh = Mesh.of((service, attrs.evolve(rollout, status=split.to_status())))
+    assert read(pod, LATER, mesh=mesh).state is state
+
+
+def test_an_event_about_an_earlier_step_explains_nothing():
+    pod = recorded("secret")
+    condition(pod, "Ready")["lastTransitionTime"] = "2027-01-05T16:51:30Z"
+    assert read(pod, LATER).reason.endswith("PodInitializing")
+
+
+@pytest.mark.parametrize(
+    ("name", "restarts", "text"),
+    [
+        ("crashes", 4, "Error with exit code 1 in the container app"),
+        ("init-crashes", 4, "Error with exit code 3 in the container migrate"),
+        ("native-crashes", 3, "Error with exit code 2 in the container sql"),
+        ("liveness", 4, "Error with exit code 137 in the container app: Liveness probe failed"),
+    ],
+)
+def test_a_crash_of_any_container_counts_before_its_restart(name, restarts, text):
+    instance = read(recorded(name))
+    assert (instance.state, instance.is_in_crash_loop, instance.restarts) == (State.FAILED, True, restarts)
+    assert text in instance.reason
+    assert [crash.reason.startswith(text) for crash in instance.crashes] == [True]
+
+
+def test_a_crash_is_one_fact_from_the_exit_to_the_next_start():
+    pod, instance = recorded("crashes"), None
+    status = application(pod)
+    end = status["state"]
+    for change in (
+        {},
+        {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": end},
+        {"state": {"running": {"startedAt": "2027-01-05T16:51:32Z"}}, "restartCount": 4},
+    ):
+        status.update(change)
+        instance = follow_instance(instance, read(pod), NOW)
+        assert (len(instance.crashes), instance.restarts, instance.is_in_crash_loop) == (1, 4, True)
+
+
+@pytest.mark.parametrize("has_sandbox_condition", [True, False])
+def test_a_reboot_is_no_crash(has_sandbox_condition):
+    pod = recorded("rebooted")
+    if not has_sandbox_condition:
+        pod["status"]["conditions"].remove(condition(pod, "PodReadyToStartContainers"))
+    instance = read(pod)
+    assert (instance.state, instance.crashes, instance.restarts) == (State.SERVING, (), 0)
+    application(pod)["restartCount"] = 2
+    application(pod)["lastState"]["terminated"]["finishedAt"] = "2027-01-05T16:59:00Z"
+    assert read(pod).restarts == 1
+
+
+@pytest.mark.parametrize(
+    ("cause", "state"), [("eviction", State.FAILED), ("deletion", State.STOPPED), ("reboot", State.STARTING)]
+)
+def test_an_end_that_kubernetes_has_caused_is_no_crash(cause, state):
+    pod = recorded("crashes")
+    application(pod).update(restartCount=0, lastState={})
+    if cause == "eviction":
+        pod["status"]["conditions"].append({"type": "DisruptionTarget", "status": "True", "message": "low on memory"})
+    elif cause == "deletion":
+        pod["metadata"]["deletionTimestamp"] = "2027-01-05T16:51:30Z"
+    else:
+        condition(pod, "PodReadyToStartContainers")["status"] = "False"
+    instance = read(pod)
+    assert (instance.state, instance.crashes, instance.is_in_crash_loop) == (state, (), False)
+
+
+def test_a_crash_of_the_proxy_is_a_fault_but_none_of_the_application():
+    pod = recorded("native-crashes")
+    proxy, sql = pod["status"]["initContainerStatuses"]
+    proxy["name"], sql["name"] = sql["name"], proxy["name"]
+    instance = read(pod)
+    assert (instance.is_in_crash_loop, instance.crashes) == (True, ())
+    assert "exit code 2 in the container istio-proxy" in instance.reason
+
+
+@pytest.mark.parametrize(("index", "is_new"), [(0, False), (1, True)])
+def test_the_image_of_a_native_sidecar_is_part_of_the_build(index, is_new):
+    pod = recorded("native-crashes")
+    pod["metadata"]["labels"] = {"pod-template-hash": "a"}
+    before = read(pod).build.content
+    pod["status"]["initContainerStatuses"][index]["imageID"] = "sha256:other"
+    assert (read(pod).build.content != before) == is_new
+
+
+def test_the_saved_copy_of_an_earlier_release_still_opens():
+    status = {"conditions": [{"type": "Ready", "status": "False"}], "platformProblem": {"reason": "ErrImagePull"}}
+    status |= {"applicationCrashes": {"count": 1, "last": ""}, "lastCrash": {"reason": "Error"}}
+    (pod,) = documents(json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "status": status}))
+    assert read_pod(pod, None, None, NOW, events_of).state is State.STARTING
