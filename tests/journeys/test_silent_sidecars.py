@@ -104,6 +104,6 @@ async def test_a_ban_removes_it(mesh: Mesh) -> None:
     (key,) = components.nodes.silent.endpoints
     components.authority.bans.add(Ban(NODE, key.name, mesh.wall_clock()))
     assert components.authority.bans.all
-    components.disconnect_banned()
+    components.ca.on_trust()
     await mesh.sleep(5)
     assert await served(mesh, "/v1") == {"UH"}

@@ -25,11 +25,13 @@ from meshd.control.graph.api import ServiceGraphApi
 from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.health.api import HealthApi
 from meshd.control.health.checker import Health
+from meshd.control.kubernetes.rollouts import RolloutReporter
 from meshd.control.peers.exchange import PeerExchange
 from meshd.control.peers.table import Peers
 from meshd.control.quotas.api import QuotaUsageApi
 from meshd.control.registry.proxies import NodeLimits, Nodes
 from meshd.control.releases.guards import ChangeGuards
+from meshd.control.releases.rollouts import RolloutDependencies
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.staleness.gate import StaleGate
@@ -43,6 +45,7 @@ PARTS = (
     *(ApiContext, RolloutControl, CertificateOrders, ControlApi, ProxyApi, DockerApi, ChangeApi, QuotaUsageApi),
     *(ServiceGraphApi, RecordedCallsApi, HealthApi, Health, StaleGate, RootRotation, Peers, PeerExchange),
     *(Nodes, ClaimFiles, ServiceMemory, VersionHistory, ChangeDependencies, ChangeGuards),
+    *(RolloutDependencies, RolloutReporter),
 )
 # These objects are data of the module that changes them.
 VALUES = {"explain.py": "config", "kubernetes/secret_access.py": "review", "backup/archive.py": "member"}
