@@ -113,7 +113,7 @@ class Lab(contextlib.ExitStack):
         """The variables of rows that depend only on the inputs."""
         inputs, number = self._inputs, self._inputs.target
         return {
-            "name": f"svc{number}",
+            "name": inputs.name(number),
             "namespace": inputs.namespace(number),
             "host": inputs.host(number),
             "proxy": "probe",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import re
 import time
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
@@ -31,6 +32,8 @@ class Shape:
     services_per_file: int = 10
     """0: a file for each resource, as ``meshd apply`` writes them."""
     namespaces: int = 20
+    has_same_names: bool = False
+    """Whether all services have one name, as if each team had installed the same chart."""
     has_sites: bool = False
     """Whether the gateway publishes each service."""
     grows_one_service: bool = False
@@ -41,7 +44,7 @@ SHAPES = {
     "usual": Shape(),
     "many-files": Shape(services_per_file=0),
     "one-file": Shape(services_per_file=10**9),
-    "many-namespaces": Shape(namespaces=10**9),
+    "many-namespaces": Shape(namespaces=10**9, has_same_names=True),
     "many-subsets": Shape(grows_one_service=True),
     "many-sites": Shape(has_sites=True),
 }
@@ -81,9 +84,13 @@ class Inputs:
         """The namespace of a service."""
         return f"ns{number % self.shape.namespaces}"
 
+    def name(self, number: int) -> str:
+        """The name of a service."""
+        return "web" if self.shape.has_same_names else f"svc{number}"
+
     def host(self, number: int) -> str:
         """The full name of a service."""
-        return f"svc{number}.{self.namespace(number)}.svc.cluster.local"
+        return f"{self.name(number)}.{self.namespace(number)}.svc.cluster.local"
 
     def caller(self, number: int) -> str:
         """The identity that may call a service."""
@@ -91,8 +98,9 @@ class Inputs:
 
     def resources(self, number: int) -> list[str]:
         """The documents of a service. The second is its VirtualService."""
-        name, namespace = f"svc{number}", self.namespace(number)
-        texts = list(documents(number, usual=True, namespaces=self.shape.namespaces))
+        name, namespace = self.name(number), self.namespace(number)
+        written = documents(number, usual=True, namespaces=self.shape.namespaces)
+        texts = [re.sub(rf"svc{number}\b(?!\.example)", name, text) for text in written]
         if self.shape.grows_one_service and number == self.target:
             texts[1:3] = self._many_subsets(name, namespace)
         labels = {"app": name, "version": "v1"}

@@ -111,7 +111,7 @@ ROWS = (
     local("cert verify pki/server.crt --trust-bundle pki/ca.crt"),
     # Questions about one resource come first, so that no other row has done their work.
     page("/debug/service?host=$host&namespace=$namespace"),
-    page("/debug/explain", {"calls": [CALL], "rows": {"verbose": False}}),
+    page("/debug/explain", {"calls": [CALL], "rows": {"verbose": False}, "steps": False}),
     page("/debug/describe", {"describe": {"name": "$name", "namespace": "$namespace"}}),
     page("/debug/objects", {"kind": "VirtualService", "name": "$name", "namespace": "$namespace", "texts": True}),
     page("/debug/apply", {"texts": [ROUTE], "dry_run": True}),
@@ -125,6 +125,7 @@ ROWS = (
     *(page(f"/debug/{name}") for name in ("history", "certificates", "sources", "authority", "advice")),
     *(page(path) for path in ("/debug/statistics", "/debug/prometheus", "/metrics", "/ready", "/")),
     one(EXPLAIN, codes=(0, 3)),
+    one(EXPLAIN.replace("explain", "explain -o json"), codes=(0, 3)),
     one("describe $name -n $namespace"),
     one("get virtualservice $name -n $namespace -o yaml"),
     one("diff -f route.yaml", codes=JUDGES),

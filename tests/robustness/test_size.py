@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
-import sys
-from collections import Counter
 from datetime import UTC, datetime
 
 import attrs
 import pytest
 
-import meshd
 from meshd.analysis.analyzers.context import AnalyzerContext
 from meshd.analysis.analyzers.groups import document_order
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
@@ -36,25 +32,10 @@ from meshd.protocol.snapshot.encoder import encode
 from tests.support.builders.documents import documents
 from tests.support.builders.large_mesh import SCOPES
 from tests.support.builders.many import CASES
+from tests.support.counting import counting_lines
 from tests.support.mesh.engine import RunningProxy
 
 COUNT = 24
-
-
-@contextlib.contextmanager
-def counting_lines():
-    """How often each line runs. Calls would not show a loop that only compares."""
-    lines, before = Counter(), sys.gettrace()
-
-    def count(frame, _event, _argument):
-        lines[frame.f_code.co_filename, frame.f_lineno] += 1
-        return count
-
-    sys.settrace(lambda frame, *_: count if frame.f_code.co_filename.startswith(meshd.__path__[0]) else None)
-    try:
-        yield lines
-    finally:
-        sys.settrace(before)
 
 
 async def lines_of_a_start(nursery, name, count):

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import sys
+from collections import Counter
 from collections.abc import Callable
+
+import meshd
 
 
 def calls(run: Callable[[], object], *, builtin: bool = True) -> int:
@@ -27,3 +31,19 @@ def calls(run: Callable[[], object], *, builtin: bool = True) -> int:
         if collects:
             gc.enable()
     return count
+
+
+@contextlib.contextmanager
+def counting_lines():
+    """How often each line runs. Calls would not show a loop that only compares."""
+    lines, before = Counter(), sys.gettrace()
+
+    def count(frame, _event, _argument):
+        lines[frame.f_code.co_filename, frame.f_lineno] += 1
+        return count
+
+    sys.settrace(lambda frame, *_: count if frame.f_code.co_filename.startswith(meshd.__path__[0]) else None)
+    try:
+        yield lines
+    finally:
+        sys.settrace(before)

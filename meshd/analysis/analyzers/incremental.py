@@ -5,8 +5,11 @@ An analyzer with ``for_each`` is a check for each of its documents. Any other an
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import datetime
+from typing import NamedTuple
 
 from meshd.analysis.analyzers.context import Analyzer, AnalyzerContext, DocumentCheck, findings_of, read_no_file
 from meshd.analysis.analyzers.registry import ANALYZERS, combine_findings
@@ -20,18 +23,32 @@ from meshd.incremental.persistent import ChunkCache
 _IMMEDIATE = tuple(each for each in ANALYZERS if each.is_immediate)
 
 
+class PlanResult(NamedTuple):
+    """The findings and the meshes before and after a planned change."""
+
+    old_findings: tuple[Finding, ...]
+    new_findings: tuple[Finding, ...]
+    old_mesh: Mesh
+    new_mesh: Mesh
+
+
 class IncrementalAnalysis:
-    """Follows the documents of a mesh. It must not be used after an exception.
+    """Follows the documents of a mesh. Several threads may use it, and wait for each other.
 
     Args:
         read_file: See ``AnalyzerContext``. The checks that call it run after every change.
+        copy_builder: Returns a builder that has already built a similar mesh.
     """
 
-    def __init__(self, read_file: Callable[[str], str] = read_no_file) -> None:
-        self._read_file = read_file
+    def __init__(
+        self, read_file: Callable[[str], str] = read_no_file, copy_builder: Callable[[], MeshBuilder] = MeshBuilder
+    ) -> None:
+        self._read_file, self._copy_builder = read_file, copy_builder
         self._without_substitutes: ChunkCache[Document, Document] = ChunkCache(_without_substitutes)
         self._mesh_builder: MeshBuilder | None = None
+        self._plan_builder: MeshBuilder | None = None
         self._checks: Checks | None = None
+        self._lock = threading.Lock()
         self.mesh = Mesh()
         """That of the last update."""
 
@@ -45,17 +62,45 @@ class IncrementalAnalysis:
             now: The time for the checks that run. A new time alone lets none of them run.
             published: The mesh of these documents, if it exists already.
         """
-        originals = self._without_substitutes(documents)
-        # Analyzers see neither substitutes nor the name of the control plane's cluster.
-        if published is not None and not published.home and len(originals) == len(documents):
-            mesh, self._mesh_builder = published, None
-        else:
-            self._mesh_builder = self._mesh_builder or MeshBuilder()
-            mesh = self._mesh_builder.build(originals)
-        if self._checks is None or self._checks.config != mesh.config:
-            self._checks = Checks(mesh, _IMMEDIATE, self._read_file)
-        self.mesh = mesh
-        return self._checks.update(originals, mesh, now)
+        with self._lock:
+            originals = self._without_substitutes(documents)
+            # Analyzers see neither substitutes nor the name of the control plane's cluster.
+            if published is not None and not published.home and len(originals) == len(documents):
+                self.mesh, self._mesh_builder = published, None
+            else:
+                self._mesh_builder = self._mesh_builder or MeshBuilder()
+                self.mesh = self._mesh_builder.build(originals)
+            with self._checks_for(self.mesh) as checks:
+                return checks.update(originals, self.mesh, now)
+
+    def plan(self, before: Sequence[Document], after: Sequence[Document]) -> PlanResult:
+        """Analyze both sides of a change. The checks that it affects get no time, until the next ``update``."""
+        with self._lock:
+            if self._plan_builder is None:
+                self._plan_builder = self._mesh_builder.copy() if self._mesh_builder else self._copy_builder()
+            old, new = (tuple(_without_substitutes(each)) for each in (before, after))
+            old_mesh, new_mesh = (self._plan_builder.build(each).sharing_services(self.mesh) for each in (old, new))
+            if old_mesh.config == new_mesh.config:
+                with self._checks_for(old_mesh) as checks:
+                    # In this order, the same checks have run without a time on both sides.
+                    new_findings = checks.update(new, new_mesh, None, is_plan=True)
+                    old_findings = checks.update(old, old_mesh, None, is_plan=True)
+                return PlanResult(old_findings, new_findings, old_mesh, new_mesh)
+        sides = ((old, old_mesh), (new, new_mesh))
+        old_findings, new_findings = (self._new_checks(mesh).update(side, mesh, None) for side, mesh in sides)
+        return PlanResult(old_findings, new_findings, old_mesh, new_mesh)
+
+    def _new_checks(self, mesh: Mesh) -> Checks:
+        return Checks(mesh, _IMMEDIATE, self._read_file)
+
+    @contextmanager
+    def _checks_for(self, mesh: Mesh) -> Iterator[Checks]:
+        """After an exception, the next call starts again."""
+        checks, self._checks = self._checks, None
+        if checks is None or checks.config != mesh.config:
+            checks = self._new_checks(mesh)
+        yield checks
+        self._checks = checks
 
 
 def _without_substitutes(documents: Iterable[Document]) -> Iterable[Document]:
@@ -92,13 +137,20 @@ class Checks:
         self._raw_findings: Index[None, Finding] = Index(dataflow, self._combine)
         self._suppressions: Index[str, frozenset[str]] = Index(dataflow)
         self._files: Index[None, None] = Index(dataflow)
+        self._planned: Index[None, None] = Index(dataflow)
+        """Its readers are the checks that have last run for a plan."""
+        self._is_plan = False
         self._by_kind: dict[tuple[type, str, str], tuple[DocumentCheck, ...]] = {}
         self._findings: tuple[Finding, ...] = ()
         self._whole_step.stale = dict.fromkeys(range(len(self._whole_checks)))
 
-    def update(self, documents: Sequence[Document], mesh: Mesh, now: datetime | None) -> tuple[Finding, ...]:
-        """The findings for these documents."""
-        self._context.now = now
+    def update(
+        self, documents: Sequence[Document], mesh: Mesh, now: datetime | None, *, is_plan: bool = False
+    ) -> tuple[Finding, ...]:
+        """The findings for these documents. The checks that run for a plan run again with the next other update."""
+        self._context.now, self._is_plan = now, is_plan
+        if not is_plan:
+            self._planned.invalidate(None)
         removed, added = self._document_step.follow(documents)
         self._context.resources.update(removed, added, mesh)
         self._files.invalidate(None)
@@ -110,10 +162,14 @@ class Checks:
         return self._read_file(path)
 
     def _check_whole(self, number: int) -> None:
+        if self._is_plan:
+            self._planned.get(None)
         for finding in self._whole_checks[number](self._context):
             self._raw_findings.put(None, finding)
 
     def _check_document(self, document: Document) -> None:
+        if self._is_plan:
+            self._planned.get(None)
         kind = (type(document.resource), document.key.group, document.kind)
         if kind not in self._by_kind:
             self._by_kind[kind] = tuple(each for each in self._document_checks if each.applies_to(document))

@@ -39,7 +39,7 @@ class ProxyRoute:
 
 def routes_to_service(config: MeshConfiguration, service: Service) -> tuple[ProxyRoute, ...]:
     """The routes of requests to a service: in sidecars of its own namespace, then in the running gateways."""
-    tables = config.snapshot(sidecar_scope(config, service)).route_tables
+    tables = config.for_host(service.host).snapshot(sidecar_scope(config, service)).route_tables
     hosts = (host for table in tables for host in table.virtual_hosts if host.service == service.host)
     routes = [ProxyRoute(SIDECARS, host.domains, route) for host in hosts for route in host.routes]
     for scope in config.proxies:

@@ -23,7 +23,7 @@ from meshd.analysis.explain.routing import RouteSelector, select_with_all_reason
 from meshd.caches import put_or_reset
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.authn import EffectiveMtlsMode, effective_mtls_mode, peer_authentications_for
-from meshd.config.compiler.snapshot import compile_snapshot
+from meshd.config.compiler.snapshot import compile_for_host, compile_snapshot
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.destination_rule import DestinationRule, Subset
@@ -34,7 +34,7 @@ from meshd.config.model.discovery.services import Service, Source
 from meshd.config.model.discovery.workloads import TLS_MODE, selects
 from meshd.config.model.gateway_api import infrastructure
 from meshd.config.model.mesh import Mesh
-from meshd.config.model.proxy import ProxyAttributes
+from meshd.config.model.proxy import GATEWAY, ProxyAttributes
 from meshd.config.model.resource import NamedResource
 from meshd.config.yaml.document import Document, Origin, Path
 from meshd.grouping import grouped
@@ -198,6 +198,22 @@ class _Workloads:
         return grouped(((each.namespace, account_of(each)), each) for each in self.inventory.everything)
 
 
+@attrs.define(eq=False)
+class _Compiled:
+    """The snapshots by proxy and host, and the dataflow with their parts."""
+
+    flow: MeshDataflow = attrs.field(factory=MeshDataflow)
+    scopes: set[tuple[ProxyAttributes, str]] = attrs.field(factory=set)
+    """Those with parts in the dataflow, also for earlier meshes."""
+    snapshots: dict[tuple[ProxyAttributes, str], Snapshot] = attrs.field(factory=dict)
+
+    def flow_for(self, key: tuple[ProxyAttributes, str]) -> MeshDataflow:
+        if key not in self.scopes and len(self.scopes) >= MAX_CACHED_SNAPSHOTS:
+            self.flow, self.scopes, self.snapshots = MeshDataflow(), set(), {}
+        self.scopes.add(key)
+        return self.flow
+
+
 @attrs.frozen
 class RunningProxy:
     """A running proxy by its name, and its ejected endpoints."""
@@ -235,8 +251,9 @@ class MeshConfiguration:
     """The proxies that have stopped, with their other names."""
     select_route: RouteSelector = attrs.field(default=select_with_all_reasons, kw_only=True)
     places: ResourcePositions = attrs.field(init=False)
-    _flow: MeshDataflow = attrs.field(factory=MeshDataflow, init=False)
-    _snapshots: dict[ProxyAttributes, Snapshot] = attrs.field(factory=dict, init=False)
+    _compiled: _Compiled = attrs.field(factory=_Compiled, init=False)
+    _host: str = attrs.field(default="", init=False)
+    """See ``for_host``."""
     _results: dict[Hashable, Any] = attrs.field(factory=dict, init=False)
     _workloads: _Workloads = attrs.field(init=False)
 
@@ -258,8 +275,21 @@ class MeshConfiguration:
     def separate(self) -> MeshConfiguration:
         """A copy that another thread can use at the same time."""
         other = copy(self)
-        other._flow, other._snapshots, other._results = MeshDataflow(), {}, {}
+        other._compiled, other._results = _Compiled(), {}
         return other
+
+    def for_host(self, host: str) -> MeshConfiguration:
+        """A copy for the same thread, whose sidecars may lack all that their routes for one host do not need.
+
+        Only a running mesh has one. Files may exceed a limit for the whole snapshot, which must be reported.
+        """
+        other = copy(self)
+        other._host, other._results = host if self.complete else "", {}
+        return other
+
+    def continue_from(self, earlier: MeshConfiguration) -> None:
+        """Take the compiled parts of a configuration that is no longer used, so that only the changes are compiled."""
+        self._compiled.flow, self._compiled.scopes = earlier._compiled.flow, earlier._compiled.scopes
 
     def with_mesh(self, mesh: Mesh) -> MeshConfiguration:
         """The same resources and workloads with another mesh, for example one with only some of the services."""
@@ -294,18 +324,17 @@ class MeshConfiguration:
 
     def snapshot(self, scope: ProxyAttributes) -> Snapshot:
         """The snapshot of a proxy."""
-        snapshot = self._snapshots.get(scope)
+        key = (scope, self._host if scope.kind != GATEWAY else "")
+        snapshot = self._compiled.snapshots.get(key)
         if snapshot is None:
-            if len(self._snapshots) >= MAX_CACHED_SNAPSHOTS:
-                self._snapshots.clear()
-                self._flow = MeshDataflow()
-            snapshot = compile_snapshot(self.mesh, scope, self._flow)
+            flow = self._compiled.flow_for(key)
+            snapshot = compile_for_host(self.mesh, scope, key[1], flow) if key[1] else None
+            snapshot = snapshot or compile_snapshot(self.mesh, scope, flow)
             if scope.app_host == CALLED_HOST and not scope.app_ports:
                 # A sidecar with captured traffic makes the same change.
                 snapshot = with_original_destinations(snapshot)
             # A gateway makes the same change.
-            snapshot = with_listen_ports(snapshot, dict(scope.listen_ports))
-            self._snapshots[scope] = snapshot
+            snapshot = self._compiled.snapshots[key] = with_listen_ports(snapshot, dict(scope.listen_ports))
         return snapshot
 
     def cluster(self, scope: ProxyAttributes, name: str) -> Cluster | None:
@@ -331,7 +360,7 @@ class MeshConfiguration:
 
     def view(self, scope: ProxyAttributes) -> ProxyView:
         """The indexes that the compiler creates for a proxy."""
-        return ProxyView(self.mesh, scope, self._flow)
+        return ProxyView(self.mesh, scope, self._compiled.flow)
 
     def service(self, cluster: Cluster, scope: ProxyAttributes) -> Service | None:
         """The service of a cluster, as a proxy sees it."""

@@ -455,8 +455,8 @@ def map_listen_port(config: MeshConfiguration, proxy: DecidingProxy, call: Call)
 
 def map_gateway_service_port(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> tuple[DecidingProxy, Call]:
     """A call to a gateway's Service, at the gateway's own port."""
-    listeners = config.snapshot(proxy.scope).listeners
-    if proxy.mode is not Direction.GATEWAY or any(each.port == call.port for each in listeners):
+    listeners = config.snapshot(proxy.scope).listeners if proxy.mode is Direction.GATEWAY else ()
+    if any(each.port == call.port for each in listeners):
         return proxy, call
     listener = next((each for each in listeners if call.port in each.server_ports), None)
     if listener is None:

@@ -47,7 +47,7 @@ from meshd.analysis.explain.first_hop import (
     map_gateway_service_port,
     map_listen_port,
 )
-from meshd.analysis.explain.hosts import resolve_call_address, unknown_host_reason
+from meshd.analysis.explain.hosts import plain_http_host, resolve_call_address, unknown_host_reason
 from meshd.analysis.explain.live_state import (
     reject_banned_client,
     unlisted_ejections_text,
@@ -549,18 +549,23 @@ class Explanation:
         }
 
 
-def explain(config: MeshConfiguration, request: ExplainRequest) -> Explanation:
+def explain(config: MeshConfiguration, request: ExplainRequest, *, needs_positions: bool = True) -> Explanation:
     """Explains what happens to a call.
 
     With ``mode``, it is the decision of exactly one proxy. Otherwise the result follows the call to the server.
     If the caller's name means several workloads, it is the worst of their results.
+    Without ``needs_positions``, the step of a virtual host may have another index than in the whole route table. A
+    sidecar's snapshot then needs only the called service.
 
     Raises:
         InvalidRequestSpec: The call is invalid, or its proxy is unknown.
         ConfigError: The configuration is not usable.
     """
     call = request.call()
-    explanations = [_explain_from(config, request, proxy, call) for proxy in find_proxies(config, request, call)]
+    explanations = [
+        _explain_from(config, request, proxy, call, needs_positions=needs_positions)
+        for proxy in find_proxies(config, request, call)
+    ]
     worst = min(explanations, key=lambda each: (each.served, not each.unknown))
     if all(each.result == worst.result for each in explanations):
         return worst
@@ -569,12 +574,26 @@ def explain(config: MeshConfiguration, request: ExplainRequest) -> Explanation:
 
 
 def _explain_from(
-    config: MeshConfiguration, request: ExplainRequest, proxy: DecidingProxy, call_as_written: Call
+    config: MeshConfiguration,
+    request: ExplainRequest,
+    proxy: DecidingProxy,
+    call_as_written: Call,
+    *,
+    needs_positions: bool,
 ) -> Explanation:
     proxy = attrs.evolve(proxy, scope=attrs.evolve(proxy.scope, trust_domain=config.trust_domain))
     call = resolve_call_address(config, proxy, infer_call_addresses(call_as_written, proxy))
     if not request.mode:
         proxy, call = map_listen_port(config, proxy, call)
         proxy, call = map_gateway_service_port(config, proxy, call)
-    hops = trace_hops(config, proxy, call, further=not request.mode)
-    return Explanation(request, hops)
+    if host := "" if needs_positions else plain_http_host(config, proxy, call):
+        hops = trace_hops(config.for_host(host), proxy, call, further=not request.mode)
+        if hops[0].decision.virtual_host == f"{host}:{call.port}" and all(map(_has_its_clusters, hops)):
+            return Explanation(request, hops)
+    return Explanation(request, trace_hops(config, proxy, call, further=not request.mode))
+
+
+def _has_its_clusters(hop: Hop) -> bool:
+    """The reason for a missing cluster depends on all others."""
+    decision = hop.decision
+    return not (decision.missing or "NC" in decision.flags or any(each.missing for each in decision.mirrors))

@@ -10,11 +10,12 @@ from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.decision import Decision
 from meshd.analysis.explain.first_hop import DecidingProxy
 from meshd.analysis.explain.request import Call, Protocol, Tls
+from meshd.config.model.discovery.services import Protocol as PortProtocol
 from meshd.config.model.discovery.services import Service, hidden_host_reason
 from meshd.config.model.hosts import covers, domains, is_ip
 from meshd.config.model.proxy import ProxyAttributes
 from meshd.net.address import is_ip_literal
-from meshd.protocol.snapshot.addresses import first_clusters, needs_virtual
+from meshd.protocol.snapshot.addresses import VIRTUAL_PREFIX, first_clusters, needs_virtual
 from meshd.protocol.snapshot.matches import Direction
 from meshd.protocol.snapshot.names import (
     ALLOW_ANY,
@@ -47,6 +48,21 @@ def resolve_call_address(config: MeshConfiguration, proxy: DecidingProxy, call: 
     has_virtual_address = config.cached(_has_virtual_address, service, proxy.scope)
     is_named = has_virtual_address or (service.headless and _is_request(call, service))
     return attrs.evolve(call, service=service.host) if is_named else call
+
+
+def plain_http_host(config: MeshConfiguration, proxy: DecidingProxy, call: Call) -> str:
+    """The host of the service that gets a sidecar's request; "" if other services may influence the listener."""
+    if proxy.mode is not Direction.OUTBOUND or proxy.absent or call.address.startswith(VIRTUAL_PREFIX):
+        return ""
+    service = _find_service(config, proxy, call.url_host) or _find_service(config, proxy, call.host)
+    if service is None or service.port(call.port) is None or not _is_request(call, service):
+        return ""
+    protocol, *others = config.cached(_protocols_at, call.port)
+    return service.host if protocol.http and not others else ""
+
+
+def _protocols_at(config: MeshConfiguration, number: int) -> set[PortProtocol]:
+    return {port.protocol for service in config.mesh.services for port in service.ports if port.number == number}
 
 
 def _has_virtual_address(config: MeshConfiguration, service: Service, scope: ProxyAttributes) -> bool:

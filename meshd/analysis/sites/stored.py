@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, Final
 
 import attrs
@@ -51,7 +51,7 @@ class StoredSites:
         name = next(iter(gateway_names(row)), "")
         gateway = self._gateway(name)
         if annotation_of(row, SHARED_GATEWAY_ANNOTATION):
-            port = next((port for port, each in self.catch_all_gateways().items() if each == name), 0)
+            port = next((port for port, each in self._catch_all_gateways.items() if each == name), 0)
             return attrs.evolve(site, https=False, server=Server(port, name))
         servers = spec_of(gateway).get("servers") or () if gateway else ()
         # The server for a redirect comes before that with the routes.
@@ -67,7 +67,15 @@ class StoredSites:
         return attrs.evolve(site, https=False)
 
     def _gateway(self, name: str) -> ObjectRow | None:
-        return next((row for row in self.rows if row.kind == "Gateway" and name == f"{row.namespace}/{row.name}"), None)
+        return self._gateways.get(name)
+
+    @cached_property
+    def _gateways(self) -> Mapping[str, ObjectRow]:
+        return {f"{row.namespace}/{row.name}": row for row in reversed(self.rows) if row.kind == "Gateway"}
+
+    @cached_property
+    def _catch_all_gateways(self) -> Mapping[int, str]:
+        return self.catch_all_gateways()
 
     def catch_all_gateways(self) -> dict[int, str]:
         """The ports at which a user's Gateway accepts plain HTTP for all hosts, as that of ``meshd init`` does."""

@@ -12,7 +12,7 @@ import attrs
 import trio
 
 from meshd.analysis.analyzers.cert_files import read_certificates_and_keys
-from meshd.analysis.analyzers.incremental import IncrementalAnalysis
+from meshd.analysis.analyzers.incremental import IncrementalAnalysis, PlanResult
 from meshd.app.findings import FindingLog
 from meshd.app.process import logs
 from meshd.config.documents.merge import MergeResult
@@ -23,7 +23,7 @@ from meshd.config.model.discovery.endpoints import is_endpoint_change
 from meshd.config.model.discovery.workloads import INBOUND_PORT
 from meshd.config.model.findings import NOT_ANALYZED, Finding
 from meshd.config.model.hosts import is_ip
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.yaml.document import Document
 from meshd.control.sources import tombstones
 from meshd.control.sources.files import wait_until
@@ -62,15 +62,15 @@ def log_version(version: str, change: Change | None) -> None:
 
 
 def findings_of_change(
-    analysis: IncrementalAnalysis, before: tuple[Document, ...], after: tuple[Document, ...]
+    result: PlanResult, before: tuple[Document, ...], after: tuple[Document, ...]
 ) -> tuple[Finding, ...]:
     """The findings that a change causes, or that are about a new resource.
 
-    The analysis gets no time, because a change is never rejected for an expired certificate.
+    Their checks had no time, because a change is never rejected for an expired certificate.
     """
     changed = {str(document.key) for document in difference(before, after)[1]}
-    existing = set(map(_without_position, analysis.update(before)))
-    findings = filter(_is_actionable, analysis.update(after))
+    existing = set(map(_without_position, result.old_findings))
+    findings = filter(_is_actionable, result.new_findings)
     return tuple(each for each in findings if each.resource in changed or _without_position(each) not in existing)
 
 
@@ -136,6 +136,8 @@ class BackgroundAnalysis:
     """Seconds to wait after a change, so that the proxies get it first."""
     on_first: Callable[[], None]
     """Called after the first analysis."""
+    copy_builder: Callable[[], MeshBuilder] = MeshBuilder
+    """Returns a copy of the builder of the published mesh."""
     merged: MergeResult = attrs.field(factory=MergeResult, init=False)
     cross_findings: tuple[Finding, ...] | None = attrs.field(default=None, init=False)
     """The findings that concern several resources; None before the first analysis."""
@@ -150,8 +152,11 @@ class BackgroundAnalysis:
     _analyzed_at: float = attrs.field(default=0.0, init=False)
     """When the analyzed resources were the current ones."""
     _planned: PlannedMeshes | None = attrs.field(default=None, init=False)
-    _plan_analysis: IncrementalAnalysis | None = attrs.field(default=None, init=False)
-    """Follows the changes that operators plan. It needs memory, so it lasts only until the next full analysis."""
+    _analysis: IncrementalAnalysis = attrs.field(init=False)
+
+    @_analysis.default
+    def _new_analysis(self) -> IncrementalAnalysis:
+        return IncrementalAnalysis(read_certificates_and_keys, self.copy_builder)
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -188,13 +193,9 @@ class BackgroundAnalysis:
 
     def check_plan(self, before: tuple[Document, ...], after: tuple[Document, ...]) -> tuple[Finding, ...]:
         """``findings_of_change``, in the caller's thread."""
-        # An analysis that has raised an exception, or that a cancelled caller still uses, must not be used again.
-        analysis, self._plan_analysis = self._plan_analysis or IncrementalAnalysis(read_certificates_and_keys), None
-        analysis.update(before)
-        old_mesh = analysis.mesh
-        findings = findings_of_change(analysis, before, after)
-        self._plan_analysis, self._planned = analysis, PlannedMeshes(after, old_mesh, analysis.mesh)
-        return findings
+        result = self._analysis.plan(before, after)
+        self._planned = PlannedMeshes(after, result.old_mesh, result.new_mesh)
+        return findings_of_change(result, before, after)
 
     def take_planned_meshes(self, after: tuple[Document, ...]) -> PlannedMeshes | None:
         """Those of the last ``check_plan``; None if that was for other resources."""
@@ -204,7 +205,6 @@ class BackgroundAnalysis:
     async def run(self, work: Work, is_relevant: Callable[[Finding], bool], wall_clock: Callable[[], float]) -> None:
         """Analyze after each change, until cancelled. Findings that do not concern this mesh are removed."""
         log, repeat_at = FindingLog(), math.inf
-        analysis = IncrementalAnalysis(read_certificates_and_keys)
         while True:
             with trio.move_on_at(min(self._due, repeat_at)):
                 await self._changed.wait()
@@ -216,8 +216,7 @@ class BackgroundAnalysis:
                 if not changed:
                     self._analyzed_updates = self._updates
             if is_repeated := repeat_at <= trio.current_time():
-                analysis, self._only_moves = IncrementalAnalysis(read_certificates_and_keys), False
-                self._plan_analysis = None
+                self._analysis, self._only_moves = self._new_analysis(), False
             if changed or is_repeated:
                 first = self._documents is None
                 if changed and not first:
@@ -225,16 +224,16 @@ class BackgroundAnalysis:
                     await trio.sleep(self.delay())
                 if first or is_repeated:
                     repeat_at = trio.current_time() + REPEAT_INTERVAL
-                findings = await self._analyze(analysis, work, datetime.fromtimestamp(wall_clock(), UTC))
+                findings = await self._analyze(work, datetime.fromtimestamp(wall_clock(), UTC))
                 self.cross_findings = tuple(each for each in findings if _is_actionable(each) and is_relevant(each))
                 if first:
                     self.on_first()
             log.update(self.findings)
 
-    async def _analyze(self, analysis: IncrementalAnalysis, work: Work, now: datetime) -> tuple[Finding, ...]:
+    async def _analyze(self, work: Work, now: datetime) -> tuple[Finding, ...]:
         documents, updates, started = self.merged.documents, self._updates, trio.current_time()
         only_moves, self._only_moves = self._only_moves, True
-        findings = await work(partial(analysis.update, documents, now, self._mesh))
+        findings = await work(partial(self._analysis.update, documents, now, self._mesh))
         if only_moves:
             self._is_slow = trio.current_time() - started > SLOW_ANALYSIS
         self._documents, self._analyzed_updates, self._analyzed_at = documents, updates, started

@@ -40,7 +40,7 @@ async def list_sites(context: ApiContext, api: ControlApi, _: Query) -> bytes:
     resources: list[ObjectRow] = []
     try:
         for kind in KINDS:
-            response = await changes.list_objects(ObjectsRequest(kind, texts=True))
+            response = await changes.list_objects(ObjectsRequest(kind, texts=True), for_sites=True)
             resources += response.objects
     except ChangeNotPossible as error:
         hint = "list them by namespace with `meshd get`"

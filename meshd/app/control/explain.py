@@ -153,7 +153,10 @@ class Explainer:
                 if mesh is None
                 else partial(MeshConfiguration, documents, mesh)
             )
-            config = self._config = await self.work(partial(create, complete=True))
+            config = await self.work(partial(create, complete=True))
+            if self._config is not None:
+                config.continue_from(self._config)
+            self._config = config
         nodes, now = self.nodes.local_and_remote, trio.current_time()
         ejected = (RunningProxy(node.full_name, node.scope, each) for node in nodes if (each := node.ejected(now)))
         names = ((node.scope, name) for node in nodes for name in (node.key.name, node.workload.registration.service))
@@ -197,10 +200,14 @@ def _envoy_findings(clock: Callable[[], float], config: MeshConfiguration) -> by
 def _explain_call(
     config: MeshConfiguration, explain_request: ExplainRequest, request: ExplainApiRequest, secrets: frozenset[str]
 ) -> bytes:
-    explanation = masked_explanation(explain(config, explain_request), secrets)
+    explanation = masked_explanation(explain(config, explain_request, needs_positions=request.has_steps), secrets)
+    data = explanation.to_json()
+    if not request.has_steps:
+        for hop in (data, *data["next"]):
+            del hop["steps"]
     answer = {
         "served": explanation.served and not explanation.unknown,
-        "explanation": explanation.to_json(),
+        "explanation": data,
         "text": None if request.texts is None else explanation_text(explanation, **request.texts),
     }
     if request.rows is not None:
@@ -217,6 +224,8 @@ class ExplainApiRequest:
     """The format for terminals."""
     rows: dict[str, bool] | None
     """The format for web pages."""
+    has_steps: bool = True
+    """Whether the data of the explanation has its steps."""
 
 
 def _read_subject(request: dict[str, Any]) -> tuple[str, str]:
@@ -245,7 +254,10 @@ def _read_calls(request: dict[str, Any]) -> ExplainApiRequest:
         raise ConfigError(f'expected {{"calls": [...]}} with 1 to {MAX_CALLS} calls')
     texts, as_rows = _format_options(request, "text", "verbose", "colour"), _format_options(request, "rows", "verbose")
     return ExplainApiRequest(
-        tuple(ExplainRequest.of(each if isinstance(each, dict) else {}) for each in calls), texts, as_rows
+        tuple(ExplainRequest.of(each if isinstance(each, dict) else {}) for each in calls),
+        texts,
+        as_rows,
+        request.get("steps") is not False,
     )
 
 

@@ -118,7 +118,7 @@ class ConfigPipeline:
         self._published_version = self._stale_reason = ""
         self._trust_changed = trio.Event()
         self._sidecar_cache = SidecarMergeCache(self._services.sidecars)
-        self._analysis = BackgroundAnalysis(self._delivery_time, on_loaded)
+        self._analysis = BackgroundAnalysis(self._delivery_time, on_loaded, self.mesh_builder.copy)
         self._envoy_warnings = EnvoyWarnings(self._publisher, self._nodes, deps.wall_clock)
         self._protections = ProtectionFindings(self._publisher, self._nodes, self._analysis, deps.work)
         self.delayed = DelayedFindings(self._publisher, self._nodes, self._analysis, deps.work, self._protections)

@@ -43,7 +43,9 @@ def fetch_explanations(
     """
     service = resolve_control_plane(control, fallback_hint="explain files with --file PATH")
     calls = batches([request.to_data() for request in requests])
-    bodies = (json.dumps({"calls": batch, "text": text_options}).encode() for batch in calls)
+    bodies = (
+        json.dumps({"calls": batch, "text": text_options, "steps": text_options is None}).encode() for batch in calls
+    )
     return [
         attrs.asdict(each, recurse=False)
         for body in bodies

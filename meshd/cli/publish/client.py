@@ -125,7 +125,8 @@ class Change:
     def read(cls, control: str, *, dry_run: bool, force: bool) -> Change:
         """Fetch the resources."""
         responses = [
-            send_request(control, ObjectsResponse, "objects", ObjectsRequest(each, texts=True)) for each in KINDS
+            send_request(control, ObjectsResponse, "objects?for=sites", ObjectsRequest(each, texts=True))
+            for each in KINDS
         ]
         rows = [row for response in responses for row in response.objects]
         listen_ports = listen_ports_of(send_request(control, NodesResponse, "nodes"))

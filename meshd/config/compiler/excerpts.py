@@ -10,13 +10,14 @@ the caller compiles the whole mesh.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
 import attrs
 
-from meshd.config.compiler.dataflow import MeshDataflow
+from meshd.config.compiler.dataflow import MeshDataflow, backends_of
+from meshd.config.compiler.routes.hosts import LEGACY_PORT
 from meshd.config.model.discovery.endpoints import index_by_host
 from meshd.config.model.discovery.services import Service
 from meshd.config.model.hosts import DOMAIN, MESH, covers, is_wildcard, overlaps, resolve
@@ -155,6 +156,52 @@ def depend_on_members(mesh: Mesh, flow: MeshDataflow) -> None:
 def excerpt_of(mesh: Mesh, hosts: Collection[str], flow: MeshDataflow) -> Mesh:
     """The mesh with the services and DestinationRules of some hosts."""
     return MeshChange({name: getattr(mesh, name) for name in (*MEMBERS, "backends")}, mesh, flow).excerpts(hosts)[1]
+
+
+def separate_excerpt(mesh: Mesh, host: str, visible: Mapping[str, Service], flow: MeshDataflow) -> Mesh | None:
+    """An excerpt in which a sidecar has the same virtual hosts for a host, and the same clusters behind them.
+
+    Returns None if other hosts may influence them. ``visible``: the services that the sidecar sees.
+    """
+    change = MeshChange({name: getattr(mesh, name) for name in (*MEMBERS, "backends")}, mesh, flow)
+    routed = change.routed_hosts({host})
+    if routed is None:
+        return None
+    hosts = routed | (destinations := change.destinations(routed))
+    if not destinations <= visible.keys():
+        return None
+    # All hosts of VirtualServices are on port 80 as soon as one service has this port. So the excerpt needs one.
+    at_legacy_port = [each for each in change.links.get("port", LEGACY_PORT) if visible.get(each.host) is each]
+    examples = (each for each in at_legacy_port if _is_plain_http(each, LEGACY_PORT))
+    if at_legacy_port:
+        if (example := next(examples, None)) is None:
+            return None
+        hosts.add(example.host)
+    excerpt = change.excerpts(hosts, routed)[1]
+    return excerpt if is_complete(excerpt) else None
+
+
+def _is_plain_http(service: Service, number: int) -> bool:
+    port = service.port(number)
+    return port is not None and port.protocol.http and not (service.alias or service.is_called_by_workload_address)
+
+
+def is_complete(excerpt: Mesh) -> bool:
+    """An alias needs its target, and rules of equal age need their order in the whole mesh.
+
+    So do services that may share the address of a workload in a route table.
+    """
+    rules = excerpt.virtual_services
+    if any(_has_addresses_in_table(excerpt, each) for each in excerpt.services):
+        return False
+    return not any(each.alias for each in excerpt.services) and len({each.age_key for each in rules}) == len(rules)
+
+
+def _has_addresses_in_table(mesh: Mesh, service: Service) -> bool:
+    has_http = any(each.protocol.http for each in service.ports)
+    return (
+        service.is_called_by_workload_address and has_http and any(listed for _, listed in backends_of(mesh, service))
+    )
 
 
 class MeshChange:

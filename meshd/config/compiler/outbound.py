@@ -21,8 +21,8 @@ from typing import Final, NamedTuple
 
 import attrs
 
-from meshd.config.compiler.dataflow import MeshDataflow, backends_of
-from meshd.config.compiler.excerpts import FOLLOWED, ROUTES, RULES, SERVICES, MeshChange, depend_on_members
+from meshd.config.compiler.dataflow import MeshDataflow
+from meshd.config.compiler.excerpts import FOLLOWED, ROUTES, RULES, SERVICES, MeshChange, depend_on_members, is_complete
 from meshd.config.compiler.http import TlsDefaults, with_grpc_web
 from meshd.config.compiler.inbound import PLAIN, TLS
 from meshd.config.compiler.ports import bindable_listeners
@@ -566,7 +566,7 @@ def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> 
     if not example and change.links.get("port", LEGACY_PORT):
         return None
     excerpts = change.excerpts({*routed, *change.destinations(routed), *example}, routed)
-    if not all(map(_is_complete, excerpts)):
+    if not all(map(is_complete, excerpts)):
         return None
     (old_listeners, old_tables), (new_listeners, new_tables) = (_capture_of(view.with_mesh(each)) for each in excerpts)
     if any(old is not None and not old.service for _, old, _ in changed_items(old_listeners, new_listeners, _NAME)):
@@ -579,24 +579,6 @@ def _splice_capture(captured: _Capture, change: MeshChange, view: ProxyView) -> 
     all_listeners = splice(listeners, old_listeners, new_listeners, _NAME)
     all_tables = _splice_tables(tables, old_tables, new_tables)
     return None if all_listeners is None or all_tables is None else _Capture(all_listeners, all_tables)
-
-
-def _is_complete(excerpt: Mesh) -> bool:
-    """An alias needs its target, and rules of equal age need their order in the whole mesh.
-
-    So do services that may share the address of a workload in a route table.
-    """
-    rules = excerpt.virtual_services
-    if any(_has_addresses_in_table(excerpt, each) for each in excerpt.services):
-        return False
-    return not any(each.alias for each in excerpt.services) and len({each.age_key for each in rules}) == len(rules)
-
-
-def _has_addresses_in_table(mesh: Mesh, service: Service) -> bool:
-    has_http = any(each.protocol.http for each in service.ports)
-    return (
-        service.is_called_by_workload_address and has_http and any(listed for _, listed in backends_of(mesh, service))
-    )
 
 
 def _splice_tables(

@@ -21,6 +21,7 @@ from meshd.config.compiler.ambient import (
 )
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.endpoint_updates import StaticOutbound, complete_outbound
+from meshd.config.compiler.excerpts import separate_excerpt
 from meshd.config.compiler.gateway_updates import compiled_gateway
 from meshd.config.compiler.inbound import InboundPolicies, SnapshotPart, compile_inbound, compile_served_ports
 from meshd.config.compiler.localhost import with_local_sites
@@ -127,6 +128,27 @@ def compile_snapshot(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow | No
     proxy_half, shared = compile_halves(mesh, scope, flow)
     snapshot = proxy_half.snapshot if shared is None else merge_halves(proxy_half.snapshot, shared.snapshot)
     return attrs.evolve(snapshot, version=join(proxy_half, shared, flow.encoded, FORMAT).version)
+
+
+def compile_for_host(mesh: Mesh, scope: ProxyAttributes, host: str, flow: MeshDataflow) -> Snapshot | None:
+    """The snapshot of a sidecar with only the services that its routes for one host need, and without a version.
+
+    Returns None if the virtual hosts or the clusters for this host may differ from those of ``compile_snapshot``.
+    """
+    flow.advance_to(mesh)
+    try:
+        own = flow.call(_compile_own_part, flow.mesh, scope, flow)
+        if own.shared_view is None or own.mesh.waypoints is not None or any(own.changes):
+            return None
+        view = ProxyView(own.mesh, own.shared_view.scope, flow, own.shared_view)
+        excerpt = separate_excerpt(own.mesh, host, view.services, flow) if view.sees_all_hosts else None
+        if excerpt is None:
+            return None
+        shared = _compile_shared(excerpt, own.shared_view, own.sending, own.changes, flow)
+    finally:
+        flow.usage = Usage()
+    is_separate = own.half.bound_ports.isdisjoint(shared.bound_ports)
+    return merge_halves(own.half.snapshot, shared.snapshot) if is_separate else None
 
 
 def compile_halves(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tuple[SnapshotHalf, SnapshotHalf | None]:

@@ -6,6 +6,7 @@ their order and position: the mesh does not contain files, lines or the order of
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
@@ -293,6 +294,24 @@ class Mesh:
         by_port = self.backends.get((service.host, service.namespace), ())
         return [each for number, backends in by_port if port in (None, number) for each in backends]
 
+    def sharing_services(self, other: Mesh) -> Mesh:
+        """An equal mesh that has the objects of another one wherever their services and endpoints are equal."""
+        if self.services is other.services and self.backends is other.backends:
+            return self
+        known = {(each.host, each.namespace): each for each in other.services}
+        pairs = ((each, known.get((each.host, each.namespace))) for each in self.services)
+        services = tuple(theirs if theirs is not None and theirs == own else own for own, theirs in pairs)
+        own_backends, their_backends = dict(self.backends.items()), dict(other.backends.items())
+        keys = (key for key in own_backends | their_backends if own_backends.get(key) != their_backends.get(key))
+        changed = {key: own_backends.get(key) for key in keys}
+        backends = SortedMap.of(other.backends).updated(changed)
+        if services == other.services:
+            serving = self.serving if changed else other.serving
+            return attrs.evolve(
+                self, services=other.services, by_host=other.by_host, backends=backends, serving=serving
+            )
+        return attrs.evolve(self, services=services, by_host=index_by_host(services), backends=backends)
+
     def visible_services(self, viewer: str) -> tuple[Service, ...]:
         """The services that a namespace sees, by host, with one service for each host."""
         services = (self.service(host, viewer) for host in sorted(self.by_host))
@@ -320,6 +339,7 @@ class MeshBuilder:
 
     def __init__(self, lists: ListMapper | None = None) -> None:
         self._lists = lists or ListMapper()
+        self._lock = threading.Lock()
         self._reset()
 
     def _reset(self) -> None:
@@ -337,20 +357,23 @@ class MeshBuilder:
 
     def copy(self) -> MeshBuilder:
         """A builder for another thread. It continues with the last mesh, and shares its unchanged parts."""
-        other = copy(self)
-        other._lists, other._discovery, other._nginx = self._lists.copy(), self._discovery.copy(), None
-        other._definitions, other._in_force = self._definitions.copy(), self._in_force.copy()
-        other._tables, other._clusters = self._tables.copy(), self._clusters.copy()
+        with self._lock:
+            other = copy(self)
+            other._lists, other._discovery = self._lists.copy(), self._discovery.copy()
+            other._definitions, other._in_force = self._definitions.copy(), self._in_force.copy()
+            other._tables, other._clusters = self._tables.copy(), self._clusters.copy()
+        other._lock, other._nginx = threading.Lock(), None
         return other
 
     def build(self, documents: Iterable[Document], *, jwks: str = "", home: str = "") -> Mesh:
         """The same as ``Mesh.of``."""
-        try:
-            return self._update(documents, jwks, home)
-        except BaseException:
-            # Only some of the tables contain the change.
-            self._reset()
-            raise
+        with self._lock:
+            try:
+                return self._update(documents, jwks, home)
+            except BaseException:
+                # Only some of the tables contain the change.
+                self._reset()
+                raise
 
     def _update(self, documents: Iterable[Document], jwks: str, home: str) -> Mesh:
         changed = self._changed(documents if isinstance(documents, Chunks) else tuple(documents))

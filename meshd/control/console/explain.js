@@ -31,7 +31,7 @@ export function explain({ query }, { signal: closed }) {
     event?.preventDefault();
     Object.assign(asked, { verbose: null }, Object.fromEntries(new FormData(form)));
     try {
-      const body = { calls: [question()], rows: { verbose: asked.verbose !== null } };
+      const body = { calls: [question()], rows: { verbose: asked.verbose !== null }, steps: false };
       const [answer] = await ask("debug/explain", { body, signal: closed });
       renew(result, explanationView(answer));
     } catch (error) {

@@ -17,7 +17,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document, Key
 from meshd.control.api.operator.credentials import check_role
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role, RoleGuard
-from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Response, Routes
+from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Request, Response, Routes
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
@@ -91,9 +91,13 @@ class ChangeApi:
     def handlers(self, allow: RoleGuard) -> Routes:
 
         def handle(operation: Operation) -> Handler:
-            return allow(
-                Role.VIEWER, "see the configuration", lambda request, by: self.answer(operation, request.body, by)
-            )
+            def respond(request: Request, operator: Operator) -> Awaitable[Response]:
+                # Earlier control planes ignore a query, but refuse an unknown field of the body.
+                if operation == self._objects and request.query == "for=sites":
+                    return self.answer(partial(self._objects, for_sites=True), request.body, operator)
+                return self.answer(operation, request.body, operator)
+
+            return allow(Role.VIEWER, "see the configuration", respond)
 
         handlers = {(b"POST", f"/v1/{name}"): handle(operation) for name, operation in self.by_name.items()}
         return {**handlers, (b"GET", "/v1/history"): handle(self._history)}
@@ -120,10 +124,13 @@ class ChangeApi:
         except NotWritable as error:
             raise Refusal(400, "not_writable", str(error)) from error
 
-    async def _objects(self, body: bytes, operator: Operator) -> ObjectsResponse:
-        return await self.list_objects(read(ObjectsRequest, body), for_editor=operator.role >= Role.EDITOR)
+    async def _objects(self, body: bytes, operator: Operator, *, for_sites: bool = False) -> ObjectsResponse:
+        for_editor = operator.role >= Role.EDITOR
+        return await self.list_objects(read(ObjectsRequest, body), for_editor=for_editor, for_sites=for_sites)
 
-    async def list_objects(self, request: ObjectsRequest, *, for_editor: bool = False) -> ObjectsResponse:
+    async def list_objects(
+        self, request: ObjectsRequest, *, for_editor: bool = False, for_sites: bool = False
+    ) -> ObjectsResponse:
         """Return the applied resources that a request selects. Only editors get their secrets.
 
         Raises:
@@ -136,15 +143,26 @@ class ChangeApi:
         kinds = (
             frozenset((kind.group, kind.name) for kind in kinds_named(request.kind)) if request.kind else frozenset()
         )
+        names = {name for _, name in kinds}
         held = {error.resource for error in deps.errors() if error.code == HELD_BACK}
         documents = tuple(
             each
             for each in _with_held(deps.documents(), held, deps.content())
-            if request.name in ("", each.name) and (not request.namespace or each.namespace in ("", request.namespace))
+            if (not names or each.kind in names)
+            and request.name in ("", each.name)
+            and (not request.namespace or each.namespace in ("", request.namespace))
         )
-        present = StoreView(deps.content(), str, deps.name_of, deps.read_text)
+        present = StoreView(deps.content(), str, deps.name_of, deps.read_text, cache=self.changer.cache)
         rows = await deps.work(
-            partial(resource_rows, documents, kinds, present, texts=request.texts, for_editor=for_editor)
+            partial(
+                resource_rows,
+                documents,
+                kinds,
+                present,
+                texts=request.texts,
+                for_editor=for_editor,
+                for_sites=for_sites,
+            )
         )
         if held:
             rows = [attrs.evolve(row, is_held=f"{row.kind} {row.namespace}/{row.name}" in held) for row in rows]

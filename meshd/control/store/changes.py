@@ -11,8 +11,13 @@ import attrs
 
 from meshd.config.documents.text import STAMP, as_object, without_secrets
 from meshd.config.documents.version import version_of
+from meshd.config.kinds.kubernetes import Service
+from meshd.config.kinds.networking.entries import ServiceEntry
+from meshd.config.kinds.networking.virtual_service import VirtualService
+from meshd.config.model.discovery.kubernetes import GATEWAY_NAMESPACE
 from meshd.config.model.findings import Finding
-from meshd.config.yaml.document import CLUSTER_PREFIX, Document, Key
+from meshd.config.model.hosts import MESH
+from meshd.config.yaml.document import CLUSTER_PREFIX, HOST_LABEL_FILE, PUBLISHED_ANNOTATION, Document, Key
 from meshd.config.yaml.writer import to_yaml
 from meshd.control.store.plan import Action, ChangeNotPossible, Step, StoreView
 from meshd.incremental.persistent import changed_keys
@@ -226,6 +231,7 @@ def resource_rows(
     *,
     texts: bool,
     for_editor: bool = False,
+    for_sites: bool = False,
 ) -> list[ObjectRow]:
     """Return resources for ``meshd get``.
 
@@ -235,6 +241,7 @@ def resource_rows(
         present: The store with their texts.
         texts: Whether to include the texts.
         for_editor: Whether they keep their secrets, so that they can be applied again. Those of a Secret never do.
+        for_sites: Whether only the fields and resources are needed that concern published sites.
 
     Raises:
         ChangeNotPossible: the response would be too large.
@@ -246,7 +253,12 @@ def resource_rows(
         if wanted and (key.group, key.kind) not in wanted:
             continue
         text = value = note = ""
-        if texts:
+        summary = site_summary(document) if for_sites and _is_valid(document, present) else None
+        if summary == "":
+            continue
+        if summary is not None:
+            value = summary
+        elif texts:
             text, value, note = _render_resource(document, present, masks=not for_editor or key.kind == "Secret")
             size += len(text)
             if size > MAX_RESPONSE_LENGTH:
@@ -254,6 +266,26 @@ def resource_rows(
         origin = present.name_of(str(document.origin))
         rows.append(ObjectRow(key.kind, document.api_version, key.namespace, key.name, origin, text, value, note))
     return rows
+
+
+def _is_valid(document: Document, present: StoreView) -> bool:
+    """Whether its latest version has no error."""
+    return all(entry.document is not None for entry in present.content.places(document.key))
+
+
+def site_summary(document: Document) -> str | None:
+    """Return the JSON that ``meshd publish`` needs of a resource: "" if it needs nothing, and None if it needs all."""
+    resource = document.resource
+    if isinstance(resource, Service):
+        return json.dumps({"spec": {"ports": [{"port": each.port} for each in resource.ports]}})
+    if isinstance(resource, ServiceEntry):
+        ports = [{"number": each.number} for each in resource.ports]
+        return json.dumps({"spec": {"hosts": resource.hosts, "ports": ports}})
+    if not isinstance(resource, VirtualService) or set(resource.gateways) - {MESH}:
+        return None
+    # In the namespace of the generated resources, a user's own may have one of their names.
+    is_generated = PUBLISHED_ANNOTATION in document.annotations or document.origin.file.startswith(HOST_LABEL_FILE)
+    return None if is_generated or document.namespace == GATEWAY_NAMESPACE else ""
 
 
 def _render_resource(document: Document, present: StoreView, *, masks: bool) -> tuple[str, str, str]:

@@ -55,7 +55,7 @@ def test_no_analyzer_reads_the_address_of_an_endpoint() -> None:
             new = changed(old, address="127.0.0.9")
             assert only_new_addresses([old], [new], Mesh.of(before))
             after = tuple(new if each is old else each for each in before)
-            found = findings_of_change(IncrementalAnalysis(), before, after)
+            found = findings_of_change(IncrementalAnalysis().plan(before, after), before, after)
             assert not [each for each in found if each.resource != str(new.key)]
             checked += 1
     assert checked
@@ -133,7 +133,9 @@ def test_a_plan_is_checked_without_an_analysis_of_the_whole_mesh():
         assert len(analysis.check_plan(before, first)) == 1
         # The first plan was not applied.
         work = calls(partial(analysis.check_plan, before, second), builtin=False)
-        assert analysis.check_plan(before, second) == findings_of_change(IncrementalAnalysis(), before, second)
+        assert analysis.check_plan(before, second) == findings_of_change(
+            IncrementalAnalysis().plan(before, second), before, second
+        )
         return work
 
     assert counts(50) < 1.5 * counts(5)
