@@ -167,6 +167,40 @@ async def test_a_control_plane_that_does_not_respond_is_named(autojump_clock, pa
 
 
 @pytest.mark.slow
+async def test_the_proxies_of_a_silent_control_plane_are_unknown_until_it_is_lost(autojump_clock, pair):
+    async def lines():
+        return (await one.ask("GET", "/v1/verdict")).json["lines"]
+
+    def errors(lines):
+        return [line["text"] for line in lines if line["state"] == "error" and "right" in str(line.get("details"))]
+
+    async def healthy(_identity, *, cached=False):
+        return HealthResponse(0.0)
+
+    one, other = pair
+    one.control.api.context.health.answer = healthy
+    await other.control.stop()
+    found = await lines()
+    assert not errors(found)
+    assert [line["text"] for line in found if line.get("unknown")] == [
+        "the proxies of another control plane cannot be checked"
+    ]
+    other.scope.cancel()
+    await trio.sleep(LOSS_TIMEOUT + 2 * RENEW_INTERVAL + GRACE_PERIOD)
+    assert "silent" in errors(await lines())[0]
+
+
+@pytest.mark.slow
+async def test_an_application_has_time_to_start_at_both(autojump_clock, pair):
+    one, other = pair
+    starting = REGISTRATION | {"address": "10.0.0.6", "healthy": False}
+    assert (await other.proxy.ask("PUT", "/v1/registration", starting, meshd_node="new")).status == 200
+    await trio.sleep(1)
+    (node,) = (each for each in one.control.nodes.remote.values() if each.key.name == "new")
+    assert node.start_deadline > trio.current_time()
+
+
+@pytest.mark.slow
 async def test_one_of_them_counts_a_limit_and_the_other_continues(autojump_clock, pair):
     one, other = pair
     granted = [
