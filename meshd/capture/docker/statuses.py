@@ -144,7 +144,8 @@ class _Dependencies:
 
     def find_failure(self, labels: Mapping[str, str]) -> str:
         """Why Compose does not start a container with these labels; "" if it may still do so."""
-        waiting, seen = [labels], set()
+        waiting = [labels]
+        seen: set[tuple[str, str]] = set()
         while waiting:
             for dependency in containers.dependencies_of(waiting.pop()).items() - seen:
                 seen.add(dependency)
