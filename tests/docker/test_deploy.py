@@ -150,6 +150,8 @@ def test_a_quiet_project_with_replicas_volumes_and_a_migration(engine):
 
     run_in(engine, "blog", f"{DEPLOY_BLOG} >log 2>&1 & until grep -q '2 gets' log; do sleep 1; done; kill -9 $!")
     engine.control("reboot")
+    # A request that fails at the new version would hold the release, because probes do not outweigh it.
+    engine.until("docker exec meshd-mesh-1 meshd check", "all run their configuration")
     engine.until("curl --silent http://blog.localhost/", "^v")
     probing = f"{DEPLOY_BLOG} --probe / --probe :8000/index.html"
     output = run_in(engine, "blog", f"{probing} & {probing}; wait $!")
