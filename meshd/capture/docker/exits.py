@@ -100,12 +100,14 @@ def find_condition(container: Container, history: ExitHistory, now: float) -> Co
 
 def find_crashes(container: Container, history: ExitHistory, now: float) -> tuple[ContainerCrash, ...]:
     """The last crashes of a container. Each has the same time in all reports."""
+    # If Docker restarts a container, its exit counts also with the code 0.
+    is_restarted = bool(container.restarts and (container.pid or container.is_restarting))
     if history.exits:
-        return tuple(
-            ContainerCrash(each.at, each.code, each.is_out_of_memory) for each in history.exits if each.is_failure
-        )
+        restarted = history.exits[-container.restarts :] if is_restarted else ()
+        crashes = (each for each in history.exits if not each.is_requested and (each.code or each in restarted))
+        return tuple(ContainerCrash(each.at, each.code, each.is_out_of_memory) for each in crashes)
     is_unseen = now > container.finished + EVENT_TIMEOUT
-    if is_unseen and container.exit_code and (container.is_restarting or container.is_out_of_memory):
+    if is_unseen and (is_restarted or (container.exit_code and container.is_out_of_memory)):
         return (ContainerCrash(container.finished, container.exit_code, container.is_out_of_memory),)
     return ()
 

@@ -105,6 +105,8 @@ class CapturedContainer:
     _replacement_deadline: float = attrs.field(default=-math.inf, init=False)
     _stop_deadline: float = attrs.field(default=-math.inf, init=False)
     _is_new: bool = attrs.field(default=True, init=False)
+    _is_overdue: bool = attrs.field(default=False, init=False)
+    """Whether it has had no working sidecar for ``SIDECAR_TIMEOUT``."""
     _has_listened: bool = attrs.field(default=False, init=False)
     _ended: trio.Event = attrs.field(factory=trio.Event, init=False)
 
@@ -159,6 +161,8 @@ class CapturedContainer:
         container, workload = self.container, self.workload
         if self.problem:
             yield problems.fatal(self.problem)
+        elif self._is_overdue and not self._link.is_serving:
+            yield problems.fatal(self._overdue_problem)
         is_starting = self._is_new or container.health == "starting" or now < container.started + PORT_TIMEOUT
         is_excused = is_starting or self.is_stopping or self._is_unreachable
         if not is_excused and (wrong := problems.find_wrong_port(workload, self._known_ports, self._listening)):
@@ -171,6 +175,10 @@ class CapturedContainer:
             yield ContainerProblem(
                 f"UDP packets were dropped, because a sidecar handles only TCP: {self._udp_log.hint}"
             )
+
+    @property
+    def _overdue_problem(self) -> str:
+        return f"its sidecar is not ready: see `docker logs {self.container.sidecar_name}`"
 
     @property
     def _owner(self) -> str:
@@ -283,16 +291,16 @@ class CapturedContainer:
         while True:
             await trio.sleep_until(next_tick(SIDECAR_CHECK_INTERVAL))
             if self._link.is_serving:
-                last_served, has_notice = trio.current_time(), False
+                last_served, has_notice, self._is_overdue = trio.current_time(), False, False
                 continue
-            is_overdue = trio.current_time() >= last_served + SIDECAR_TIMEOUT
-            problem = self.problem or f"its sidecar is not ready: see `docker logs {self.container.sidecar_name}`"
-            if (self.problem or is_overdue) and not has_notice:
+            self._is_overdue = trio.current_time() >= last_served + SIDECAR_TIMEOUT
+            problem = self.problem or self._overdue_problem
+            if (self.problem or self._is_overdue) and not has_notice:
                 await trio.to_thread.run_sync(
                     self.context.kernel.write_stderr, self.container, f"{self.container.name}: {problem}"
                 )
                 has_notice = True
-            if is_overdue:
+            if self._is_overdue:
                 self._link.close_waiting()
 
     async def _start_link(self, nursery: trio.Nursery) -> bool:

@@ -25,8 +25,8 @@ from meshd.protocol.messages.docker import (
 )
 from meshd.units import MINUTES
 
-HEALTH_TIMEOUT: Final = 10 * MINUTES
-"""For the first success of a health check, however long its ``start_period`` is. A pod has the same time."""
+START_TIMEOUT: Final = 10 * MINUTES
+"""For the start of a new container, and then for its health check, whatever its ``start_period``. As for a pod."""
 STOP_CODES: Final = frozenset({"0", "137", "143"})
 """A dependency with such an exit code may only have been stopped, and Compose then starts it first."""
 
@@ -50,12 +50,8 @@ def find_statuses(
         for container in _without_replaced(members):
             observation = observations.get(container.id, Observation())
             status = _with_condition(_describe(host, container, observation, machine), container, observation, now)
-            if status.condition == ContainerCondition.CREATED and (
-                reason := dependencies.find_failure(container.labels)
-            ):
-                status = attrs.evolve(
-                    status, condition=ContainerCondition.NOT_STARTED, reason=reason[:MAX_PROBLEM_LENGTH]
-                )
+            if status.condition == ContainerCondition.CREATED:
+                status = _without_start(status, dependencies.find_failure(container.labels), now)
             if container.pid:
                 is_shared = shares_sidecar(container, plan)
                 problems = (*observation.problems, *find_label_problems(container.labels, is_shared=is_shared))
@@ -120,13 +116,22 @@ def _with_condition(
     return _with_health(status, container, now)
 
 
+def _without_start(status: ContainerStatus, dependency_failure: str, now: float) -> ContainerStatus:
+    if dependency_failure:
+        reason = dependency_failure[:MAX_PROBLEM_LENGTH]
+        return attrs.evolve(status, condition=ContainerCondition.NOT_STARTED, reason=reason)
+    if now < status.created + START_TIMEOUT:
+        return status
+    return attrs.evolve(status, condition=ContainerCondition.STOPPED, reason="it was created, but never started")
+
+
 def _with_health(status: ContainerStatus, container: Container, now: float) -> ContainerStatus:
     if container.health == "unhealthy":
         reason = ": ".join(filter(None, ("its health check fails", container.health_failure)))
         return attrs.evolve(status, condition=ContainerCondition.UNHEALTHY, reason=reason)
     if container.health != "starting" or not container.health_failure:
         return status
-    if now < container.started + HEALTH_TIMEOUT:
+    if now < container.started + START_TIMEOUT:
         return attrs.evolve(status, reason=f"its health check has not succeeded yet: {container.health_failure}")
     reason = f"its health check has never succeeded: {container.health_failure}"
     return attrs.evolve(status, condition=ContainerCondition.UNHEALTHY, reason=reason)

@@ -8,19 +8,25 @@ import attrs
 
 from meshd.config.model.hosts import namespace_of
 from meshd.config.model.mesh import Mesh
-from meshd.control.instances.builds import Build
+from meshd.control.instances.builds import build_of_labels
 from meshd.control.instances.instance import Crash, Instance, InstanceId, Platform, State
 from meshd.control.instances.sidecars import Proxy, read_sidecar
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.builds import BUILD_CREATED
-from meshd.protocol.messages.docker import ContainerCondition, ContainerStatus
+from meshd.protocol.messages.docker import ContainerCondition, ContainerCrash, ContainerStatus
+from meshd.protocol.messages.problems import PAUSED
 from meshd.text import format_count, mask_unprintable
 
 LOG_HINT: Final = "`docker logs NAME` on that machine shows a container's output"
+HEALTH_HINT: Final = (
+    "correct the health check or the application; "
+    "`docker inspect --format '{{json .State.Health}}' NAME` on that machine shows the last results"
+)
+START_HINT: Final = "correct the cause, and start it, as with `docker compose up --detach`"
 
 
 class Container(NamedTuple):
-    """A container that does not serve, or that Docker has restarted. Its agent reports no others."""
+    """A container of a service, as its agent reports it."""
 
     machine: str
     status: ContainerStatus
@@ -50,7 +56,16 @@ def read_container(
     else:
         assert container is not None
         instance = _without_sidecar(container)
-    return instance if container is None else _with_status(instance, container)
+    if container is None:
+        return instance
+    is_starting = proxy is not None and proxy.is_starting
+    instance = _with_condition(_with_facts(instance, container), container.status, is_starting=is_starting)
+    return _with_problems(instance, container.status)
+
+
+def loopback_reason(status: ContainerStatus) -> str:
+    """Return why no other container can reach this one."""
+    return f"it listens only on loopback (127.0.0.1 or ::1), at port {', '.join(map(str, status.ports))}"
 
 
 def _without_sidecar(container: Container) -> Instance:
@@ -62,59 +77,95 @@ def _without_sidecar(container: Container) -> Instance:
         namespace=namespace,
         services=(host,),
         workload=f"{namespace}/{host.partition('.')[0]}",
-        build=Build("", ""),
+        build=build_of_labels({}),
         state=State.STARTING,
         machine=container.id.name,
     )
 
 
-def _with_status(instance: Instance, container: Container) -> Instance:
-    """The agent knows better than a sidecar why a container does not serve."""
+def _with_facts(instance: Instance, container: Container) -> Instance:
     status = container.status
+    crashes = tuple(Crash(each.at, _crash_text(each)) for each in _crashes_of(status))
     instance = attrs.evolve(
         instance,
         title=f"the container {mask_unprintable(status.name)} on {container.machine}",
+        created=status.created or instance.created,
+        started=max(instance.started, status.started, status.finished if status.restarts else 0),
         restarts=status.restarts,
-        crashes=_last_crash(status),
-        started=max(instance.started, status.finished if status.restarts else 0),
+        crashes=crashes,
         is_present=True,
     )
-    if not instance.is_registered:
-        instance = attrs.evolve(instance, state=State.STARTING, reason="")
-    exited = f"it has exited with {_exit_text(status)}"
-    if status.restarts:
-        exited += f", after {format_count(status.restarts, 'restart')}"
-    match status.condition:
-        case ContainerCondition.RESTARTING:
-            reason = f"it has had {format_count(status.restarts, 'restart')}, and last exited with {_exit_text(status)}"
-            state = instance.state if status.is_running else State.FAILED
-            if state is State.RUNNING:
-                # A worker does not fail again and again.
-                state = State.STARTING
-            return attrs.evolve(instance, state=state, reason=reason, hint=LOG_HINT, is_in_crash_loop=True)
-        case ContainerCondition.FAILED:
-            return attrs.evolve(
-                instance, state=State.FAILED, reason=exited, hint=f"{LOG_HINT}; then start or remove it"
-            )
-        case ContainerCondition.UNREACHABLE:
-            reason = f"it listens only on loopback (127.0.0.1 or ::1), at port {', '.join(map(str, status.ports))}"
-            hint = "let the application listen on 0.0.0.0 or ::"
-            return attrs.evolve(instance, state=State.FAILED, reason=reason, hint=hint)
-        case ContainerCondition.STOPPED:
-            return attrs.evolve(instance, state=State.STOPPED, reason="it was stopped", hint=LOG_HINT)
-        case ContainerCondition.EXITED:
-            return attrs.evolve(instance, state=State.STOPPED, reason=exited, hint=LOG_HINT)
+    if labels := dict(status.build_labels):
+        instance = attrs.evolve(instance, build=build_of_labels(labels))
+    # The agent sends these labels while there is no ready sidecar, so a proxy is then that of an earlier start.
+    if not instance.is_registered or (labels and instance.state is State.SILENT):
+        return attrs.evolve(instance, state=State.STARTING, reason="", hint=LOG_HINT, since=0.0, is_unhealthy=False)
     return instance
 
 
-def _last_crash(status: ContainerStatus) -> tuple[Crash, ...]:
-    is_restarted = status.restarts and status.condition not in (ContainerCondition.STOPPED, ContainerCondition.EXITED)
-    if not status.finished or not (is_restarted or status.condition == ContainerCondition.FAILED):
-        return ()
-    # A new start clears the exit code.
-    return (Crash(status.finished, f"exit {_exit_text(status)}" if status.exit_code else ""),)
+def _with_condition(instance: Instance, status: ContainerStatus, *, is_starting: bool) -> Instance:
+    """The agent knows better than a sidecar why a container does not serve."""
+    reason = mask_unprintable(status.reason)
+    exit_text = _exit_text(status.exit_code, is_out_of_memory=status.is_out_of_memory)
+    restarts = format_count(status.restarts, "restart")
+    exited = f"it has exited with {exit_text}, after {restarts}" if status.restarts else f"it has exited with {exit_text}"
+    match status.condition:
+        case ContainerCondition.RESTARTING:
+            # A worker does not fail again and again.
+            state = State.STARTING if instance.state is State.RUNNING else instance.state
+            reason = f"it has had {restarts}, and last exited with {exit_text}"
+            instance = attrs.evolve(instance, is_in_crash_loop=True)
+            outcome = state if status.is_running else State.FAILED, reason, LOG_HINT
+        case ContainerCondition.CREATED:
+            outcome = State.STARTING, "it has not been started yet", ""
+        case ContainerCondition.NOT_STARTED:
+            outcome = State.FAILED, reason, START_HINT
+        case ContainerCondition.UNHEALTHY:
+            # Without a ``start_period``, the first checks of a normal start can fail.
+            is_early = is_starting or not instance.is_registered
+            outcome = State.STARTING if is_early else State.FAILED, reason, HEALTH_HINT
+        case ContainerCondition.FAILED:
+            outcome = State.FAILED, exited, f"{LOG_HINT}; then start or remove it"
+        case ContainerCondition.UNREACHABLE:
+            outcome = State.FAILED, loopback_reason(status), "let the application listen on 0.0.0.0 or ::"
+        case ContainerCondition.PAUSED:
+            outcome = State.STOPPED, PAUSED, "`docker unpause NAME` on that machine continues it"
+        case ContainerCondition.STOPPED:
+            outcome = State.STOPPED, reason or "it was stopped", LOG_HINT
+        case ContainerCondition.EXITED:
+            outcome = State.STOPPED, exited, LOG_HINT
+        case ContainerCondition.OUTSIDE:
+            instance = attrs.evolve(instance, is_in_mesh=False)
+            outcome = State.STOPPED, "it has no sidecar of its own", ""
+        case _ if reason and instance.state in (State.STARTING, State.RUNNING):
+            outcome = instance.state, reason, HEALTH_HINT
+        case _:
+            return instance
+    return attrs.evolve(instance, state=outcome[0], reason=outcome[1], hint=outcome[2])
 
 
-def _exit_text(status: ContainerStatus) -> str:
-    text = f"code {status.exit_code}"
-    return f"{text} (out of memory)" if status.is_out_of_memory else text
+def _with_problems(instance: Instance, status: ContainerStatus) -> Instance:
+    problems = list(status.problems)
+    # The reason for a crash loop stays the same between two crashes.
+    if problems and problems[0].is_fatal and not instance.is_in_crash_loop:
+        reason = mask_unprintable(problems.pop(0).text)
+        instance = attrs.evolve(instance, state=State.FAILED, reason=reason, hint="", is_in_mesh=True, is_unhealthy=True)
+    errors = tuple(mask_unprintable(each.text) for each in problems if each.is_error)
+    warnings = tuple(mask_unprintable(each.text) for each in problems if not each.is_error)
+    return attrs.evolve(instance, errors=errors, warnings=warnings)
+
+
+def _crashes_of(status: ContainerStatus) -> tuple[ContainerCrash, ...]:
+    # Gate for format 13: an agent of 0.8.0 sends no time of creation, and only the last exit.
+    is_restarted = status.condition in (ContainerCondition.RESTARTING, ContainerCondition.RESTARTED)
+    if not status.created and status.finished and (is_restarted or status.condition == ContainerCondition.FAILED):
+        return (ContainerCrash(status.finished, status.exit_code, status.is_out_of_memory),)
+    return status.crashes
+
+
+def _crash_text(crash: ContainerCrash) -> str:
+    return f"exit {_exit_text(crash.exit_code, is_out_of_memory=crash.is_out_of_memory)}" if crash.exit_code else ""
+
+
+def _exit_text(code: int, *, is_out_of_memory: bool) -> str:
+    return f"code {code} (out of memory)" if is_out_of_memory else f"code {code}"

@@ -120,10 +120,11 @@ class ContainerProblem:
 
 @attrs.frozen
 class ContainerCrash:
-    """An exit with an error that nobody has asked for."""
+    """An exit that nobody has asked for, with an error or with a restart by Docker."""
 
     at: float
     exit_code: int
+    """Also 0 if the agent has not seen the exit, because a new start clears the code."""
     is_out_of_memory: bool = False
 
 

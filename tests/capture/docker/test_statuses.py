@@ -14,7 +14,7 @@ from meshd.capture.docker.containers import (
     Container,
 )
 from meshd.capture.docker.plan import make_plan
-from meshd.capture.docker.statuses import HEALTH_TIMEOUT, find_statuses
+from meshd.capture.docker.statuses import START_TIMEOUT, find_statuses
 from meshd.protocol.messages.builds import BUILD_TAG
 from meshd.protocol.messages.docker import (
     MAX_PROBLEM_LENGTH,
@@ -52,11 +52,11 @@ def health(status, code, output):
     [
         ({}, 0, "running", ""),
         (health("healthy", 1, "once"), 0, "running", ""),
-        ({"Health": {"Status": "starting", "Log": []}}, HEALTH_TIMEOUT, "running", ""),
+        ({"Health": {"Status": "starting", "Log": []}}, START_TIMEOUT, "running", ""),
         (health("starting", 7, ""), 0, "running", "its health check has not succeeded yet: exit code 7: no output"),
         (
             health("starting", -1, "Health check exceeded timeout (1s)"),
-            HEALTH_TIMEOUT,
+            START_TIMEOUT,
             "unhealthy",
             "its health check has never succeeded: Health check exceeded timeout (1s)",
         ),
@@ -75,7 +75,8 @@ def health(status, code, output):
             f"its health check fails: {NOT_FOUND}",
         ),
         (health("unhealthy", 1, "x") | {"Paused": True}, 0, "paused", ""),
-        ({"Running": False}, HEALTH_TIMEOUT, "created", ""),
+        ({"Running": False}, 0, "created", ""),
+        ({"Running": False}, START_TIMEOUT, "stopped", "it was created, but never started"),
         ({"Running": False, "Error": NOT_FOUND}, 0, "not_started", f"Docker cannot start it: {NOT_FOUND}"),
     ],
 )

@@ -22,22 +22,27 @@ from meshd.control.ca.authority import BANS_DIRECTORY, Authority
 from meshd.control.ca.bans import Bans
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.ca.tokens import TokenStore
-from meshd.control.health.containers import check_containers, find_gone_containers
-from meshd.control.health.lines import report
+from meshd.control.health.containers import find_gone_containers
+from meshd.control.health.lines import as_unknown, report
+from meshd.control.instances.docker import loopback_reason
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.errors import IdentityError, MeshdError
 from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.docker import (
+    MAX_REPORT_SIZE,
     REPORT_INTERVAL,
+    REPORT_PATH,
+    ContainerCondition,
     ContainerService,
     ContainerStatus,
     EngineReport,
     ProxyTokenRequest,
+    problem_lines,
 )
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Line
 from meshd.protocol.messages.node import JoinToken
 from meshd.protocol.messages.proxy import CONTROL_PATH, GoneContainer, read, write
-from meshd.text import format_count
+from meshd.text import format_count, mask_unprintable
 from meshd.units import MINUTES
 
 log = logging.getLogger(__name__)
@@ -69,7 +74,7 @@ class DockerApi:
 
     @property
     def routes(self) -> Routes:
-        return {(b"POST", "/v1/node/proxy-tokens"): self.create_token, (b"PUT", "/v1/node/containers"): self.put_report}
+        return {(b"POST", "/v1/node/proxy-tokens"): self.create_token, (b"PUT", REPORT_PATH): self.put_report}
 
     def _is_allowed(self, node: str) -> bool:
         return any(matches_node(pattern, node) for pattern in self.allowed)
@@ -114,7 +119,7 @@ class DockerApi:
     async def put_report(self, request: Request) -> Response:
         """``PUT /v1/node/containers``."""
         node = self.machine_of(request)
-        message = read(EngineReport, request.body, lenient=True)
+        message = read(EngineReport, request.body, limit=MAX_REPORT_SIZE, lenient=True)
         self._reports[node] = trio.current_time(), message
         if message.is_complete and self._is_allowed(node):
             self.on_containers(node, message.containers)
@@ -144,9 +149,9 @@ class DockerApi:
         return find_gone_containers(self.statuses(), frozenset(hosts))
 
     def statuses(self) -> dict[str, tuple[ContainerStatus, ...]]:
-        """The containers that do not serve or have restarted, by machine."""
+        """The containers of all services, by machine."""
         self._drop_old_reports()
-        return {node: each.statuses for node, (_, each) in self._reports.items() if self._is_allowed(node)}
+        return {node: each.all_statuses for node, (_, each) in self._reports.items() if self._is_allowed(node)}
 
     def _drop_old_reports(self) -> None:
         now = trio.current_time()
@@ -156,18 +161,24 @@ class DockerApi:
         """The lines of ``meshd check``. Another check reports the agents that are not connected."""
         self._drop_old_reports()
         for node, (_, each) in sorted(self._reports.items()):
-            text = f"Docker on {node}: {format_count(each.captured, 'container')} captured"
-            if not each.errors:
-                yield Line(PROXIES, OK, text, each.notes)
-            hint = "correct the cause; the agent retries automatically"
-            yield from report(
-                PROXIES,
-                ERROR,
-                f"Docker on {node}: some containers are not in the mesh, or refuse their clients",
-                each.errors,
-                hint,
-            )
-            yield from check_containers(node, each.statuses)
-            # Each warning has its own solution, so none is left out. The size of a report is limited.
-            if each.warnings:
-                yield Line(PROXIES, WARNING, f"Docker on {node}: the capture has limits", each.warnings)
+            yield from _check_engine(f"Docker on {node}", each, has_instances=self._is_allowed(node))
+
+
+def _check_engine(subject: str, message: EngineReport, *, has_instances: bool) -> Iterator[Line]:
+    """``has_instances``: whether the inventory has its containers, whose problems are then reported by service."""
+    statuses = message.all_statuses if has_instances else ()
+    repeated = {*problem_lines(statuses, are_errors=True), *problem_lines(statuses, are_errors=False)}
+    errors = [each for each in message.errors if each not in repeated]
+    if not errors:
+        yield Line(PROXIES, OK, f"{subject}: {format_count(message.captured, 'container')} captured", message.notes)
+    text = f"{subject}: some containers are not in the mesh, or refuse their clients"
+    yield from report(PROXIES, ERROR, text, errors, "correct the cause; the agent retries automatically")
+    if message.omitted:
+        text = f"{subject}: the report has no room for {format_count(message.omitted, 'container')}"
+        yield as_unknown(Line(PROXIES, WARNING, text, hint="remove unused containers"))
+    local = (each for each in statuses if each.condition == ContainerCondition.LOOPBACK)
+    details = [f"{mask_unprintable(each.name)}: {loopback_reason(each)}" for each in local]
+    yield from report(PROXIES, OK, f"{subject}: some containers accept no calls of others", details, "")
+    # Each warning has its own solution, so none is left out. The size of a report is limited.
+    if warnings := tuple(each for each in message.warnings if each not in repeated):
+        yield Line(PROXIES, WARNING, f"{subject}: the capture has limits", warnings)
