@@ -63,6 +63,7 @@ from meshd.net.http.headers import Headers, ResponseHead
 from meshd.net.timers import next_tick
 from meshd.net.token_bucket import Buckets
 from meshd.protocol.messages.admin import MAX_SCRAPE_MESSAGE_SIZE
+from meshd.protocol.messages.docker import MAX_REPORT_SIZE, REPORT_PATH
 from meshd.protocol.messages.heartbeat import HEARTBEAT_HEADER, HEARTBEAT_INTERVAL, HEARTBEAT_STATUS
 from meshd.protocol.messages.operator import MAX_UPLOAD_SIZE, SEND_TIMEOUT
 from meshd.protocol.messages.proxy import (
@@ -247,6 +248,8 @@ class ControlApi:
         limits = self.context.limits
         if path == RESULTS_PATH and self.pages.awaits(caller):
             return attrs.evolve(limits, max_body=MAX_SCRAPE_MESSAGE_SIZE)
+        if path == REPORT_PATH and caller.spiffe is not None and caller.spiffe.node:
+            return attrs.evolve(limits, max_body=MAX_REPORT_SIZE)
         if path not in RESOURCE_PATHS:
             return limits
         self.context.access.require(caller, Role.VIEWER, "see the configuration")
