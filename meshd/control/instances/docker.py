@@ -108,7 +108,9 @@ def _with_condition(instance: Instance, status: ContainerStatus, *, is_starting:
     reason = mask_unprintable(status.reason)
     exit_text = _exit_text(status.exit_code, is_out_of_memory=status.is_out_of_memory)
     restarts = format_count(status.restarts, "restart")
-    exited = f"it has exited with {exit_text}, after {restarts}" if status.restarts else f"it has exited with {exit_text}"
+    exited = (
+        f"it has exited with {exit_text}, after {restarts}" if status.restarts else f"it has exited with {exit_text}"
+    )
     match status.condition:
         case ContainerCondition.RESTARTING:
             # A worker does not fail again and again.
@@ -149,7 +151,9 @@ def _with_problems(instance: Instance, status: ContainerStatus) -> Instance:
     # The reason for a crash loop stays the same between two crashes.
     if problems and problems[0].is_fatal and not instance.is_in_crash_loop:
         reason = mask_unprintable(problems.pop(0).text)
-        instance = attrs.evolve(instance, state=State.FAILED, reason=reason, hint="", is_in_mesh=True, is_unhealthy=True)
+        instance = attrs.evolve(
+            instance, state=State.FAILED, reason=reason, hint="", is_in_mesh=True, is_unhealthy=True
+        )
     errors = tuple(mask_unprintable(each.text) for each in problems if each.is_error)
     warnings = tuple(mask_unprintable(each.text) for each in problems if not each.is_error)
     return attrs.evolve(instance, errors=errors, warnings=warnings)

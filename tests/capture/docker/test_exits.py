@@ -100,7 +100,15 @@ def test_a_new_start_does_not_hide_the_lack_of_memory():
         ({"exit_code": 1, "is_restarting": True, "restarts": 1}, [2**31], [(db().finished, 1, False)]),
         ({"exit_code": 1, "is_restarting": True, "restarts": 1}, [db().finished + 1], []),
     ],
-    ids=["two crashes", "docker restart", "success", "reboot", "restart policy", "before the agent", "before its event"],
+    ids=[
+        "two crashes",
+        "docker restart",
+        "success",
+        "reboot",
+        "restart policy",
+        "before the agent",
+        "before its event",
+    ],
 )
 def test_each_crash_is_reported_with_one_time(fields, steps, crashes):
     (status,) = statuses(db(**fields), *steps)

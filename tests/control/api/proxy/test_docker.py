@@ -20,8 +20,15 @@ from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.control.sources.sidecars.sites import PublishedSites
 from meshd.net.token_bucket import Buckets, Rate
-from meshd.protocol.messages.docker import ContainerService, EngineReport
-from meshd.protocol.messages.proxy import write
+from meshd.protocol.messages.docker import (
+    ContainerProblem,
+    ContainerService,
+    ContainerStatus,
+    EngineReport,
+    fit_report,
+    problem_lines,
+)
+from meshd.protocol.messages.proxy import MAX_MESSAGE_SIZE, write
 from tests.support.builders.workloads import container, servers
 from tests.support.mesh.control_client import Client, request
 
@@ -129,6 +136,28 @@ async def test_check_shows_a_report_while_it_is_recent(control, autojump_clock):
     ]
     await trio.sleep(REPORT_TTL)
     assert not list(control.docker.check())
+
+
+async def test_hundreds_of_containers_arrive_and_a_shortened_report_is_no_success(control):
+    async def send(machine, report):
+        response = await client(control, machine).ask("PUT", "/v1/node/containers", json.loads(write(report)))
+        return response.status, [(line.details, bool(line.unknown)) for line in control.docker.check()]
+
+    problem = ContainerProblem("x" * 200, is_error=True)
+    statuses = [ContainerStatus("db.shop", f"db-{each}", "failed", problems=(problem,)) for each in range(300)]
+    report = EngineReport(errors=tuple(problem_lines(statuses[:32], are_errors=True))).with_statuses(statuses)
+    assert await send("ns/shop/sa/db", report) == (413, [])
+    assert await send("meshd/node/docker-1", report) == (204, [((), False)])
+    assert len(control.docker.statuses()["docker-1"]) == 300
+    short = fit_report(report, MAX_MESSAGE_SIZE)
+    assert await send("meshd/node/docker-1", short) == (204, [((), False), ((), True)])
+
+
+async def test_a_worker_that_listens_on_loopback_has_a_note(control):
+    status = {"host": "db.shop", "name": "db-1", "condition": "loopback", "ports": [9229]}
+    await client(control, "meshd/node/docker-1").ask("PUT", "/v1/node/containers", {"statuses": [status]})
+    _, line = control.docker.check()
+    assert (line.state, line.details) == ("ok", ("db-1: it listens only on loopback (127.0.0.1 or ::1), at port 9229",))
 
 
 async def test_the_tokens_of_a_machine_have_a_limit(control):
