@@ -53,6 +53,13 @@ def check_instances(inventory: Instances, outages: Mapping[str, Outage], covered
 
 def _state_of(instance: Instance, *, service_works: bool) -> str:
     """Return how ``meshd check`` shows an instance; "" if it does not. A silent proxy has its own line."""
+    if instance.errors:
+        return ERROR
+    state = _state_of_work(instance, service_works=service_works)
+    return WARNING if instance.warnings and state != ERROR else state
+
+
+def _state_of_work(instance: Instance, *, service_works: bool) -> str:
     if not instance.is_in_mesh or (instance.state is State.SILENT and not instance.is_in_crash_loop):
         return ""
     if service_works and (instance.may_be_standby or (instance.state is State.STARTING and not instance.is_faulty)):

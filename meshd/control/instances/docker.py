@@ -138,7 +138,7 @@ def _with_condition(instance: Instance, status: ContainerStatus, *, is_starting:
             outcome = State.STOPPED, exited, LOG_HINT
         case ContainerCondition.OUTSIDE:
             instance = attrs.evolve(instance, is_in_mesh=False)
-            outcome = State.STOPPED, "it has no sidecar of its own", ""
+            outcome = State.RUNNING, "it has no sidecar of its own", ""
         case _ if reason and instance.state in (State.STARTING, State.RUNNING):
             outcome = instance.state, reason, HEALTH_HINT
         case _:

@@ -91,9 +91,12 @@ class Instance:
     since: float = 0.0
     """When this control plane has first seen the state, unless the owner knows an earlier time."""
     is_unhealthy: bool = False
-    """Whether its own sidecar has found the failure."""
+    """Whether its own sidecar or node agent has found the failure."""
     may_be_standby: bool = False
     """Whether only a readiness probe fails. In some applications, only the leader is ready."""
+    errors: tuple[str, ...] = ()
+    """Wrong settings with which it may still serve, such as a misspelt label. Each text ends with its fix."""
+    warnings: tuple[str, ...] = ()
     lacks_image: bool = False
 
     created: float = 0.0
@@ -184,8 +187,9 @@ class Instance:
 
     @property
     def text(self) -> str:
-        """A sentence about its state."""
-        return f"{self.title}: {self.reason or self.state}"
+        """A sentence about its state and its settings."""
+        facts = filter(None, (self.reason, *self.errors, *self.warnings))
+        return f"{self.title}: {'; '.join(facts) or self.state}"
 
 
 def follow_instance(before: Instance | None, seen: Instance, now: float) -> Instance:

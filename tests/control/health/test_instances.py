@@ -61,6 +61,8 @@ CASES = {
     "standby": (instance(State.FAILED, may_be_standby=True), OK, WARNING),
     "without a node": (instance(State.WAITING), WARNING, WARNING),
     "between two crashes": (instance(State.SERVING, is_in_crash_loop=True), WARNING, WARNING),
+    "misspelt label": (instance(State.SERVING, errors=("did you mean",)), ERROR, ERROR),
+    "closed UDP port": (instance(State.SERVING, warnings=("exclude it",)), WARNING, WARNING),
     "starting": (instance(State.STARTING), OK, OK),
     "starting again after a crash": (instance(State.STARTING, is_in_crash_loop=True), WARNING, WARNING),
     "not listening yet": (instance(State.STARTING, is_unhealthy=True), OK, ERROR),

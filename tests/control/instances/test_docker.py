@@ -45,7 +45,7 @@ def read(condition, proxy=None, **fields):
 def test_the_state_and_its_reason(condition, proxy, fields, state, reason):
     instance = read(condition, proxy, **fields)
     assert (instance.state, instance.reason, instance.is_faulty) == (state, reason, state is State.FAILED)
-    assert instance.errors == (("typo",) if ERROR in fields.get("problems", ()) else ())
+    assert (instance.errors == ("typo",)) == instance.text.endswith("typo") == (ERROR in fields.get("problems", ()))
 
 
 def test_a_stopped_container_keeps_its_build():

@@ -22,9 +22,8 @@ from meshd.control.ca.authority import BANS_DIRECTORY, Authority
 from meshd.control.ca.bans import Bans
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.ca.tokens import TokenStore
-from meshd.control.health.containers import find_gone_containers
 from meshd.control.health.lines import as_unknown, report
-from meshd.control.instances.docker import loopback_reason
+from meshd.control.instances.docker import Container, loopback_reason, read_container
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
 from meshd.errors import IdentityError, MeshdError
 from meshd.net.token_bucket import Buckets, Rate
@@ -146,7 +145,11 @@ class DockerApi:
 
     def gone_containers(self, hosts: tuple[str, ...]) -> Iterator[GoneContainer]:
         """The containers of these services, which have no proxy."""
-        return find_gone_containers(self.statuses(), frozenset(hosts))
+        gone = frozenset(hosts)
+        for machine, statuses in sorted(self.statuses().items()):
+            for container in (Container(machine, status) for status in statuses if status.host in gone):
+                instance = read_container(container.id, container, None, None)
+                yield GoneContainer(container.status.host, machine, instance.text)
 
     def statuses(self) -> dict[str, tuple[ContainerStatus, ...]]:
         """The containers of all services, by machine."""
