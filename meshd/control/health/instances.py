@@ -47,7 +47,8 @@ def check_instances(inventory: Instances, outages: Mapping[str, Outage], covered
     yield from lines
     states = {instance.state for instance in present if instance.is_registered}
     if State.SERVING in states and not covered and all(line.state == OK for line in lines):
-        subject = "all services" if states.isdisjoint((State.SILENT, State.UNKNOWN)) else "the services of the others"
+        is_whole = not lines and states.isdisjoint((State.SILENT, State.UNKNOWN))
+        subject = "all services" if is_whole else "the services of the others"
         yield Line(PROXIES, OK, f"{subject} respond to their sidecars", check=Check.PROXIES.value)
 
 

@@ -6,13 +6,16 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import attrs
 
 from meshd.config.kinds.fields import Map
 from meshd.control.instances.builds import Build
-from meshd.control.registry.status import NodeKey
+
+if TYPE_CHECKING:
+    # `meshd check` would load the whole configuration language.
+    from meshd.control.registry.status import NodeKey
 
 MAX_CRASHES: Final = 30
 """The latest ones of an instance are kept."""

@@ -10,7 +10,6 @@ from meshd.control.registry.status import NodeKey
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.protocol.messages.builds import BUILD, BUILD_TAG
 from meshd.protocol.messages.docker import ContainerCrash, ContainerProblem, ContainerStatus
-
 from meshd.protocol.messages.proxy import Registration
 
 HOST = "web.shop.svc.cluster.local"

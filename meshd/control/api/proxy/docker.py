@@ -18,13 +18,14 @@ from meshd.control.api.proxy.identities import matches_node
 from meshd.control.api.requests import Refusal, Request, Response, Routes, uncached_response
 from meshd.control.audit import AuditLog
 from meshd.control.ca.attestation import PRUNE_INTERVAL
-from meshd.control.ca.authority import BANS_DIRECTORY, Authority
+from meshd.control.ca.authority import Authority
 from meshd.control.ca.bans import Bans
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.health.lines import as_unknown, report
 from meshd.control.instances.docker import Container, loopback_reason, read_container
 from meshd.control.sources.sidecars.claim_files import ClaimFiles
+from meshd.control.state.names import BANS_DIRECTORY
 from meshd.errors import IdentityError, MeshdError
 from meshd.net.token_bucket import Buckets, Rate
 from meshd.protocol.messages.docker import (

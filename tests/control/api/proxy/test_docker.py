@@ -12,8 +12,8 @@ import trio
 from meshd.certs.authority import Subject
 from meshd.certs.spiffe.svid import Identity
 from meshd.certs.x509.crypto import make_key_and_request
-from meshd.control.api.operator.bans import BanEditor
 from meshd.control.api.proxy.docker import REPORT_TTL
+from meshd.control.ca.ban_editor import BanEditor
 from meshd.control.ca.bans import IDENTITY, NODE, Ban
 from meshd.control.ca.serials import machine_prefix, prefix_of
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
