@@ -29,12 +29,14 @@ from meshd.control.registry.proxies import Nodes
 from meshd.control.registry.status import Node, NodeKey, absence_reason
 from meshd.control.sources.sidecars.workloads import Workload
 from meshd.grouping import grouped
-from meshd.incremental.persistent import ChunkCache
+from meshd.incremental.persistent import ChunkCache, difference
 from meshd.protocol.messages.docker import ContainerStatus
 from meshd.protocol.messages.graph import SERVER
 
 MAX_AGE: Final = 1.0
 """Seconds after which the instances are read again, although no source has announced a change."""
+MAX_SETTLED_AGE: Final = 60.0
+"""The same while the time alone can change none of them."""
 MAX_REPORTERS: Final = 20_000
 """Further proxies have no starts and restarts, and are forgotten when they leave."""
 
@@ -45,6 +47,13 @@ class _Sources(NamedTuple):
     pod: Document | None = None
     container: Container | None = None
     proxy: Proxy | None = None
+
+    def has_any_label(self, labels: set[tuple[str, str]]) -> bool:
+        if not labels:
+            return False
+        if self.pod is not None:
+            return not labels.isdisjoint(self.pod.labels.items())
+        return self.proxy is not None and not labels.isdisjoint(self.proxy.scope.labels)
 
 
 @attrs.define(eq=False)
@@ -105,6 +114,7 @@ class Inventory:
         self._read_mesh: Mesh | None = None
         self._read_inputs: tuple[object, ...] = ()
         self._read_at = -math.inf
+        self._is_settled = False
         reports.readers.append(self._read_report)
         nodes.on_leave.add(self._note_leave)
 
@@ -145,23 +155,24 @@ class Inventory:
 
     def _update(self) -> None:
         now, mesh, statuses = self._wall_clock(), self._mesh(), self._containers()
-        inputs = (self._nodes.changed, self._nodes.pods, id(mesh), statuses)
-        if inputs == self._read_inputs and 0 <= now - self._read_at < MAX_AGE:
+        inputs = (self._nodes.unsaved, self._nodes.interruptions, self._nodes.pods, id(mesh), statuses)
+        max_age = MAX_SETTLED_AGE if self._is_settled else MAX_AGE
+        if inputs == self._read_inputs and 0 <= now - self._read_at < max_age:
             return
-        has_same_services = _services_of(mesh) is _services_of(self._read_mesh)
+        selectors = _changed_selectors(self._read_mesh, mesh)
         self._read_inputs, self._read_at, self._read_mesh = inputs, now, mesh
         sources = self._find_sources(statuses, now)
         demand = Demand({reporter.called for reporter in self._reporters.values()}, frozenset(self._gone()))
         instances = {}
         for instance_id, own in sources.items():
             instance = self._instances.get(instance_id)
-            is_unchanged = has_same_services and own == self._sources.get(instance_id)
-            if instance is None or not (is_unchanged and _is_settled(instance)):
-                instance = follow_instance(
-                    instance, _read(instance_id, own, mesh, now, demand, events=self._pod_events), now
-                )
+            has_changed = own != self._sources.get(instance_id) or own.has_any_label(selectors)
+            if instance is None or has_changed or not _is_settled(instance):
+                seen = _read(instance_id, own, mesh, now, demand, events=self._pod_events)
+                instance = follow_instance(instance, seen, now)
             instances[instance_id] = instance
         self._sources, self._instances = sources, instances
+        self._is_settled = all(map(_is_settled, instances.values()))
         present = (instance for instance in instances.values() if instance.is_present)
         self._by_service = grouped((host, each) for each in present for host in each.services or (each.workload,))
 
@@ -236,12 +247,16 @@ def _read(
 
 
 def _is_settled(instance: Instance) -> bool:
-    """Whether neither the time nor the demand for its service can change it."""
-    if instance.id.platform is Platform.PROCESS:
-        return not instance.crashes
-    return instance.state in (State.SERVING, State.STOPPED) and not instance.is_in_crash_loop
+    """Whether it stays the same until one of its sources changes."""
+    if instance.is_in_crash_loop:
+        return False
+    if instance.state is State.STOPPED:
+        # A process that has failed is present again when its service misses it.
+        return instance.id.platform is not Platform.PROCESS or not instance.crashes
+    return instance.state in (State.SERVING, State.SILENT)
 
 
-def _services_of(mesh: Mesh | None) -> object:
-    """A change of endpoints keeps this object."""
-    return None if mesh is None else mesh.services
+def _changed_selectors(before: Mesh | None, mesh: Mesh | None) -> set[tuple[str, str]]:
+    """Return the labels in the selectors of the services that have changed."""
+    removed, added = difference(before.services if before else (), mesh.services if mesh else ())
+    return {label for service in set(removed) ^ set(added) for label in service.selector}

@@ -124,6 +124,8 @@ class Nodes:
         """The same, but also set when ``lagging`` changes."""
         self.lagging: Mapping[NodeKey, PollStatus | None] = {}
         """The proxies that were behind or not connected at the last ``find_lagging``, with their versions."""
+        self.interruptions = 0
+        """Counts the polls that their clients have interrupted."""
         self._deadline_moved = trio.Event()
         self._expired = 0
         self.is_from_backup = False
@@ -459,6 +461,7 @@ class Nodes:
     def poll_interrupted(self, node: Node) -> None:
         """A waiting poll was interrupted by the client. The proxy must return soon, or it is removed."""
         node.lost_at = self._wall_clock()
+        self.interruptions += 1
         deadline = trio.current_time() + self.limits.grace
         if deadline < node.deadline:
             node.deadline = deadline
