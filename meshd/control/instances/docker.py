@@ -111,6 +111,7 @@ def _with_condition(instance: Instance, status: ContainerStatus, *, is_starting:
     exited = (
         f"it has exited with {exit_text}, after {restarts}" if status.restarts else f"it has exited with {exit_text}"
     )
+    outcome: tuple[State, str, str]
     match status.condition:
         case ContainerCondition.RESTARTING:
             # A worker does not fail again and again.
