@@ -34,7 +34,7 @@ ONLY_WITH_KUBERNETES = {
     "config/yaml/loader.py": "an IstioOperator",
     "config/yaml/parser.py": "a template of a chart",
     "control/health/capture.py": "the DaemonSet",
-    "control/health/incidents/faults.py": "the fault of a pod",
+    "control/instances/kubernetes.py": "the fault of a pod",
 }
 CHOSEN_BY_PLATFORM = ("cli/istioctl.py", "cli/publish/hints.py", "control/ca/new_root.py")
 

@@ -72,6 +72,20 @@ class Crash:
 
 
 @attrs.frozen(kw_only=True)
+class PodDetails:
+    """What a Rollout needs to know only about a pod."""
+
+    labels: Mapping[str, str] = Map()
+    uid: str = ""
+    """Known while it is not ready or has crashed."""
+    has_proxy_container: bool = False
+    """Whether it has the container of the injection. Only that can hold it."""
+    portless_services: tuple[str, ...] = ()
+    """The services whose named ports it lacks, so that it is no endpoint of them."""
+    lacks_image: bool = False
+
+
+@attrs.frozen(kw_only=True)
 class Instance:
     """Times are seconds since the epoch, and 0 if they are unknown."""
 
@@ -81,8 +95,6 @@ class Instance:
     namespace: str
     services: tuple[str, ...]
     """The hosts of all its services. Its faults are reported for the first."""
-    portless_services: tuple[str, ...] = ()
-    """Those whose named ports a pod lacks, so that it is no endpoint of them."""
     workload: str
     """Its ID in the service graph."""
     build: Build
@@ -100,7 +112,6 @@ class Instance:
     errors: tuple[str, ...] = ()
     """Wrong settings with which it may still serve, such as a misspelt label. Each text ends with its fix."""
     warnings: tuple[str, ...] = ()
-    lacks_image: bool = False
 
     created: float = 0.0
     started: float = 0.0
@@ -122,16 +133,12 @@ class Instance:
     """The name of its machine, pod or container."""
     version: str = ""
     """As in telemetry."""
-    labels: Mapping[str, str] = Map()
-    uid: str = ""
-    """Both only for a pod, and the UID only while it is not ready or has crashed."""
+    pod: PodDetails = PodDetails()
     proxy: NodeKey | None = None
     """Its present or last proxy."""
     is_registered: bool = False
     """Whether that proxy has not unregistered. It may be silent."""
     is_gateway: bool = False
-    has_proxy_container: bool = False
-    """Whether a pod has the container of the injection. Only that can hold it for a Rollout."""
     is_in_mesh: bool = True
     """False if it is not meant to have a proxy. Its faults are then not reported."""
     is_present: bool = True

@@ -13,7 +13,7 @@ from meshd.config.model.discovery.services import Service
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
 from meshd.control.instances.builds import Build
-from meshd.control.instances.instance import Crash, Instance, InstanceId, Platform, State, clock_text
+from meshd.control.instances.instance import Crash, Instance, InstanceId, Platform, PodDetails, State, clock_text
 from meshd.control.instances.sidecars import Proxy, read_sidecar, selecting_services
 from meshd.control.registry.pods import PodProblem, last_crashes_of, problem_of
 from meshd.control.sources.kubernetes.events import PodEvent
@@ -56,8 +56,15 @@ def read_pod(pod: Document, proxy: Proxy | None, mesh: Mesh | None, now: float, 
     hosts = selecting_services(mesh, pod.namespace, pod.labels)
     services = [service for host in hosts for service in mesh.by_host.get(host, ())] if mesh else []
     services = [service for service in services if service.namespace == pod.namespace]
-    has_proxy_container = _has_proxy_container(pod)
-    is_in_mesh = (has_proxy_container or proxy is not None) and not _is_of_job(pod.labels)
+    problem = problem_of(pod)
+    details = PodDetails(
+        labels=pod.labels,
+        uid=look_up_text(pod.status, POD_UID),
+        has_proxy_container=_has_proxy_container(pod),
+        portless_services=tuple(service.host for service in services if not _has_port(pod, service)),
+        lacks_image=problem is not None and problem.is_about_image,
+    )
+    is_in_mesh = (details.has_proxy_container or proxy is not None) and not _is_of_job(pod.labels)
     reader = _Reader(pod, now, events_of if is_in_mesh else lambda *_: None)
     # The sidecar reports its own restarts, which are none of the application.
     crashes = [crash for crash in last_crashes_of(pod) if crash.container != PROXY]
@@ -66,7 +73,6 @@ def read_pod(pod: Document, proxy: Proxy | None, mesh: Mesh | None, now: float, 
         title=mask_unprintable(f"pod {pod.name}"),
         namespace=pod.namespace,
         services=hosts,
-        portless_services=tuple(service.host for service in services if not _has_port(pod, service)),
         workload=f"{pod.namespace}/{controller_of(pod.name, pod.labels, pod.status)}",
         build=_build_of(pod),
         state=State.SERVING,
@@ -78,15 +84,13 @@ def read_pod(pod: Document, proxy: Proxy | None, mesh: Mesh | None, now: float, 
         host=str(pod.status.get("podIP") or ""),
         machine=pod.name,
         version=pod.labels.get("version", ""),
-        labels=pod.labels,
-        uid=look_up_text(pod.status, POD_UID),
-        has_proxy_container=has_proxy_container,
+        pod=details,
         is_in_mesh=is_in_mesh,
     )
     if _is_held(pod, services, proxy):
         instance = reader.with_crash_loop(attrs.evolve(instance, state=State.HELD))
     else:
-        instance = reader.with_state(instance)
+        instance = reader.with_state(instance, problem)
     return instance if proxy is None else _with_sidecar(instance, read_sidecar(instance.id, proxy, mesh))
 
 
@@ -177,8 +181,8 @@ class _Reader:
             self.events_of(self.pod.cluster, self.pod.namespace, look_up_text(self.pod.status, POD_UID))
         )
 
-    def with_state(self, instance: Instance) -> Instance:
-        problem, conditions = problem_of(self.pod), look_up_list(self.pod.status, "conditions")
+    def with_state(self, instance: Instance, problem: PodProblem | None) -> Instance:
+        conditions = look_up_list(self.pod.status, "conditions")
         if problem is not None:
             return self._with_problem(instance, problem)
         if any(look_up_text(condition, "status") == "True" for condition in conditions):
@@ -196,7 +200,6 @@ class _Reader:
             reason=self.explain(problem),
             hint=_hint(self.pod, problem),
             may_be_standby=problem.reason in _STANDBY_REASONS and problem.container != PROXY,
-            lacks_image=problem.is_about_image,
         )
         # Some kubelets show the last exit instead of CrashLoopBackOff during their pause.
         is_repeated = problem.restarts and problem.finished - problem.started < BACKOFF_RESET_TIME

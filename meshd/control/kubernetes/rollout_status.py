@@ -116,21 +116,23 @@ def held_pods(summary: RolloutSummary) -> Iterator[tuple[Instance, str]]:
     split = summary.split
     if split is None or summary.row.canary is None:
         return
-    for pod in summary.pods:
-        is_held = pod.state is State.HELD and split.version_of(pod.labels) == summary.row.canary
-        if is_held and (reason := split.unready_reason(pod.labels)):
-            yield pod, reason
+    for instance in summary.pods:
+        labels = instance.pod.labels
+        is_held = instance.state is State.HELD and split.version_of(labels) == summary.row.canary
+        if is_held and (reason := split.unready_reason(labels)):
+            yield instance, reason
 
 
-def hold_event(pod: Instance, reason: str, row: RolloutRow, now: str) -> dict[str, Any]:
+def hold_event(instance: Instance, reason: str, row: RolloutRow, now: str) -> dict[str, Any]:
     """Return the Event that explains the failed readiness probes of a held pod."""
     command = f"kubectl describe rollouts.meshd.dev -n {row.namespace}"
     message = f"The sidecar keeps this pod unready, because {reason}. See `{command}`."
     level = "Normal"
     if row.phase == FAILED:
         level, message = "Warning", f"{message} {row.message}"
-    subject = {"apiVersion": "v1", "kind": "Pod", "name": pod.id.name, "namespace": pod.namespace, "uid": pod.uid}
-    name = f"rollout-{pod.uid}.{epoch_seconds(now)}"
+    uid = instance.pod.uid
+    subject = {"apiVersion": "v1", "kind": "Pod", "name": instance.id.name, "namespace": instance.namespace, "uid": uid}
+    name = f"rollout-{uid}.{epoch_seconds(now)}"
     return {"metadata": {"name": name}, **_event(subject, level, "HeldByRollout", message, now)}
 
 

@@ -141,18 +141,18 @@ class RolloutReporter:
     async def _explain_holds(self, report: _Report, summary: RolloutSummary) -> None:
         """The kubelet shows only the status of a failed probe, so ``kubectl describe pod`` needs an Event."""
         now, before, report.explained = trio.current_time(), report.explained, {}
-        for pod, reason in held_pods(summary):
-            key = pod.uid, summary.row.phase
+        for instance, reason in held_pods(summary):
+            key = instance.pod.uid, summary.row.phase
             report.explained[key] = before.get(key, -math.inf)
             if now < report.explained[key] + EVENT_INTERVAL:
                 continue
             report.explained[key] = now
-            event = hold_event(pod, reason, summary.row, utc_text(self.wall_clock()))
+            event = hold_event(instance, reason, summary.row, utc_text(self.wall_clock()))
             try:
-                await self.server.exchange("POST", collection_path("v1", pod.namespace, "events"), event)
+                await self.server.exchange("POST", collection_path("v1", instance.namespace, "events"), event)
             except ServiceError as error:
                 # The status reports a missing permission.
-                log.debug("a held pod cannot get its Event", extra={"object": pod.title, "error": str(error)})
+                log.debug("a held pod cannot get its Event", extra={"object": instance.title, "error": str(error)})
                 report.explained[key] = now - EVENT_INTERVAL + RESYNC_INTERVAL
 
     async def _update(self, report: _Report, summary: RolloutSummary, findings: Sequence[Finding]) -> None:

@@ -162,7 +162,7 @@ def with_unready(
     for version, seconds in waited.items():
         instance = unready.get(version)
         reason, hint = f"did not become ready within {MAX_START_TIME / 60:g} minutes", "see the log of its application"
-        if instance and instance.lacks_image and seconds >= MAX_PULL_TIME:
+        if instance and instance.pod.lacks_image and seconds >= MAX_PULL_TIME:
             reason, hint = f"cannot get its image: {instance.reason}", "correct the image or its pull secret"
         elif seconds < MAX_START_TIME:
             continue

@@ -129,9 +129,9 @@ class _Watch:
         host, namespace = key
         own = [self._with_owner(instance) for instance in listed if instance.namespace == namespace]
         own.sort(key=lambda instance: (instance.created, instance.build.key))
-        self.listed = [instance for instance in own if host not in instance.portless_services]
+        self.listed = [instance for instance in own if host not in instance.pod.portless_services]
         self.instances, self.has_instances = [instance for instance in self.listed if instance.exists], True
-        self.portless = [instance for instance in own if instance.exists and host in instance.portless_services]
+        self.portless = [instance for instance in own if instance.exists and host in instance.pod.portless_services]
 
     def _with_owner(self, instance: Instance) -> Instance:
         """A ReplicaSet keeps its name when another Deployment adopts it. Only those of the own cluster are watched."""

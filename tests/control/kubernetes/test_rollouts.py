@@ -11,7 +11,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.discovery.split import Split
 from meshd.config.model.findings import Finding
 from meshd.control.instances.builds import Build
-from meshd.control.instances.instance import Platform, State
+from meshd.control.instances.instance import Platform, PodDetails, State
 from meshd.control.kubernetes.deployments import REVISION, Deployment, current_deployments, trim_controller
 from meshd.control.kubernetes.injection.pod import Sidecar, inject
 from meshd.control.kubernetes.rollout_status import status_of
@@ -172,7 +172,7 @@ async def test_the_status_has_the_problems_of_pods(nursery, autojump_clock, labe
     control = ControlPlane(nursery)
     control.cluster.deploy("a", 1, conditions=conditions)
     build = Build("", labels.get("pod-template-hash", ""), owner="db")
-    control.pods = [instance("db-0", Platform.KUBERNETES, labels=labels, build=build)]
+    control.pods = [instance("db-0", Platform.KUBERNETES, pod=PodDetails(labels=labels), build=build)]
     await control.events()
     events = await control.events(phase="stable", canary=None)
     status = control.cluster.objects[PATH]["status"]
@@ -250,7 +250,9 @@ async def test_the_status_has_the_findings_about_its_rollout(nursery, autojump_c
 async def test_an_event_of_a_held_pod_says_why_it_is_not_ready(nursery, autojump_clock):
     control = ControlPlane(nursery)
     labels = {"pod-template-hash": "b"}
-    control.pods = [instance("shop-b-x2x5q", Platform.KUBERNETES, labels=labels, uid="1234", state=State.HELD)]
+    control.pods = [
+        instance("shop-b-x2x5q", Platform.KUBERNETES, pod=PodDetails(labels=labels, uid="1234"), state=State.HELD)
+    ]
     control.split = Split("1.0", "1.1", builds=((("", "b"), "1.1"),), withheld=("1.1",))
     assert (await control.events(5)).count(("Normal", "HeldByRollout")) == 1
     (event,) = (each for each in control.cluster.objects.values() if each.get("reason") == "HeldByRollout")

@@ -43,7 +43,7 @@ def assess(summary: RolloutSummary, deployments: Sequence[Deployment] | None) ->
         if deployment.name in summary.portless:
             continue
         build = build_key(deployment.labels)
-        has_sidecar = all(pod.has_proxy_container for pod in summary.pods if pod.build.key == build)
+        has_sidecar = all(each.pod.has_proxy_container for each in summary.pods if each.build.key == build)
         version = look_up_text(deployment.spec, "selector", "matchLabels", "version")
         controller = Controller(DEPLOYMENT, deployment.name, deployment.spec, version, has_sidecar)
         controllers.append(controller)
@@ -67,7 +67,7 @@ def assess(summary: RolloutSummary, deployments: Sequence[Deployment] | None) ->
 
 def _other_controllers(pods: Sequence[Instance]) -> Iterator[Controller]:
     """The labels of pods show their StatefulSets and DaemonSets, so these need no watch."""
-    by_name = {pod.build.owner: pod for pod in pods if "controller-revision-hash" in pod.labels}
+    by_name = {each.build.owner: each.pod for each in pods if "controller-revision-hash" in each.pod.labels}
     for name, pod in sorted(by_name.items()):
         kind = "StatefulSet" if "statefulset.kubernetes.io/pod-name" in pod.labels else "DaemonSet"
         yield Controller(kind, name, version=pod.labels.get("version", ""))
