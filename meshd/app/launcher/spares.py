@@ -34,6 +34,7 @@ from meshd.net.linux import IS_LINUX
 PYTHON: Final = (sys.executable, "-P", "-m")
 """Without ``-P``, a file of the project could replace a module of meshd or Python."""
 STANDARD_STREAMS: Final = (0, 1, 2)
+DESCRIPTORS: Final = Path("/proc/self/fd")
 
 Stream = int | IO[bytes] | None
 
@@ -137,7 +138,7 @@ def can_fork() -> bool:
         has_streams = all(map(os.get_inheritable, STANDARD_STREAMS))
     except OSError:
         return False
-    return IS_LINUX and has_streams and threading.active_count() == 1
+    return IS_LINUX and DESCRIPTORS.is_dir() and has_streams and threading.active_count() == 1
 
 
 def fork_spares(count: int, modules: Iterable[str]) -> list[Spare]:
@@ -198,8 +199,11 @@ def _run_spare(channel: socket.socket, launcher: int) -> NoReturn:
 
 
 def _close_descriptors(kept: int) -> None:
-    os.closerange(len(STANDARD_STREAMS), kept)
-    os.closerange(kept + 1, os.sysconf("SC_OPEN_MAX"))
+    # ``os.closerange`` may try each number up to the limit, which is a billion in some containers.
+    for descriptor in {int(each.name) for each in DESCRIPTORS.iterdir()} - {*STANDARD_STREAMS, kept}:
+        # One of them was that of the listing.
+        with contextlib.suppress(OSError):
+            os.close(descriptor)
 
 
 def _replace_streams(descriptors: Sequence[int]) -> None:
