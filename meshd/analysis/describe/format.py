@@ -207,7 +207,7 @@ class Description:
     findings: tuple[dict[str, str], ...] = ()
     """The findings, as ``meshd analyze -o json`` prints them."""
     instances: tuple[InstanceTraffic, ...] = ()
-    """The last minute of each workload with a proxy. Only a running control plane knows it."""
+    """The state and the last minute of each instance. Only a running control plane knows them."""
 
     @property
     def resources(self) -> frozenset[str]:
@@ -258,7 +258,10 @@ def _sections(description: Description, now: float) -> Sequence[tuple[str, Itera
             "Proxy" if description.kind in {"workload", "gateway"} else "Workloads",
             (_format_workload(each, now) for each in description.workloads),
         ),
-        ("Traffic in the last minute", (_format_instance(each, now) for each in description.instances)),
+        (
+            "Instances, with their traffic in the last minute",
+            (_format_instance(each, now) for each in description.instances),
+        ),
         ("Routes (the first match applies)", _format_routes(description.routing, gateways=False)),
         ("From gateways", _format_routes(description.routing, gateways=True)),
         ("Destination rules", _format_destinations(description)),
@@ -303,7 +306,9 @@ def _format_workload(line: WorkloadLine, now: float) -> str:
 
 
 def _format_instance(instance: InstanceTraffic, now: float) -> str:
-    parts = [f"{instance.rate:.3g} {'new connections' if instance.tcp else 'requests'}/s"]
+    parts = [f"{instance.state} ({instance.reason})" if instance.reason else instance.state]
+    if not instance.unmeasured:
+        parts.append(f"{instance.rate:.3g} {'new connections' if instance.tcp else 'requests'}/s")
     if instance.rate:
         parts.append(f"{instance.errors:.1%} errors")
     if instance.rejected:
@@ -321,7 +326,7 @@ def _format_instance(instance: InstanceTraffic, now: float) -> str:
         parts.append(format_count(instance.restarts, "restart"))
     if instance.started:
         parts.append(f"up for {describe_duration(max(1.0, now - instance.started))}")
-    return f"{instance.address or instance.name}: {', '.join(parts)}"
+    return f"{instance.address or instance.name}: {', '.join(filter(None, parts))}"
 
 
 def _format_routes(lines: Iterable[RoutingLine], *, gateways: bool) -> Iterator[str]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import attrs
 
 from meshd.analysis.describe import policies
-from meshd.analysis.describe.format import DETECTED_PROTOCOL, Description, MtlsLine, PortLine, WorkloadLine
+from meshd.analysis.describe.format import DETECTED_PROTOCOL, Description, MtlsLine, PortLine
 from meshd.analysis.describe.routing import (
     destination_lines,
     lines_by_resource,
@@ -50,7 +50,6 @@ MIN_SIMILARITY = 0.75
 """The ratio of ``difflib`` from which a similar name is suggested."""
 MAX_COMPARED_LENGTH = 80
 """The characters of a name that are compared."""
-HEALTH_HINT = "`meshd proxy-status` shows why"
 
 
 def find_service(config: MeshConfiguration, name: str, namespace: str) -> Service | None:
@@ -225,7 +224,7 @@ def describe_service(config: MeshConfiguration, service: Service, nodes: Running
         authentications=policies.authentication_lines(config, policy_subjects),
         policies=policies.policies_of(config, policy_subjects),
     )
-    return attrs.evolve(description, surprises=tuple(_service_warnings(config, service, description, subjects, nodes)))
+    return attrs.evolve(description, surprises=tuple(_service_warnings(config, service, description, subjects)))
 
 
 def _target_ports_text(config: MeshConfiguration, service: Service, port: Port) -> str:
@@ -253,13 +252,10 @@ def _mtls_lines(config: MeshConfiguration, service: Service, subjects: Sequence[
 
 
 def _service_warnings(
-    config: MeshConfiguration,
-    service: Service,
-    description: Description,
-    subjects: Sequence[PolicySubject],
-    nodes: RunningProxies,
+    config: MeshConfiguration, service: Service, description: Description, subjects: Sequence[PolicySubject]
 ) -> Iterator[str]:
-    yield from _availability_warnings(config, service, description.workloads, nodes)
+    if not description.workloads:
+        yield from _absence_warnings(config, service)
     yield from _denial_warnings(config, subjects)
     for rule in description.destinations:
         for subset in rule.subsets:
@@ -271,25 +267,12 @@ def _service_warnings(
         yield f"mutual TLS is required, but {', '.join(without_sidecar)} {'has' if len(without_sidecar) == 1 else 'have'} no sidecar"
 
 
-def _availability_warnings(
-    config: MeshConfiguration, service: Service, workloads: Sequence[WorkloadLine], nodes: RunningProxies
-) -> Iterator[str]:
-    if not workloads:
-        unhealthy_reason = config.mesh.health_problems.get((service.host, service.namespace), "")
-        if config.complete or unhealthy_reason:
-            yield f"the service has no available workload{f' ({unhealthy_reason})' if unhealthy_reason else ''}: calls get 503"
-        elif service.selector:
-            yield f"no known workload has its labels {', '.join(f'{key}={value}' for key, value in service.selector)}"
-    elif all(each.trouble for each in workloads):
-        yield "none of its workloads is healthy"
-    elif all(each.trouble or _is_reported_unhealthy(each, nodes) for each in workloads):
-        yield f"none of its workloads is healthy: {HEALTH_HINT}"
-
-
-def _is_reported_unhealthy(line: WorkloadLine, nodes: RunningProxies) -> bool:
-    """Whether its proxy is not healthy. It still gets requests, and so has no ``trouble``, if no other one is better."""
-    node = nodes.get((line.namespace, line.name))
-    return node is not None and not node.healthy
+def _absence_warnings(config: MeshConfiguration, service: Service) -> Iterator[str]:
+    unhealthy_reason = config.mesh.health_problems.get((service.host, service.namespace), "")
+    if config.complete or unhealthy_reason:
+        yield f"the service has no available workload{f' ({unhealthy_reason})' if unhealthy_reason else ''}: calls get 503"
+    elif service.selector:
+        yield f"no known workload has its labels {', '.join(f'{key}={value}' for key, value in service.selector)}"
 
 
 def _denial_warnings(config: MeshConfiguration, subjects: Sequence[PolicySubject]) -> Iterator[str]:
@@ -309,8 +292,6 @@ def _describe_workload(config: MeshConfiguration, workload: KnownWorkload, nodes
     targets = {port.target_number for each in services for port in each.ports}
     ports = {int(app_port)} if app_port.isdigit() else targets
     notes = [] if services or not config.complete else ["no service selects it"]
-    if not served.line.trouble and _is_reported_unhealthy(served.line, nodes):
-        notes.append(f"it is unhealthy: {HEALTH_HINT}")
     return Description(
         kind="workload",
         name=f"{workload.namespace}/{served.line.name}",

@@ -31,12 +31,13 @@ from meshd.control.api.context import ListNodes
 from meshd.control.api.requests import Refusal
 from meshd.control.ca.authority import Authority
 from meshd.control.graph.activity import ServiceActivity
+from meshd.control.instances.summary import summarize
 from meshd.control.registry.proxies import Nodes
 from meshd.errors import ConfigError, MeshdError
 from meshd.grouping import grouped
 from meshd.net.abc import Work
 from meshd.net.owners import Owner, report_bug
-from meshd.protocol.messages.operator import InstanceTraffic
+from meshd.protocol.messages.health import OK
 from meshd.text import parse_json
 
 logger = logging.getLogger(__name__)
@@ -78,8 +79,6 @@ class Explainer:
     authority: Authority
     nodes: Nodes
     activity: ServiceActivity
-    faults: Callable[[str], tuple[str, ...]]
-    """Returns why instances of a service do not work."""
     budget: float = TIME_BUDGET
     _config: MeshConfiguration | None = attrs.field(default=None, init=False)
     _lock: trio.Lock = attrs.field(factory=trio.Lock, init=False)
@@ -104,11 +103,7 @@ class Explainer:
             description = await self.work(
                 partial(describe, config, *subject, self.findings(), (await list_nodes()).nodes)
             )
-        surprises = (*self.faults(description.name), *description.surprises)
-        description = attrs.evolve(
-            description, instances=_instances_of(self.activity, description), surprises=surprises
-        )
-        return json.dumps(description.to_json()).encode()
+        return json.dumps(_with_instances(description, self.activity).to_json()).encode()
 
     async def describe_service(self, host: str, namespace: str, list_nodes: ListNodes) -> bytes:
         """A service in the format of ``analysis/describe/service.py``.
@@ -179,13 +174,16 @@ class Explainer:
         return b"[" + b", ".join(results) + b"]"
 
 
-def _instances_of(activity: ServiceActivity, description: Description) -> tuple[InstanceTraffic, ...]:
-    # A container that restarts is no workload of its service at this moment.
-    rows = list(activity.rows(description.name))
-    workloads = grouped((each.namespace, (each.name, each.address)) for each in description.workloads)
-    for namespace, own in workloads.items():
-        rows += activity.rows_of_workloads(namespace, own)
-    return tuple({row.name: row for row in rows}.values())
+def _with_instances(description: Description, activity: ServiceActivity) -> Description:
+    if description.kind == "workload":
+        instances = activity.instance_at(description.namespace, description.workloads[0].name)
+        rows = activity.rows(instances)
+    else:
+        instances, rows = activity.instances(description.name), activity.rows_of(description.name)
+    # Without instances, the description already says what callers get.
+    summary = summarize(description.name, instances)
+    problems = (summary.text,) if instances and summary.level != OK else ()
+    return attrs.evolve(description, instances=rows, surprises=(*problems, *description.surprises))
 
 
 def _envoy_findings(clock: Callable[[], float], config: MeshConfiguration) -> bytes:

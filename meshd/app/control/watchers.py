@@ -84,7 +84,6 @@ def open_watchers(
             authority=ca.authority,
             nodes=nodes,
             activity=activity,
-            faults=downtimes.describe_faults,
         )
 
     names, evaluate = ComparedNameSearch(mesh, clock), partial(_evaluate, explainer, pipeline, registry.peers)

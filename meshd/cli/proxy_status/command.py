@@ -10,6 +10,7 @@ import typer
 from meshd.cli.clock import age, wall_clock
 from meshd.cli.options import shared
 from meshd.cli.output import OutputOption, emit, print_message
+from meshd.text import format_count
 from meshd.unknown import UnknownResult
 
 COLUMNS = ("name", "kind", "status", "health", "seen", "reason")
@@ -33,8 +34,9 @@ def proxy_status(
     `meshd status` is an alias.
 
     SYNCED: the proxy runs the newest configuration. STALE: it does not run it yet. NEVER: it has not applied any
-    configuration. REFUSED: it could not apply it and keeps the old one; the table shows the reason. UNHEALTHY: the
-    service does not respond, or its health check fails. UNKNOWN: the proxy is not connected now. It may be restarting;
+    configuration. REFUSED: it could not apply it and keeps the old one; the table shows the reason. NONE: a pod
+    or container has no proxy, because it has not started or has exited. UNHEALTHY: the instance cannot serve; the table
+    shows its state and the reason. UNKNOWN: the proxy is not connected now. It may be restarting;
     after at most 30 seconds it is SILENT. SILENT: the proxy exited without deregistering, or is unreachable. Callers
     avoid unhealthy and silent proxies if there are others. The table shows a silent proxy for one day, or until `meshd
     forget PROXY`. A proxy of an older release ignores settings that it does not know. If this would not be safe, it
@@ -59,11 +61,22 @@ def proxy_status(
 def _table_row(row: dict[str, Any], now: float) -> dict[str, Any]:
     """A row of the table: ages instead of times, and a reason only where there is one."""
     seen = age(row["last_seen"], now) if row["last_seen"] else ""
-    return {**row, "seen": seen, "reason": row["absent"] or _problems_cell(row, now)}
+    # A node agent is no instance.
+    instance = row["absent"] or row["trouble"]
+    if row["state"]:
+        instance = f"{row['state']}: {row['state_reason']}" if row["state_reason"] else row["state"]
+    parts = (
+        "" if instance == "serving" else instance,
+        # The control plane may refuse the endpoint of an instance that works.
+        row["trouble"] if row["trouble"] not in instance and not row["absent"] else "",
+        format_count(row["restarts"], "restart") if row["restarts"] else "",
+        _problems_cell(row, now) if not row["absent"] else "",
+    )
+    return {**row, "seen": seen, "reason": "; ".join(filter(None, parts))}
 
 
 def _problems_cell(row: dict[str, Any], now: float) -> str:
-    """One cell with all problems of a proxy: its service, the services that it calls, and its configuration."""
+    """One cell with all problems of a proxy: its certificates, the services that it calls, and its configuration."""
     count = row["ejected"]
     ejected = f"has ejected {count} endpoint{'s' * (count > 1)} (`meshd explain` shows which)" if count else ""
     ignored = f"ignores {', '.join(row['left_out'])}: not supported by its release" if row["left_out"] else ""
@@ -73,4 +86,4 @@ def _problems_cell(row: dict[str, Any], now: float) -> str:
     is_expired = row["certificate"] and datetime.datetime.fromisoformat(row["certificate"]).timestamp() <= now
     expired = f"its certificate expired at {row['certificate']}" if is_expired else ""
     served = "; ".join(row["served_certificates"])
-    return "; ".join(filter(None, (row["trouble"], served, ejected, row["reason"], stale, held_back, ignored, expired)))
+    return "; ".join(filter(None, (served, ejected, row["reason"], stale, held_back, ignored, expired)))

@@ -10,12 +10,14 @@ import attrs
 from meshd.cli.clients.control import CONTROL_LIMITS, query_control_plane, resolve_control_plane
 from meshd.control.health.rows import status_rows
 from meshd.errors import MeshdError
-from meshd.protocol.messages.proxy import NodesResponse
+from meshd.protocol.messages.proxy import NodesResponse, NodeStatus
 from meshd.text import similar_names
 from meshd.unknown import Unknown, UnknownResult
 
 LIMITS = attrs.evolve(CONTROL_LIMITS, answer=7.0, total=7.0)
 """Seconds. The control plane has this data in memory, and waits 5 seconds for other control planes."""
+NO_PROXY = "NONE"
+"""The status of an instance whose proxy has not started, or has exited with it."""
 
 
 class ProxyRows(NamedTuple):
@@ -47,12 +49,33 @@ def proxy_rows(control: str = "", names: Sequence[str] = (), namespace: str = ""
     hint = "`meshd check` shows the state of the control planes"
     unknown = tuple(Unknown(f"some proxies may be missing: {problem}", hint) for problem in response.incomplete)
     try:
-        rows = _rows_of_namespace(status_rows(response, names), namespace)
+        rows = _rows_of_namespace(instance_rows(response, names), namespace)
     except MeshdError as error:
         if unknown:
             raise UnknownResult(unknown, "no known proxy has this name") from error
         raise
     return ProxyRows(rows, () if names else response.gone, unknown)
+
+
+def instance_rows(response: NodesResponse, names: Sequence[str]) -> list[dict[str, Any]]:
+    """Return the rows of the proxies with the states of their instances, and those of the instances without one."""
+    instances = {(f"{each.name}.{each.namespace}", each.service_account): each for each in response.instances}
+    missing = (
+        NodeStatus(
+            each.name, each.namespace, "", "sidecar", each.service, "", NO_PROXY, "", "", "", 0.0, 0.0, False, ""
+        )
+        for each in response.instances
+        if not each.service_account
+    )
+    rows = status_rows(attrs.evolve(response, nodes=(*response.nodes, *missing)), names)
+    for row in rows:
+        row |= {"state": "", "state_reason": "", "restarts": 0}
+        if instance := instances.get((row["name"], row["service_account"])):
+            row |= {"state": instance.state, "state_reason": instance.reason, "restarts": instance.restarts}
+            row["healthy"] = instance.healthy
+            if row["health"] or row["status"] == NO_PROXY:
+                row["health"] = "HEALTHY" if instance.healthy else "UNHEALTHY"
+    return rows
 
 
 def _rows_of_namespace(rows: list[dict[str, Any]], namespace: str) -> list[dict[str, Any]]:

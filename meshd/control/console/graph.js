@@ -11,6 +11,12 @@ const REFUSED_SHARE = 0.1;
 /** "good", "fair" (some requests fail, or many are denied) or "bad". */
 export const health = (errors, refused = 0) => (errors >= BAD_ERROR_SHARE ? "bad" : errors > 0 || refused >= REFUSED_SHARE ? "fair" : "good");
 
+/** The same for the level of a summary of instances. */
+export const LEVELS = { ok: "good", warning: "fair", error: "bad" };
+
+/** The worse of both for a service or version. */
+export const overall = ({ errors, refused, problem }) => ["bad", "fair"].find((state) => [health(errors, refused), LEVELS[problem?.level]].includes(state)) ?? "good";
+
 /** Whether a service or call has requests, or connections that are open. */
 export const isBusy = (measured) => measured.rate > 0 || measured.open_connections > 0 || measured.bytes_rate > 0;
 
@@ -20,20 +26,21 @@ export const keyOf = (node) => node.service || node.id;
 /**
  * @param answer A GraphResponse.
  * @returns {{boxes, calls, silent, leftOut}} Services with their versions, the calls between them, the number of
- *   proxies without reports, and the number of missing calls. `away` of a service or version: whether none of its
- *   proxies is connected.
+ *   proxies without reports, and the number of missing calls. `summary` of a service or version: what the control
+ *   plane says about its instances. `problem`: the same, unless its level is "ok".
  */
-export function services({ nodes = [], edges = [], silent = 0, left_out: leftOut = 0, absent = [] }) {
-  const away = new Set(absent);
+export function services({ nodes = [], edges = [], silent = 0, left_out: leftOut = 0, summaries = [] }) {
+  const summaryOf = new Map(summaries.map((summary) => [summary.name, summary]));
+  const instances = (name, summary = summaryOf.get(name)) => ({ summary, problem: summary?.level === "ok" ? undefined : summary });
   const boxes = new Map();
   const owner = new Map();
   // A workload describes its service best, so it comes first.
   for (const node of [...nodes].sort((one, other) => (one.kind === "service") - (other.kind === "service"))) {
     const key = keyOf(node);
     owner.set(node.id, key);
-    if (!boxes.has(key)) boxes.set(key, boxOf(key, node));
+    if (!boxes.has(key)) boxes.set(key, { ...boxOf(key, node), ...instances(key) });
     // Requests that reached no workload still count for the service, and for the version that they were meant for.
-    if (node.kind !== "service" || node.version) boxes.get(key).versions.push({ id: node.id, version: node.version ?? "", name: node.version || readable(node.name), workload: node.name, away: away.has(node.id) });
+    if (node.kind !== "service" || node.version) boxes.get(key).versions.push({ id: node.id, version: node.version ?? "", name: node.version || readable(node.name), workload: node.name, ...instances(node.id) });
   }
   const between = new Map();
   for (const edge of edges) {
@@ -44,10 +51,7 @@ export function services({ nodes = [], edges = [], silent = 0, left_out: leftOut
     between.get(id).parts.push(edge);
   }
   const calls = [...between.values()].map((call) => ({ ...call, ...together(call.parts) }));
-  for (const box of boxes.values()) {
-    count(box, calls, edges);
-    box.away = box.versions.length > 0 && box.versions.every((version) => version.away);
-  }
+  for (const box of boxes.values()) count(box, calls, edges);
   return { boxes: [...boxes.values()].sort(byName), calls, silent, leftOut };
 }
 

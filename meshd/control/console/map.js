@@ -2,7 +2,7 @@
 
 import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
-import { health, isBusy } from "./graph.js";
+import { health, isBusy, overall } from "./graph.js";
 import { layout } from "./layout.js";
 
 const MOST_VERSIONS = 4;
@@ -303,7 +303,7 @@ function incidentMark(box, placed) {
 }
 
 function boxOf(box, placed, { brief, several, busy }) {
-  const state = box.away || box.incident ? "bad" : health(box.errors, box.refused);
+  const state = box.incident ? "bad" : overall(box);
   const shown = brief ? [] : versionsOf(box);
   const failing = lostOf(box);
   const where = box.namespace ? ` in ${box.namespace}` : "";
@@ -311,15 +311,15 @@ function boxOf(box, placed, { brief, several, busy }) {
   return h(`a.box.${state}.${busy.has(box.id) ? box.kind : "silent"}${box.beside ? ".beside" : ""}${box.incident ? ".marked" : ""}`, {
     "data-key": box.id,
     href: `#/service/${encodeURIComponent(box.id)}`,
-    "aria-label": `${box.name}, ${KINDS[box.kind] ?? "service"}${where}: ${box.away ? "not connected" : load}${failing}`,
+    "aria-label": `${box.name}, ${KINDS[box.kind] ?? "service"}${where}: ${box.problem?.text ?? load}${failing}`,
     title: format.readable(box.host) || box.name,
     style: at(placed.boxes.get(box.id)),
   },
     h("span.name", {}, !(brief && box.kind === "sidecar") && icon(box.kind), named(box.name)),
     several && h("span.namespace", {}, named(box.namespace)),
     h("span.now", {}, figuresOf(box, placed.sizes)),
-    shown.map((version) => h(`span.version.${version.away ? "bad" : health(version.errors, version.refused)}`, {},
-      named(version.name), h("span.share", {}, version.away ? "not connected" : version.errors > 0 ? `${format.percent(version.errors)} errors` : format.load(version)))),
+    shown.map((version) => h(`span.version.${overall(version)}`, {},
+      named(version.name), h("span.share", {}, version.problem?.short ?? (version.errors > 0 ? `${format.percent(version.errors)} errors` : format.load(version))))),
     !brief && box.versions.length > MOST_VERSIONS && h("span.version", {}, `${box.versions.length - MOST_VERSIONS} more`),
   );
 }
@@ -328,7 +328,7 @@ const onlySends = (box) => !isBusy(box) && box.calls > 0;
 
 /** The load of a service, and what fails. Smaller boxes have room for only one of them. */
 function figuresOf(box, sizes) {
-  if (box.away) return h("strong", {}, "not connected");
+  if (box.problem) return h("strong", {}, sizes === SIZES.roomy && box.problem.level === "error" ? box.problem.text : box.problem.short);
   const load = onlySends(box) ? `sends ${format.rate(box.calls)}` : format.load(box);
   if (!box.errors && !box.refused) return load;
   const lost = box.errors ? `${format.percent(box.errors)} errors` : `${format.percent(box.refused)} refused`;

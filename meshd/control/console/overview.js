@@ -5,7 +5,7 @@ import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { filtered, health, services, withIncidents } from "./graph.js";
 import { ServiceMap } from "./map.js";
-import { callTable, errorShare, refusedShare, serviceCell, table } from "./parts.js";
+import { callTable, errorShare, instanceSummary, refusedShare, serviceCell, table } from "./parts.js";
 import { incidentPlaces, verdictPanel } from "./verdict.js";
 
 const TIMES = [[60, "last minute"], [600, "last 10 minutes"], [3600, "last hour"]];
@@ -99,12 +99,12 @@ function boxCounts(graph, shown) {
 
 function sums(graph, shown) {
   const bad = shown.calls.filter((call) => health(call.errors) === "bad").length;
-  const away = shown.boxes.filter((box) => box.away).length;
+  const down = shown.boxes.filter((box) => box.problem?.level === "error").length;
   return [
     boxCounts(graph, shown),
     graph.silent > 0 && `, ${format.count(graph.silent, "proxy", "proxies")} without traffic`,
     graph.leftOut > 0 && `, ${format.count(graph.leftOut, "call")} omitted`,
-    away > 0 && [", ", h("a.bad", { href: "#/findings" }, `${format.number(away)} not connected`)],
+    down > 0 && [", ", h("a.bad", { href: "#/table" }, `${format.number(down)} without a working instance`)],
     bad > 0 && [", ", h("a.bad", { href: "#/table" }, format.count(bad, "failing call"))],
   ];
 }
@@ -122,9 +122,9 @@ function tables({ boxes, calls }) {
   const names = new Map(boxes.map((box) => [box.id, box.name]));
   const worst = (one, other) => other.errors - one.errors || other.refused - one.refused || other.rate - one.rate;
   return [
-    table("Services", ["Service", "Namespace", "Versions", "#Requests", "#Errors", "#Refused", "#p50", "#p99"], [...boxes].sort(worst).map((box) => [
+    table("Services", ["Service", "Namespace", "Versions", "Instances", "#Requests", "#Errors", "#Refused", "#p50", "#p99"], [...boxes].sort(worst).map((box) => [
       serviceCell(box), named(box.namespace), box.versions.filter((each) => each.version).map((each, at) => [at ? ", " : "", named(each.version)]),
-      box.away ? h("span.bad", {}, "not connected") : format.load(box), errorShare(box), refusedShare(box), format.latency(box.p50_ms), format.latency(box.p99_ms),
+      instanceSummary(box), format.load(box), errorShare(box), refusedShare(box), format.latency(box.p50_ms), format.latency(box.p99_ms),
     ])),
     calls.length
       ? callTable("Calls", [...calls].sort(worst), names)

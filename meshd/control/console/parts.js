@@ -2,7 +2,7 @@
 
 import { h, icon, named } from "./dom.js";
 import * as format from "./format.js";
-import { health } from "./graph.js";
+import { health, LEVELS } from "./graph.js";
 import { incidentLink, lockOf } from "./map.js";
 
 /** Formats text between backquotes as code. */
@@ -46,6 +46,9 @@ export const errorShare = (measured) => h(`span.${health(measured.errors)}`, {},
 
 /** The same for refused requests. */
 export const refusedShare = (measured) => h(`span.${health(0, measured.refused)}`, {}, format.shareOf(measured, "refused"));
+
+/** Whether the instances of a service work, in the words of the control plane. */
+export const instanceSummary = ({ summary }) => summary && h(`span.${LEVELS[summary.level]}`, {}, summary.text);
 
 /**
  * A table. On a phone, each row is a block in which the cells have the names of their columns.

@@ -5,8 +5,7 @@ import { lastHour } from "./charts.js";
 import { h, icon, named, renew } from "./dom.js";
 import * as format from "./format.js";
 import { callId, services } from "./graph.js";
-import { callTable, errorShare, expiry, figures, protection, refusedShare, serviceLink, table } from "./parts.js";
-import { absence, absences } from "./proxies.js";
+import { callTable, errorShare, expiry, figures, instanceSummary, protection, refusedShare, serviceLink, table } from "./parts.js";
 import { routeTraffic } from "./routes.js";
 
 const EVERY = 10;
@@ -39,16 +38,16 @@ const short = (id = "") => format.readable(id).split(".")[0].split("/").at(-1);
 export function service({ names: [id = ""] }) {
   return page(short(id), async (graph, now, signal) => {
     const box = graph.boxes.find((each) => each.id === id);
-    if (!box) return gone(short(id), "This service has no proxy, and had no traffic in the last hour.");
+    if (!box) return gone(short(id), "This service has no instance, and had no traffic in the last hour.");
     const titles = new Map(graph.boxes.map((each) => [each.id, each.name]));
     const callers = graph.calls.filter((call) => call.target === id);
     const callees = graph.calls.filter((call) => call.source === id);
-    const [nodes, settings, findings, { rollouts = [] }] = await Promise.all([
-      ask("debug/nodes", { signal }), set(box, signal), ask("debug/findings", { signal }), ask("debug/rollouts", { signal }),
+    const [settings, findings, { rollouts = [] }] = await Promise.all([
+      set(box, signal), ask("debug/findings", { signal }), ask("debug/rollouts", { signal }),
     ]);
     const tcp = callers.length > 0 && callers.every((call) => call.protocol === "tcp");
     return [
-      h("header.title", {}, h("h1", {}, icon(box.kind), " ", named(box.name)), h("p", {}, named(format.readable(box.host) || box.namespace))),
+      h("header.title", {}, h("h1", {}, icon(box.kind), " ", named(box.name)), h("p", {}, named(format.readable(box.host) || box.namespace), box.summary && [": ", instanceSummary(box)])),
       box.kind !== "unknown" && h("section.card", {},
         h("h2", {}, "Inbound traffic in the last minute"), figures({ ...box, protocol: tcp ? "tcp" : "" }), lastHour(box.minutes, now, { tcp, events: graph.events })),
       rollouts.filter((each) => each.service === box.host).map((each) => rolloutCard(each, now)),
@@ -59,22 +58,22 @@ export function service({ names: [id = ""] }) {
       settings && findingsCard(settings, findings),
       callers.length > 0 && callTable("Inbound calls", callers, titles),
       callees.length > 0 && callTable("Outbound calls", callees, titles),
-      endpoints(box, nodes, settings, now),
+      settings && workloads(box, settings, now),
       settings && [routes(settings), mutualTls(settings), policies(settings)],
       !tcp && settings?.ports.length > 0 && h("p", {}, h("a", { href: `#/explain?url=${encodeURIComponent(urlOf(box, settings))}` }, "Explain a request to this service")),
     ];
   }, `&routes=${encodeURIComponent(id)}`);
 }
 
-/** The last minute of each instance, the one with most errors first. */
+/** The state and the last minute of each instance. */
 function instances(rows, now) {
   const tcp = rows.some((row) => row.tcp);
   const heads = tcp ? ["#New connections", "#Errors", "#Open", "#Wait p50", "#Wait p99"] : ["#Requests", "#Errors", "#4xx", "#p50", "#p99"];
-  const sorted = [...rows].sort((one, other) => (other.errors ?? 0) - (one.errors ?? 0));
-  return table("Instances", ["Instance", "Version", ...heads, "#Restarts", "#Up for"], sorted.map((row) => [
+  return table("Instances", ["Instance", "Version", "State", ...heads, "#Restarts", "#Up for"], rows.map((row) => [
     [named(row.address || row.name), Boolean(row.address) && h("div.hint", {}, named(row.name))],
     named(row.version ?? ""),
-    format.rate(row.rate ?? 0),
+    [h(row.faulty ? "span.bad" : "span", {}, row.state), row.reason && h("div.hint", {}, named(row.reason))],
+    row.unmeasured ? format.NO_DATA : format.rate(row.rate ?? 0),
     errorShare(row),
     tcp ? format.number(row.open_connections ?? 0) : format.shareOf(row, "rejected"),
     format.latency(row.p50_ms),
@@ -122,43 +121,17 @@ function findingsCard({ routes: ways, policies: held }, findings) {
 
 const urlOf = (box, settings) => `http://${box.host}:${settings.ports[0]?.number ?? 80}/`;
 
-function endpoints(box, answer, settings, now) {
-  const { nodes = [] } = answer;
-  const reasons = absences(answer);
-  const workloads = new Set(box.versions.map((version) => version.workload));
-  const own = nodes.filter((node) => node.namespace === box.namespace &&
-    (box.kind === "sidecar" ? node.service === box.name : workloads.has(node.name.split(".")[0])));
-  const byAddress = new Map(own.map((node) => [node.address, node]));
-  const known = settings?.endpoints ?? [];
-  const rows = known.map((endpoint) => [endpoint, byAddress.get(endpoint.address)]);
-  const listed = new Set(known.map((endpoint) => endpoint.address));
-  rows.push(...own.filter((node) => !listed.has(node.address)).map((node) => [null, node]));
-  const shown = new Set(own.map((node) => node.name));
-  const unhealthy = (settings?.workloads ?? []).filter((each) => each.trouble && !shown.has(each.name));
-  if (!rows.length && !unhealthy.length) return box.kind === "sidecar" && h("section.card", {}, h("h2", {}, "Endpoints"), h("p", {}, "This service has no endpoints. Start a workload with a sidecar, or check the service's selector."));
-  return table("Endpoints", ["Workload", "Address", "Health", "Locality", "Identity", "Certificate expires"], [...rows.map(([endpoint, node]) => [
-    named(endpoint?.name || node?.name || "unnamed"),
-    named(endpoint?.address ?? node.address),
-    endpointHealth(endpoint, node, settings !== null && box.kind === "sidecar", node ? absence(reasons, node) : ""),
-    [endpoint?.locality, endpoint?.cluster && `cluster ${endpoint.cluster}`].filter(Boolean).join(", "),
-    node ? named(`${node.namespace}/${node.service_account}`) : endpoint.account,
-    node && node.certificate_expiry > 0 && expiry(node.certificate_expiry, now),
-  ]), ...unhealthy.map((each) => [
-    named(each.name), named(each.address), h("span.bad", {}, `gets no requests: ${each.trouble}`), each.locality, named(each.service_account), null,
-  ])]);
-}
-
-function endpointHealth(endpoint, node, listed, away) {
-  if (away) return h("span.bad", {}, `not connected: ${away}`);
-  if (endpoint?.ejected.length) {
-    const [first] = endpoint.ejected;
-    const others = endpoint.ejected.length > 1 ? ` and ${endpoint.ejected.length - 1} more` : "";
-    return h("span.bad", {}, `ejected by ${first.by}${others} after ${first.why}, for another ${format.duration(first.seconds)}`);
-  }
-  if (node && !node.healthy) return h("span.bad", {}, "unhealthy");
-  if (node?.status === "REFUSED") return h("span.bad", {}, `rejected its configuration: ${format.readable(node.reason)}`);
-  if (!endpoint && listed) return h("span.bad", {}, "gets no requests");
-  return node?.status === "STALE" ? h("span.fair", {}, "healthy, but its configuration is stale") : "healthy";
+/** How the mesh treats the workloads of a service. Whether they work is in the table of instances. */
+function workloads(box, { workloads: found }, now) {
+  if (!found.length) return box.kind === "sidecar" && h("section.card", {}, h("h2", {}, "Endpoints"), h("p", {}, "This service has no endpoints. Start a workload with a sidecar, or check the service's selector."));
+  return table("Endpoints", ["Workload", "Address", "Configuration", "Locality", "Identity", "Certificate expires"], found.map((each) => [
+    [named(each.name), [each.trouble && `gets no requests: ${each.trouble}`, each.ejected].map((note) => note && h("div", {}, h("span.bad", {}, named(note))))],
+    named(each.address),
+    h(["", "SYNCED"].includes(each.status) ? "span" : "span.fair", {}, each.sidecar ? each.status : "no sidecar"),
+    [each.locality, each.cluster && `cluster ${each.cluster}`].filter(Boolean).join(", "),
+    each.service_account && named(`${each.namespace}/${each.service_account}`),
+    each.certificate_expiry > 0 && expiry(each.certificate_expiry, now),
+  ]));
 }
 
 const place = (file) => file && h("div.code.place", {}, named(file));

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
@@ -11,10 +11,11 @@ from meshd.control.graph.events import change_events, events_between, instance_e
 from meshd.control.graph.served import CallsByProxy, ServedCalls, instance_row
 from meshd.control.instances.instance import Instance
 from meshd.control.instances.inventory import Inventory
+from meshd.control.instances.summary import summarize
 from meshd.control.registry.proxies import Nodes
 from meshd.control.store.changes import Change
 from meshd.grouping import grouped
-from meshd.protocol.messages.operator import Event, InstanceTraffic
+from meshd.protocol.messages.operator import Event, GraphNode, InstanceSummary, InstanceTraffic
 from meshd.protocol.messages.rollouts import RolloutRow
 
 
@@ -61,32 +62,43 @@ class ServiceActivity:
             (service_of(instance), instance) for instance in self._inventory.all() if instance.proxy in served
         )
 
-    def rows(self, service: str) -> tuple[InstanceTraffic, ...]:
-        """Return the last minute of each instance of a service."""
-        return self._rows_of(self.by_service().get(service, ()))
+    def instances(self, name: str) -> Sequence[Instance]:
+        """Return the present instances of a service by its host, or of a workload by its ID."""
+        if "/" not in name:
+            return self._inventory.of(name)
+        return [instance for instance in self._inventory.all() if instance.is_present and instance.workload == name]
 
-    def rows_of_workloads(self, namespace: str, workloads: Sequence[tuple[str, str]]) -> tuple[InstanceTraffic, ...]:
-        """Return the same for the workloads with these names and addresses, whichever service they count for.
+    def instance_at(self, namespace: str, name: str) -> Sequence[Instance]:
+        """Return the instance whose pod or proxy has a name, if there is one."""
+        own = (each for each in self._inventory.all() if each.is_present and each.namespace == namespace)
+        return [each for each in own if name in (each.id.name, each.proxy and each.proxy.name)]
 
-        A registered workload has the name of its proxy, which its service account may follow. A pod has its own name,
-        and an address without a port.
-        """
-        names = {each for name, _ in workloads for each in (name, name.rpartition(".")[0])}
-        hosts = {address for _, address in workloads if address}
-        own = []
+    def rows(self, instances: Iterable[Instance]) -> tuple[InstanceTraffic, ...]:
+        """Return the state and the last minute of each instance, the faulty ones first."""
+        window = self.window(MINUTE)
+        rows = (instance_row(instance, self.served.get(instance.proxy), window) for instance in instances)
+        return tuple(sorted(rows, key=lambda row: (not row.faulty, -row.errors, row.name)))
+
+    def rows_of(self, name: str) -> tuple[InstanceTraffic, ...]:
+        """Return the rows of a service or workload. An instance that has left has one while it has recent calls."""
+        left = self.rows(instance for instance in self.by_service().get(name, ()) if not instance.is_present)
+        return (*self.rows(self.instances(name)), *(row for row in left if row.rate))
+
+    def without_proxies(self, known: Collection[GraphNode]) -> Iterator[GraphNode]:
+        """Yield the services that the graph lacks, because none of their instances has got as far as a proxy."""
+        names = {name for node in known for name in (node.id, node.service)}
         for instance in self._inventory.all():
-            if instance.proxy is not None and instance.proxy in self.served and instance.namespace == namespace:
-                if instance.proxy.name in names or instance.host in hosts:
-                    own.append(instance)
-        return self._rows_of(own)
+            if instance.is_in_mesh and instance.is_present and instance.services:
+                if names.isdisjoint((instance.workload, *instance.services)):
+                    yield GraphNode(instance.owner, instance.owner, instance.namespace, "service", instance.owner)
 
-    def _rows_of(self, instances: Iterable[Instance]) -> tuple[InstanceTraffic, ...]:
-        window, rows = self.window(MINUTE), []
-        for instance in instances:
-            row = instance_row(instance, self.served[instance.proxy], window)
-            if instance.is_present or row.rate:
-                rows.append(row)
-        return tuple(sorted(rows, key=lambda row: row.name))
+    def summaries(self, nodes: Iterable[GraphNode]) -> Iterator[InstanceSummary]:
+        """Yield the summaries of the services and workloads of these nodes."""
+        by_workload = grouped((each.workload, each) for each in self._inventory.all() if each.is_present)
+        own = [node for node in nodes if node.kind not in ("outside", "unknown")]
+        for host in dict.fromkeys(node.service for node in own if node.service):
+            yield summarize(host, self._inventory.of(host))
+        yield from (summarize(node.id, by_workload[node.id]) for node in own if node.id in by_workload)
 
     def events(self, service: str) -> tuple[Event, ...]:
         """Return the events of a service within the last hour."""

@@ -135,6 +135,7 @@ class ServiceGraphApi:
             # Write each edge separately, so that a large graph does not block the event loop.
             pieces.append(write(edge))
             await _checkpoint(len(pieces), edge)
+        nodes |= {node.id: node for node in self._activity.without_proxies(nodes.values())}
         reporting = self._reports.count_reporting(keys, now - max(graph_query.seconds, MINUTE))
         graph = GraphResponse(
             now,
@@ -144,12 +145,12 @@ class ServiceGraphApi:
             left_out=self._reports.left_out(now),
             connected=len(connected),
             absent=tuple(absent),
+            summaries=tuple(self._activity.summaries(nodes.values())),
         )
         body = write(graph)[:-1] + b',"edges":[%b]' % b",".join(pieces)
         if graph_query.routes:
             body += b',"routes":%b' % write(self._route_table(graph_query.routes, [each for each, _ in edges], window))
-        if graph_query.routes:
-            body += b',"instances":[%b]' % b",".join(map(write, self._activity.rows(graph_query.routes)))
+            body += b',"instances":[%b]' % b",".join(map(write, self._activity.rows_of(graph_query.routes)))
             body += b',"events":[%b]' % b",".join(map(write, self._activity.events(graph_query.routes)))
         return uncached_response(body + b"}")
 

@@ -69,8 +69,10 @@ class CallsByProxy:
                 served.first_call = served.first_call or report.begin
 
 
-def instance_row(instance: Instance, served: ServedCalls, window: Window) -> InstanceTraffic:
+def instance_row(instance: Instance, served: ServedCalls | None, window: Window) -> InstanceTraffic:
     """Return the row of an instance for operators. Connections count only if it serves no requests."""
+    is_unmeasured = served is None and not instance.is_registered
+    served = served or ServedCalls()
     is_tcp = served.requests.is_empty and not served.connections.is_empty
     counters = (served.connections if is_tcp else served.requests).within(window)
     requests = counters.get(REQUESTS, 0)
@@ -90,5 +92,9 @@ def instance_row(instance: Instance, served: ServedCalls, window: Window) -> Ins
         p99_ms=round(duration_quantile(counters, 0.99), 3),
         open_connections=round(counters.get(OPEN, 0) / window.seconds, 1),
         restarts=instance.restarts,
-        started=instance.started if instance.is_registered else 0.0,
+        started=instance.started if instance.may_work or instance.is_ready else 0.0,
+        state=instance.state.value,
+        reason=instance.reason,
+        faulty=instance.is_faulty,
+        unmeasured=is_unmeasured,
     )

@@ -503,10 +503,10 @@ class GraphEdge:
 
 @attrs.frozen
 class InstanceTraffic:
-    """The calls that one instance has served. The numbers mean the same as in ``GraphEdge``."""
+    """One instance, with the calls that it has served. The numbers mean the same as in ``GraphEdge``."""
 
     name: str
-    """The name of its proxy."""
+    """The name of its proxy, or its own if it has none."""
     address: str = ""
     version: str = ""
     tcp: bool = False
@@ -521,6 +521,25 @@ class InstanceTraffic:
     restarts: int = 0
     started: float = 0.0
     """Its last start in seconds since the epoch; 0 if it is unknown, or if the instance has stopped."""
+    state: str = ""
+    """A ``State`` of ``control/instances/instance.py``."""
+    reason: str = ""
+    faulty: bool = False
+    unmeasured: bool = False
+    """Whether no proxy reports its calls."""
+
+
+@attrs.frozen
+class InstanceSummary:
+    """Whether the instances of a service or workload work."""
+
+    name: str
+    """The host of the service, or the ID of the workload."""
+    level: str
+    """``ok``, ``warning`` or ``error``."""
+    text: str
+    short: str
+    """The same for narrow places."""
 
 
 @attrs.frozen
@@ -552,3 +571,5 @@ class GraphResponse:
     """The number of workloads with a connected proxy. Defaults are not sent, so this one differs from every real number."""
     absent: tuple[str, ...] = ()
     """The IDs of the workloads whose proxies are all not connected now. Their data is old."""
+    summaries: tuple[InstanceSummary, ...] = ()
+    """One for each service of the mesh, and for each workload."""

@@ -393,6 +393,18 @@ class UnhealthyNode(NamedNode):
 
 
 @attrs.frozen
+class InstanceStatus(NamedNode):
+    """An instance, under the name of its proxy. Without a proxy, it has its own name and no service account."""
+
+    state: str
+    """A ``State`` of ``control/instances/instance.py``."""
+    reason: str = ""
+    restarts: int = 0
+    healthy: bool = False
+    service: str = ""
+
+
+@attrs.frozen
 class EjectingNode(NamedNode):
     """A node that has ejected endpoints, and their number."""
 
@@ -511,6 +523,7 @@ class NodesResponse:
     gateways: tuple[GatewayNode, ...] = ()
     unserved_ports: tuple[int, ...] = ()
     """The ports of the Gateways in ``unserved``."""
+    instances: tuple[InstanceStatus, ...] = ()
 
 
 @attrs.frozen

@@ -287,15 +287,3 @@ def test_a_page_fits_its_width_and_strangers_text_stays_text() -> None:
 def test_a_pod_by_the_names_of_kubectl(name: str) -> None:
     pod = "{apiVersion: v1, kind: Pod, metadata: {name: web-5bbdbd6588-z9vbs}, spec: {containers: [{name: a}]}}"
     assert described(pod, name).name == "default/web-5bbdbd6588-z9vbs"
-
-
-@pytest.mark.parametrize("healthy", [True, False])
-def test_workloads_that_get_requests_although_their_applications_are_down(healthy: bool) -> None:
-    config = MeshConfiguration.of(documents(BASE), complete=True)
-    nodes = [
-        NodeStatus(each.name, "default", "reviews", "sidecar", "", "", "SYNCED", "", "", "", 1.0, 0.0, healthy, "")
-        for each in described().workloads
-    ]
-    for name, problem in (("reviews", "none of its workloads is healthy"), ("default/reviews-v1", "it is unhealthy")):
-        expected = () if healthy else (f"{problem}: `meshd proxy-status` shows why",)
-        assert describe(config, name, "default", (), nodes).surprises == expected

@@ -224,13 +224,11 @@ ROUTES = RouteTable(
 
 
 INSTANCES = tuple(
-    InstanceTraffic(
-        f"reviews-v{n}.web-1.9080", f"10.0.0.{n}:9080", f"v{n}", False, 4.1, errors, 0.0, 5.5, 44.0, **starts
-    )
-    for n, errors, starts in (
-        (1, 0.0, {"started": NOW - 400_000}),
-        (2, 0.0, {}),
-        (3, 0.38, {"started": NOW - 300, "restarts": 2}),
+    InstanceTraffic(f"reviews-v{n}.web-1.9080", f"10.0.0.{n}:9080", f"v{n}", False, 4.1, errors, 0.0, 5.5, 44.0, **more)
+    for n, errors, more in (
+        (3, 0.38, {"state": "serving", "started": NOW - 300, "restarts": 2}),
+        (1, 0.0, {"state": "serving", "started": NOW - 400_000}),
+        (2, 0.0, {"state": "serving"}),
     )
 )
 EVENTS = (

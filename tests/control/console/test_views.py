@@ -7,7 +7,7 @@ import pytest
 
 from meshd.control.graph.routes import RouteTable
 from meshd.protocol.messages.health import INCIDENTS, TRAFFIC, HealthResponse, Line
-from meshd.protocol.messages.operator import GraphNode
+from meshd.protocol.messages.operator import GraphNode, InstanceSummary
 from meshd.protocol.messages.proxy import NodesResponse
 from meshd.protocol.snapshot.names import cluster_text
 from tests.control.console.fake import FakeControl, verdict_of
@@ -155,17 +155,27 @@ def test_the_map_stays_without_a_verdict(look: Open, control: FakeControl) -> No
     assert page.locator("a.box").count()
 
 
-def test_services_without_connected_proxies_are_marked(look: Open, control: FakeControl) -> None:
-    mesh = MESHES["bookinfo"]
-    away = tuple(each.id for each in mesh.nodes if each.name in ("ratings-v1", "reviews-v2"))
-    control.answers["/debug/graph"] = (200, attrs.evolve(mesh, absent=away, connected=7))
+def test_all_views_show_what_the_control_plane_says_about_instances(look: Open, control: FakeControl) -> None:
+    summaries = (
+        InstanceSummary("ratings.default.svc.cluster.local", "error", "no instance works", "0 of 1 work"),
+        InstanceSummary("reviews.default.svc.cluster.local", "warning", "2 of 3 instances work", "2 of 3 work"),
+        InstanceSummary("default/reviews-v2", "error", "no instance works", "0 of 1 work"),
+        InstanceSummary("details.default.svc.cluster.local", "ok", "1 instance works", "1 of 1 works"),
+    )
+    graph = with_routes(attrs.evolve(MESHES["bookinfo"], summaries=summaries), ROUTES)
+    graph["instances"] = [{"name": "ratings-1", "state": "failed", "reason": "<b>no</b> image", "unmeasured": True}]
+    control.answers["/debug/graph"] = (200, graph)
     page = look()
-    page.get_by_role("link", name="ratings, service in default: not connected").wait_for()
-    page.get_by_role("link", name="1 not connected").wait_for()
-    reviews = page.locator("a.box", has_text="reviews").inner_text()
-    assert reviews.count("not connected") == 1, "one of its versions"
+    page.get_by_role("link", name="1 without a working instance").wait_for()
+    reviews = page.locator("a.box.fair", has_text="reviews").inner_text()
+    assert (reviews.count("2 of 3 work"), reviews.count("0 of 1 work")) == (1, 1)
     page.get_by_role("link", name="Table").click()
-    page.get_by_role("row", name="ratings default v1 not connected").wait_for()
+    page.get_by_role("row", name="details default v1, v2 1 instance works").wait_for()
+    page.get_by_role("row", name="ratings default v1 no instance works").wait_for()
+    page.go_back()
+    page.get_by_role("link", name="ratings, service in default: no instance works").click()
+    page.locator("header.title", has_text="no instance works").wait_for()
+    page.get_by_role("row", name="ratings-1 failed <b>no</b> image").wait_for()
 
 
 def test_a_service_shows_what_is_set_for_it(look: Open) -> None:
@@ -176,7 +186,7 @@ def test_a_service_shows_what_is_set_for_it(look: Open) -> None:
     page.get_by_role("row", name="AuthorizationPolicy default/second allows all requests reviews-v2").wait_for()
     page.get_by_role("row", name="DestinationRule default/versions v1: 1 workload, v2: 1 workload").wait_for()
     page.get_by_role("row", name="9080 mutual TLS only PeerAuthentication istio-system/strict").wait_for()
-    page.get_by_role("row", name="reviews-v3.web-1.9080 10.0.0.3:9080 unhealthy").wait_for()
+    page.get_by_role("region", name="Endpoints").get_by_role("row", name="reviews-v2").wait_for()
     page.get_by_role("link", name="Explain a request to this service").click()
     page.get_by_role("heading", name="The request is allowed").wait_for()
 
@@ -186,7 +196,9 @@ def test_a_service_shows_its_instances_and_marks_events(look: Open, control: Fak
     page = look("service/reviews.default.svc.cluster.local")
     rows = page.get_by_role("region", name="Instances").get_by_role("row")
     rows.nth(3).wait_for()
-    assert " ".join(rows.nth(1).inner_text().split()).startswith("10.0.0.3:9080 reviews-v3.web-1.9080 v3 4.1/s 38% 0%")
+    assert " ".join(rows.nth(1).inner_text().split()).startswith(
+        "10.0.0.3:9080 reviews-v3.web-1.9080 v3 serving 4.1/s 38%"
+    )
     assert rows.nth(1).get_by_role("cell").nth(-2).inner_text() == "2"
     page.get_by_role("list", name="Marks in the charts").get_by_text("<b>change</b>").wait_for()
     for chart in page.locator(".chart").all():

@@ -22,6 +22,7 @@ from meshd.control.sources.tombstone_file import ServiceMemory
 from meshd.control.subscribers import Subscribers
 from meshd.errors import ConfigError
 from meshd.protocol.messages.calls import ComparedNames
+from tests.support.builders.instances import activity_of, inventory_of
 
 
 def make_nodes(wall_clock, **given) -> Nodes:
@@ -84,8 +85,7 @@ def make_explainer(documents, **given) -> Explainer:
         "clock": float,
         "authority": SimpleNamespace(trust_domain="cluster.local", bans=SimpleNamespace(identities=dict)),
         "nodes": make_nodes(float),
-        "activity": SimpleNamespace(rows=lambda _host: (), rows_of_workloads=lambda *_: ()),
-        "faults": lambda _host: (),
+        "activity": SimpleNamespace(rows_of=lambda _name: (), instances=lambda _name: ()),
     }
     return Explainer(documents=documents, **defaults | given)
 
@@ -97,8 +97,7 @@ async def _no_rollout(_request, _operator):
 def make_api_context(state, wall_clock, **given) -> ApiContext:
     """The context of a control plane without a store. The caller gives the CA, the publisher and the registry."""
     defaults = {
-        **{name: Unused() for name in ("changer", "guards", "health", "explainer", "activity", "rotation")},
-        "inventory": Unused(),
+        **{name: Unused() for name in ("changer", "guards", "health", "explainer", "rotation")},
         **dict.fromkeys(("network", "review", "check_secrets", "notifier", "effect_of")),
         "limits": ApiLimits(),
         "store": "",
@@ -111,4 +110,7 @@ def make_api_context(state, wall_clock, **given) -> ApiContext:
         "rollouts": RolloutControl(tuple, _no_rollout),
         "calls": UncountedCalls(None, wall_clock, lambda: None, ComparedNames, Unused()),
     }
-    return ApiContext(wall_clock=wall_clock, **defaults | given)
+    parts = defaults | given
+    inventory = inventory_of(parts["nodes"], parts["graph"], wall_clock)
+    activity = activity_of(parts["nodes"], parts["graph"], inventory, wall_clock)
+    return ApiContext(wall_clock=wall_clock, **{"inventory": inventory, "activity": activity} | parts)

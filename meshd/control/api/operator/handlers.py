@@ -21,6 +21,7 @@ from meshd.control.api.requests import Handler, Refusal, Request, Response, Rout
 from meshd.control.api.served_certs import MAX_LISTED_CERTIFICATES, CertificateJudge
 from meshd.control.ca.tokens import DEFAULT_TTL, Token
 from meshd.control.health.notifications.receiver import PostFailed
+from meshd.control.instances.summary import instance_statuses
 from meshd.control.publisher import STALE_TIMEOUT
 from meshd.control.quotas.api import QuotaUsageApi
 from meshd.control.registry.status import (
@@ -253,6 +254,7 @@ class OperatorApiHandlers:
             gateways=tuple(gateway_nodes(nodes)),
             starting=starting_proxies(nodes, trio.current_time()),
             stuck=stuck_proxies(nodes, trio.current_time()),
+            instances=instance_statuses(context.inventory.all()),
             containers=tuple(context.docker.gone_containers(gone)),
         )
 

@@ -36,6 +36,7 @@ def merge_nodes(responses: Sequence[NodesResponse]) -> NodesResponse:
         owned = (row for number, each in enumerate(lists) for row in each if best.get(_key(row), (-1,))[-1] == number)
         return tuple(sorted(owned, key=_key))
 
+    without_proxy = {_key(row): row for each in reversed(responses) for row in each.instances if _key(row) not in best}
     silent = sorted((row for each in responses for row in each.silent), key=lambda row: row.since)
     return attrs.evolve(
         responses[0],
@@ -48,6 +49,7 @@ def merge_nodes(responses: Sequence[NodesResponse]) -> NodesResponse:
         starting=rows(each.starting for each in responses),
         stuck=rows(each.stuck for each in responses),
         gateways=rows(each.gateways for each in responses),
+        instances=(*rows(each.instances for each in responses), *without_proxy.values()),
         silent=tuple({_key(row.node): row for row in silent if _key(row.node) not in best}.values()),
         gone=tuple(dict.fromkeys(host for each in responses for host in each.gone)),
         containers=tuple(dict.fromkeys(row for response in responses for row in response.containers)),

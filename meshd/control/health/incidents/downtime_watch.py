@@ -11,7 +11,6 @@ import trio
 
 from meshd.control.graph.builder import CallReports
 from meshd.control.health.incidents.downtime import Downtime, ServiceState, follow_downtimes, service_state
-from meshd.control.health.lines import first_details
 from meshd.control.instances.instance import Instance, State
 from meshd.control.instances.inventory import Inventory
 from meshd.net.timers import next_tick
@@ -58,11 +57,6 @@ class DowntimeWatch:
             for service in sorted(services)
         }
         self.downtimes = follow_downtimes(self.downtimes, self.states, now)
-
-    def describe_faults(self, service: str) -> tuple[str, ...]:
-        """Return the facts of the last round that the workloads of a service do not show."""
-        faults = self.states.get(service, ServiceState()).faults
-        return first_details([fault.text for fault in faults if not (fault.is_unhealthy or fault.may_be_standby)])
 
 
 def _last_good_calls(reports: CallReports) -> dict[str, float]:

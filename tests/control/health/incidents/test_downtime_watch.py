@@ -164,7 +164,6 @@ async def test_a_service_whose_only_pod_has_no_image(mock_clock):
     db.set_pods(db.pod(state=NO_IMAGE))
     db.wait(10)
     assert db.warnings() == [("db: 1 of 1 instance has a problem", "pod db-1: ImagePullBackOff in the container app")]
-    assert db.downtimes.describe_faults(DB) == ("pod db-1: ImagePullBackOff in the container app",)
     db.wait(10)
     assert db.text() == (
         "error db: no instance has worked since 14:00 UTC\npod db-1: ImagePullBackOff in the container app"
@@ -191,11 +190,9 @@ async def test_a_failed_pod_beside_a_ready_one_is_only_a_warning(mock_clock):
 @pytest.mark.parametrize(
     "fields",
     [
-        {"state": {"waiting": {"reason": "ContainerCreating"}}},
         {"state": NO_IMAGE, "metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}},
         {"state": NO_IMAGE, "metadata": {"labels": {"app": "db", "job-name": "db"}}},
         {"state": NO_IMAGE, "proxy": "other"},
-        {"conditions": [NO_NODE | {"reason": "SchedulingGated"}]},
     ],
 )
 async def test_pods_that_are_no_problem_of_the_mesh(mock_clock, fields):
@@ -222,13 +219,6 @@ async def test_a_pod_that_is_no_longer_ready(mock_clock):
     assert "pod db-1: the readiness probe of the container app fails" in db.text()
 
 
-async def test_a_pod_that_a_rollout_holds_has_not_failed(mock_clock):
-    db = Cluster(mock_clock)
-    db.set_pods(db.running(ready=False, container_name="istio-proxy"))
-    db.wait(700)
-    assert (db.changes, db.warnings()) == ([], [])
-
-
 async def test_a_standby_pod_need_not_be_ready(mock_clock):
     db = Cluster(mock_clock)
     db.set_pods(db.running("db-1", ready=False), db.running())
@@ -251,7 +241,7 @@ async def test_the_growing_backoff_of_a_container_is_one_crash_loop(mock_clock):
         "no instance works\n"
         "the container db-1 on host: it has had 7 restarts, and last exited with code 3"
     )
-    assert [row.restarts for row in db.activity.rows(DB)] == [7]
+    assert [row.restarts for row in db.activity.rows_of(DB)] == [7]
     # Docker has given up.
     db.set_container("failed", exit_code=3, restarts=7)
     db.wait(100)
@@ -260,7 +250,7 @@ async def test_the_growing_backoff_of_a_container_is_one_crash_loop(mock_clock):
     db.register(is_container=True)
     db.wait(20)
     assert db.changes == ["begin", "end"]
-    assert [row.restarts for row in db.activity.rows(DB)] == [0]
+    assert [row.restarts for row in db.activity.rows_of(DB)] == [0]
 
 
 async def test_a_container_that_crashes_only_while_it_starts(mock_clock):

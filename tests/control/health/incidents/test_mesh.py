@@ -98,12 +98,8 @@ async def test_each_instance_has_its_own_figures(mesh: Mesh):
     assert line["details"][0].startswith("only instance 10.")
     assert "(v2, " in line["details"][0]
     activity = mesh.control.components.api_context.activity
-    rows = activity.rows(STOCK)
-    assert [(row.version, row.errors, row.restarts) for row in rows] == [("v1", 0, 0), ("v2", 1, 0)]
-    name, host = rows[1].name, rows[1].address.partition(":")[0]
-    for workload in ((name, ""), (f"{name}.account", f"{host}:8080"), ("pod-7f9c", host)):
-        assert activity.rows_of_workloads("default", [workload]) == rows[1:]
-        assert not activity.rows_of_workloads("other", [workload])
+    rows = activity.rows_of(STOCK)
+    assert [(row.version, row.errors, row.restarts) for row in rows] == [("v2", 1, 0), ("v1", 0, 0)]
 
 
 def route(name, rule):
