@@ -98,7 +98,7 @@ def status_fields(metadata: Fields, spec: Fields, status: Fields) -> dict[str, A
     pod = _Pod(metadata, spec, status)
     crashes = [crash for container in pod.containers if (crash := _last_crash(pod, container))]
     problem = {} if pod.is_deleted else _problem(pod)
-    fields = {POD_CRASHES: crashes, POD_PROBLEM: problem}
+    fields: dict[str, Any] = {POD_CRASHES: crashes, POD_PROBLEM: problem}
     if crashes or problem:
         fields[POD_UID] = metadata.get("uid")
     if TEMPLATE_HASH in (metadata.get("labels") or {}):
@@ -162,8 +162,8 @@ def _problem(pod: _Pod) -> dict[str, Any]:
     if unready and not unready[0].running_since:
         state = unready[0].state("waiting") or unready[0].state("terminated")
         # Without a sandbox, the first container is not the cause.
-        container = "" if pod.condition("PodReadyToStartContainers", "False") else unready[0].name
-        return {"reason": str(state.get("reason") or "Waiting"), "container": container} | start
+        name = "" if pod.condition("PodReadyToStartContainers", "False") else unready[0].name
+        return {"reason": str(state.get("reason") or "Waiting"), "container": name} | start
     problem = _running_problem(unready[0]) if unready else _describe(pod.conditions.get("Ready", {}))
     was_ready = progress and pod.unready_since > progress
     return problem | {"reason": problem["reason"] or "NotReady"} | ({} if was_ready else start)
