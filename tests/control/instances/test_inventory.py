@@ -21,7 +21,7 @@ def register(nodes, service):
 
 
 async def test_only_changes_are_read(mock_clock, monkeypatch):
-    clock, meshes, read = mock_clock.current_time, [Mesh.of(())], []
+    clock, meshes, read = lambda: 1000 + mock_clock.current_time(), [Mesh.of(())], []
     nodes = make_nodes(clock)
     inventory = inventory_of(nodes, CallReports(), clock, mesh=lambda: meshes[-1])
     db, cache = register(nodes, "db"), register(nodes, "cache")
