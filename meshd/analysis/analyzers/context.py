@@ -51,8 +51,7 @@ class AnalyzerContext:
     invalid: frozenset[Key] = frozenset()
     unreadable_keys: frozenset[Key] = frozenset()
     known_hosts: frozenset[str] = frozenset()
-    now: datetime | None = None
-    """The current time, to find expired certificates. With None, analyzers do not check expiry."""
+    _now: datetime | None = None
     unreadable: tuple[Document, ...] = ()
     """Resources that could not be read. Only their metadata and status are known."""
     in_files: bool = True
@@ -69,6 +68,8 @@ class AnalyzerContext:
     """Whether findings count only after a grace period, and the documents describe all running proxies."""
     registered_proxies: tuple[ProxyAttributes, ...] = ()
     """For the files of a running control plane: its proxies, which no resource may describe."""
+    on_time_read: Callable[[], None] = lambda: None
+    """Called whenever a check reads ``now``."""
     blocking_keys: set[Key] = attrs.field(factory=set, init=False)
     """The unreadable resources for which an analyzer has left out a check."""
     disregards_unreadable: bool = attrs.field(default=False, init=False)
@@ -101,6 +102,16 @@ class AnalyzerContext:
             complete,
             read_file,
         )
+
+    @property
+    def now(self) -> datetime | None:
+        """The current time, to find expired certificates. With None, analyzers do not check expiry."""
+        self.on_time_read()
+        return self._now
+
+    @now.setter
+    def now(self, now: datetime | None) -> None:
+        self._now = now
 
     @cached_property
     def resources(self) -> Resources:

@@ -21,6 +21,7 @@ from meshd.incremental.dataflow import Index, MemberStep, Step
 from meshd.incremental.persistent import ChunkCache
 
 _IMMEDIATE = tuple(each for each in ANALYZERS if each.is_immediate)
+_Side = tuple[Sequence[Document], Mesh]
 
 
 class PlanResult(NamedTuple):
@@ -74,7 +75,7 @@ class IncrementalAnalysis:
                 return checks.update(originals, self.mesh, now)
 
     def plan(self, before: Sequence[Document], after: Sequence[Document]) -> PlanResult:
-        """Analyze both sides of a change. The checks that it affects get no time, until the next ``update``."""
+        """Analyze both sides of a change. See ``Checks.plan``."""
         with self._lock:
             if self._plan_builder is None:
                 self._plan_builder = self._mesh_builder.copy() if self._mesh_builder else self._copy_builder()
@@ -82,9 +83,7 @@ class IncrementalAnalysis:
             old_mesh, new_mesh = (self._plan_builder.build(each).sharing_services(self.mesh) for each in (old, new))
             if old_mesh.config == new_mesh.config:
                 with self._checks_for(old_mesh) as checks:
-                    # In this order, the same checks have run without a time on both sides.
-                    new_findings = checks.update(new, new_mesh, None, is_plan=True)
-                    old_findings = checks.update(old, old_mesh, None, is_plan=True)
+                    old_findings, new_findings = checks.plan((old, old_mesh), (new, new_mesh))
                 return PlanResult(old_findings, new_findings, old_mesh, new_mesh)
         sides = ((old, old_mesh), (new, new_mesh))
         old_findings, new_findings = (self._new_checks(mesh).update(side, mesh, None) for side, mesh in sides)
@@ -129,6 +128,7 @@ class Checks:
             read_file=self._read_recorded_file,
             first_mesh=mesh,
             is_delayed=is_delayed,
+            on_time_read=self._record_time_read,
         )
         self._dataflow = dataflow = self._context.resources.dataflow
         self._whole_step = Step(dataflow, self._check_whole)
@@ -137,20 +137,31 @@ class Checks:
         self._raw_findings: Index[None, Finding] = Index(dataflow, self._combine)
         self._suppressions: Index[str, frozenset[str]] = Index(dataflow)
         self._files: Index[None, None] = Index(dataflow)
-        self._planned: Index[None, None] = Index(dataflow)
-        """Its readers are the checks that have last run for a plan."""
-        self._is_plan = False
+        self._without_time: Index[None, None] = Index(dataflow)
+        """Its readers are the checks that have last run for a plan, and have asked for the time."""
+        self._is_plan = self._has_read_time = False
         self._by_kind: dict[tuple[type, str, str], tuple[DocumentCheck, ...]] = {}
         self._findings: tuple[Finding, ...] = ()
         self._whole_step.stale = dict.fromkeys(range(len(self._whole_checks)))
 
-    def update(
-        self, documents: Sequence[Document], mesh: Mesh, now: datetime | None, *, is_plan: bool = False
-    ) -> tuple[Finding, ...]:
-        """The findings for these documents. The checks that run for a plan run again with the next other update."""
-        self._context.now, self._is_plan = now, is_plan
-        if not is_plan:
-            self._planned.invalidate(None)
+    def update(self, documents: Sequence[Document], mesh: Mesh, now: datetime | None) -> tuple[Finding, ...]:
+        """The findings for these documents."""
+        self._context.now, self._is_plan = now, False
+        self._without_time.invalidate(None)
+        return self._follow(documents, mesh)
+
+    def plan(self, old: _Side, new: _Side) -> tuple[tuple[Finding, ...], tuple[Finding, ...]]:
+        """The findings on both sides of a change. The checks that it affects get no time, until the next ``update``."""
+        self._context.now, self._is_plan = None, True
+        old_findings = self._follow(*old)
+        self._has_read_time = False
+        new_findings = self._follow(*new)
+        if self._has_read_time:
+            # Otherwise a check would seem to find something new, only because it had a time on the old side.
+            old_findings = self._follow(*old)
+        return old_findings, new_findings
+
+    def _follow(self, documents: Sequence[Document], mesh: Mesh) -> tuple[Finding, ...]:
         removed, added = self._document_step.follow(documents)
         self._context.resources.update(removed, added, mesh)
         self._files.invalidate(None)
@@ -161,15 +172,16 @@ class Checks:
         self._files.get(None)
         return self._read_file(path)
 
-    def _check_whole(self, number: int) -> None:
+    def _record_time_read(self) -> None:
         if self._is_plan:
-            self._planned.get(None)
+            self._has_read_time = True
+            self._without_time.get(None)
+
+    def _check_whole(self, number: int) -> None:
         for finding in self._whole_checks[number](self._context):
             self._raw_findings.put(None, finding)
 
     def _check_document(self, document: Document) -> None:
-        if self._is_plan:
-            self._planned.get(None)
         kind = (type(document.resource), document.key.group, document.kind)
         if kind not in self._by_kind:
             self._by_kind[kind] = tuple(each for each in self._document_checks if each.applies_to(document))

@@ -215,6 +215,10 @@ class HostIndex:
         for completed in (f"{host}.svc.{hosts.DOMAIN}", f"{host}.{hosts.DOMAIN}"):
             if self.mesh.by_host.get(completed):
                 return completed
+        return self._resources.derived(self._misspelt_as, host)
+
+    def _misspelt_as(self, host: str) -> str:
+        """Each new service changes the names, but seldom this result. Only that lets the checks run again."""
         return self._resources.derived(self._names).misspelt_as(host)
 
     def _names(self) -> Names:

@@ -103,7 +103,13 @@ def routing_lines(
     For gateways, also resources that no running gateway has.
     """
     sidecar_lines = lines_by_resource(config, (each for each in proxy_routes if each.at == SIDECARS), service.host)
-    return (*sidecar_lines, *_connection_lines(config, service, sidecar_lines), *_gateway_lines(config, service))
+    resources = {each.resource for each in sidecar_lines}
+    connection_lines, gateway_lines = config.cached(_lines_without_routes, service)
+    return (*sidecar_lines, *(each for each in connection_lines if each.resource not in resources), *gateway_lines)
+
+
+def _lines_without_routes(config: MeshConfiguration, service: Service) -> tuple[list[RoutingLine], list[RoutingLine]]:
+    return list(_connection_lines(config, service)), list(_gateway_lines(config, service))
 
 
 def lines_by_resource(
@@ -123,15 +129,11 @@ def lines_by_resource(
     )
 
 
-def _connection_lines(
-    config: MeshConfiguration, service: Service, sidecar_lines: Iterable[RoutingLine]
-) -> Iterator[RoutingLine]:
+def _connection_lines(config: MeshConfiguration, service: Service) -> Iterator[RoutingLine]:
     """Rules for connections are not part of the HTTP routes."""
-    resources = {each.resource for each in sidecar_lines}
     for bound in virtual_services(config.mesh, service.namespace):
         spec = bound.rule.resource
-        of_service = str(bound.rule) not in resources and any(covers(each, service.host) for each in bound.hosts)
-        if of_service and (spec.tls or spec.tcp):
+        if (spec.tls or spec.tcp) and any(covers(each, service.host) for each in bound.hosts):
             yield RoutingLine(str(bound.rule), config.places.of(str(bound.rule)), hosts=bound.hosts)
 
 

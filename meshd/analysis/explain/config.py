@@ -284,7 +284,8 @@ class MeshConfiguration:
         Only a running mesh has one. Files may exceed a limit for the whole snapshot, which must be reported.
         """
         other = copy(self)
-        other._host, other._results = host if self.complete else "", {}
+        other._host = host if self.complete else ""
+        other._results = self.cached(_no_results, host)
         return other
 
     def continue_from(self, earlier: MeshConfiguration) -> None:
@@ -399,6 +400,10 @@ class MeshConfiguration:
         return bool(workloads) and not self.workloads_of(
             service, self.subset_labels(service, cluster.subset, scope) or ()
         )
+
+
+def _no_results(_config: MeshConfiguration, _host: str) -> dict[Hashable, Any]:
+    return {}
 
 
 def _subsets_of(config: MeshConfiguration, service: Service, scope: ProxyAttributes) -> Mapping[str, PlacedSubset]:

@@ -176,10 +176,9 @@ def _fail_decision(decision: Decision, record: Recorder, reason: str, status: in
 
 def with_missing_mirrors(snapshot: Snapshot, decision: Decision) -> Decision:
     """The decision, with the reason for each mirror that does not exist. The proxy ignores such mirrors."""
-    clusters = {each.name for each in snapshot.clusters}
     mirrors = (
         each
-        if each.cluster in clusters
+        if find_cluster(snapshot, each.cluster) is not None
         else attrs.evolve(each, missing=missing_destination_reason(snapshot.clusters, each.cluster, decision.missing))
         for each in decision.mirrors
     )

@@ -88,6 +88,8 @@ class ChangedResources:
         if any(any(self._host_index.covering(host)) for host in hosts):
             return True
         namespaces = self._selectors.keys()
+        if not namespaces:
+            return False
         if kind.gateway:
             return not namespaces.isdisjoint((kind.gateway.partition("/")[0], mesh.root_namespace))
         if services := [service for host in hosts for service in mesh.by_host.get(host, ())]:
@@ -95,7 +97,7 @@ class ChangedResources:
         name, is_service, _ = kind.service.partition(".svc.")
         if is_service:
             return not namespaces.isdisjoint((name.partition(".")[2], mesh.root_namespace))
-        return bool(namespaces)
+        return True
 
     def _may_select(self, service: Service, root: str) -> bool:
         """Whether a changed policy may apply to a workload of a service."""

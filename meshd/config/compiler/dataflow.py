@@ -5,7 +5,7 @@ A function that reads a field depends on all of it. ``backends_of`` and ``member
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -87,7 +87,12 @@ class _MeshView(TrackedMesh):
 
 def _follow_backends(tracked: TrackedMapping[ServiceKey, Backends], mesh: Mesh) -> Mapping[ServiceKey, Backends]:
     old, new = tracked.untracked, mesh.backends
-    tracked.follow(new, (key for key in changed_keys(old, new) if old.get(key) != new.get(key)))
+
+    def changed() -> Iterator[ServiceKey]:
+        # A new dataflow has no readers, so it does not run this.
+        yield from (key for key in changed_keys(old, new) if old.get(key) != new.get(key))
+
+    tracked.follow(new, changed())
     return tracked
 
 

@@ -7,6 +7,7 @@ same calls share a rule. Calls that a policy of the mesh refused are not allowed
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import product
 from typing import Final
 
 import attrs
@@ -24,6 +25,7 @@ from meshd.config.model.discovery.workloads import selects
 from meshd.config.model.hosts import NameIndex, resolve
 from meshd.config.model.resource import NamedResource, selector_labels, target_refs
 from meshd.errors import ConfigError
+from meshd.grouping import grouped
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.request.exchange import namespace_of
 from meshd.telemetry.calls.paths import PLACEHOLDER
@@ -323,12 +325,21 @@ def _existing_allow_policies(
     config: MeshConfiguration, namespace: str, workloads: Sequence[Mapping[str, str]]
 ) -> Iterator[NamedResource[AuthorizationPolicy]]:
     """The ALLOW policies in force that may apply to one of these workloads."""
-    for policy in config.mesh.authorization_policies:
-        spec = policy.resource
-        in_force = spec.action is Action.ALLOW and not policy.dry_run
-        selected = any(selects(selector_labels(spec).items(), labels) for labels in workloads)
-        if policy.namespace in {namespace, config.mesh.root_namespace} and in_force and selected:
+    by_label, namespaces = config.cached(_allow_policies), {namespace, config.mesh.root_namespace}
+    pairs = {None, *(pair for labels in workloads for pair in labels.items())}
+    positions = (position for key in product(namespaces, pairs) for position in by_label.get(key, ()))
+    for policy in map(config.mesh.authorization_policies.__getitem__, sorted(positions)):
+        if any(selects(selector_labels(policy.resource).items(), labels) for labels in workloads):
             yield policy
+
+
+def _allow_policies(config: MeshConfiguration) -> Mapping[tuple[str, tuple[str, str] | None], list[int]]:
+    """The positions of the ALLOW policies in force, by their namespace and the first label of their selector."""
+    return grouped(
+        ((policy.namespace, min(selector_labels(policy.resource).items(), default=None)), position)
+        for position, policy in enumerate(config.mesh.authorization_policies)
+        if policy.resource.action is Action.ALLOW and not policy.dry_run
+    )
 
 
 def _with_unique_names(config: MeshConfiguration, policies: Iterable[ProposedPolicy]) -> tuple[ProposedPolicy, ...]:

@@ -133,6 +133,9 @@ class WorkloadInventory:
         if not selector:
             return self.everything if namespace is None else self.by_namespace.get(namespace, ())
         candidates = min((self._by_label.get(pair, ()) for pair in selector.items()), key=len)
+        if namespace is not None:
+            # Many namespaces may have the same labels.
+            candidates = min(candidates, self.by_namespace.get(namespace, ()), key=len)
         return tuple(
             each
             for each in candidates

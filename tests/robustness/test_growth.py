@@ -1,0 +1,104 @@
+"""The work of questions about a mesh, counted in lines of code. ``benchmarks.growth`` times the real commands."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from benchmarks.growth.meshes import SHAPES, Inputs
+from meshd.analysis.analyzers.incremental import IncrementalAnalysis
+from meshd.analysis.describe.subject import describe
+from meshd.analysis.explain.config import MeshConfiguration
+from meshd.analysis.explain.hops import explain
+from meshd.analysis.explain.request import ExplainRequest
+from meshd.analysis.traffic.comparison import compare
+from meshd.analysis.traffic.proposals.checks import config_pair
+from meshd.analysis.traffic.proposals.registry import propose
+from meshd.config.model.mesh import MeshBuilder
+from meshd.protocol.messages.calls import CallKind, RecordedCalls
+from tests.analysis.comparison.test_references import references
+from tests.support.builders.documents import documents
+from tests.support.counting import counting_lines
+
+pytestmark = pytest.mark.slow
+
+
+class Mesh:
+    """A running mesh. Each question returns its work, which is not yet done."""
+
+    def __init__(self, shape: str, size: int, folder: Path) -> None:
+        self.inputs, self.folder, self.builder = Inputs(SHAPES[shape], size, 1), folder / str(size), MeshBuilder()
+        inputs = self.inputs
+        self.text = "---\n".join(text for number in range(inputs.services) for text in inputs.resources(number))
+        self.documents = tuple(documents(self.text))
+        self.config = MeshConfiguration(self.documents, self.builder.build(self.documents), complete=True)
+        self.host = inputs.host(inputs.target)
+        self.route = documents(inputs.resources(inputs.target)[1].replace("5s", "6s"))
+        kinds = (
+            CallKind(inputs.host(n), 8080, inputs.caller(n), "GET", path, status=200) for n, path in inputs.calls()
+        )
+        # One call to each other service is enough.
+        wanted = (kind for kind in kinds if kind.service == self.host or kind.path.endswith("-0"))
+        self.calls = [RecordedCalls(kind, 100) for kind in wanted]
+
+    def references(self) -> Callable[[], object]:
+        self.folder.mkdir()
+        return partial(references, self.folder, {"mesh.yaml": self.text})
+
+    def policies(self) -> Callable[[], object]:
+        return partial(propose, "policies", self.config, self.calls, "")
+
+    def sidecars(self) -> Callable[[], object]:
+        return partial(propose, "sidecars", self.config, self.calls, "")
+
+    def traffic(self) -> Callable[[], object]:
+        return lambda: compare(*config_pair(self.config, self.route, self.builder.copy()), self.calls)
+
+    def description(self) -> Callable[[], object]:
+        return partial(describe, self.config, self.host, "default")
+
+    def explanation(self) -> Callable[[], object]:
+        return partial(explain, self.config, ExplainRequest("GET", f"http://{self.host}:8080/"), needs_positions=False)
+
+    def plan(self) -> Callable[[], object]:
+        analysis = IncrementalAnalysis(copy_builder=self.builder.copy)
+        analysis.update(self.documents, None, self.config.mesh)
+        after = tuple({each.key: each for each in (*self.documents, *self.route)}.values())
+        return partial(analysis.plan, self.documents, after)
+
+
+def lines_of(question: str, shape: str, size: int, folder: Path) -> Counter[tuple[str, int]]:
+    work = getattr(Mesh(shape, size, folder), question)()
+    with counting_lines() as lines:
+        work()
+    return lines
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("question", "shape"),
+    [
+        *((question, "many-namespaces") for question in ("references", "policies", "sidecars")),
+        ("references", "many-subsets"),
+        ("traffic", "many-subsets"),
+    ],
+)
+def test_no_line_runs_for_each_pair_of_resources(question: str, shape: str, tmp_path: Path) -> None:
+    size = 12
+    few, many = (lines_of(question, shape, each, tmp_path) for each in (size, 2 * size))
+    faster = [f"{file}:{line}" for (file, line), count in many.items() if count > max(3 * few[file, line], 2 * size**2)]
+    # A proxy, too, compares a request with the routes in their order.
+    faster = [each for each in faster if not re.search(r"http/router.py|snapshot/addresses.py", each)]
+    assert not faster, "\n".join(faster)
+
+
+@pytest.mark.parametrize("question", ["description", "explanation", "plan", "traffic"])
+def test_the_first_question_about_one_resource_does_little_for_the_others(question: str, tmp_path: Path) -> None:
+    few, many = (lines_of(question, "one-file", size, tmp_path).total() for size in (3, 13))
+    # Some indexes have each service. To compile or to analyze it would take over 5,000 lines.
+    assert (many - few) / 10 < 2000
