@@ -97,6 +97,19 @@ class Inventory:
             for found, entry in self._of_type(ServiceEntry)
             for host in entry.resource.hosts
         )
+        self._index_workloads(definitions)
+        self._index_subsets()
+        self._slices = _NamespaceIndex(
+            (document.labels.get("kubernetes.io/service-name"), found, found)
+            for found, document in self._of_type(EndpointSlice)
+        )
+        self._grants = grouped(
+            ((grant.namespace, namespace), (found, grant))
+            for found, grant in self._of_type(ReferenceGrant)
+            for namespace in {each.namespace for each in grant.resource.from_}
+        )
+
+    def _index_workloads(self, definitions: Iterable[Definition]) -> None:
         workloads: list[tuple[Definition, KnownWorkload]] = []
         for found in definitions:
             if found.document and (workload := known_workload(found.document)):
@@ -106,6 +119,8 @@ class Inventory:
         )
         self._replacements = [pair for pair in workloads if replaced_labels(pair[1].labels) is not pair[1].labels]
         self._by_account = _NamespaceIndex((account_of(each) or "default", found, found) for found, each in workloads)
+
+    def _index_subsets(self) -> None:
         subsets = [
             (rule_host(rule), subset.name, SubsetDefinition(found, subset.labels))
             for found, rule in self._of_type(DestinationRule)
@@ -115,15 +130,6 @@ class Inventory:
         self._subsets_by_host = {name: NameIndex(pairs) for name, pairs in by_subset.items()}
         self._subsets_by_short_host = _NamespaceIndex(
             ((host.partition(".")[0], name), subset.rule, subset) for host, name, subset in subsets
-        )
-        self._slices = _NamespaceIndex(
-            (document.labels.get("kubernetes.io/service-name"), found, found)
-            for found, document in self._of_type(EndpointSlice)
-        )
-        self._grants = grouped(
-            ((grant.namespace, namespace), (found, grant))
-            for found, grant in self._of_type(ReferenceGrant)
-            for namespace in {each.namespace for each in grant.resource.from_}
         )
 
     def _of_type(self, resource: type) -> Iterator[tuple[Definition, Document]]:

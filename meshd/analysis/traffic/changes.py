@@ -56,19 +56,7 @@ class ChangedResources:
     @classmethod
     def between(cls, before: Sequence[Document], after: Sequence[Document], root: str) -> ChangedResources:
         """The differences between two sets of resources. ``root`` is the root namespace."""
-        # Most documents are the same objects, and names are much faster to compare than keys.
-        touched = {each.name for documents in difference(before, after) for each in documents}
-        old, new = (
-            {each.key: each for each in documents if each.name in touched and not _is_dry_run(each)}
-            for documents in (before, after)
-        )
-        changed = [
-            (old.get(key), new.get(key))
-            for key in dict.fromkeys((*old, *new))
-            if old.get(key) is not new.get(key)
-            and _comparable_content(old.get(key)) != _comparable_content(new.get(key))
-        ]
-        versions = [each for pair in changed for each in pair if each is not None and each.kind not in IGNORED_KINDS]
+        versions = _changed_versions(before, after)
         names = frozenset(f"{each.kind} {each.namespace}/{each.name}" for each in versions)
         workloads = {
             (each.namespace, _selector_labels(each)) for each in versions if each.kind in WORKLOAD_POLICY_KINDS
@@ -122,6 +110,21 @@ class ChangedResources:
         for namespace, labels in self.workloads:
             index.setdefault(namespace, {}).setdefault(tuple(key for key, _ in labels), set()).add(labels)
         return index
+
+
+def _changed_versions(before: Sequence[Document], after: Sequence[Document]) -> list[Document]:
+    # Most documents are the same objects, and names are much faster to compare than keys.
+    touched = {each.name for documents in difference(before, after) for each in documents}
+    old, new = (
+        {each.key: each for each in documents if each.name in touched and not _is_dry_run(each)}
+        for documents in (before, after)
+    )
+    changed = [
+        (old.get(key), new.get(key))
+        for key in dict.fromkeys((*old, *new))
+        if old.get(key) is not new.get(key) and _comparable_content(old.get(key)) != _comparable_content(new.get(key))
+    ]
+    return [each for pair in changed for each in pair if each is not None and each.kind not in IGNORED_KINDS]
 
 
 def _is_dry_run(document: Document) -> bool:

@@ -17,7 +17,7 @@ from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document, Key
 from meshd.control.api.operator.credentials import check_role
 from meshd.control.api.operator.roles import ANONYMOUS, Operator, Role, RoleGuard
-from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Request, Response, Routes
+from meshd.control.api.requests import JSON, NO_STORE, Handler, Refusal, Response, Routes
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.store.apply import ChangeOptions, ChangeRefused, ChangeResult, ConfigurationChanger
 from meshd.control.store.changes import ConfigurationHistory, change_of, finding_rows, past_change, resource_rows
@@ -91,24 +91,25 @@ class ChangeApi:
     def handlers(self, allow: RoleGuard) -> Routes:
 
         def handle(operation: Operation) -> Handler:
-            def respond(request: Request, operator: Operator) -> Awaitable[Response]:
-                # Earlier control planes ignore a query, but refuse an unknown field of the body.
-                if operation == self._objects and request.query == "for=sites":
-                    return self.answer(partial(self._objects, for_sites=True), request.body, operator)
-                return self.answer(operation, request.body, operator)
-
-            return allow(Role.VIEWER, "see the configuration", respond)
+            return allow(
+                Role.VIEWER,
+                "see the configuration",
+                lambda request, by: self.answer(operation, request.body, by, request.query),
+            )
 
         handlers = {(b"POST", f"/v1/{name}"): handle(operation) for name, operation in self.by_name.items()}
         return {**handlers, (b"GET", "/v1/history"): handle(self._history)}
 
-    async def answer(self, operation: Operation, body: bytes, operator: Operator) -> Response:
+    async def answer(self, operation: Operation, body: bytes, operator: Operator, query: str = "") -> Response:
         """Respond to a request, also when the change fails.
 
         Raises:
             Refusal: the request is invalid.
         """
         headers = (JSON, NO_STORE)
+        # Earlier control planes ignore a query, but refuse an unknown field of the body.
+        if operation == self._objects and query == "for=sites":
+            operation = partial(self._objects, for_sites=True)
         try:
             return Response(200, write(await operation(body, operator)), headers)
         except ChangeRefused as refused:

@@ -14,6 +14,8 @@ from meshd.errors import StartError
 from meshd.protocol.messages.operator import ObjectName
 from tests.support.fakes.console import Console, ConsoleHandler
 
+OBJECTS = "/debug/objects?for=sites"
+
 
 @pytest.fixture(autouse=True)
 def _no_proxies(console: Console) -> None:
@@ -21,7 +23,7 @@ def _no_proxies(console: Console) -> None:
 
 
 def test_a_rejected_request_shows_its_reason(console: Console) -> None:
-    console.answers["/debug/objects"] = (400, json.dumps({"code": "bad_request", "message": "a problem"}).encode())
+    console.answers[OBJECTS] = (400, json.dumps({"code": "bad_request", "message": "a problem"}).encode())
     with pytest.raises(StartError, match="a problem") as raised:
         Change.read(console.url, dry_run=False, force=False)
     assert raised.value.exit_code == 1
@@ -37,7 +39,7 @@ def test_each_write_names_the_version_that_it_is_based_on(console: Console, caps
         def do_POST(self) -> None:
             request = json.loads(self.rfile.read(int(self.headers["content-length"])))
             BusyConsole.version += 1
-            if self.path == "/debug/objects":
+            if self.path == OBJECTS:
                 self.reply(200, b'{"version": "read %d"}' % self.version)
             else:
                 assert request.get("missing", False) == (self.path == "/debug/delete")
@@ -65,7 +67,7 @@ def test_a_dry_run_omits_the_findings_of_what_it_would_delete(console: Console, 
         {"code": "IST0132", "level": "Warning", "message": f"about {name}", "origin": f"VirtualService edge/{name}"}
         for name in ("redirect", "other")
     ]
-    console.answers["/debug/objects"] = console.answers["/debug/delete"] = (200, b'{"version": "1"}')
+    console.answers[OBJECTS] = console.answers["/debug/delete"] = (200, b'{"version": "1"}')
     console.answers["/debug/apply"] = (200, json.dumps({"version": "1", "findings": findings}).encode())
     redirect = ObjectName("VirtualService.networking.istio.io", "redirect", "edge")
     plan = Plan(({"kind": "Gateway", "metadata": {"name": "a"}},), (redirect,), site=Site("a.test"))
@@ -77,7 +79,7 @@ def test_a_dry_run_omits_the_findings_of_what_it_would_delete(console: Console, 
 
 def test_the_end_of_a_redirect_reports_no_host_without_routes(console: Console, capsys) -> None:
     findings = [{"code": "MD0041", "level": "Info", "message": "no routes", "origin": "Gateway edge/a"}]
-    console.answers["/debug/objects"] = console.answers["/debug/apply"] = (200, b'{"version": "1"}')
+    console.answers[OBJECTS] = console.answers["/debug/apply"] = (200, b'{"version": "1"}')
     console.answers["/debug/delete"] = (200, json.dumps({"version": "1", "findings": findings}).encode())
     plan = Plan(
         ({"kind": "Gateway", "metadata": {"name": "a"}},), (ObjectName("VirtualService", "a"),), site=Site("a.test")
@@ -88,7 +90,7 @@ def test_the_end_of_a_redirect_reports_no_host_without_routes(console: Console, 
 
 @pytest.mark.parametrize("https", [False, True], ids=["plain", "with --cert"])
 def test_only_a_site_without_https_gets_advice_about_acme(console: Console, capsys, https: bool) -> None:
-    console.answers["/debug/objects"] = (200, b'{"version": "1", "acme": false}')
+    console.answers[OBJECTS] = (200, b'{"version": "1", "acme": false}')
     change = Change.read(console.url, dry_run=True, force=False)
     report(change, Plan((), site=Site("shop.example.com", https=https)), Destination("shop", 80), "", 0)
     assert ("has no HTTPS" in capsys.readouterr().err) is not https

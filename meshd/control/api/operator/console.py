@@ -278,7 +278,9 @@ class OperatorApi:
                 return await self._context.calls.answer(await read_body(stream, resource_request_limits(limits)))
         if change_handler := changes.by_name.get(name):
             body = await read_body(stream, resource_request_limits(limits))
-            return await changes.answer(change_handler, body, ANONYMOUS)
+            return await changes.answer(
+                change_handler, body, ANONYMOUS, stream.request.query.decode("ascii", "replace")
+            )
         return refusal_response(ONLY_GET)
 
     async def _handle_get(self, stream: ServerStream) -> Response:
