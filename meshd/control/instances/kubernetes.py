@@ -54,8 +54,7 @@ def pod_id(pod: Document) -> InstanceId:
 def read_pod(pod: Document, proxy: Proxy | None, mesh: Mesh | None, now: float, events_of: EventsOf) -> Instance:
     """Return the instance of a pod, which need not have a proxy yet."""
     hosts = selecting_services(mesh, pod.namespace, pod.labels)
-    services = [service for host in hosts for service in mesh.by_host.get(host, ())] if mesh else []
-    services = [service for service in services if service.namespace == pod.namespace]
+    services = _services_at(mesh, hosts, pod.namespace)
     problem = problem_of(pod)
     details = PodDetails(
         labels=pod.labels,
@@ -92,6 +91,12 @@ def read_pod(pod: Document, proxy: Proxy | None, mesh: Mesh | None, now: float, 
     else:
         instance = reader.with_state(instance, problem)
     return instance if proxy is None else _with_sidecar(instance, read_sidecar(instance.id, proxy, mesh))
+
+
+def _services_at(mesh: Mesh | None, hosts: Iterable[str], namespace: str) -> list[Service]:
+    if mesh is None:
+        return []
+    return [service for host in hosts for service in mesh.by_host.get(host, ()) if service.namespace == namespace]
 
 
 def _has_port(pod: Document, service: Service) -> bool:

@@ -152,6 +152,11 @@ def _problem(pod: _Pod) -> dict[str, Any]:
     for container in pod.containers:
         if failure := _container_failure(pod, container):
             return failure | {"container": container.name}
+    return _delay(pod)
+
+
+def _delay(pod: _Pod) -> dict[str, Any]:
+    """Return what a pod waits for, if none of its containers has failed."""
     progress = max(_progress_times(pod), default="")
     start = {"startingSince": max(progress, pod.unready_since, str(pod.metadata.get("creationTimestamp") or ""))}
     if unscheduled := pod.condition("PodScheduled", "False"):
