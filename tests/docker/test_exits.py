@@ -61,7 +61,7 @@ def wait_facts(engine, facts):
         rf"(?=.*store-{name}-1 on [^\n]*?{re.escape(json.dumps(fact)[1:-1])})" for name, fact in facts.items()
     )
     problems = [line for line in json.loads(engine.until(CHECK, rf"(?s)\A{pattern}")) if line["state"] != "ok"]
-    assert set(re.findall(r"store-(\w+)-1", json.dumps(problems))) == facts.keys(), problems
+    assert set(re.findall(r"store-(\w+)-1", json.dumps(problems))) == facts.keys(), json.dumps(problems)
     return problems
 
 

@@ -79,6 +79,9 @@ def _service_line(service: str, instances: Sequence[Instance], outage: Outage | 
         state, check = (ERROR, Check.PROXIES) if ERROR in by_state else (WARNING, Check.CONTAINERS)
         text = predicate("has", "a problem").about(len(failed), len(instances), "instance", "instances")
         return _line(service, state, text, [*failed, *by_state.get(OK, ())], failed[0].hint, check=check)
+    if outage is GONE and any(each.state is State.STARTING and each.started for each in instances):
+        # A restarted container runs before its new sidecar has registered.
+        outage = None
     # The line of a silent proxy, or that of an instance's first service, already explains the outage.
     if outage is not None and not any(instance.is_faulty for instance in instances):
         hints = [instance.hint for instance in instances if instance.hint]

@@ -22,6 +22,7 @@ HEALTH_HINT: Final = (
     "correct the health check or the application; "
     "`docker inspect --format '{{json .State.Health}}' NAME` on that machine shows the last results"
 )
+SETTINGS_HINT: Final = "after a change, create the container again, as with `docker compose up --detach`"
 START_HINT: Final = "correct the cause, and start it, as with `docker compose up --detach`"
 
 
@@ -99,7 +100,8 @@ def _with_facts(instance: Instance, container: Container) -> Instance:
         instance = attrs.evolve(instance, build=build_of_labels(labels))
     # The agent sends these labels while there is no ready sidecar, so a proxy is then that of an earlier start.
     if not instance.is_registered or (labels and instance.state is State.SILENT):
-        return attrs.evolve(instance, state=State.STARTING, reason="", hint=LOG_HINT, since=0.0, is_unhealthy=False)
+        reason = "its sidecar is starting" if status.is_running else "Docker is restarting it"
+        return attrs.evolve(instance, state=State.STARTING, reason=reason, hint=LOG_HINT, since=0.0, is_unhealthy=False)
     return instance
 
 
@@ -157,7 +159,8 @@ def _with_problems(instance: Instance, status: ContainerStatus) -> Instance:
         )
     errors = tuple(mask_unprintable(each.text) for each in problems if each.is_error)
     warnings = tuple(mask_unprintable(each.text) for each in problems if not each.is_error)
-    return attrs.evolve(instance, errors=errors, warnings=warnings)
+    hint = SETTINGS_HINT if problems and not instance.is_faulty else instance.hint
+    return attrs.evolve(instance, errors=errors, warnings=warnings, hint=hint)
 
 
 def _crashes_of(status: ContainerStatus) -> tuple[ContainerCrash, ...]:

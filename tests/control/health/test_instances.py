@@ -130,3 +130,8 @@ def test_many_services_share_a_line_and_errors_come_first():
     lines = [line for line in build_verdict(Facts(health, NodesResponse(())), complete=False).lines if line.state != OK]
     assert [line.state for line in lines] == [ERROR] + [WARNING] * MAX_SERVICE_LINES
     assert lines[-1].text == "instances of 2 more services have problems: a4, a5"
+
+
+def test_a_container_that_waits_for_its_sidecar_is_no_outage():
+    assert states(instance(State.STARTING, started=1.0), outages={DB: GONE}) == [OK]
+    assert states(instance(State.STARTING), outages={DB: GONE}) == [WARNING]
