@@ -39,20 +39,17 @@ def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, chan
         changed: Whether the configuration has just changed.
     """
     expected = [each for each in nodes.absent if each.expected]
-    # If their control plane does not respond, its error is their reason. Another line says that they are unknown.
-    unknown = [each for each in nodes.absent if each.expected or each.reason in nodes.incomplete]
-    keys = {(each.name, each.namespace, each.service_account) for each in unknown}
-    others = tuple(each for each in nodes.nodes if (each.name, each.namespace, each.service_account) not in keys)
+    has_all = complete and not (expected or nodes.incomplete)
     if expected:
         text = (
             f"the control plane has just started, and is waiting for {format_count(len(expected), 'proxy', 'proxies')}"
         )
         yield as_unknown(Line(PROXIES, OK, text, hint=RETRY_HINT, check=Check.PROXIES.value))
-    if (rows := status_rows(attrs.evolve(nodes, nodes=others))) or (complete and not (unknown or nodes.incomplete)):
+    if (rows := _known_rows(nodes)) or has_all:
         stuck = {f"{each.name}.{each.namespace}" for each in nodes.stuck}
         updating = {row["name"] for row in rows} - stuck if changed else set()
         yield from label(Check.PROXIES, check_proxies(rows, now, updating=updating))
-    if complete and not (changed or expected or nodes.incomplete):
+    if has_all and not changed:
         hint = "start `meshd gateway` with these labels and without --config, or correct the selector"
         yield from label(Check.PROXIES, report(PROXIES, WARNING, UNSERVED_GATEWAYS, nodes.unserved, hint))
     for line in label(
@@ -60,6 +57,14 @@ def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, chan
     ):
         hint = f"{line.hint}; `meshd proxy-status` shows the affected proxies" if line.state == ERROR else line.hint
         yield attrs.evolve(line, hint=hint)
+
+
+def _known_rows(nodes: NodesResponse) -> Sequence[Row]:
+    """Leave out the proxies whose control plane has just started, or does not respond: its error is their reason."""
+    unknown = (each for each in nodes.absent if each.expected or each.reason in nodes.incomplete)
+    keys = {(each.name, each.namespace, each.service_account) for each in unknown}
+    others = tuple(each for each in nodes.nodes if (each.name, each.namespace, each.service_account) not in keys)
+    return status_rows(attrs.evolve(nodes, nodes=others))
 
 
 UNSERVED_GATEWAYS: Final = "some Gateways select no running gateway of this mesh, so their routes are not in use"
