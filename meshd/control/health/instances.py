@@ -63,13 +63,12 @@ def _state_of(instance: Instance, *, service_works: bool) -> str:
 def _state_of_work(instance: Instance, *, service_works: bool) -> str:
     if not instance.is_in_mesh or (instance.state is State.SILENT and not instance.is_in_crash_loop):
         return ""
-    if service_works and (instance.may_be_standby or (instance.state is State.STARTING and not instance.is_faulty)):
-        return OK
-    if instance.is_unhealthy:
+    is_starting = instance.state is State.STARTING and not instance.is_faulty
+    if instance.is_unhealthy and not (is_starting and service_works):
         return ERROR
-    if instance.is_faulty or instance.state is State.WAITING:
-        return WARNING
-    return OK if instance.state is State.STARTING else ""
+    if is_starting or (instance.may_be_standby and service_works):
+        return OK
+    return WARNING if instance.is_faulty or instance.state is State.WAITING else ""
 
 
 def _service_line(service: str, instances: Sequence[Instance], outage: Outage | None) -> Line | None:

@@ -59,6 +59,7 @@ CASES = {
     "paused": (instance(State.STOPPED, is_unhealthy=True), ERROR, ERROR),
     "failed": (FAILED, WARNING, WARNING),
     "standby": (instance(State.FAILED, may_be_standby=True), OK, WARNING),
+    "unready and unhealthy": (instance(State.FAILED, may_be_standby=True, is_unhealthy=True), ERROR, ERROR),
     "without a node": (instance(State.WAITING), WARNING, WARNING),
     "between two crashes": (instance(State.SERVING, is_in_crash_loop=True), WARNING, WARNING),
     "misspelt label": (instance(State.SERVING, errors=("did you mean",)), ERROR, ERROR),
