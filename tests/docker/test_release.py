@@ -139,7 +139,7 @@ def test_a_container_that_cannot_be_captured_is_closed_and_reported(engine):
     engine.run(f"{LABELLED} --detach --name typo --label meshd.dev/ports=htpp --network store_default {SERVER}")
     engine.run(f"{LABELLED} --detach --name shared --network host {SERVER}")
     report = engine.until(
-        f"! {MESHD} check", r"(?s)typo: it has no network.*shared: it runs without|shared: it.*typo: it"
+        f"! {MESHD} check", r"(?s)(?=.*typo on \S+ it has no network)(?=.*shared on \S+ it runs without)"
     )
     assert "until the agent runs, as after a reboot" in report
     assert not engine.attempt("docker compose exec -T intruder timeout 2 wget -qO- http://typo:8888/").stdout

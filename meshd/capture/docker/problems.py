@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -326,25 +326,33 @@ def find_wrong_port(
 ) -> ContainerProblem | None:
     """Why the calls to a container that has started go to the wrong port. Its sidecar reports one that has no open port."""
     ports = workload.with_listening(known)
+    numbers = [each.number for each in ports]
+    opened = sorted(each for each in listening if each in numbers or is_findable(each))
+    opened = [each for each in opened if each not in workload.excluded_inbound]
+    if workload.sites:
+        return _find_site_problem(workload, ports, opened)
+    if numbers and opened and set(numbers).isdisjoint(opened):
+        text = f"{PORTS} has port {numbers[0]}, but the application listens at {first_names(map(str, opened))}"
+        return fatal(f"{text}: let it listen at {numbers[0]}, or correct the label")
+    return None
+
+
+def _find_site_problem(
+    workload: ContainerWorkload, ports: Sequence[containers.ServicePort], opened: Sequence[int]
+) -> ContainerProblem | None:
     hint = f"name the port for HTTP first in the label {PORTS}, as in 3000/http"
     if not ports:
-        return fatal(f"{HOST} finds no port that other containers can reach: {hint}") if workload.sites else None
-    chosen, numbers = ports[0].number, {each.number for each in ports}
-    if workload.sites and not ports[0].may_be_http:
-        return fatal(f"{HOST} routes to port {chosen}, which is not for HTTP: {hint}")
-    opened = sorted(each for each in listening if each in numbers or is_findable(each))
-    others = [each for each in opened if each != chosen and each not in workload.excluded_inbound]
-    web_ports = [each for each in others if each not in containers.NON_HTTP_PORTS]
-    if workload.sites and others and chosen not in listening:
-        text = f"{HOST} routes to port {chosen}, but the application listens at {first_names(map(str, others))}"
-        return fatal(f'{text}: let it listen at {chosen}, or set the label {PORTS}: "{(web_ports or others)[0]}/http"')
-    if others and numbers.isdisjoint(listening):
-        text = f"{PORTS} has port {chosen}, but the application listens at {first_names(map(str, others))}"
-        return fatal(f"{text}: let it listen at {chosen}, or correct the label")
-    if workload.sites and web_ports and workload.finds_ports and chosen != containers.HTTP_PORT:
-        return ContainerProblem(
-            f"{HOST} routes to port {chosen}, but the container also listens at {web_ports[0]}: {hint}"
-        )
+        return fatal(f"{HOST} finds no port that other containers can reach: {hint}")
+    chosen = ports[0].number
+    route = f"{HOST} routes to port {chosen}"
+    if not ports[0].may_be_http:
+        return fatal(f"{route}, which is not for HTTP: {hint}")
+    others = [each for each in opened if each != chosen and each not in containers.NON_HTTP_PORTS]
+    if opened and chosen not in opened:
+        text = f"{route}, but the application listens at {first_names(map(str, opened))}"
+        return fatal(f'{text}: let it listen at {chosen}, or set the label {PORTS}: "{(others or opened)[0]}/http"')
+    if others and workload.finds_ports and chosen != containers.HTTP_PORT:
+        return ContainerProblem(f"{route}, but the container also listens at {others[0]}: {hint}")
     return None
 
 

@@ -108,19 +108,13 @@ def _with_facts(instance: Instance, container: Container) -> Instance:
 def _with_condition(instance: Instance, status: ContainerStatus, *, is_starting: bool) -> Instance:
     """The agent knows better than a sidecar why a container does not serve."""
     reason = mask_unprintable(status.reason)
-    exit_text = _exit_text(status.exit_code, is_out_of_memory=status.is_out_of_memory)
-    restarts = format_count(status.restarts, "restart")
-    exited = (
-        f"it has exited with {exit_text}, after {restarts}" if status.restarts else f"it has exited with {exit_text}"
-    )
+    exited = f"it has exited with {_exit_text(status.exit_code, is_out_of_memory=status.is_out_of_memory)}"
+    if status.restarts:
+        exited += f", after {format_count(status.restarts, 'restart')}"
     outcome: tuple[State, str, str]
     match status.condition:
         case ContainerCondition.RESTARTING:
-            # A worker does not fail again and again.
-            state = State.STARTING if instance.state is State.RUNNING else instance.state
-            reason = f"it has had {restarts}, and last exited with {exit_text}"
-            instance = attrs.evolve(instance, is_in_crash_loop=True)
-            outcome = state if status.is_running else State.FAILED, reason, LOG_HINT
+            return _in_crash_loop(instance, status)
         case ContainerCondition.CREATED:
             outcome = State.STARTING, "it has not been started yet", ""
         case ContainerCondition.NOT_STARTED:
@@ -147,6 +141,19 @@ def _with_condition(instance: Instance, status: ContainerStatus, *, is_starting:
         case _:
             return instance
     return attrs.evolve(instance, state=outcome[0], reason=outcome[1], hint=outcome[2])
+
+
+def _in_crash_loop(instance: Instance, status: ContainerStatus) -> Instance:
+    # A worker does not fail again and again.
+    state = State.STARTING if instance.state is State.RUNNING else instance.state
+    exit_text = _exit_text(status.exit_code, is_out_of_memory=status.is_out_of_memory)
+    return attrs.evolve(
+        instance,
+        state=state if status.is_running else State.FAILED,
+        reason=f"it has had {format_count(status.restarts, 'restart')}, and last exited with {exit_text}",
+        hint=LOG_HINT,
+        is_in_crash_loop=True,
+    )
 
 
 def _with_problems(instance: Instance, status: ContainerStatus) -> Instance:
