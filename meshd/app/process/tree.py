@@ -65,16 +65,14 @@ def _send_signal(pid: int, number: int) -> bool:
 
 def read_proc() -> Iterator[Process]:
     """The processes on Linux."""
-    for directory in Path("/proc").iterdir():
-        if not directory.name.isdigit():
-            continue
+    for name in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208 - paths take longer than the reads
         try:
             # The name of the program ends with the last ")". The other fields are those of proc_pid_stat(5).
-            fields = (directory / "stat").read_bytes().rpartition(b")")[2].decode().split()
+            fields = _read(f"/proc/{name}/stat").rpartition(b")")[2].decode().split()
         except OSError:
             continue
         if fields and fields[0] != ZOMBIE:
-            yield Process(int(directory.name), int(fields[1]), int(fields[2]), fields[19])
+            yield Process(int(name), int(fields[1]), int(fields[2]), fields[19])
 
 
 def read_offspring(pid: int) -> bytes:

@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 import attrs
 import trio
 
-from meshd.app.launcher.session import POLL_INTERVAL, READY_TIMEOUT, Session
+from meshd.app.launcher.session import POLL_INTERVAL, READY_TIMEOUT, Session, wait_control_plane
 from meshd.app.launcher.spares import Streams
 from meshd.app.settings import AUTO_PORT
 from meshd.app.up import plan
@@ -59,11 +59,15 @@ class Supervisor:
         layout, starter = self.layout, self.starter
         control = starter.start_part("the control plane", plan.control_command(layout), label="")
         gateway = starter.start_part("the gateway", plan.gateway_command(layout), label="gateway")
-        members = [starter.start_entry(entry) for entry in layout.entries]
         # The end of the control plane or the gateway ends the run.
         async with trio.open_nursery() as mesh_nursery:
             mesh_nursery.start_soon(_fail_on_exit, control)
             mesh_nursery.start_soon(_fail_on_exit, gateway)
+            if self.session.children.spares:
+                # These have nothing to load meanwhile, and each one would poll for the control plane.
+                with trio.move_on_after(READY_TIMEOUT):
+                    await wait_control_plane(layout.runtime)
+            members = [starter.start_entry(entry) for entry in layout.entries]
             await self._wait_ready([gateway, *(member.process for member in members)])
             if self.command:
                 await self.client.check_configuration(layout.console)
