@@ -29,7 +29,7 @@ from meshd import streams
 from meshd.app.process import journal
 from meshd.errors import ConfigError, MeshdError, StartError, describe_os_error
 from meshd.internals.bytecode import BYTECODE
-from meshd.internals.compiled import remove_finder
+from meshd.internals.compiled import use_source_files
 
 INTERRUPTED = 130
 TERMINATED = 143
@@ -118,7 +118,7 @@ def prepare_imports(command: str) -> None:
 
     is_server = command in SERVER_COMMANDS
     if command not in COMPILED_COMMANDS:
-        remove_finder()
+        use_source_files()
     BYTECODE.recall(collects=is_server)
     if not is_server:
         from meshd.internals.classes import defer_classes

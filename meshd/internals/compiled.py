@@ -12,7 +12,8 @@ from __future__ import annotations
 import os
 import sys
 from binascii import crc32
-from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
+from collections.abc import Sequence
+from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec, SourceFileLoader
 from types import ModuleType
 
 LIBRARY = "meshd__mypyc"
@@ -102,10 +103,24 @@ FINDER = LibraryFinder(os.path.dirname(os.path.dirname(os.path.dirname(__file__)
 """The finder of this process."""
 
 
-def remove_finder() -> None:
-    """Use the ``.py`` files, unless the library is in use already. To check and load it takes longer than a few requests."""
-    if FINDER in sys.meta_path and LIBRARY not in sys.modules:
-        sys.meta_path.remove(FINDER)
+class _SourceFinder:
+    """Finds meshd's ``.py`` files with one system call. Python's own search takes a twentieth of a command."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, _target: object = None) -> ModuleSpec | None:
+        if not path or not name.startswith("meshd."):
+            return None
+        file = f"{path[0]}/{name.rpartition('.')[2]}.py"
+        if not os.path.isfile(file):
+            return None
+        spec = ModuleSpec(name, SourceFileLoader(name, file), origin=file)
+        spec.has_location = True
+        return spec
+
+
+def use_source_files() -> None:
+    """Do not use the library, unless it is loaded already. To check and load it takes longer than a few requests."""
+    if LIBRARY not in sys.modules:
+        sys.meta_path.insert(0, _SourceFinder())
 
 
 def install_finder() -> None:

@@ -36,7 +36,6 @@ from meshd.control.ca.federation import Endpoint, FederatedDomains
 from meshd.control.ca.issuer import ControlIdentity, Issuer
 from meshd.control.ca.jwt import JWT_DIRECTORY, JwtAuthority
 from meshd.control.ca.signing.roots import OwnCa
-from meshd.control.ca.signing.rotation import rotation_steps as rotation_steps  # noqa: PLC0414
 from meshd.control.ca.signing.source import Source
 from meshd.control.ca.signing.upstream import PROBE_LIMITS, Renewal, UpstreamCa, Vault
 from meshd.control.ca.signing.vault import VaultSettings

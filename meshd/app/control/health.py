@@ -23,7 +23,7 @@ from meshd.app.control.rollouts import RolloutMetrics
 from meshd.app.control.settings import ControlSettings
 from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
-from meshd.app.control.stores import etcd_client, etcd_of, is_etcd
+from meshd.app.control.store_url import etcd_client, etcd_of, is_etcd
 from meshd.app.control.watchers import Watchers
 from meshd.app.process.resources import resident_bytes
 from meshd.app.process.runtime import ProcessDependencies

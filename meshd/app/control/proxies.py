@@ -8,7 +8,7 @@ from typing import Any
 
 import attrs
 
-from meshd.app.control.ca import Ca, rotation_steps
+from meshd.app.control.ca import Ca
 from meshd.app.control.kubernetes.secret_access import SecretAccess
 from meshd.app.control.peers import open_peers
 from meshd.app.control.startup import Ports, Startup
@@ -19,7 +19,7 @@ from meshd.config.model.secrets import KeyAccess, acme_grants, find_secret, may_
 from meshd.control.api.proxy.docker import DockerApi
 from meshd.control.api.proxy.nodes import NodeAgentApi
 from meshd.control.ca.authority import Authority
-from meshd.control.ca.signing.rotation import RootRotation
+from meshd.control.ca.signing.rotation import RootRotation, rotation_steps
 from meshd.control.ca.site_permits import SITES_DIRECTORY, SitePermits
 from meshd.control.graph.builder import CallReports
 from meshd.control.instances.inventory import Inventory

@@ -16,7 +16,7 @@ from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.proxies import ProxyRegistry
 from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
-from meshd.app.control.stores import is_etcd
+from meshd.app.control.store_url import is_etcd
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.control.api.context import RolloutControl

@@ -43,7 +43,7 @@ from meshd.control.kubernetes.injection.annotations import (
     unused_settings,
     variable_problem,
 )
-from meshd.control.kubernetes.injection.pod import PROXY_KIND
+from meshd.control.kubernetes.injection.selection import PROXY_KIND
 from meshd.errors import ConfigError
 from meshd.protocol.messages import ambient
 from meshd.protocol.messages.proxy import GatewayTopology

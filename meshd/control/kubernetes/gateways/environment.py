@@ -15,8 +15,8 @@ import attrs
 import trio
 
 from meshd.control.kubernetes.injection.annotations import TEMPLATES
-from meshd.control.kubernetes.injection.pod import PROXY_KIND, Sidecar, inject
-from meshd.control.kubernetes.injection.selection import PROXY, object_at
+from meshd.control.kubernetes.injection.pod import Sidecar, inject
+from meshd.control.kubernetes.injection.selection import PROXY, PROXY_KIND, object_at
 from meshd.control.sources.kubernetes.client import CONFLICT, FORBIDDEN, ApiServer
 from meshd.net.clients.service import ServiceError
 from meshd.net.log_limit import ProblemLog

@@ -53,6 +53,7 @@ from meshd.control.kubernetes.injection.selection import (
     HEALTH_PORT,
     INIT,
     PROXY,
+    PROXY_KIND,
     STATS_PORT,
     STATUS,
     TOKEN,
@@ -72,8 +73,6 @@ DRAIN_GRACE: Final = 5.0
 """How long a proxy accepts requests after the signal to stop. Source: Istio's ``terminationDrainDuration``."""
 NODE: Final = "kubernetes.io/hostname"
 TLS_MODE: Final = "security.istio.io/tlsMode"
-PROXY_KIND: Final = "meshd.dev/proxy"
-"""The label of pods with a gateway of meshd, by which every control plane recognizes them."""
 CAPTURE: Final = "meshd.dev/capture"
 """Annotation: ``node`` or ``init``, for a pod that needs another way than the mesh has."""
 STATE: Final = "meshd-state"

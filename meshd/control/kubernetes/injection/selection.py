@@ -12,6 +12,9 @@ from typing import Any, Final
 from meshd.errors import ConfigError
 from meshd.text import look_up_json
 
+PROXY_KIND: Final = "meshd.dev/proxy"
+"""The label of pods with a gateway of meshd, by which every control plane recognizes them."""
+
 INJECT: Final = "sidecar.istio.io/inject"
 STATUS: Final = "sidecar.istio.io/status"
 IGNORED_NAMESPACES: Final = frozenset({"kube-system", "kube-public", "kube-node-lease", "local-path-storage"})
