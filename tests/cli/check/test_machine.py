@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from typing import Any
 
@@ -25,6 +26,7 @@ from meshd.cli.check.machine import (
 )
 from meshd.cli.check.mesh import _check_machine, _ReportedState
 from meshd.control.health.configuration import check_findings
+from meshd.net.clients.json import decode_json
 from meshd.protocol.messages.health import HERE, INCIDENTS, PROXIES, Check, HealthResponse, Line
 from meshd.protocol.messages.operator import FindingRow
 from meshd.units import DAYS
@@ -150,3 +152,9 @@ def test_hints_name_commands_that_work_on_this_machine() -> None:
     member = attrs.evolve(MEMBER, health=HealthResponse(NOW, (order,)))
     (line,) = reported_outages(Machine(members=(member,)))
     assert line.hint == "for the operator of the control plane: run `meshd cert retry`"
+
+
+def test_the_status_of_a_proxy_with_a_control_plane_can_be_decoded() -> None:
+    page = {"uptime": 1, "agent": {"last_contacts": [["127.0.0.1:15012", 5.0]]}}
+    agent = decode_json(json.dumps(page).encode(), ProxyStatus).agent
+    assert agent == AgentState(last_contacts=(("127.0.0.1:15012", 5.0),))
