@@ -25,7 +25,11 @@ from typing import NamedTuple
 from benchmarks.startup import MESHD, QUIET
 
 ROOT = Path(__file__).parents[1]
-COMMANDS = ("status", "get", "top", "analyze", "analyze config", "apply --dry-run -f config", "test config", "check")
+COMMANDS = (
+    *("token list", "operator list", "cert banned", "ca show", "backup mesh.tar.gz"),
+    *("status", "get", "top", "analyze", "apply --dry-run -f config", "check"),
+    *("analyze config", "describe app config", "test config"),
+)
 LOOPBACK = "127.0.0.1:0"
 START_TIMEOUT = 120.0
 
