@@ -179,7 +179,7 @@ def test_a_world_keeps_few_proxies_of_many_that_are_asked_for() -> None:
     config = MeshConfiguration.of(documents(MESH))
     for number in range(MAX_CACHED_SNAPSHOTS + 5):
         assert config.snapshot(ProxyAttributes(namespace=f"n{number}")).listeners
-    assert len(config._snapshots) <= MAX_CACHED_SNAPSHOTS
+    assert len(config._compiled.snapshots) <= MAX_CACHED_SNAPSHOTS
     assert config.snapshot(ProxyAttributes(namespace="n0")) == MeshConfiguration.of(documents(MESH)).snapshot(
         ProxyAttributes(namespace="n0")
     )
