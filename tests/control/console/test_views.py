@@ -11,13 +11,14 @@ from meshd.protocol.messages.operator import GraphNode, InstanceSummary
 from meshd.protocol.messages.proxy import NodesResponse
 from meshd.protocol.snapshot.names import cluster_text
 from tests.control.console.fake import FakeControl, verdict_of
-from tests.control.console.meshes import MESHES, NODES, NOW, REQUESTS, ROUTES, seen, with_routes
+from tests.control.console.meshes import FINDINGS, MESHES, NODES, NOW, REQUESTS, ROUTES, seen, with_routes
 from tests.support.system.browser import DESKTOP, PHONE, Open
 
 pytestmark = pytest.mark.slow
 
 
 def test_findings_say_where_and_how_to_mend_them(look: Open, control: FakeControl) -> None:
+    control.answers["/debug/verdict"] = (200, verdict_of(HEALTHY, FINDINGS, LINES[1:2]))
     page = look("findings")
     first = page.locator(".finding", has_text="IST0101").first
     first.wait_for()
@@ -258,7 +259,7 @@ def test_a_request_is_explained(look: Open, control: FakeControl) -> None:
         "headers": ["end-user: jason"],
         "from": "default/reviews-v1",
     }
-    assert asked == {"calls": [call], "rows": {"verbose": False}}
+    assert asked == {"calls": [call], "rows": {"verbose": False}, "steps": False}
     page.locator(".chosen", has_text="header end-user exact 'jason'").wait_for()
     page.get_by_role("heading", name="2. sidecar of default/reviews-v2").wait_for()
     page.get_by_label("URL").fill("http://shop.example/other")
