@@ -105,14 +105,7 @@ def assess(
     if not only_new:
         symptoms, endings = yield from _follow(history, before.traces)
     symptoms = yield from _with_new(history, symptoms, services, before.incidents, episodes)
-    by_subject = grouped((symptom.subject, symptom) for symptom, _ in symptoms)
-    found = []
-    for symptom, earlier in symptoms:
-        if only_new and earlier is not None:
-            found.append(earlier)
-        elif traced := (yield from _trace(CauseSearch(history, symptom, by_subject, episodes), earlier)):
-            found.append(traced)
-        yield
+    found = yield from _find_causes(history, symptoms, episodes, only_new=only_new)
     traces: list[Trace] = []
     current = []
     continuing = {incident.subject: incident for incident in before.incidents if not incident.has_ended}
@@ -168,6 +161,21 @@ def _with_new(
                 by_kind[key] = _with_relapse(symptom, ended.get(service, ())), None
         yield
     return list(by_kind.values())
+
+
+def _find_causes(
+    history: History, symptoms: _Symptoms, episodes: Episodes, *, only_new: bool
+) -> Generator[None, None, list[Trace]]:
+    """Return the symptoms that belong to an incident, each with its cause."""
+    by_subject = grouped((symptom.subject, symptom) for symptom, _ in symptoms)
+    found = []
+    for symptom, earlier in symptoms:
+        if only_new and earlier is not None:
+            found.append(earlier)
+        elif traced := (yield from _trace(CauseSearch(history, symptom, by_subject, episodes), earlier)):
+            found.append(traced)
+        yield
+    return found
 
 
 def _with_relapse(symptom: Symptom, ended: Sequence[Incident]) -> Symptom:
