@@ -26,6 +26,7 @@ from benchmarks.lab import free_port, process_seconds
 from benchmarks.mesh_size import PATIENCE, until
 from benchmarks.pki import Pki
 from benchmarks.startup import MESHD
+from benchmarks.traffic import ready
 from meshd.control import discovery
 
 ROOT = Path(__file__).parents[2]
@@ -138,6 +139,10 @@ class Lab(contextlib.ExitStack):
         control = ("control", "--store", "store", "--state", "state", "--listen", LOOPBACK, "--console", self._console)
         counted = (sys.executable, "-m", "benchmarks.growth.control", "parsed.txt")
         self._control = self._start((*counted, *control), "control", lambda _: discovery.find(self._folder / "run"))
+        # It is also idle while it waits for the writer of new files.
+        deadline = time.monotonic() + PATIENCE
+        while not ready(f"http://{self._console}") and time.monotonic() < deadline:
+            time.sleep(0.5)
         self._starts["control"] = Cost(control=settle(self._control), control_memory=peak_memory(self._control))
         servers = ("--admin", LOOPBACK, "--health", "off", "--stats", "off")
         proxies = {
