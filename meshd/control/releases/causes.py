@@ -11,7 +11,8 @@ from typing import Final
 
 import attrs
 
-from meshd.control.releases.rises import RATE_PERIOD, UNROUTED, Accounts, CallerView, Scope
+from meshd.control.graph.builder import CallReports
+from meshd.control.releases.rises import RATE_PERIOD, UNROUTED, Accounts, CallerView, Scope, accounts_by_caller
 from meshd.control.releases.verdict import Sample, Verdict, compare_outcomes
 from meshd.grouping import grouped
 from meshd.protocol.messages.operator import GraphNode
@@ -31,6 +32,10 @@ class CallGraph:
     """By caller."""
     nodes: Mapping[str, GraphNode]
 
+    @classmethod
+    def of(cls, reports: CallReports) -> CallGraph:
+        return cls(accounts_by_caller(reports.accounts, reports.nodes), reports.nodes)
+
     @property
     def edges(self) -> list[Edge]:
         return [(caller, service) for caller, own in self.accounts.items() for service in own]
@@ -46,6 +51,10 @@ class CallGraph:
                 found.add(service)
                 waiting += callers.get(service, ())
         return found & callers.keys()
+
+    def callers_of(self, host: str) -> set[str]:
+        """Return the services that call a service, also through others."""
+        return self.services_above(edge for edge in self.edges if edge[1] == host)
 
     def with_dependents(self, scope: Scope) -> Scope:
         """Return the scope with the services whose own calls a change can affect."""

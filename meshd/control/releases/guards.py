@@ -264,15 +264,12 @@ class ChangeGuards:
 
     async def _begin_watch(self, previous: str, scope: Scope, seconds: float) -> Watch:
         now, version, baselines = self.wall_clock(), self.changer.history.version, list[Baseline]()
-        scope = self._call_graph().with_dependents(scope)
+        scope = CallGraph.of(self.graph).with_dependents(scope)
         for view in self._views(scope):
             node = self.graph.nodes.get(view.caller)
             baselines += view.baselines(is_entrance=scope.connections and (node is None or node.kind == "gateway"))
             await trio.lowlevel.checkpoint()
         return Watch(version, previous, now, now + seconds, scope, tuple(baselines))
-
-    def _call_graph(self) -> CallGraph:
-        return CallGraph(accounts_by_caller(self.graph.accounts, self.graph.nodes), self.graph.nodes)
 
     async def _route_baselines(self, watch: Watch) -> tuple[RouteBaseline, ...]:
         baselines: list[RouteBaseline] = []
@@ -412,7 +409,7 @@ class ChangeGuards:
 
     def _excused(self, watch: Watch) -> frozenset[str]:
         watched = {each.service for each in watch.baselines} - {ALL}
-        return self._call_graph().excused_services(
+        return CallGraph.of(self.graph).excused_services(
             watch.scope, watched, watch.started, self.wall_clock(), self.interval()
         )
 

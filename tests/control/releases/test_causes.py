@@ -6,7 +6,7 @@ import pytest
 
 from meshd.control.graph.builder import CallReports
 from meshd.control.releases.causes import CallGraph
-from meshd.control.releases.rises import Scope, accounts_by_caller
+from meshd.control.releases.rises import Scope
 from meshd.protocol.messages.graph import CLIENT, SERVER, Signals, TrafficRow
 from meshd.protocol.messages.operator import GraphNode
 
@@ -32,7 +32,7 @@ def call_graph(after, before=None):
         # A client without a proxy.
         outsider = TrafficRow(SERVER, "http", service="db", requests=5)
         reports.add("db", GraphNode("a/db", "db", "a", "sidecar", "db"), Signals(5, (outsider,)), now)
-    return CallGraph(accounts_by_caller(reports.accounts, reports.nodes), reports.nodes)
+    return CallGraph.of(reports)
 
 
 @pytest.mark.parametrize(
