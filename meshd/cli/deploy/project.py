@@ -163,9 +163,10 @@ class Service:
                 source = volume["type"]
             yield Mount(source, str(PurePosixPath(volume["target"])), not volume.get("read_only"))
 
-    def mesh_name(self, labels: Mapping[str, str]) -> tuple[str, str]:
-        """Return the service and the namespace that a container with these labels has in the mesh."""
-        return _mesh_name(labels, self.name, self.project)
+    @property
+    def mesh_name(self) -> tuple[str, str]:
+        """As in ``Replica``."""
+        return _mesh_name(self.labels, self.name, self.project)
 
     def has_same_source(self, other: Service) -> bool:
         """Whether Compose builds both images from the same files."""
@@ -225,8 +226,7 @@ def find_conflicts(service: Service, old: Sequence[Replica], others: Sequence[Re
         if other.container.network_mode in shared_networks:
             yield f"{other.name} would lose its network: remove its network_mode"
     for replica in old:
-        labels = replica.container.labels
-        if not containers.is_labelled(labels) or service.mesh_name(labels) != service.mesh_name(service.labels):
+        if not containers.is_labelled(replica.container.labels) or replica.mesh_name != service.mesh_name:
             yield f"{replica.name} is not an instance of the same service in the mesh: replace it once"
             break
 

@@ -350,8 +350,7 @@ class Release:
         return Wait(f"{version_name(request.version)} is the stable version")
 
     async def _observe(self, max_wait: float = RESTART_TIMEOUT) -> Observation:
-        service = self.compose.service
-        name, namespace = service.mesh_name(service.labels)
+        name, namespace = self.compose.service.mesh_name
         state = await self._fetch_state(max_wait)
         replicas = await self.compose.list_replicas()
         return Observation(

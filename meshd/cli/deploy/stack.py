@@ -103,7 +103,7 @@ def _create_releases(
     controls: dict[str, ControlPlane] = {}
     releases = []
     for service in services:
-        _, namespace = service.mesh_name(service.labels)
+        _, namespace = service.mesh_name
         if namespace not in controls:
             controls[namespace] = ControlPlane.of(docker, container, options.control, namespace)
             stack.push_async_callback(controls[namespace].aclose)
