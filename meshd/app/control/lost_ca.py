@@ -18,6 +18,7 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.control.ca.new_root import ExistingMesh, check_new_ca
 from meshd.control.kubernetes.existing_mesh import find_mesh
 from meshd.net.clients.service import ServiceError
+from meshd.net.log_limit import ProblemLog
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -33,17 +34,13 @@ async def check_no_mesh(settings: ControlSettings, state: Path, deps: ProcessDep
     """
     if settings.ca is not None or settings.vault is not None:
         return
-    warned = False
+    problems = ProblemLog(logger, "the control plane has no CA, and waits to learn whether a mesh exists")
     while True:
         try:
             mesh = await _find_mesh(settings, deps)
             break
         except ServiceError as error:
-            if not warned:
-                logger.warning(
-                    "the control plane has no CA, and waits to learn whether a mesh exists", extra={"error": str(error)}
-                )
-            warned = True
+            problems.set(error)
             await trio.sleep(RETRY_DELAY)
     if (secret := settings.state_secret) is not None:
         origin, restore = f"the Secret {secret.namespace}/{secret.name}", "restore its Secrets from a backup"

@@ -73,7 +73,6 @@ DELAY_PER_PROXY = 0.001
 MAX_ANALYSIS_DELAY = 3.0
 ANALYSIS_TIMEOUT = 15.0
 """Seconds that a command waits for current findings: half of its limit for a response."""
-READ_ONLY = "the store of this control plane is read-only for operators"
 
 
 class ConfigPipeline:
@@ -408,7 +407,6 @@ class ConfigPipeline:
         store, reader = self.store, self.store.reader
         deps = ChangeDependencies(
             writable=store.writable,
-            read_only_reason=READ_ONLY,
             content=store.content,
             name_of=store.name_of,
             notes=store.notes,

@@ -11,8 +11,6 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-import attrs
-
 from meshd.app.control.backup.location import Location, write_location
 from meshd.app.control.kubernetes.store import is_kubernetes
 from meshd.app.control.settings import ControlSettings
@@ -67,12 +65,10 @@ def usable_directories(settings: ControlSettings, state: Path, *, reads_store: b
     locked = {state: state / LOCK_FILE}
     if store is not None and not store.samefile(state):
         locked = {store: store, **locked}
-    use = DirectoryUse.begin(locked)
-    try:
-        warn_about_other(use, discovery.runtime_directory(os.environ))
+    with mark_as_used(locked) as others:
+        if others:
+            _warn_about_others(others, discovery.runtime_directory(os.environ))
         yield
-    finally:
-        use.end()
 
 
 def check_state_directory(state: Path) -> None:
@@ -132,54 +128,37 @@ def write_problem(error: OSError) -> str:
             return reason
 
 
-@attrs.frozen
-class DirectoryUse:
-    """Marks directories as used by this process until it ends. Create it with ``begin``."""
+@contextlib.contextmanager
+def mark_as_used(locked: Mapping[Path, Path]) -> Iterator[dict[Path, int]]:
+    """Mark directories during a block. Yield those that another process has marked, with its ID (0: unknown).
 
-    descriptors: tuple[int, ...]
-    others: tuple[tuple[Path, int], ...]
-    """The directories that another process uses, with its process ID (0: unknown)."""
+    Args:
+        locked: The file or directory to lock, by directory. A missing file is created.
 
-    @classmethod
-    def begin(cls, locked: Mapping[Path, Path]) -> DirectoryUse:
-        """Mark the directories, and find the processes that have marked them already.
-
-        Args:
-            locked: The file or directory to lock, by directory. A missing file is created.
-
-        Raises:
-            LockError: a file system refuses locks.
-        """
-        descriptors: list[int] = []
-        others: list[tuple[Path, int]] = []
-        with contextlib.ExitStack() as on_error:
-            for directory, path in locked.items():
-                try:
-                    descriptor = open_locked(path)
-                except LockError:
-                    raise
-                except OSError:
-                    # A full disk may have no room for the file, and must not prevent a start.
-                    continue
-                if descriptor is None:
-                    others.append((directory, lock_holder(path)))
-                else:
-                    descriptors.append(descriptor)
-                    on_error.callback(os.close, descriptor)
-            on_error.pop_all()
-        return cls(tuple(descriptors), tuple(others))
-
-    def end(self) -> None:
-        """Remove the marks."""
-        for descriptor in self.descriptors:
-            os.close(descriptor)
+    Raises:
+        LockError: a file system refuses locks.
+    """
+    others: dict[Path, int] = {}
+    with contextlib.ExitStack() as marks:
+        for directory, path in locked.items():
+            try:
+                descriptor = open_locked(path)
+            except LockError:
+                raise
+            except OSError:
+                # A full disk may have no room for the file, and must not prevent a start.
+                continue
+            if descriptor is None:
+                others[directory] = lock_holder(path)
+            else:
+                marks.callback(os.close, descriptor)
+        yield others
 
 
 def is_locked(lock: Path) -> bool:
-    """Whether a control plane holds the lock of ``DirectoryUse`` on this file or directory."""
-    use = DirectoryUse.begin({lock: lock})
-    use.end()
-    return bool(use.others)
+    """Whether a control plane holds the lock of ``mark_as_used`` on this file or directory."""
+    with mark_as_used({lock: lock}) as others:
+        return bool(others)
 
 
 def lock_holder(path: Path) -> int:
@@ -194,17 +173,15 @@ def lock_holder(path: Path) -> int:
     return 0
 
 
-def warn_about_other(use: DirectoryUse, runtime: Path) -> None:
+def _warn_about_others(others: Mapping[Path, int], runtime: Path) -> None:
     """Log that another control plane uses the same directories, and what to do."""
-    if not use.others:
-        return
-    process = next((pid for _, pid in use.others if pid), 0)
+    process = next(filter(None, others.values()), 0)
     where = address_of(process, runtime)
     unknown = "a process of another container or machine" if IS_LINUX else "another process"
     logger.warning(
         "another control plane already uses %s: %s. Unless they are replicas, stop one of them%s, because proxies "
         "without --control use only the first one. For a second mesh, start this one with its own --store and --state",
-        " and ".join(str(directory) for directory, _ in use.others),
+        " and ".join(map(str, others)),
         f"process {process}{f' at {where}' if where else ''}" if process else unknown,
         f" (kill {process})" if process else "",
     )

@@ -77,7 +77,7 @@ async def open_state(startup: Startup, source: Source | None, extra_sources: Seq
     """Open the store of the settings, unless a source is given, and fill the state directory. Raises StartError."""
     settings, deps, directory = startup.settings, startup.deps, startup.settings.state_directory
     with as_start_error():
-        cluster = await _prepare_cluster_state(settings, directory, deps)
+        cluster = await _prepare_cluster_state(settings, deps)
     store = open_store(source, settings, directory, deps, startup.pod_events)
     sources = (*registries.create_sources(settings, deps, startup.pod_events), *extra_sources)
     compiler = ContainedCompiler()
@@ -124,9 +124,7 @@ def _open_secret_access(
     return SecretAccess(review, frozenset(settings.secret_readers), compiler.compile)
 
 
-async def _prepare_cluster_state(
-    settings: ControlSettings, state: Path, deps: ProcessDependencies
-) -> ClusterState | None:
+async def _prepare_cluster_state(settings: ControlSettings, deps: ProcessDependencies) -> ClusterState | None:
     """Fill a new state directory with the files that the sources read. None when the state is not in a Secret.
 
     Raises:
@@ -136,7 +134,7 @@ async def _prepare_cluster_state(
         return None
     from meshd.app.control.kubernetes.state import ClusterState
 
-    cluster = ClusterState.open(settings, settings.state_secret, state, deps)
+    cluster = ClusterState.open(settings, settings.state_secret, settings.state_directory, deps)
     await cluster.prepare()
     return cluster
 

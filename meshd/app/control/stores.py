@@ -46,32 +46,6 @@ from meshd.net.owners import report_resource_bug
 FILES = "files"
 
 
-def _etcd_store(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> EtcdStore | None:
-    """The source for the settings' store; None if it is not an etcd.
-
-    Raises:
-        StartError: its description is not valid.
-    """
-    if not is_etcd(settings.store):
-        return None
-    try:
-        etcd = etcd_of(settings.store)
-        services_of(etcd)
-    except ConfigError as error:
-        raise StartError(f"--store etcd://: {error}") from error
-    marks = [state / ETCD_MARK]
-    if settings.state_key is not None:
-        marks.append(state / SHARED_ETCD_MARK)
-    return EtcdStore(
-        lambda: etcd_client(etcd, deps),
-        etcd.prefix,
-        deps.wall_clock,
-        lambda store: with_settings_of(store, settings.mesh),
-        Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug),
-        tuple(marks),
-    )
-
-
 class RefreshableSource(Protocol):
     """A source that can be read again on request."""
 
@@ -121,16 +95,14 @@ def open_store(
     """The store of the settings, unless a source is given.
 
     Raises:
-        StartError: the store does not exist.
+        StartError: the store does not exist, or its description is not valid.
     """
     if source is not None:
         return OpenStore(source, _versions(History(state / "history", source.name), deps))
     if is_kubernetes(settings.store):
         return _open_cluster(settings, state, deps, events)
-    shared = _etcd_store(settings, state, deps)
-    if shared is not None:
-        # etcd also has the history.
-        return OpenStore(shared, _versions(shared, deps), shared, lambda: shared.content, shared)
+    if is_etcd(settings.store):
+        return _open_etcd(settings, state, deps)
     history = History(state / "history", "--mesh-config")
     copies = settings.replaced_files or state / HIDDEN_REPLACED_FILES
     replaced = ReplacedFiles(copies, lambda: history.recorded, deps.wall_clock)
@@ -174,9 +146,29 @@ def _versions(storage: HistoryStorage, deps: ProcessDependencies) -> VersionHist
     return VersionHistory(storage, deps.work, deps.wall_clock, log_version)
 
 
+def _open_etcd(settings: ControlSettings, state: Path, deps: ProcessDependencies) -> OpenStore:
+    try:
+        etcd = etcd_of(settings.store)
+        services_of(etcd)
+    except ConfigError as error:
+        raise StartError(f"--store etcd://: {error}") from error
+    marks = [state / ETCD_MARK]
+    if settings.state_key is not None:
+        marks.append(state / SHARED_ETCD_MARK)
+    store = EtcdStore(
+        lambda: etcd_client(etcd, deps),
+        etcd.prefix,
+        deps.wall_clock,
+        lambda texts: with_settings_of(texts, settings.mesh),
+        Loader(without_certificate=settings.without_certificate, on_bug=report_resource_bug),
+        tuple(marks),
+    )
+    # etcd also has the history.
+    return OpenStore(store, _versions(store, deps), store, lambda: store.content, store)
+
+
 def _open_cluster(settings: ControlSettings, state: Path, deps: ProcessDependencies, events: PodEvents) -> OpenStore:
-    history = History(state / "history", "kubernetes")
-    history.recorded = mark_unknown_content(history.recorded)
+    history = History(state / "history", "kubernetes", migrate=mark_unknown_content)
     memory = RecordingMemory(LastValidResourceStore(state / "last-good"), str, history.keep_texts)
     cluster = create_store_source(settings, history, memory, deps, events)
     history.authors = cluster.source.objects.authors

@@ -111,6 +111,8 @@ class ValidatingStore(Protocol):
         ...
 
 
+READ_ONLY = "the store of this control plane is read-only for operators"
+
 _Documents = tuple[Document, ...]
 
 
@@ -119,8 +121,7 @@ class ChangeDependencies:
     """The parts of the control plane that are necessary for changes of the configuration."""
 
     writable: WritableStore | None
-    """The store to write to. None: it is read-only, and ``read_only_reason`` says where to change the configuration."""
-    read_only_reason: str
+    """The store to write to. None: it is read-only."""
     content: Callable[[], StoreContent]
     name_of: Callable[[str], str]
     documents: Callable[[], Sequence[Document]]
@@ -365,7 +366,7 @@ class ConfigurationChanger:
             ChangeNotPossible: one of them is not stored, or meshd cannot write to the store.
         """
         if self.deps.writable is None and self.deps.validating is None:
-            raise ChangeNotPossible("elsewhere", [self.deps.read_only_reason])
+            raise ChangeNotPossible("elsewhere", [READ_ONLY])
         history = self.history.recorded
         then = history.texts_after(index)
         if then and self.deps.writable is not None:
@@ -428,7 +429,7 @@ class ConfigurationChanger:
             return await self.deps.validating.present(keys)
         store = self.deps.writable
         if store is None:
-            raise ChangeNotPossible("elsewhere", [self.deps.read_only_reason])
+            raise ChangeNotPossible("elsewhere", [READ_ONLY])
         names = {key.name for key in keys}
         documents = [each for each in self.deps.documents() if whole or each.name in names]
         registered = {each.key: each for each in documents if each.marks is None}

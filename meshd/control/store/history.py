@@ -65,11 +65,18 @@ class History:
     Args:
         directory: A private directory for ``index.json`` and every text that it names. It is created if it does not exist.
         default_author: See ``extend_history``.
+        migrate: Converts a history that an earlier release has saved.
     """
 
-    def __init__(self, directory: Path, default_author: str = "") -> None:
+    def __init__(
+        self,
+        directory: Path,
+        default_author: str = "",
+        migrate: Callable[[ConfigurationHistory], ConfigurationHistory] = lambda saved: saved,
+    ) -> None:
         self._directory = directory
         self._default_author = default_author
+        self._migrate = migrate
         self._lock = threading.Lock()
         self.authors: Callable[[Iterable[str]], str] = lambda _names: ""
         """Returns the last authors of texts by their names, if the store knows them."""
@@ -93,7 +100,7 @@ class History:
             return
         saved = load_state(self._directory / INDEX, ConfigurationHistory, MAX_INDEX_SIZE)
         if saved is not None:
-            self.recorded = self._written = saved
+            self.recorded, self._written = self._migrate(saved), saved
         self._is_loaded = True
 
     def keep_texts(self, digests: Digests, fresh: Mapping[str, bytes]) -> None:

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshd.app.control import preflight
-from meshd.app.control.preflight import LOCK_FILE, DirectoryUse, address_of, check_state_directory, usable_directories
+from meshd.app.control.preflight import LOCK_FILE, address_of, check_state_directory, mark_as_used, usable_directories
 from meshd.app.control.settings import ControlSettings
 from meshd.control import discovery
 from meshd.control.ca.authority import open_authority
@@ -45,11 +45,9 @@ def test_a_second_control_plane_names_the_first_one(
 def test_the_same_state_directory(tmp_path: Path) -> None:
     (tmp_path / "state").mkdir()
     locked = {tmp_path / "state": tmp_path / "state" / LOCK_FILE}
-    first, second = DirectoryUse.begin(locked), DirectoryUse.begin(locked)
-    assert first.others == ()
-    assert second.others == ((tmp_path / "state", os.getpid()),)
-    first.end()
-    second.end()
+    with mark_as_used(locked) as first, mark_as_used(locked) as second:
+        assert first == {}
+        assert second == {tmp_path / "state": os.getpid()}
 
 
 def test_the_address_of_the_first_one(tmp_path: Path) -> None:

@@ -52,7 +52,7 @@ VALUES = {"explain.py": "config", "kubernetes/secret_access.py": "review", "back
 # Each of these objects belongs to the code that completes it.
 OWNED = {
     "acme.py": {"self.certificates.publish"},
-    "stores.py": {"history.recorded", "history.authors"},
+    "stores.py": {"history.authors"},
     # The CA is read through this client, before the control plane has a port, and with that a name.
     "kubernetes/state.py": {"self.client.holder", "self.client.running"},
 }

@@ -78,7 +78,6 @@ class FakeKeeper:
 def changer_for(store: FakeKeeper, directory: Path, audit: list[str]) -> ConfigurationChanger:
     deps = ChangeDependencies(
         writable=None,
-        read_only_reason="",
         content=StoreContent,
         name_of=str,
         documents=lambda: (),
@@ -221,8 +220,8 @@ async def test_a_deletion_is_known_from_its_resource_or_from_its_text(tmp_path):
 
 async def test_a_change_reads_the_latest_edits_and_needs_its_version_and_a_writable_store(tmp_path, monkeypatch):
     monkeypatch.setattr(ConfigurationChanger, "read_edits", read_edits := AsyncMock())
-    changer = changer_of_files(tmp_path, writable=None, read_only_reason="use Git")
-    for since, message in (("2", "the current version is 1"), ("1", "use Git")):
+    changer = changer_of_files(tmp_path, writable=None)
+    for since, message in (("2", "the current version is 1"), ("1", "is read-only")):
         with pytest.raises(ChangeNotPossible, match=message):
             await changer.apply([SentText("sent.yaml", ROUTE)], "default", attrs.evolve(OPTIONS, since=since))
     assert read_edits.await_count == 2

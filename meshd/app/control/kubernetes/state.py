@@ -26,6 +26,7 @@ from meshd.control.replicas.sync import INITIAL_MARK, read_mark
 from meshd.control.sources.kubernetes.client import ApiServer
 from meshd.errors import ConfigError, MeshdError
 from meshd.net.clients.service import Limits, ServiceError
+from meshd.net.log_limit import ProblemLog
 from meshd.units import SECONDS
 
 logger = logging.getLogger(__name__)
@@ -80,20 +81,15 @@ class ClusterState:
         if read_mark(self.checkpoint.state) not in (None, INITIAL_MARK):
             # Only the container was restarted. It also starts while the API server does not respond.
             return
-        logged = ""
-        while reason := await self._try_prepare():
-            if reason != logged:
-                logger.warning("the control plane waits for its state", extra={"why": reason})
-            logged = reason
-            await trio.sleep(RETRY_DELAY)
-
-    async def _try_prepare(self) -> str:
-        """Return the reason to wait; "" when the directory is ready."""
-        try:
-            await self.checkpoint.restore()
-        except ServiceError as error:
-            return str(error)
-        return ""
+        problems = ProblemLog(logger, "the control plane waits for its state")
+        while True:
+            try:
+                await self.checkpoint.restore()
+            except ServiceError as error:
+                problems.set(error)
+                await trio.sleep(RETRY_DELAY)
+            else:
+                return
 
     def follow(self, peers: Peers) -> None:
         """Let the reports of control planes expire when these stop."""

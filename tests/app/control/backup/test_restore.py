@@ -25,7 +25,7 @@ from meshd.app.control.backup.directory import read_directory, read_stable
 from meshd.app.control.backup.location import LOCATION_FILE, Location, read_location
 from meshd.app.control.backup.restore import REPLACEABLE_PARTS, Restore, RestoreOptions
 from meshd.app.control.backup.state import DirectoryState, _is_compared
-from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
+from meshd.app.control.preflight import LOCK_FILE, mark_as_used
 from meshd.app.control.replication import run_command
 from meshd.config.documents.directory import DirectoryStore
 from meshd.config.yaml.loader import Loader
@@ -148,13 +148,10 @@ def test_a_later_state_of_the_same_mesh_keeps_its_bans(tmp_path, backup):
 def test_nothing_changes_below_a_running_control_plane(tmp_path, backup, lock, replace):
     files = {"etc/meshd/store/later.yaml" if replace else "var/control/audit.log": b""}
     used = install(tmp_path / "used", "other" if replace else "", files)
-    use = DirectoryUse.begin({used.root: used.root / lock})
-    before = files_of(used)
-    try:
+    with mark_as_used({used.root: used.root / lock}):
+        before = files_of(used)
         with pytest.raises(StartError, match="stop it first"):
             restore(backup, used, replace=replace)
-    finally:
-        use.end()
     assert files_of(used) == before
 
 
@@ -365,10 +362,8 @@ def test_a_state_that_cannot_be_written_leaves_the_configuration_as_it_was(backu
 def test_the_deleted_state_of_a_running_control_plane_is_not_restored(backup, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     installation = install(tmp_path / "new", files={"etc/meshd/store/policy.yaml": b"closed"})
-    use = DirectoryUse.begin({tmp_path: installation.location.store})
-    with pytest.raises(StartError, match="stop it first"):
+    with mark_as_used({tmp_path: installation.location.store}), pytest.raises(StartError, match="stop it first"):
         restore(backup, installation)
-    use.end()
 
 
 @pytest.mark.parametrize("printed_lines", range(4))
@@ -504,13 +499,10 @@ def test_a_control_plane_without_a_lock_file_is_known_by_its_state_or_its_store(
     running = SimpleNamespace(state=state and str(tmp_path / state))
     monkeypatch.setattr("meshd.control.discovery.find_running", lambda _: running)
     found = SimpleNamespace(directory=installation.state, location=installation.location)
-    use = DirectoryUse.begin({tmp_path: installation.location.store})
-    try:
+    with mark_as_used({tmp_path: installation.location.store}):
         assert DirectoryState._is_used_without_lock(found) == is_used
         (installation.state / LOCK_FILE).touch()
         assert DirectoryState._is_used_without_lock(found) == (state == "var/control")
-    finally:
-        use.end()
 
 
 def test_a_read_only_store_cannot_be_replaced(tmp_path, monkeypatch, saved):
@@ -521,12 +513,8 @@ def test_a_read_only_store_cannot_be_replaced(tmp_path, monkeypatch, saved):
 
 def test_a_store_that_another_control_plane_uses_is_not_restored(tmp_path, saved):
     installation = install(tmp_path, "own", {f"var/control/{LOCK_FILE}": b""})
-    use = DirectoryUse.begin({tmp_path: installation.location.store})
-    try:
-        with pytest.raises(StartError, match="stop it first"):
-            restore(saved, installation)
-    finally:
-        use.end()
+    with mark_as_used({tmp_path: installation.location.store}), pytest.raises(StartError, match="stop it first"):
+        restore(saved, installation)
 
 
 def test_an_equal_setting_is_no_conflict_and_needs_no_backup(tmp_path, saved):

@@ -10,7 +10,7 @@ import trio
 
 from meshd.app.control.kubernetes.mirror import StateMirror
 from meshd.app.control.kubernetes.state import REPAIR_INTERVAL, ClusterState, state_store_of
-from meshd.app.control.preflight import LOCK_FILE, DirectoryUse
+from meshd.app.control.preflight import LOCK_FILE, mark_as_used
 from meshd.app.control.settings import ControlSettings
 from meshd.control.ca.authority import open_authority
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
@@ -76,12 +76,11 @@ async def test_a_second_mirror_waits_and_replaces_the_checkpoint_only_from_a_dir
     autojump_clock, nursery, state, store, volume, is_running, expected
 ):
     first = await start_mirror(nursery, volume, store)
-    use = DirectoryUse.begin({volume: volume / LOCK_FILE} if is_running else {})
-    await start_mirror(nursery, volume, store)
-    (volume / "nodes.json").write_text("second")
-    await first.drain()
-    await trio.sleep(2)
-    use.end()
+    with mark_as_used({volume: volume / LOCK_FILE} if is_running else {}):
+        await start_mirror(nursery, volume, store)
+        (volume / "nodes.json").write_text("second")
+        await first.drain()
+        await trio.sleep(2)
     assert await starts(state)
     assert (state.checkpoint.state / "nodes.json").read_text() == expected
 
