@@ -527,9 +527,8 @@ class EngineWatcher:
         errors, warnings = [*self._find_engine_errors(), self._gateway.problem], [*self._find_limits()]
         for identifier in sorted(observations.keys() - self._plan.hosts.keys()):
             for problem in observations[identifier].problems:
-                (errors if problem.is_error else warnings).append(
-                    f"{self._plan.members[identifier].name}: {problem.text}"
-                )
+                lines = errors if problem.is_error else warnings
+                lines.append(f"{self._plan.members[identifier].name}: {problem.text}")
         report = EngineReport(
             len(self._captured),
             _limited(errors, problem_lines(statuses, are_errors=True)),

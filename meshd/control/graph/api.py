@@ -21,10 +21,8 @@ from meshd.control.graph.builder import (
     ReportedGraphEdge,
     Window,
     build_graph_edges,
-    complete_window,
     edge_history,
     edge_traffic,
-    report_lateness,
 )
 from meshd.control.graph.calls import RecordedCallsApi
 from meshd.control.graph.routes import RouteTable, route_table, undelivered_requests
@@ -95,7 +93,6 @@ class ServiceGraphApi:
     """Sends the report of a proxy to the other control planes."""
     _calls: RecordedCallsApi
     _activity: ServiceActivity
-    _started: float = attrs.field(default=attrs.Factory(lambda self: self._wall_clock(), takes_self=True), init=False)
     _warned_at: float = attrs.field(default=0.0, init=False)
 
     @property
@@ -123,8 +120,7 @@ class ServiceGraphApi:
         """
         graph_query, now = GraphQuery.read(query), self._wall_clock()
         keys = [node.key for node in self._nodes.local_and_remote]
-        lateness = report_lateness(len(keys), is_relayed=bool(self._nodes.remote))
-        window = complete_window(now, graph_query.seconds, lateness, self._started)
+        window = self._activity.window(graph_query.seconds)
         nodes = self._registered()
         connected = self._connected()
         absent = sorted(set(nodes) - connected)
@@ -180,10 +176,8 @@ class ServiceGraphApi:
 
     def _connected(self) -> set[str]:
         """Return the IDs of the workloads that have a connected proxy."""
-        absent = {(each.name, each.namespace, each.service_account) for each in self._nodes.absent()}
-        return {workload_of(self._nodes.remote[key]).id for key in self._nodes.remote_connected} | {
-            workload_of(node).id for node in self._nodes if node.row_key not in absent
-        }
+        connected_elsewhere = (self._nodes.remote[key] for key in self._nodes.remote_connected)
+        return {workload_of(node).id for node in (*self._nodes.connected(), *connected_elsewhere)}
 
     def _registered(self) -> dict[str, GraphNode]:
         """Return the workloads of all proxies by ID, including those without calls and those of silent proxies."""

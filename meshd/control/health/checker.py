@@ -61,7 +61,7 @@ from meshd.control.kubernetes.admission.ca_bundle import WebhookCaBundleUpdater
 from meshd.control.peers.table import Peers
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import Node, absence_reason, problem_findings, workload_of
+from meshd.control.registry.status import Node, problem_findings, workload_of
 from meshd.control.releases.guards import ChangeGuards
 from meshd.control.releases.rollout_status import check_rollouts
 from meshd.control.sources.supervisor import State, Supervisor
@@ -200,7 +200,7 @@ class Health:
         if not identity:
             return self._operator_response(local_lines, targets, restarted=restarted)
         problems = (attrs.evolve(line, details=()) for line in local_lines if line.state != OK)
-        own_nodes = [node for node in self._connected() if node.key.spiffe_id == identity]
+        own_nodes = [node for node in self.nodes.connected() if node.key.spiffe_id == identity]
         outages = (
             *check_outages(own_nodes),
             *check_refused_callers(own_nodes),
@@ -219,6 +219,7 @@ class Health:
     ) -> HealthResponse:
         entries = self.incidents.entries()
         explained = covered_services(entries)
+        connected = self.nodes.connected()
         changed = trio.current_time() < self._changed_at + RESTART_PERIOD
         mesh = self.publisher.mesh
         settled_mesh = mesh if isinstance(mesh, Mesh) and not changed else None
@@ -231,11 +232,11 @@ class Health:
             *label(Check.PROXIES, self._check_proxies()),
             *label(Check.NODE_CAPTURE, self.capture.check()),
             *label(Check.CONTAINERS, (*self.docker.check(), *self.nodes.sites.check())),
-            *label(Check.PROXIES, self.exposure(list(self._connected()))),
-            *label(Check.PROXIES, self.missing_roles(list(self._connected())) if self.missing_roles else ()),
-            *check_outages(self._connected()),
+            *label(Check.PROXIES, self.exposure(connected)),
+            *label(Check.PROXIES, self.missing_roles(connected) if self.missing_roles else ()),
+            *check_outages(connected),
             *check_reports(self.agents.problems(), PROXIES, "node agents"),
-            *check_refused_callers(self._connected(), self.nodes.documents, self.docker.container_at),
+            *check_refused_callers(connected, self.nodes.documents, self.docker.container_at),
             *label(Check.REQUESTS, self._check_traffic(targets, entries)),
             *label(Check.ROLLOUTS, check_rollouts(self.rollouts())),
             *label(Check.PROXIES, check_east_west_gateways(settled_mesh) if settled_mesh else ()),
@@ -259,17 +260,17 @@ class Health:
         added = [*incident_lines(entries), *changes, *self.guards.check()]
         is_failing = any(each.state != OK and each.part in (INCIDENTS, TRAFFIC) for each in added)
         # The proxy of a caller counts a denied connection as opened.
-        rows = (row for node in self._connected() for row in node.refused_callers.rows)
+        rows = (row for node in self.nodes.connected() for row in node.refused_callers.rows)
         is_denying = any(row.kind == ProblemKind.DENIED_CALLER for row in rows)
         yield from (each for each in traffic if each.state != OK or not (is_failing or is_denying))
         yield from added
 
-    def _check_orders(self, nodes: Iterable[Node]) -> Iterator[Line]:
+    def _check_orders(self, connected: Iterable[Node]) -> Iterator[Line]:
         """The machine of a gateway judges its other certificates itself."""
         return check_served_certificates(
             merge_statuses(
                 status
-                for proxy in serving_proxies(self.publisher, self.secrets, nodes, self.nodes.limits.ttl)
+                for proxy in serving_proxies(self.publisher, self.secrets, connected)
                 for status in automatic_statuses(proxy, (proxy.name,), self.orders.all_rows(), self.wall_clock())
             ),
             self.wall_clock(),
@@ -348,17 +349,12 @@ class Health:
 
     def _check_redundancy(self) -> Iterator[Line]:
         yield from label(Check.CONTROL_PLANES, check_peers(self.peers))
-        yield from label(Check.CONTROL_PLANES, check_failed_links(self._connected(), trio.current_time()))
+        yield from label(Check.CONTROL_PLANES, check_failed_links(self.nodes.connected(), trio.current_time()))
         yield from label(Check.ETCD_MEMBERS, check_etcd_members(self.member_problems()))
 
     def member_problems(self) -> Mapping[str, str]:
         """Return the members of the store's etcd with their problems."""
         return self.etcd_members.problems if self.etcd_members else {}
-
-    def _connected(self) -> Iterator[Node]:
-        """Yield the connected proxies. The last reports of the others may be wrong now."""
-        now, nodes = trio.current_time(), self.nodes
-        return (node for node in nodes if not absence_reason(node, now, nodes.limits.ttl))
 
     def _check_roots(self) -> Iterator[Line]:
         roots = set(self.rotation.report.roots)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meshd.control.health.incidents.text import name_of
 from meshd.control.health.lines import SEVERITIES, first_details, predicate
@@ -12,16 +12,11 @@ from meshd.grouping import grouped
 from meshd.protocol.messages.health import ERROR, OK, PROXIES, WARNING, Check, Line
 from meshd.text import first_names, format_count
 
+if TYPE_CHECKING:
+    from meshd.control.instances.inventory import Inventory
+
 MAX_SERVICE_LINES: Final = 5
 """The services with lines of their own. The others share one for each state."""
-
-
-class Instances(Protocol):
-    """The ``Inventory``."""
-
-    def all(self) -> Collection[Instance]: ...
-
-    def of(self, service: str) -> Sequence[Instance]: ...
 
 
 class Outage(NamedTuple):
@@ -38,7 +33,7 @@ CLOSED: Final = Outage(
 )
 
 
-def check_instances(inventory: Instances, outages: Mapping[str, Outage], covered: Collection[str]) -> Iterator[Line]:
+def check_instances(inventory: Inventory, outages: Mapping[str, Outage], covered: Collection[str]) -> Iterator[Line]:
     """Yield the lines about instances. ``covered``: the services whose incidents list their faults."""
     present = [instance for instance in inventory.all() if instance.is_present]
     services = {*outages, *(instance.owner for instance in present if _state_of(instance, service_works=True))}
@@ -75,7 +70,8 @@ def _service_line(service: str, instances: Sequence[Instance], outage: Outage | 
     works = any(instance.may_work for instance in instances)
     by_state = grouped((_state_of(each, service_works=works), each) for each in instances if each.owner == service)
     if failed := [*by_state.get(ERROR, ()), *by_state.get(WARNING, ())]:
-        state, check = (ERROR, Check.PROXIES) if ERROR in by_state else (WARNING, Check.CONTAINERS)
+        state = ERROR if ERROR in by_state else WARNING
+        check = Check.PROXIES if state == ERROR else Check.CONTAINERS
         text = predicate("has", "a problem").about(len(failed), len(instances), "instance", "instances")
         return _line(service, state, text, [*failed, *by_state.get(OK, ())], failed[0].hint, check=check)
     if outage is GONE and any(each.state is State.STARTING and each.started for each in instances):
@@ -107,11 +103,9 @@ def limit_service_lines(lines: Iterable[Line]) -> Iterator[Line]:
     """Yield the lines of the services with the worst states, and then the names of the others."""
     ordered = sorted(lines, key=lambda line: -SEVERITIES[line.state])
     yield from ordered[:MAX_SERVICE_LINES]
-    for (state, check), others in grouped(
-        ((each.state, each.check), each) for each in ordered[MAX_SERVICE_LINES:]
-    ).items():
+    remaining = grouped(((line.state, line.check), line) for line in ordered[MAX_SERVICE_LINES:])
+    for (state, check), others in remaining.items():
         problem = "are not ready" if state == OK else "have problems"
         names = first_names((name_of(line.service) for line in others), 10)
-        yield Line(
-            PROXIES, state, f"instances of {format_count(len(others), 'more service')} {problem}: {names}", check=check
-        )
+        text = f"instances of {format_count(len(others), 'more service')} {problem}: {names}"
+        yield Line(PROXIES, state, text, check=check)

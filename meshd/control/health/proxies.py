@@ -27,6 +27,10 @@ _DISCONNECTED: Final = (
     ("UNKNOWN", predicate("is", "not connected"), "check again in 30 seconds: running proxies reconnect by then"),
 )
 """The states of proxies that are not connected, with the text and the fix."""
+_STARTUP_WAITS: Final = {
+    "NEVER": "it is waiting for its first configuration",
+    "STALE": "it is waiting for the latest configuration",
+}
 
 
 def check_nodes(nodes: NodesResponse, now: float, *, complete: bool = True, changed: bool = False) -> Iterator[Line]:
@@ -107,16 +111,14 @@ def check_proxies(rows: Sequence[Row], now: float, *, updating: Collection[str] 
     yield from _expiry_lines(rows, now)
     # The last known values of the other proxies may be wrong now.
     connected = [row for row in rows if not row["absent"]]
-    if starting := _startup_waits(connected):
-        details = [f"{name}: {reason}" for name, reason in starting.items()]
-        yield Line(PROXIES, OK, predicate("is", "starting").about(len(starting), len(rows)), first_details(details))
+    starting = {row["name"]: _STARTUP_WAITS[row["status"]] for row in connected if _waits_for_configuration(row)}
+    details = (f"{name}: {reason}" for name, reason in starting.items())
+    yield from report(PROXIES, OK, predicate("is", "starting").about(len(starting), len(rows)), details, "")
     running = [row for row in connected if row["name"] not in starting]
     for check in (*_PROXY_CHECKS, _certificate_check(now)) if running else ():
         if line := _failure_line(check, running, len(connected), updating):
             yield line
-        elif any(map(check.contradicts_success, running)):
-            continue
-        elif check.success_texts:
+        elif check.success_texts and not any(map(check.contradicts_success, running)):
             yield Line(PROXIES, OK, check.success_texts[0 if len(running) == len(rows) else 1])
 
 
@@ -125,9 +127,8 @@ def _connection_lines(rows: Sequence[Row]) -> Iterator[Line]:
         hint = "start one with `meshd sidecar --upstream :8080 --service NAME`"
         yield Line(PROXIES, WARNING, "no proxy is connected", hint=hint)
     for status, description, hint in _DISCONNECTED:
-        absent_rows = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
-        if absent_rows:
-            yield Line(PROXIES, ERROR, description.about(len(absent_rows), len(rows)), first_details(absent_rows), hint)
+        absent = [f"{row['name']}: {row['absent']}" for row in rows if row["status"] == status]
+        yield from report(PROXIES, ERROR, description.about(len(absent), len(rows)), absent, hint)
     if rows and not any(row["absent"] for row in rows):
         yield Line(PROXIES, OK, f"{format_count(len(rows), 'proxy', 'proxies')}, all connected")
 
@@ -150,29 +151,17 @@ def _failure_line(check: _ProxyCheck, rows: Sequence[Row], total: int, updating:
     return Line(PROXIES, check.state if lasting else OK, text, first_details(problems), check.hint)
 
 
-def _startup_waits(rows: Sequence[Row]) -> dict[str, str]:
-    """What each new proxy still waits for, by name. Proxies with a real problem are left out."""
-    waits = {}
-    for row in rows:
-        if not row["starting"] or row["reason"] or row["held_back"] or row["status"] == "REFUSED":
-            continue
-        if row["status"] == "NEVER":
-            waits[row["name"]] = "it is waiting for its first configuration"
-        elif row["status"] == "STALE":
-            waits[row["name"]] = "it is waiting for the latest configuration"
-    return waits
-
-
-def _download_problem(row: Row) -> str:
-    return str(row["reason"]) if row["download_fails"] else ""
+def _waits_for_configuration(row: Row) -> bool:
+    """Whether a proxy is new, and has no real problem."""
+    return bool(row["starting"]) and row["status"] in _STARTUP_WAITS and not (row["reason"] or row["held_back"])
 
 
 def _refusal_reason(row: Row) -> str:
     """Why a proxy will not get or apply its configuration without help; "" if it will."""
-    if problem := row["held_back"] or _download_problem(row):
-        return str(problem)
-    if row["kind"] == "agent" and row["reason"]:
-        # A node agent has a reason only if the control plane refuses it.
+    if row["held_back"]:
+        return str(row["held_back"])
+    # A node agent has a reason only if the control plane refuses it.
+    if row["download_fails"] or (row["kind"] == "agent" and row["reason"]):
         return str(row["reason"])
     if row["status"] == "NEVER":
         return row["reason"] or "it has not applied any configuration yet"

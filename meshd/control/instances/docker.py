@@ -86,14 +86,13 @@ def _without_sidecar(container: Container) -> Instance:
 
 def _with_facts(instance: Instance, container: Container) -> Instance:
     status = container.status
-    crashes = tuple(Crash(each.at, _crash_text(each)) for each in _crashes_of(status))
     instance = attrs.evolve(
         instance,
         title=f"the container {mask_unprintable(status.name)} on {container.machine}",
         created=status.created or instance.created,
         started=max(instance.started, status.started, status.finished if status.restarts else 0),
         restarts=status.restarts,
-        crashes=crashes,
+        crashes=tuple(map(_crash_of, _crashes_of(status))),
         is_present=True,
     )
     if labels := dict(status.build_labels):
@@ -108,7 +107,7 @@ def _with_facts(instance: Instance, container: Container) -> Instance:
 def _with_condition(instance: Instance, status: ContainerStatus, *, is_starting: bool) -> Instance:
     """The agent knows better than a sidecar why a container does not serve."""
     reason = mask_unprintable(status.reason)
-    exited = f"it has exited with {_exit_text(status.exit_code, is_out_of_memory=status.is_out_of_memory)}"
+    exited = f"it has exited with {_exit_text(status)}"
     if status.restarts:
         exited += f", after {format_count(status.restarts, 'restart')}"
     outcome: tuple[State, str, str]
@@ -140,17 +139,17 @@ def _with_condition(instance: Instance, status: ContainerStatus, *, is_starting:
             outcome = instance.state, reason, HEALTH_HINT
         case _:
             return instance
-    return attrs.evolve(instance, state=outcome[0], reason=outcome[1], hint=outcome[2])
+    state, reason, hint = outcome
+    return attrs.evolve(instance, state=state, reason=reason, hint=hint)
 
 
 def _in_crash_loop(instance: Instance, status: ContainerStatus) -> Instance:
     # A worker does not fail again and again.
     state = State.STARTING if instance.state is State.RUNNING else instance.state
-    exit_text = _exit_text(status.exit_code, is_out_of_memory=status.is_out_of_memory)
     return attrs.evolve(
         instance,
         state=state if status.is_running else State.FAILED,
-        reason=f"it has had {format_count(status.restarts, 'restart')}, and last exited with {exit_text}",
+        reason=f"it has had {format_count(status.restarts, 'restart')}, and last exited with {_exit_text(status)}",
         hint=LOG_HINT,
         is_in_crash_loop=True,
     )
@@ -178,9 +177,9 @@ def _crashes_of(status: ContainerStatus) -> tuple[ContainerCrash, ...]:
     return status.crashes
 
 
-def _crash_text(crash: ContainerCrash) -> str:
-    return f"exit {_exit_text(crash.exit_code, is_out_of_memory=crash.is_out_of_memory)}" if crash.exit_code else ""
+def _crash_of(crash: ContainerCrash) -> Crash:
+    return Crash(crash.at, f"exit {_exit_text(crash)}" if crash.exit_code else "")
 
 
-def _exit_text(code: int, *, is_out_of_memory: bool) -> str:
-    return f"code {code} (out of memory)" if is_out_of_memory else f"code {code}"
+def _exit_text(end: ContainerStatus | ContainerCrash) -> str:
+    return f"code {end.exit_code} (out of memory)" if end.is_out_of_memory else f"code {end.exit_code}"

@@ -38,9 +38,8 @@ def instance_statuses(instances: Collection[Instance]) -> tuple[InstanceStatus, 
     """Return the rows for ``meshd proxy-status``: the instances with a proxy, and those that should have one."""
     rows = []
     for instance in instances:
-        if instance.is_registered or (
-            instance.is_present and instance.is_in_mesh and instance.state is not State.STOPPED
-        ):
+        should_have_proxy = instance.is_present and instance.is_in_mesh and instance.state is not State.STOPPED
+        if instance.is_registered or should_have_proxy:
             proxy = instance.proxy if instance.is_registered else None
             row = InstanceStatus(
                 instance.id.name if proxy is None else proxy.name,

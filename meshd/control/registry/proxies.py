@@ -148,7 +148,8 @@ class Nodes:
         self._service_refusal = service_refusal
         self.on_leave: Subscribers[NodeKey] = Subscribers()
         """Called when a proxy has unregistered."""
-        self._pods = PodIndex()
+        self.pods = PodIndex()
+        """The pods of the last ``follow_pods``."""
         self._listed: Callable[[], ListedClusters] = ListedClusters
 
     @property
@@ -218,14 +219,9 @@ class Nodes:
             self._notify()
 
     @property
-    def pods(self) -> PodIndex:
-        """The pods of the last ``follow_pods``."""
-        return self._pods
-
-    @property
     def documents(self) -> Sequence[Document]:
         """The resources of the last ``follow_pods``."""
-        return self._pods.documents
+        return self.pods.documents
 
     def follow_pods(
         self, resources: Sequence[Document], cluster: str = "", listed: Callable[[], ListedClusters] = ListedClusters
@@ -237,16 +233,16 @@ class Nodes:
             cluster: The name of the control plane's cluster.
             listed: Returns the clusters whose present pods are among the resources.
         """
-        before, self._listed = self._pods, listed
-        self._pods = before.updated(resources, cluster)
-        if self._pods.has_same_pods(before):
-            before = self._pods
+        before, self._listed = self.pods, listed
+        self.pods = before.updated(resources, cluster)
+        if self.pods.has_same_pods(before):
+            before = self.pods
         else:
             self._follow_labels()
         self._remove_without_pods(before)
 
     def _remove_without_pods(self, before: PodIndex) -> None:
-        listed, pods = self._listed(), self._pods
+        listed, pods = self._listed(), self.pods
         if not listed.names:
             return
         # A proxy that sends requests may be newer than the list of pods, so its pod must have been in the list before.
@@ -262,7 +258,7 @@ class Nodes:
             self.remove(key)
 
     def _follow_labels(self) -> None:
-        changed = [node for node in self if self._pods.labels_of(node.workload, node.pod) != node.pod]
+        changed = [node for node in self if self.pods.labels_of(node.workload, node.pod) != node.pod]
         for node in changed:
             self._update_scope(node, node.workload, node.scope.trust_domain)
         if changed:
@@ -275,7 +271,7 @@ class Nodes:
         """
         deadline = trio.current_time() + self.limits.ttl
         self.home = workload.home or self.home
-        pod = self._pods.labels_of(workload, None)
+        pod = self.pods.labels_of(workload, None)
         node = Node(key, workload, scope_of(workload, trust_domain, pod), deadline, pod=pod)
         self._add(node)
         self._restored.add(key)
@@ -318,7 +314,7 @@ class Nodes:
         for node in nodes:
             if node.key not in self._nodes and node.key not in self.remote:
                 self.silent.note(node, self._wall_clock() - seconds)
-        self._remove_without_pods(self._pods)
+        self._remove_without_pods(self.pods)
 
     def distrust_restored(self) -> None:
         """Proxies may have joined another control plane since the registrations were stored."""
@@ -501,6 +497,11 @@ class Nodes:
             rows.append(status_row(node, version))
         return tuple(sorted(rows, key=lambda row: (row.namespace, row.name, row.service_account)))
 
+    def connected(self) -> list[Node]:
+        """Return the proxies that are connected now. The last reports of the others may be wrong."""
+        now = trio.current_time()
+        return [node for node in self._nodes.values() if not absence_reason(node, now, self.limits.ttl)]
+
     def absent(self) -> tuple[AbsentNode, ...]:
         """Return the registered proxies that are not connected now."""
         now, ttl = trio.current_time(), self.limits.ttl
@@ -539,7 +540,7 @@ class Nodes:
 
     def _update_scope(self, node: Node, workload: Workload, trust_domain: str) -> None:
         """Compute the scope of a proxy from its registration and its pod."""
-        node.pod = self._pods.labels_of(workload, node.pod)
+        node.pod = self.pods.labels_of(workload, node.pod)
         scope = scope_of(workload, trust_domain, node.pod)
         self._replace(node, workload, attrs.evolve(scope, reads=node.scope.reads, packs=node.scope.packs))
 
@@ -581,7 +582,7 @@ class Nodes:
             # Nothing is known about a proxy that was restored from a file, except that it sent no request since then.
             self.silent.note(node, node.last_seen or self._wall_clock() - self.limits.ttl)
             log.warning("node fell silent", extra={"node": node.key.name, "identity": node.key.spiffe_id})
-        self._remove_without_pods(self._pods)
+        self._remove_without_pods(self.pods)
 
     def _notify(self) -> None:
         self.changed.set()

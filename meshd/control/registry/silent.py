@@ -76,11 +76,11 @@ class SilentNodes:
     """Remembers silent proxies.
 
     Args:
-        path: The file for the list, in a private directory; None keeps the list only in memory.
+        path: The file for the list, in a private directory.
         wall_clock: Seconds since the epoch.
     """
 
-    def __init__(self, path: Path | None, wall_clock: Callable[[], float]) -> None:
+    def __init__(self, path: Path, wall_clock: Callable[[], float]) -> None:
         self._path = path
         self._wall_clock = wall_clock
         # The proxy that has been silent for the longest time is first.
@@ -127,8 +127,6 @@ class SilentNodes:
 
     def load(self) -> None:
         """Restore the list of the previous process."""
-        if self._path is None:
-            return
         saved = load_or_set_aside(self._path, tuple[SilentProxy, ...], MAX_FILE_SIZE) or ()
         self._silent = {NodeKey(each.spiffe_id, each.node.name): _migrated(each) for each in saved}
         self.loaded_trust_domains = frozenset(key.trust_domain for key in self._silent)
@@ -213,8 +211,6 @@ class SilentNodes:
         self.on_change()
 
     def _prepare_save(self) -> Write:
-        if self._path is None:
-            return lambda: None
         return partial(files.write, self._path, encode_json(tuple[SilentProxy, ...], tuple(self._silent.values())))
 
 

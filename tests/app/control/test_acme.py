@@ -163,7 +163,7 @@ async def test_the_check_names_a_gateway_that_may_not_have_the_key(mesh: Mesh) -
     await mesh.gateway(namespace="dev")
     context = mesh.control.components.api_context
     (status,) = CertificateJudge().statuses(
-        serving_proxies(context.publisher, context.secrets, context.nodes, context.nodes.limits.ttl), mesh.wall_clock()
+        serving_proxies(context.publisher, context.secrets, context.nodes.connected()), mesh.wall_clock()
     )
     assert (status.state, "is not allowed to get its key" in status.problem) == ("error", True)
     await mesh.sleep(3)

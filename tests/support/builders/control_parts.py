@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from types import SimpleNamespace
 
 import trio
@@ -30,7 +31,7 @@ def make_nodes(wall_clock, **given) -> Nodes:
     defaults = {
         "on_scope_gone": lambda _scope: None,
         "service_refusal": lambda _host: "",
-        "silent": SilentNodes(None, wall_clock),
+        "silent": SilentNodes(Path("/nonexistent/silent.json"), wall_clock),
         "sites": PublishedSites(),
     }
     return Nodes(wall_clock, **defaults | given)

@@ -233,7 +233,7 @@ class OperatorApiHandlers:
         context = self._context
         nodes, agents = context.nodes, context.agents.rows()
         certificates = self._judge.statuses(
-            serving_proxies(context.publisher, context.secrets, nodes, nodes.limits.ttl),
+            serving_proxies(context.publisher, context.secrets, nodes.connected()),
             context.wall_clock(),
             context.ordered.all_rows(),
         )

@@ -6,8 +6,6 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-import trio
-
 from meshd.config.kinds.fields import Map
 from meshd.config.model.gateway_api.annotations import GATEWAY_NAME, GATEWAY_SERVICE, OWN_PROXIES
 from meshd.config.model.mesh import Mesh
@@ -20,7 +18,7 @@ from meshd.control.api.proxy.handlers import SecretLookup
 from meshd.control.api.served_certs import ServingProxy
 from meshd.control.publisher import Publisher
 from meshd.control.registry.proxies import Nodes
-from meshd.control.registry.status import Node, absence_reason
+from meshd.control.registry.status import Node
 from meshd.grouping import grouped
 from meshd.protocol.messages.proxy import GatewayNode
 from meshd.protocol.snapshot.root import ACME_CERTIFICATE
@@ -28,18 +26,18 @@ from meshd.text import first_names
 
 
 def serving_proxies(
-    publisher: Publisher[Any, ProxyAttributes], secrets: SecretLookup, nodes: Iterable[Node], ttl: float
+    publisher: Publisher[Any, ProxyAttributes], secrets: SecretLookup, connected: Iterable[Node]
 ) -> Iterator[ServingProxy]:
-    """Yield those of the proxies that are connected, and have certificates for clients outside the mesh."""
-    now, mesh = trio.current_time(), publisher.mesh
+    """Yield those of the connected proxies that have certificates for clients outside the mesh."""
+    mesh = publisher.mesh
     granted = (
         acme_grants(mesh.gateways, mesh.root_namespace, mesh.ordered_certificates.owners)
         if isinstance(mesh, Mesh) and mesh.ordered_certificates
         else ()
     )
-    for node in nodes:
+    for node in connected:
         # A proxy without a configuration serves nothing, and has a line of its own.
-        is_serving = node.status is not None and node.status.applied and not absence_reason(node, now, ttl)
+        is_serving = node.status is not None and node.status.applied
         published = publisher.usable(node.scope) if is_serving else None
         if published is not None and published.servers:
             namespace, account = node.workload.namespace, node.workload.service_account

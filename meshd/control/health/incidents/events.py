@@ -14,7 +14,6 @@ from meshd.control.health.incidents.parts import Breakdown
 from meshd.control.health.incidents.text import service_name
 from meshd.control.instances.instance import clock_text
 from meshd.protocol.messages.operator import Event
-from meshd.text import format_count
 
 EVENT_PERIOD: Final = 3.0 * MINUTE
 """The seconds before an incident whose events are listed."""
@@ -65,9 +64,9 @@ def _starts(breakdown: Breakdown) -> Iterator[Event]:
     events = _just_before(breakdown, _own_instance_events(breakdown))
     for kind, verb in ((RESTART, "restarted"), (START, "started")):
         own = {event.text: event for event in events if event.kind == kind and _follows_calls(breakdown, event)}
-        if latest := list(own.values())[-1:]:
-            text = latest[0].text if len(own) == 1 else f"{format_count(len(own), 'instance')} {verb}"
-            yield attrs.evolve(latest[0], text=text)
+        if own:
+            *others, latest = own.values()
+            yield attrs.evolve(latest, text=f"{len(own)} instances {verb}") if others else latest
 
 
 def _follows_calls(breakdown: Breakdown, event: Event) -> bool:

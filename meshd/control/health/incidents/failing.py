@@ -48,7 +48,8 @@ def join_changes(entries: Iterable[Entry], changes: Iterable[SuspectChange]) -> 
                 joined[index] = attrs.evolve(entry, details=details, change_hint=change.line.hint)
                 break
         else:
-            others += [change.line] if unexplained else []
+            if unexplained:
+                others.append(change.line)
     return joined, others
 
 
