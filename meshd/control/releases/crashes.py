@@ -78,7 +78,7 @@ class Crashes:
                 if had_served or not is_stable:
                     # The platform has only the number of the crashes that nobody has seen.
                     counts[version] = max(counts[version], len(new), instance.restarts - run.restarts)
-                    crashes = crashes._with_crash(instance, now, is_stable=is_stable, had_served=had_served)
+                    crashes = crashes._with_crash(instance, now, wall_time, is_stable=is_stable, had_served=had_served)
                 run = Run(run.name, counted_until=new[-1].at)
             is_serving = may_have_served and instance.is_ready and _had_started(instance.ready_since, wall_time)
             is_same_run = instance.state not in (State.STARTING, State.STOPPED)
@@ -89,11 +89,14 @@ class Crashes:
         change = (own > 0) - 1 if counts[progress.stable] else own
         return attrs.evolve(crashes, count=self.count + change, runs=runs)
 
-    def _with_crash(self, instance: Instance, now: float, *, is_stable: bool, had_served: bool) -> Crashes:
+    def _with_crash(
+        self, instance: Instance, now: float, wall_time: float, *, is_stable: bool, had_served: bool
+    ) -> Crashes:
+        crash = instance.crashes[-1]
         if is_stable:
-            return attrs.evolve(self, stable_last=now)
-        reason = instance.crashes[-1].reason
-        text = f"{reason} of {instance.title}" if reason else f"{instance.title} has restarted"
+            # After a restart, the control plane sees the earlier crashes of the stable version again.
+            return attrs.evolve(self, stable_last=max(self.stable_last, now - (wall_time - crash.at)))
+        text = f"{crash.reason} of {instance.title}" if crash.reason else f"{instance.title} has restarted"
         after_serving = text if had_served else self.after_serving
         return attrs.evolve(self, last=now, last_crash=text, after_serving=after_serving)
 

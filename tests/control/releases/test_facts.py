@@ -13,6 +13,7 @@ from meshd.control.releases.facts import SETTLE_TIME, Facts
 from meshd.control.releases.periods import Period
 from meshd.control.releases.progress import NO_INSTANCE, Progress
 from meshd.control.releases.states import (
+    Doubt,
     Replacing,
     Stable,
     Unjudged,
@@ -121,3 +122,11 @@ def test_crashes_still_count_only_for_a_version_that_was_absent(cause, version, 
 def test_the_end_of_a_replacement_keeps_the_recent_calls():
     replacing = STABLE.with_state(Replacing("v0", "v1", 5, Stable()))
     assert Facts(recent=Sample(5)).after(replacing, STABLE).recent == Sample(5)
+
+
+@pytest.mark.parametrize(("stable_crash", "is_excused"), [(4500, True), (4300, False)])
+def test_after_a_restart_a_crash_of_the_stable_version_keeps_its_age(stable_crash, is_excused):
+    stable = instance(build=Build("v1", ""), crashes=(Crash(stable_crash),))
+    crashes = Crashes.restore(Doubt(fault="OOMKilled"), 0)
+    crashes = crashes.follow([stable], STABLE.begin("v2", 1), 0, 5000, has_served=False)
+    assert crashes.fault == ("" if is_excused else "OOMKilled")
