@@ -239,11 +239,11 @@ def _find_held(
             continue
         subject = "this new route" if old is None else "this change of a running route"
         reasons[key] = f"{subject} is held back, because {cause}"
-        causes_by_host.update(dict.fromkeys(_hosts_of(new), cause))
-        if old is not None and not _serves_no_more(old, new):
+        causes_by_host.update(dict.fromkeys(hosts_of(new), cause))
+        if old is not None and not serves_no_more(old, new):
             outdated = f"{key} still runs in its previous version. {cause}"
     for key, old in removed.items():
-        if _is_route(old) and (hosts := _hosts_of(old) & causes_by_host.keys()):
+        if _is_route(old) and (hosts := hosts_of(old) & causes_by_host.keys()):
             cause = causes_by_host[min(hosts)]
             reasons[key] = f"its removal is held back together with a new route for {min(hosts)}, because {cause}"
             outdated = f"{key} still runs. {cause}"
@@ -262,10 +262,10 @@ def _cause_for(route: Document, unreadable: Iterable[_Unreadable], shared_namesp
 
 def _successor(removed: Document, stored: Mapping[Key, Sequence[Entry]]) -> Key | None:
     """Another route of the same kind and host that would treat the requests of a removed one differently."""
-    hosts, lost_rules = _hosts_of(removed), _rules_of(removed)
+    hosts, lost_rules = hosts_of(removed), _rules_of(removed)
     for key, definitions in stored.items():
         other = _winner(definitions) if (key.group, key.kind) == (removed.key.group, removed.kind) else None
-        if other is not None and hosts & _hosts_of(other):
+        if other is not None and hosts & hosts_of(other):
             if any(_takes_over(rule, lost) for rule, lost in product(_rules_of(other), lost_rules)):
                 return key
     return None
@@ -293,7 +293,7 @@ def _widened_route(definitions: Sequence[Entry], old: Document | None) -> Docume
     new = _winner(definitions)
     if new is None and (old is None or old.stands_in):
         new = definitions[0].stand_in
-    if new is None or not _is_route(new) or (old is not None and _serves_no_more(new, old)):
+    if new is None or not _is_route(new) or (old is not None and serves_no_more(new, old)):
         return None
     return new
 
@@ -328,7 +328,7 @@ def _may_belong(unreadable: _Unreadable, route: Document, shared_namespaces: Con
     return namespace in re.findall(r"[\w-]+", str(as_object(route).get("spec")))
 
 
-def _hosts_of(route: Document) -> set[str]:
+def hosts_of(route: Document) -> set[str]:
     """The hosts that a route serves; ``*`` if it names none."""
     spec = as_object(route).get("spec")
     if not isinstance(spec, dict):
@@ -344,7 +344,7 @@ def _hosts_of(route: Document) -> set[str]:
     return hosts or {"*"}
 
 
-def _serves_no_more(new: Document, old: Document) -> bool:
+def serves_no_more(new: Document, old: Document) -> bool:
     """Whether each request that one version of a route passes to a service already reaches it with the other."""
     if new is old:
         return True

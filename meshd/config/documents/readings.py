@@ -1,7 +1,7 @@
 """Decides what is in force while other programs change a directory. Pure.
 
 No system call tells that a writer has finished: Git unlinks a file before it writes the new one, and a shell truncates
-it. ``decide`` applies five rules to the published state and a scan:
+it. ``decide`` applies six rules to the published state and a scan:
 
 1. A change is published when the files have come to rest: for ``REST``, or for ``REMOVAL_REST`` if it removes
    something. A running Git operation counts as unrest. Nothing waits for longer than ``MAX_WAIT``.
@@ -10,6 +10,7 @@ it. ``decide`` applies five rules to the published state and a scan:
    of its resources is such an error.
 4. A directory is lost if it is missing or deleted, or if an empty one has taken its place (``removals.py``).
 5. Nothing is kept silently: ``Reading.kept`` and ``State.overdue`` become errors, and a command can drop them.
+6. An edited file waits only for ``REST``, unless it depends on a change that waits longer (``dependencies.py``).
 
 ``start`` makes the first state from the record of the last process.
 """
@@ -22,6 +23,7 @@ from typing import Final
 
 import attrs
 
+from meshd.config.documents.dependencies import independent_files
 from meshd.config.documents.directory import Tree
 from meshd.config.documents.removals import Change, Reading, compare, places_of
 from meshd.config.documents.source import Entry, Pending, Place, uncertain_files
@@ -64,6 +66,8 @@ class Wait:
     missing_since: Mapping[Place, float] = attrs.Factory(dict)
     has_slow_writer: bool = False
     """Whether something was missing for longer than ``REST``, and has returned. Such a writer may pause again."""
+    slow_files: frozenset[str] = frozenset()
+    """The files in which that has happened."""
 
     def missing_for(self, seconds: float, now: float) -> set[Place]:
         """The resources that have been missing for at least so long."""
@@ -124,6 +128,10 @@ def decide(state: State, scan: Scan) -> State:
         return State(published, scan, wait, _pending(wait, scan, rested_at, waiting, is_first=False))
 
     if not (state.is_starting or scan.tree.is_torn) and now >= wait.started_at + REST:
+        if now >= wait.edited_at + REST and (files := _files_that_need_not_wait(published, change, wait)):
+            tree = published.tree.with_files({file: scan.tree.files.get(file) for file in files})
+            published = attrs.evolve(published, tree=tree)
+            change = compare(published, scan.tree)
         published, wait = _with_instances(published, change, wait, now)
     if change.reading.losses:
         # Not every file system can tell a new directory from a deleted one with the same inode.
@@ -163,6 +171,7 @@ def _observe(state: State, scan: Scan, change: Change) -> Wait:
     if git_operation or paths:
         wait = attrs.evolve(wait, changed_at=now, changed_path=git_operation or min(paths))
     missing_since = {place: wait.missing_since.get(place, now) for place in change.missing}
+    wait = attrs.evolve(wait, slow_files=wait.slow_files.union(file for _, file in returned))
     return attrs.evolve(wait, missing_since=missing_since, has_slow_writer=wait.has_slow_writer or is_slow)
 
 
@@ -197,7 +206,7 @@ def _loses_unreadable_protection(change: Change) -> bool:
 
 def _pending(wait: Wait, scan: Scan, rested_at: float, places: Iterable[Place], *, is_first: bool) -> Pending:
     """The next scan is at the first time at which a rule can have another result."""
-    times = [rested_at, wait.started_at + REST, wait.started_at + MAX_WAIT]
+    times = [rested_at, wait.started_at + REST, wait.edited_at + REST, wait.started_at + MAX_WAIT]
     times += (max(since, wait.edited_at) + REMOVAL_REST for since in wait.missing_since.values())
     if scan.git_operation or scan.tree.is_torn:
         times.append(scan.ended_at + REST)
@@ -214,6 +223,22 @@ def _without_removals(published: Reading, change: Change, due: Collection[Place]
         change = compare(published, change.reading.tree.with_files(files))
     waiting = dict.fromkeys(change.removed.difference(due), "")
     return attrs.evolve(change.reading, kept={**change.reading.kept, **waiting})
+
+
+def _files_that_need_not_wait(published: Reading, change: Change, wait: Wait) -> set[str]:
+    """Rule 6. Nothing is taken from a change that replaces a directory, which is how users switch all files at once."""
+    old, new = published.tree, change.reading.tree
+    if change.reading.losses or new.unreadable or new.uncertain:
+        return set()
+    if any(published.identities.get(path, identity) != identity for path, identity in new.identities.items()):
+        return set()
+    unsettled = {*wait.slow_files, *old.invalid, *new.invalid, *change.truncated.values()}
+    unsettled.update(file for _, file in (*change.missing, *published.kept, *change.reading.kept))
+    # Files without a changed resource may be those that a writer has just created.
+    edited = {entry.file for entry in (*change.old_entries, *change.new_entries) if entry.key} - unsettled
+    if all(_is_instance(entry.key) for entry in change.new_entries if entry.file in edited):
+        return set()
+    return independent_files(change, edited, published.kept)
 
 
 def _with_instances(published: Reading, change: Change, wait: Wait, now: float) -> tuple[Reading, Wait]:

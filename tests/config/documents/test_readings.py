@@ -190,11 +190,83 @@ def test_when_two_writes_are_published(first, second, expected):
 def test_a_writer_that_has_paused_may_pause_again(name):
     files = Files(p=P, a=A)
     text = files.text_of(name)
-    files.at(0, q=Q, **{name: None})
+    files.at(0, q=Q.replace("DENY", "ALLOW"), **{name: None})
     files.at(1, **{name: text})
     assert files.state.pending.is_held
     assert files.at(2) == "ap"
     assert files.time_of_rest() == 1 + REMOVAL_REST
+
+
+def resource(kind, name, spec):
+    return f"---\napiVersion: networking.istio.io/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {spec}\n"
+
+
+def route(name, host="", to="web", timeout=1):
+    rule = f"{{timeout: {timeout}s, route: [{{destination: {{host: {to}}}}}]}}"
+    return resource("VirtualService", name, f"{{hosts: ['{host or name + '.test'}'], gateways: [g], http: [{rule}]}}")
+
+
+def service(name, port=80):
+    return resource("ServiceEntry", name, f"{{hosts: [{name}.test], ports: [{{number: {port}, name: http}}]}}")
+
+
+R, S = route("r"), route("s")
+ALLOW = Q.replace("DENY", "ALLOW")
+GATEWAY = resource("Gateway", "g", "{servers: [{port: {number: 80, name: h, protocol: HTTP}, hosts: [g.test]}]}")
+SUBSETS = resource("DestinationRule", "d", "{host: web.default.svc.cluster.local, subsets: [{name: v1}]}")
+# The file x is deleted, and the file y is edited: x, y before, y after, and whether the edit waits.
+DEPENDENCY_CASES = {
+    "routes of other hosts": (R, S, route("s", to="api"), False),
+    "a new route for another host": (R, "", S, False),
+    "a service": (P, service("e"), service("e", 81), False),
+    "a timeout beside a protection": (P, S, route("s", timeout=2), False),
+    "a new DENY policy": (P, "", Q, False),
+    "an added DENY rule": (R, Q, policy("q", "312"), False),
+    "a removed ALLOW rule": (R, ALLOW, policy("q", "2").replace("DENY", "ALLOW"), False),
+    "a renamed route": (R, "", route("s", "r.test"), True),
+    "a host below a wildcard": (route("r", "*.test"), "", S, True),
+    "a move": (R + P, "", R, True),
+    "a route to the service": (service("e"), S, route("s", to="e.test"), True),
+    "the subsets of the route": (R, SUBSETS, SUBSETS.replace("v1", "v2"), True),
+    "the gateway of the route": (R, GATEWAY, GATEWAY.replace("80", "81"), True),
+    "a new route beside a protection": (P, "", S, True),
+    "another destination beside a protection": (P, S, route("s", to="api"), True),
+    "a removed DENY rule": (R, Q, policy("q", "2"), True),
+    "a new ALLOW policy": (R, "", ALLOW, True),
+    "a Sidecar": (resource("Sidecar", "c", "{egress: [{hosts: ['./*']}]}"), "", service("e"), True),
+    "an error": (R, S, route("s", timeout=2) + "---\n[", True),
+}
+
+
+@pytest.mark.parametrize(("removed", "before", "after", "waits"), DEPENDENCY_CASES.values(), ids=DEPENDENCY_CASES)
+def test_which_edit_waits_for_a_removal(removed, before, after, waits):
+    files = Files(x=removed, y=before)
+    assert not files.state.published.tree.invalid
+    files.at(0, x=None, y=after)
+    assert files.state.pending.delay == pytest.approx(REST)
+    files.at(REST)
+    assert (files.text_of("x"), files.text_of("y")) == (removed, before if waits else after)
+    assert files.time_of_rest() == REMOVAL_REST
+    assert (files.text_of("y"), list(files.state.published.tree.files)) == (after, ["store/y.yaml"])
+
+
+def test_an_edit_waits_for_an_edit_that_waits():
+    files = Files(p=P)
+    files.at(0, p=None, s=route("s", to="e.test"), e=service("e"), f=service("f"))
+    assert files.at(REST) == "fp"
+
+
+def test_a_move_between_two_other_files_does_not_wait():
+    files = Files(p=P, x=service("e") + service("f"))
+    files.at(0, p=None, x=service("f"), y=service("e"))
+    assert (files.at(REST), files.text_of("y")) == ("efp", service("e"))
+
+
+def test_no_edit_goes_first_if_a_directory_was_replaced():
+    files = Files(p=P)
+    Path("store").rename("old")
+    files.at(0, q=Q)
+    assert files.at(1) == "p"
 
 
 def test_a_waiting_edit_names_its_resources():
@@ -344,13 +416,13 @@ def test_a_removal_holds_an_edit_even_if_no_write_was_seen(text, is_starting):
     assert files.at(REMOVAL_REST) == "q"
 
 
-def test_a_removed_instance_holds_an_edit_but_not_its_successor():
+def test_a_removed_instance_holds_a_dependent_edit_but_not_its_successor():
     files = Files(a=A)
     files.at(0, a=None)
     assert files.text_of("a") == A
     assert files.at(0.1, b=B) == "ab"
     assert files.state.pending.is_held
-    files.at(1, q=Q)
+    files.at(1, q=Q.replace("DENY", "ALLOW"))
     assert files.at(2) == "ab"
 
 

@@ -249,8 +249,10 @@ def test_a_busy_file_of_another_program_does_not_hold_a_removal(process, name):
 def test_endless_changes_remove_only_what_has_been_missing_for_long(process):
     process.delete("p.yaml")
     for number in range(30):
-        process.write("r.yaml", policy("r", f"/{number}"))
-        assert process.after(1.99) == "pq"
+        process.write("r.yaml", policy("r", *(f"/{each}" for each in range(number + 1))))
+        assert process.after(0.5) == "pqr"
+        assert f"/{number}" in process.seen[-1]
+        assert process.after(1.49) == "pqr"
     assert "error MD0275 AuthorizationPolicy shop/p" in process.messages
     process.delete("q.yaml")
     assert process.after(1) == "qr"
