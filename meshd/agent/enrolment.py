@@ -36,6 +36,7 @@ from meshd.certs.spiffe.svid import Identity, utc_text
 from meshd.certs.x509.keygen import Keys
 from meshd.certs.x509.parser import CertificateSummary, KeyAndRequest, read_certificate
 from meshd.certs.x509.roots import TrustBundle, check_pin_format, der, pinned_roots, split_pem
+from meshd.disk import bounded
 from meshd.errors import (
     ConfigError,
     ConnectionLost,
@@ -120,7 +121,7 @@ class Enrolment:
         if self._config.token_file is None:
             return ""
         try:
-            return self._config.token_file.read_text("utf-8").strip()
+            return bounded.read_setting(self._config.token_file).decode().strip()
         except (OSError, ValueError) as error:
             log.warning(
                 "the token file cannot be read, so the token from the start is used",

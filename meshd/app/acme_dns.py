@@ -18,6 +18,7 @@ from meshd.certs.acme.problems import DNS_PROVIDER, AcmeError
 from meshd.certs.acme.storage import StateFiles
 from meshd.config.model.mesh import Mesh
 from meshd.config.model.secrets import value_of
+from meshd.disk import bounded
 from meshd.errors import describe_os_error
 from meshd.net.address import Address
 from meshd.net.clients.http import ClientContext
@@ -61,7 +62,7 @@ def read_credentials(settings: AcmeDnsSettings, mesh: Callable[[], Mesh | None])
     if settings.credentials_file is None:
         return settings.credentials
     try:
-        return read_text(settings.credentials_file.read_bytes()).strip()
+        return read_text(bounded.read_setting(settings.credentials_file)).strip()
     except OSError as error:
         raise AcmeError(DNS_PROVIDER, f"{settings.credentials_file}: {describe_os_error(error)}") from error
     except NotText as error:

@@ -17,6 +17,7 @@ import attrs
 from meshd.app.pem import read_pem
 from meshd.certs.tls.contexts import Credential
 from meshd.config.yaml.parser import parse
+from meshd.disk import bounded
 from meshd.errors import ConfigError
 from meshd.net.clients.service import Limits, Service, Trust
 
@@ -129,7 +130,7 @@ def api_server(access: KubeAccess, limits: Limits) -> Service:
         ConfigError: a file cannot be read.
     """
     try:
-        token = access.token.read_text().strip() if isinstance(access.token, Path) else access.token
+        token = bounded.read_setting(access.token).decode().strip() if isinstance(access.token, Path) else access.token
         credential = Credential(_load_pem(access.certificate), _load_pem(access.key)) if access.certificate else None
     except OSError as error:
         raise ConfigError(f"{error.filename} cannot be read: {error.strerror}") from error

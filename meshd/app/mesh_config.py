@@ -10,7 +10,6 @@ import attrs
 import trio
 
 from meshd.app.settings import MeshFiles
-from meshd.config.documents.input import read_file
 from meshd.config.documents.settings import apply_settings
 from meshd.config.documents.source import Entry, Pending, SourceSet
 from meshd.config.kinds.mesh.reader import SETTINGS
@@ -19,6 +18,7 @@ from meshd.config.model.findings import Finding
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.parser import parse
 from meshd.control.sources.files import Store
+from meshd.disk.bounded import read_file
 from meshd.errors import UNUSABLE, StartError
 from meshd.incremental.persistent import ChunkCache, concatenate
 from meshd.reloader import EDIT, REMOVAL, Change, Reloader

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 from pathlib import Path
 
+from meshd.disk import bounded
 from meshd.pem import MAX_PEM_SIZE, decode_pem
 
 
@@ -14,8 +14,4 @@ def read_pem(path: Path | str) -> str:
     Raises:
         OSError: it cannot be read, or is too large.
     """
-    with Path(path).open("rb") as stream:
-        source = stream.read(MAX_PEM_SIZE + 1)
-    if len(source) > MAX_PEM_SIZE:
-        raise OSError(errno.EFBIG, f"The file has more than {MAX_PEM_SIZE} bytes", str(path))
-    return decode_pem(source)
+    return decode_pem(bounded.read_file(path, MAX_PEM_SIZE))

@@ -13,7 +13,16 @@ from typing import Annotated, NamedTuple
 import attrs
 import typer
 
-from meshd.app.control.backup.archive import Backup, check_ca, lost_root, pack, root_ids, unpack
+from meshd.app.control.backup.archive import (
+    GZIP_START,
+    MAX_BACKUP_SIZE,
+    Backup,
+    check_ca,
+    lost_root,
+    pack,
+    root_ids,
+    unpack,
+)
 from meshd.app.control.backup.create import Installation, create_complete_backup
 from meshd.app.control.backup.location import Location, read_location
 from meshd.app.control.backup.restore import CONFIGURATION, REPLACEABLE_PARTS, Restore, RestoreOptions
@@ -31,7 +40,7 @@ from meshd.cli.sudo import acting_as, create_home, find_systemd_user
 from meshd.config.documents.input import STDIN
 from meshd.control.kubernetes.admission.service_name import ServiceAddress
 from meshd.control.state.names import SIGNING_ROOT
-from meshd.disk import files
+from meshd.disk import bounded, files
 from meshd.errors import UNUSABLE, ConfigError, StartError
 from meshd.streams import require_delivery
 from meshd.text import format_count
@@ -171,7 +180,7 @@ def _check_output(file: str) -> Backup | None:
                 raise typer.BadParameter(
                     f"{file} is not a file: give a name such as meshd-backup.tar.gz", param_hint="FILE"
                 )
-            if data := Path(file).read_bytes():
+            if data := _read_archive(file):
                 return unpack(data)
         except ConfigError as error:
             raise StartError(
@@ -187,6 +196,13 @@ def _write(path: Path, data: bytes) -> None:
         raise StartError(f"{path} cannot be written: {error.strerror}", exit_code=1) from error
 
 
+def _read_archive(file: str) -> bytes:
+    """The content of a backup. Only the beginning of any other file is read."""
+    with nullcontext(sys.stdin.buffer) if file == STDIN else Path(file).open("rb") as stream:
+        start = stream.read(len(GZIP_START))
+        return start + bounded.read_stream(stream, 2 * MAX_BACKUP_SIZE) if start == GZIP_START else start
+
+
 def read_backup(file: str) -> Backup:
     """Read and check a backup.
 
@@ -194,7 +210,7 @@ def read_backup(file: str) -> Backup:
         StartError: it cannot be read, or is damaged (exit code 65).
     """
     try:
-        archive = unpack(sys.stdin.buffer.read() if file == STDIN else Path(file).read_bytes())
+        archive = unpack(_read_archive(file))
         check_ca(archive)
     except OSError as error:
         raise StartError(f"{file} cannot be read: {error.strerror}", exit_code=UNUSABLE) from error

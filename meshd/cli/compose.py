@@ -50,7 +50,8 @@ def compose(file: FileArgument = Path("-")) -> None:
 def _generate(file: Path) -> str:
     from meshd.app.compose.override import make_override
     from meshd.app.compose.project import USAGE, read_project
-    from meshd.config.documents.input import STDIN, read_file, standard_input
+    from meshd.config.documents.input import STDIN, standard_input
+    from meshd.disk.bounded import read_file
 
     if str(file) == STDIN and sys.stdin is not None and sys.stdin.isatty():
         raise ConfigError(f"standard input is a terminal: {USAGE}")

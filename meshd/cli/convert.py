@@ -116,8 +116,9 @@ def _row(document: Mapping[str, Any]) -> dict[str, Any]:
 def _read_texts(paths: Sequence[Path]) -> Iterator[Text]:
     """The texts of files and directories; ``-`` is standard input."""
     from meshd.cli.files.upload import config_files
-    from meshd.config.documents.input import STDIN, read_file, standard_input
+    from meshd.config.documents.input import STDIN, standard_input
     from meshd.config.migration.converter import Text
+    from meshd.disk.bounded import read_file
 
     for path in paths:
         if str(path) == STDIN:

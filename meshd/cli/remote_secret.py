@@ -14,6 +14,7 @@ import typer
 
 from meshd.cli.options import parsers
 from meshd.cli.options.parsers import read_file
+from meshd.disk import bounded
 from meshd.errors import UNUSABLE, ConfigError, StartError
 
 if TYPE_CHECKING:
@@ -40,7 +41,14 @@ def create_remote_secret(
     Example: kubectl -n meshd-system get secret meshd-reader -o json | meshd create-remote-secret --name west --server
     https://west.example:6443 | kubectl --context east apply -f -
     """
-    sys.stdout.write(remote_secret(sys.stdin.read() if str(file) == "-" else read_file(file), name, server))
+    sys.stdout.write(remote_secret(_read_stdin() if str(file) == "-" else read_file(file), name, server))
+
+
+def _read_stdin() -> str:
+    try:
+        return bounded.read_stdin(bounded.MAX_SETTING_SIZE).decode(errors="replace")
+    except OSError as error:
+        raise typer.BadParameter(f"standard input: {error.strerror}") from error
 
 
 _NAME: Final = re.compile(r"[a-z0-9](?:[-a-z0-9]{0,40}[a-z0-9])?")

@@ -9,6 +9,7 @@ from pathlib import Path
 from meshd.app.state import state_home
 from meshd.cli.clock import wall_clock
 from meshd.cli.output import print_message
+from meshd.disk import bounded
 from meshd.disk.copies import REPLACED_FILES, keep_copies
 from meshd.errors import DirectoryError, StartError
 from meshd.text import first_names
@@ -21,7 +22,7 @@ def keep_replaced(directory: Path, new_contents: Mapping[str, bytes]) -> None:
         OSError: a file cannot be read.
         StartError: the copies cannot be written.
     """
-    old_contents = {name: (directory / name).read_bytes() for name in new_contents if (directory / name).is_file()}
+    old_contents = {name: bounded.read_file(directory / name) for name in new_contents if (directory / name).is_file()}
     replaced = {name: data for name, data in old_contents.items() if data and data != new_contents[name]}
     if not replaced:
         return

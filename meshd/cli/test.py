@@ -15,6 +15,7 @@ import typer
 from meshd.cli.options import parsers, shared
 from meshd.cli.options.shared import expand_flag_groups
 from meshd.cli.output import OutputOption, emit_data, print_message
+from meshd.disk import bounded
 from meshd.errors import UNUSABLE
 from meshd.unknown import UnknownResult
 
@@ -208,7 +209,7 @@ def _write_junit(file: Path, text: str) -> None:
     from meshd.cli.replaced import keep_replaced
 
     try:
-        if file.is_file() and JUNIT_MARK not in file.read_bytes():
+        if file.is_file() and JUNIT_MARK not in bounded.read_file(file):
             keep_replaced(file.parent, {file.name: text.encode()})
         file.write_text(text, encoding="utf-8")
     except OSError as error:

@@ -16,6 +16,7 @@ from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.config.yaml.loader import Loader
+from meshd.disk import bounded
 from meshd.errors import ConfigError
 from meshd.testing.declarations import Declarations
 
@@ -38,7 +39,7 @@ def read_yaml_files(paths: Iterable[str | Path], beside: Path | None) -> list[tu
         files = yaml_files(_locate(Path(each), beside))
         if not files:
             raise ValueError(f"{each}: there is no YAML file in this directory")
-        contents += [(path, path.read_bytes()) for path in files]
+        contents += [(path, bounded.read_file(path)) for path in files]
     return contents
 
 
@@ -53,7 +54,7 @@ def yaml_files(path: Path) -> list[Path]:
 def _is_other_json(file: Path) -> bool:
     """Whether a file belongs to another program, as ``package.json`` does. The caller reports an unreadable one."""
     try:
-        text = file.read_bytes()
+        text = bounded.read_file(file)
     except OSError:
         return False
     try:

@@ -30,6 +30,7 @@ import trio
 from meshd.app.proxy.sidecar import SidecarRole
 from meshd.app.settings import Workload as Account
 from meshd.config.model.findings import Finding
+from meshd.disk import bounded
 from meshd.net import clock_jumps
 from meshd.net.memory import Wire
 from meshd.protocol.snapshot.root import Snapshot
@@ -180,7 +181,7 @@ class Mesh:
         """Add resources to the store without waiting. Returns the errors."""
         if isinstance(document, Path):
             paths = yaml_files(document)
-            return tuple(each for path in paths for each in self.store.put(name or str(path), path.read_bytes()))
+            return tuple(each for path in paths for each in self.store.put(name or str(path), bounded.read_file(path)))
         return self.store.put(name or next(self._file_names), document)
 
     def delete(self, name: str | Path) -> Settling:

@@ -42,6 +42,7 @@ from meshd.control.ca.signing.vault import VaultSettings
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.state.check import explain_unreadable
 from meshd.control.subscribers import Subscribers
+from meshd.disk import bounded
 from meshd.disk.files import ensure_directory, stamp
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.clients.http import ServiceClient
@@ -257,7 +258,7 @@ def _attestation_methods(settings: ControlSettings, deps: ProcessDependencies) -
 
 def _node_reviewer(path: Path, accounts: Iterable[str], deps: ProcessDependencies) -> NodeTokenReview:
     try:
-        access = read_kubeconfig(path.read_text("utf-8", "replace"), path.absolute().parent)
+        access = read_kubeconfig(bounded.read_setting(path).decode(errors="replace"), path.absolute().parent)
     except OSError as error:
         raise ConfigError(f"--node-kubernetes {path} cannot be read: {error.strerror}") from error
     except ConfigError as error:

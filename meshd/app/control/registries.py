@@ -24,6 +24,7 @@ from meshd.control.sources.consul import ConsulSource
 from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.control.sources.nomad import NomadSource
 from meshd.control.state.files import source_file
+from meshd.disk import bounded
 from meshd.errors import ConfigError, StartError
 from meshd.net.clients.service import Limits, Service, Trust
 
@@ -215,7 +216,7 @@ def read_service(agent: RegistryAgent) -> Service:
     if bool(agent.cert_file) != bool(agent.key_file):
         raise ConfigError("a client certificate needs both cert-file and key-file")
     try:
-        token = agent.token or (Path(agent.token_file).read_text("utf-8").strip() if agent.token_file else "")
+        token = agent.token or (bounded.read_setting(agent.token_file).decode().strip() if agent.token_file else "")
         credential = Credential(read_pem(agent.cert_file), read_pem(agent.key_file)) if agent.cert_file else None
     except OSError as error:
         raise ConfigError(f"{error.filename} cannot be read: {error.strerror}") from error

@@ -32,7 +32,7 @@ from meshd.control.replicas.state import CREATE_KEY_HINT, Encryption, StateFiles
 from meshd.control.replicas.sync import INITIAL_MARK, RETRY_DELAY, StateCopy, initialize_copy, read_mark
 from meshd.control.replicas.transactions import Replica
 from meshd.control.state.names import AUDIT_LOG, SIGNING_ROOT
-from meshd.disk import files
+from meshd.disk import bounded, files
 from meshd.errors import UNREACHABLE, ConfigError, StartError
 from meshd.net.clients.service import Limits, ServiceError
 from meshd.text import NotText, read_text
@@ -91,7 +91,7 @@ def read_key(path: Path) -> Encryption:
         ConfigError: the file cannot be read, or has no valid key.
     """
     try:
-        return Encryption.of(read_text(path.read_bytes()))
+        return Encryption.of(read_text(bounded.read_setting(path)))
     except NotText as error:
         raise ConfigError(f"--state-key {path}: {error.message}; {CREATE_KEY_HINT}") from error
     except OSError as error:

@@ -24,6 +24,7 @@ from meshd.app.demo.service import demo_client
 from meshd.app.launcher.children import Children
 from meshd.app.launcher.session import Report
 from meshd.app.process.runtime import ProcessDependencies, expected_error
+from meshd.disk import bounded
 from meshd.durations import describe_duration
 from meshd.errors import ConnectionLost, MeshdError
 from meshd.net.abc import Network
@@ -377,7 +378,7 @@ class Tour:
     def _in_store(self, name: str) -> Iterator[None]:
         """Copies an example file into the store within the block."""
         target = self.plan.store / name
-        if target.exists() and target.read_bytes() != (self.plan.examples / name).read_bytes():
+        if target.exists() and bounded.read_file(target) != (self.plan.examples / name).read_bytes():
             raise FeatureCheckFailed(f"the check would replace your file {target}: move it, or use another --dir")
         shutil.copyfile(self.plan.examples / name, target)
         try:

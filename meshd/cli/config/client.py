@@ -23,6 +23,7 @@ import attrs
 
 from meshd.cli.clients.control import CONTROL_LIMITS, query_control_plane, resolve_control_plane
 from meshd.cli.output import print_message
+from meshd.disk import bounded
 from meshd.errors import UNUSABLE, ConfigError, MeshdError, StartError
 from meshd.net.clients.service import ServiceError, response_error_message
 from meshd.protocol.messages.operator import (
@@ -286,7 +287,7 @@ def open_editor(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path,
     wait_for_readers()
     try:
         process = subprocess.run([*shlex.split(editor), str(path)], check=False)  # noqa: S603  the user has chosen the editor
-        edited = read_text(path.read_bytes())
+        edited = read_text(bounded.read_file(path))
     except (OSError, ValueError, NotText) as error:
         _remove_unchanged(path, text)
         reason = error.strerror if isinstance(error, OSError) else str(error)
@@ -304,7 +305,7 @@ def open_editor(text: str, name: str, environ: Mapping[str, str]) -> tuple[Path,
 def _remove_unchanged(path: Path, text: str) -> None:
     """An editor may fail after the user has saved some work."""
     with suppress(OSError):
-        if path.read_bytes() in (b"", text.encode()):
+        if bounded.read_file(path) in (b"", text.encode()):
             path.unlink()
         else:
             print_message(f"your text is in {path}")

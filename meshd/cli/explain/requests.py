@@ -35,8 +35,9 @@ def read_requests(file: Path, flags: Mapping[str, Any]) -> tuple[ExplainRequest,
         InvalidRequestSpec: a request is not valid; the message says which one.
     """
     # Most requests come from flags and do not need the modules that read files.
-    from meshd.config.documents.input import STDIN, read_file, standard_input
+    from meshd.config.documents.input import STDIN, standard_input
     from meshd.config.yaml.parser import parse
+    from meshd.disk.bounded import read_file
 
     try:
         text = standard_input() if str(file) == STDIN else read_file(file)

@@ -20,8 +20,9 @@ from meshd.config.documents.files import (
     read_problem,
     skipped_reason,
 )
-from meshd.config.documents.input import MAX_INPUT_SIZE, STDIN, STDIN_NAME, read_file, standard_input
+from meshd.config.documents.input import STDIN, STDIN_NAME, standard_input
 from meshd.config.yaml.parser import too_large_error
+from meshd.disk.bounded import MAX_INPUT_SIZE, read_file
 from meshd.errors import ConfigError
 from meshd.protocol.messages.operator import SentText
 from meshd.text import NotText, read_text

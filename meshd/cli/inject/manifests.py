@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
@@ -15,6 +14,7 @@ from meshd.config.yaml.parser import read_values
 from meshd.config.yaml.writer import to_yaml
 from meshd.control.kubernetes.injection.pod import Sidecar, inject, injection_warnings
 from meshd.control.kubernetes.injection.selection import INJECT, PROXY, find_container, injection_skip_reason, object_at
+from meshd.disk import bounded
 from meshd.errors import UNUSABLE, ConfigError, StartError
 
 PodChange = Callable[[Mapping[str, Any], Mapping[str, Any]], dict[str, Any]]
@@ -37,7 +37,7 @@ def inject_files(files: Iterable[Path], sidecar: Sidecar, *, warn: Callable[[str
     change = partial(_inject_pod, sidecar=sidecar, warn=warn, namespaces=namespaces)
     for file in files:
         try:
-            text = sys.stdin.read() if str(file) == "-" else file.read_text(encoding="utf-8")
+            text = bounded.read_stdin() if str(file) == "-" else bounded.read_file(file)
             for document in read_values(text):
                 if object_at(document, "kind") == "Namespace" and isinstance(
                     object_at(document, "metadata", "labels"), dict
@@ -46,7 +46,7 @@ def inject_files(files: Iterable[Path], sidecar: Sidecar, *, warn: Callable[[str
                 yield "---\n" + to_yaml(_with_sidecar(document, change), ascii_only=True)
         except OSError as error:
             raise StartError(f"{file}: cannot be read: {error.strerror or error}", exit_code=UNUSABLE) from error
-        except (UnicodeDecodeError, ConfigError) as error:
+        except ConfigError as error:
             raise StartError(f"{file}: {error}", exit_code=UNUSABLE) from error
 
 

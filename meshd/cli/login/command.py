@@ -73,7 +73,7 @@ def _read_credential() -> str:
         try:
             return getpass.getpass("Credential: ")
         except getpass.GetPassWarning:
-            credential = sys.stdin.readline().strip()
+            credential = sys.stdin.readline(4096).strip()
         except EOFError:
             credential = ""
     if not credential:

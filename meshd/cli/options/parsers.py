@@ -16,6 +16,7 @@ from meshd.app.limits import Setting
 from meshd.app.limits import parse as parse_limit
 from meshd.app.process.resources import AUTO
 from meshd.app.settings import ListenAddress, PortMap, ServiceBind
+from meshd.disk import bounded
 from meshd.errors import ConfigError
 from meshd.net.address import Address, is_ip_literal
 from meshd.text import NotText, read_text
@@ -213,7 +214,7 @@ def secret(value: str, file: Path | None, flag: str) -> str:
 def read_file(file: Path) -> str:
     """Read a small text file that a flag names."""
     try:
-        return read_text(file.read_bytes())
+        return read_text(bounded.read_setting(file))
     except OSError as error:
         raise typer.BadParameter(f"{file}: {error.strerror}") from error
     except NotText as error:

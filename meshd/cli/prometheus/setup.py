@@ -26,7 +26,7 @@ from meshd.cli.replaced import keep_replaced
 from meshd.cli.sudo import acting_as, find_systemd_user
 from meshd.control import discovery
 from meshd.control.api.operator.credentials import MAX_TTL
-from meshd.disk import files
+from meshd.disk import bounded, files
 from meshd.errors import UNREACHABLE, ConfigError, MeshdError, StartError
 from meshd.net.address import Address, is_wildcard_host
 from meshd.net.clients.service import Service, ServiceError
@@ -140,7 +140,7 @@ def _try_access(console: Address, credential: str) -> Access | None:
 
 def _read(path: Path) -> str:
     try:
-        return path.read_text(encoding="utf-8")
+        return bounded.read_file(path).decode().replace("\r\n", "\n")
     except (OSError, ValueError) as error:
         raise StartError(f"{path} cannot be read: {getattr(error, 'strerror', error)}") from error
 

@@ -91,6 +91,8 @@ def parse_edited(
     if shift or before.has_old_lines:
         reported = (*before.reported[:first], *middle.lines, *before.reported[last:])
     entries = (*before.entries[:first], *middle.entries, *before.entries[last:])
+    if len(entries) > loader.limits.objects_of(len(text)):
+        return parse(text, 0)
     parsed = ParsedText(text, entries, lines, reported, is_divisible=True)
     removed, added = ([each.document for each in side] for side in (before.entries[first:last], middle.entries))
     is_costly = before.has_old_lines or len(before.lines) - last > MAX_SHIFTED_ENTRIES

@@ -7,7 +7,6 @@ from collections.abc import Callable
 
 import attrs
 
-from meshd.config.documents.input import read_file
 from meshd.config.documents.source import Entry
 from meshd.config.kinds.mesh.reader import SETTINGS
 from meshd.config.kinds.problems import SCHEMA_ERROR, SYNTAX_ERROR, Level, limit_problems
@@ -16,6 +15,7 @@ from meshd.config.validation.registry import validate
 from meshd.config.yaml.document import Origin
 from meshd.config.yaml.loader import Loader, LoadResult
 from meshd.config.yaml.parser import parse
+from meshd.disk.bounded import read_file
 from meshd.text import NotText, read_text
 
 

@@ -251,6 +251,8 @@ def is_newer_field(missing: MissingTarget | None) -> bool:
 
 _DROP = object()
 """The result of ``check`` for a value that cannot be used."""
+_MAX_PROBLEMS = 10_000
+"""The rest of an invalid list is not checked after so many problems, because each needs memory."""
 
 
 class Converter:
@@ -398,6 +400,8 @@ class _List:
             if each is None and self.nulls:
                 problems.append(info(item_path, "an empty item matches everything"))
             items.append(self.item.check({} if each is None and self.nulls else each, item_path, problems))
+            if items[-1] is _DROP and len(problems) >= _MAX_PROBLEMS:
+                break
         return _DROP if any(each is _DROP for each in items) else tuple(items)
 
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import attrs
 
-_ITEMS = re.compile(r"^items:[ ]*\n(?:[ ]*(?:#.*)?\n)*(?P<indentation>[ ]*)- ", re.MULTILINE)
+_ITEMS = re.compile(r"^items:[ ]*\n(?>[ ]*(?:#.*)?\n)*+(?P<indentation>[ ]*)- ", re.MULTILINE)
 
 
 @attrs.frozen

@@ -15,6 +15,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from functools import cached_property
+from itertools import islice
 from typing import Any
 
 import attrs
@@ -59,7 +60,7 @@ from meshd.config.kinds.registry import (
 )
 from meshd.config.yaml import hints
 from meshd.config.yaml.document import Document, Key, Origin, Path
-from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, Tree, parse
+from meshd.config.yaml.parser import DEFAULT_LIMITS, Limits, ParseResult, Tree, parse, too_many_error
 from meshd.config.yaml.positions import Node, Positions, pack_mark
 from meshd.config.yaml.protections import PROTECTION_KINDS, may_be_protection
 from meshd.errors import BUG
@@ -261,7 +262,11 @@ class Loader:
         )
         self._settings.forget()
         text = _Text(file, source, lines_before)
-        results = [self._object(*each, text) for each in objects_of(parsed.trees, file)]
+        limit = self.limits.objects_of(len(source))
+        objects = list(islice(objects_of(parsed.trees, file), limit + 1))
+        if len(objects) > limit:
+            objects, parsed = [], ParseResult(problems=(too_many_error(limit, "objects"),))
+        results = [self._object(*each, text) for each in objects]
         for syntax_problem in parsed.problems:
             problem = Problem(SYNTAX_ERROR, Level.ERROR, (), str(syntax_problem))
             origin = Origin(file, syntax_problem.line, syntax_problem.column)

@@ -10,7 +10,7 @@ because events have positions. The rules:
 - Duplicate keys, tags and keys that are not scalars are errors.
 - Anchors, aliases and merge keys (``<<``) work. The content of an alias counts
   against the node limit each time it is used.
-- Bytes, depth and nodes are limited. Every error is returned as a ``SyntaxProblem``, never
+- Bytes, depth, documents and nodes are limited. Every error is returned as a ``SyntaxProblem``, never
   raised as an exception.
 - Each document of a file is parsed alone, so that an error in one does not affect the others.
 
@@ -23,7 +23,8 @@ import json
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from itertools import chain, islice
+from typing import Any, Final
 
 import attrs
 import yaml
@@ -45,49 +46,72 @@ from yaml.scanner import Scanner
 from meshd.config.yaml.items import SplitList, split_items
 from meshd.config.yaml.positions import Node, Positions, pack_mark
 from meshd.config.yaml.scalars import Scalar, key_text, resolve, resolve_tagged
+from meshd.disk.bounded import MAX_INPUT_SIZE
 from meshd.errors import ConfigError
 from meshd.text import NotText, printable, read_text
 from meshd.units import MIB
 
 _MARKER = re.compile(r"^---(?=[ \t\r\n]|\Z)", re.MULTILINE)
-_DIRECTIVE = re.compile(r"^%", re.MULTILINE)
-_BLANK_TEXT = re.compile(r"(?:[ \t]*(?:#[^\n]*)?(?:\r?\n|\Z))*\Z")
+# A repeated group needs memory for each repetition, unless it is possessive.
+_BLANK_TEXT = re.compile(r"(?:---)?(?>[ \t]*+(?:#[^\n]*+)?\r?\n)*+[ \t]*+(?:#[^\n]*+)?\Z")
+_JSON_START = re.compile(r"\s*+\{")
+_LINE = re.compile(r"^.*", re.MULTILINE)
 _SPACE = re.compile(r"[ \t\r\n]*")
-_SURROGATE_PAIR = re.compile(r"(?<!\\)((?:\\\\)*)\\u([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})")
+_SURROGATE_PAIR = re.compile(r"(?<!\\)((?>\\\\)*+)\\u([dD][89abAB][0-9a-fA-F]{2})\\u([dD][c-fC-F][0-9a-fA-F]{2})")
+_MAX_PADDING: Final = 1024
+"""The last column in which a JSON object is reported to begin. Many objects in one line would need quadratic time."""
 
 
 def split_documents(text: str) -> Iterator[tuple[int, str]]:
     """The documents of the text, and the number of lines before each."""
-    starts = [0, *(match.start() for match in _MARKER.finditer(text) if match.start())]
-    line = 0
-    for start, end in zip(starts, [*starts[1:], len(text)], strict=True):
+    ends = chain((match.start() for match in _MARKER.finditer(text) if match.start()), [len(text)])
+    line = start = 0
+    for end in ends:
         part = text[start:end]
-        lines = part.count("\n")
         # A directive (``%YAML 1.2``) is before the ``---`` of its document, so it is in a part of its own.
-        if "%" in part:
-            part = _DIRECTIVE.sub("#", part) if not part.startswith("---") else part
-        if part.lstrip().startswith("{"):
-            yield from ((line + before, each) for before, each in _objects(part))
-        elif not _BLANK_TEXT.match(part.removeprefix("---")):
+        if "%" in part and not part.startswith("---"):
+            part = f"\n{part}".replace("\n%", "\n#")[1:]
+        if _JSON_START.match(part):
+            yield from _objects(part, line)
+        elif not _BLANK_TEXT.match(part):
             yield line, part
-        line += lines
+        line += part.count("\n")
+        start = end
 
 
-def _objects(text: str) -> list[tuple[int, str]]:
-    """All JSON objects of a text; for any other text, the text itself."""
-    decoder = json.JSONDecoder()
-    objects = []
+def _objects(text: str, line: int) -> Iterator[tuple[int, str]]:
+    """All JSON objects of a text that begins in this line; for any other text, the text itself."""
+    spans = _json_spans(text)
+    if not spans:
+        yield line, text
+    position = line_start = 0
+    for start, end in spans:
+        line += text.count("\n", position, start)
+        line_start = text.rfind("\n", position, start) + 1 or line_start
+        position = start
+        # Spaces replace the text before the object in its line, so that columns stay correct.
+        yield line, " " * min(start - line_start, _MAX_PADDING) + _join_surrogates(text[start:end])
+
+
+def _json_spans(text: str) -> list[tuple[int, int]]:
+    """The start and the end of each JSON value; none for any other text. All beyond the limit count as one value."""
+    decoder = json.JSONDecoder(object_pairs_hook=lambda _pairs: None)
+    spans: list[tuple[int, int]] = []
     start = _end_of_space(text, 0)
     while start < len(text):
         try:
-            _, end = decoder.raw_decode(text, start)
+            end = decoder.raw_decode(text, start)[1] if len(spans) < DEFAULT_LIMITS.max_objects else len(text)
         except (ValueError, RecursionError):
-            return [(0, text)]
-        # Spaces replace the text before the object in its line, so that columns stay correct.
-        column = start - (text.rfind("\n", 0, start) + 1)
-        objects.append((text.count("\n", 0, start), " " * column + _join_surrogates(text[start:end])))
+            return []
+        spans.append((start, end))
         start = _end_of_space(text, end)
-    return objects
+    return spans
+
+
+def _line_at(text: str, index: int) -> str:
+    """A line, counted from 0; "" if there is none. A list of all lines can need 20 times the memory of the text."""
+    line = next(islice(_LINE.finditer(text), index, None), None) if index >= 0 else None
+    return "" if line is None else line[0]
 
 
 def _end_of_space(text: str, start: int) -> int:
@@ -137,16 +161,15 @@ def _explain_error(error: yaml.YAMLError, text: str, first_line: int) -> tuple[t
         message += f" {context}"
         if context_mark is not None and context_mark.line != line:
             message += f" that begins in line {first_line + context_mark.line + 1}"
-    lines = text.split("\n")
-    source_line = lines[line] if line < len(lines) else ""
+    source_line = _line_at(text, line)
     # The parser often notices an omission only in the next line.
-    before = lines[line - 1] if 0 < line <= len(lines) else ""
+    before = _line_at(text, line - 1)
     return (first_line + line + 1, column + 1), message, _hint(source_line, before, column, f"{problem} {context}")
 
 
 def is_template(text: str, line: int) -> bool:
     """Whether an error in this line comes from the ``{{ ... }}`` of a template that was not rendered."""
-    return any(_TEMPLATE_ACTION.match(each) is not None for each in text.split("\n")[max(line - 2, 0) : line])
+    return any(_TEMPLATE_ACTION.match(_line_at(text, index)) for index in (line - 2, line - 1))
 
 
 def _duplicate_key_hint(key: str, depth: int) -> str:
@@ -203,20 +226,35 @@ Place = tuple[int, int]
 
 BYTES_PER_VALUE: Final = 4
 """Bytes of a text for each value: JSON without spaces needs about 6. So aliases cannot make a document much larger."""
+BYTES_PER_OBJECT: Final = 50
+"""Bytes of a text for each object: the shortest resource has more."""
+_SMALL_FILE_SIZE: Final = 4 * MIB
+"""A smaller file may have as many values as a file of this size, because it may use aliases."""
+_SMALL_FILE_OBJECTS: Final = 10_000
 
 
 @attrs.frozen
 class Limits:
     """The limits for a file."""
 
-    max_bytes: int = 64 * MIB
+    max_bytes: int = MAX_INPUT_SIZE
     """The size of the file in bytes. kubectl and etcd accept at most 1.5 MiB for one object; a file may have many
-    objects, such as the output of `kubectl get -A -o yaml`. Reading it takes about 15 times as much memory."""
+    objects, such as the output of `kubectl get -A -o yaml`."""
     max_depth: int = 64
     """The depth of a document. The deepest field of Istio's API is at level 15."""
     max_nodes: int = 200_000
     """The number of values of a document, including the content of aliases. A full EndpointSlice has about 12,000. A
     longer document may have one value for every 4 bytes of its text, because it can be a list of many objects."""
+    max_file_nodes: int = 6_000_000
+    """The number of values of a file, including keys and the content of aliases. Above 1,048,576 values, a file needs
+    4 bytes of text for each."""
+    max_objects: int = 200_000
+    """The number of documents of a file, and of the objects in its lists. Above 10,000, a file needs 50 bytes of text
+    for each, which is less than any resource has."""
+
+    def objects_of(self, size: int) -> int:
+        """The number of documents and objects that a file of this size may have."""
+        return min(self.max_objects, max(_SMALL_FILE_OBJECTS, size // BYTES_PER_OBJECT))
 
     def nodes_of(self, text: str) -> int:
         """The number of values that a document with this text may have."""
@@ -263,8 +301,17 @@ class ParseResult:
     problems: tuple[SyntaxProblem, ...] = ()
 
 
-_Scalars: TypeAlias = dict[str, Scalar]
-"""The values of the plain scalars of one text. Documents repeat the same words, which then share their memory."""
+class _File:
+    """What the documents of one text share."""
+
+    def __init__(self, limits: Limits, size: int) -> None:
+        self.scalars: dict[str, Scalar] = {}
+        """The values of the plain scalars. Documents repeat the same words, which then share their memory."""
+        self.max_nodes = min(limits.max_file_nodes, max(size, _SMALL_FILE_SIZE) // BYTES_PER_VALUE)
+        self.max_objects = limits.objects_of(size)
+        self.nodes = 0
+
+
 _ITEM_DEPTH: Final = 2
 """The levels above an item of a list: the document and its field ``items``."""
 
@@ -275,6 +322,14 @@ class _InvalidDocument(Exception):
     def __init__(self, place: Place, message: str, hint: str = "", first_line: int = 0) -> None:
         super().__init__(message)
         self.problem = SyntaxProblem(*place, message, hint, first_line)
+
+
+class _TooMuch(Exception):
+    """The whole text is above a limit, so no document of it is used."""
+
+    def __init__(self, problem: SyntaxProblem) -> None:
+        super().__init__(problem.message)
+        self.problem = problem
 
 
 class _InvalidWholeDocument(_InvalidDocument):
@@ -306,14 +361,36 @@ def parse(
         return ParseResult(
             problems=(SyntaxProblem(*error.position, error.message, error.hint, document=_lossy_text(source)),)
         )
+    try:
+        return _parse_text(text, limits, lines_before, on_bug, may_have_tags)
+    except _TooMuch as error:
+        return ParseResult(problems=(error.problem,))
+
+
+def _limited_documents(text: str, limits: Limits) -> list[tuple[int, str]]:
+    """The result of ``split_documents``. Raises ``_TooMuch`` before any document is parsed."""
+    limit = limits.objects_of(len(text))
+    documents = list(islice(split_documents(text), limit + 1))
+    if len(documents) > limit:
+        raise _TooMuch(too_many_error(limit, "documents"))
+    return documents
+
+
+def _parse_text(
+    text: str,
+    limits: Limits,
+    lines_before: int,
+    on_bug: Callable[[Exception], str] | None,
+    may_have_tags: Callable[[Any], bool],
+) -> ParseResult:
     trees: list[Tree] = []
     problems: list[SyntaxProblem] = []
     has_template = False
-    scalars: _Scalars = {}
-    for line, part in split_documents(text):
+    file = _File(limits, len(text))
+    for line, part in _limited_documents(text, limits):
         first_line = lines_before + line
         try:
-            trees.extend(_read_part(part, first_line, limits, scalars, may_have_tags))
+            trees.extend(_read_part(part, first_line, limits, file, may_have_tags))
         except _InvalidDocument as invalid:
             problem = attrs.evolve(invalid.problem, document=part)
             if is_template(part, problem.line - first_line):
@@ -325,7 +402,7 @@ def parse(
                 problem = SyntaxProblem(problem.line, problem.column, _TEMPLATE_MESSAGE, hint, document=text)
             problems.append(problem)
         except Exception as bug:
-            if on_bug is None or isinstance(bug, MemoryError):
+            if on_bug is None or isinstance(bug, MemoryError | _TooMuch):
                 raise
             problems.append(SyntaxProblem(first_line + 1, 1, on_bug(bug), document=part))
     return ParseResult(tuple(trees), tuple(problems))
@@ -346,9 +423,10 @@ def read_values(source: bytes | str, limits: Limits = DEFAULT_LIMITS) -> list[An
         raise ConfigError(str(too_large_error(len(source), limits.max_bytes)))
     values: list[Any] = []
     try:
-        for line, part in split_documents(read_text(source)):
-            values.extend(tree.value for tree in _read_document(part, line, limits, {}, is_lenient=True))
-    except NotText as error:
+        file = _File(limits, len(source))
+        for line, part in _limited_documents(read_text(source), limits):
+            values.extend(tree.value for tree in _read_document(part, line, limits, file, is_lenient=True))
+    except (NotText, _TooMuch) as error:
         raise ConfigError(str(error)) from error
     except _InvalidDocument as error:
         raise ConfigError(f"line {error.problem.line}: {error.problem}") from error
@@ -392,24 +470,34 @@ def too_large_error(size: int, limit: int) -> SyntaxProblem:
     return SyntaxProblem(1, 1, f"the file has {size} bytes, but the limit is {limit}", "split it into several files")
 
 
+def too_many_error(limit: int, things: str) -> SyntaxProblem:
+    """The error for a file that would need too much memory."""
+    message = f"the file has more than {limit} {things}, the limit for its size"
+    return SyntaxProblem(1, 1, message, "split it into several files")
+
+
 def _read_part(
-    text: str, first_line: int, limits: Limits, scalars: _Scalars, may_have_tags: Callable[[Any], bool]
+    text: str, first_line: int, limits: Limits, file: _File, may_have_tags: Callable[[Any], bool]
 ) -> Iterator[Tree]:
-    count = 0
+    count, nodes_before = 0, file.nodes
     try:
-        for tree in _read_list(text, first_line, limits, scalars) or _read_document(text, first_line, limits, scalars):
+        listed = _read_list(text, first_line, limits, file)
+        if listed is None:
+            file.nodes = nodes_before
+        for tree in listed or _read_document(text, first_line, limits, file):
             count += 1
             yield tree
     except _TaggedDocument:
         trees = []
+        file.nodes = nodes_before
         with suppress(_InvalidDocument):
-            trees = list(_read_document(text, first_line, limits, scalars, is_lenient=True))[count:]
+            trees = list(_read_document(text, first_line, limits, file, is_lenient=True))[count:]
         if not trees or not all(may_have_tags(tree.value) for tree in trees):
             raise
         yield from trees
 
 
-def _read_list(text: str, first_line: int, limits: Limits, scalars: _Scalars) -> tuple[Tree] | None:
+def _read_list(text: str, first_line: int, limits: Limits, file: _File) -> tuple[Tree] | None:
     """A document with many objects, read one by one; None if it is another document, or must be read as a whole.
 
     Raises:
@@ -419,13 +507,15 @@ def _read_list(text: str, first_line: int, limits: Limits, scalars: _Scalars) ->
     if split_list is None:
         return None
     item_limits = attrs.evolve(limits, max_depth=limits.max_depth - _ITEM_DEPTH)
+    if len(split_list.starts) > file.max_objects:
+        raise _TooMuch(too_many_error(file.max_objects, "objects"))
     items: list[Tree] = []
     nodes = 0
     try:
-        before = list(_read_document(split_list.before, first_line, limits, scalars))
-        after = list(_read_document(split_list.after.text, first_line + split_list.after.line, limits, scalars))
+        before = list(_read_document(split_list.before, first_line, limits, file))
+        after = list(_read_document(split_list.after.text, first_line + split_list.after.line, limits, file))
         for item in split_list.items():
-            (tree,) = _read_document(item.text, first_line + item.line, item_limits, scalars)
+            (tree,) = _read_document(item.text, first_line + item.line, item_limits, file)
             nodes += tree.nodes
             items.append(tree)
     except ValueError:
@@ -446,7 +536,7 @@ def _raise_first_error(text: str, first_line: int, limits: Limits) -> None:
     """
     try:
         # An error after the end of the first document is not reported here, because that document is valid.
-        next(_read_document(text, first_line, limits, {}), None)
+        next(_read_document(text, first_line, limits, _File(limits, len(text))), None)
     except _InvalidWholeDocument:
         return
 
@@ -477,7 +567,7 @@ def _join_fields(fields: list[Tree]) -> tuple[Tree] | None:
 
 
 def _read_document(
-    text: str, first_line: int, limits: Limits, scalars: _Scalars, *, is_lenient: bool = False
+    text: str, first_line: int, limits: Limits, file: _File, *, is_lenient: bool = False
 ) -> Iterator[Tree]:
     """The document of a text, or several if the text is JSON."""
     builder = _LenientBuilder if is_lenient else _Builder
@@ -488,7 +578,8 @@ def _read_document(
             if event is None or isinstance(event, StreamEndEvent):
                 return
             if isinstance(event, DocumentStartEvent):
-                tree = builder(parser, first_line, limits, limits.nodes_of(text), scalars).build()
+                tree = builder(parser, first_line, limits, limits.nodes_of(text), file).build()
+                file.nodes += tree.nodes
                 if tree.value is not None:
                     yield tree
     except yaml.YAMLError as error:
@@ -530,7 +621,7 @@ class _Anchor:
 class _Builder:
     """Builds one document from the events after its start."""
 
-    def __init__(self, parser: Any, first_line: int, limits: Limits, max_nodes: int, scalars: _Scalars) -> None:
+    def __init__(self, parser: Any, first_line: int, limits: Limits, max_nodes: int, file: _File) -> None:
         self._stack: list[_Collection] = []
         self._anchors: dict[str, _Anchor | None] = {}
         self._nodes = 0
@@ -538,7 +629,9 @@ class _Builder:
         self._first_line = first_line
         self._limits = limits
         self._max_nodes = max_nodes
-        self._scalars = scalars
+        self._scalars = file.scalars
+        self._file = file
+        self._allowed_nodes = min(max_nodes, file.max_nodes - file.nodes)
 
     def build(self) -> Tree:
         """Read up to the end of the document.
@@ -699,12 +792,15 @@ class _Builder:
 
     def _count(self, nodes: int, place: Place) -> None:
         self._nodes += nodes
+        if self._nodes <= self._allowed_nodes:
+            return
         if self._nodes > self._max_nodes:
             raise _InvalidWholeDocument(
                 place,
                 f"the document has more than {self._max_nodes} values",
                 "split it into several documents, or use fewer aliases",
             )
+        raise _TooMuch(too_many_error(self._file.max_nodes, "values"))
 
 
 class _LenientBuilder(_Builder):

@@ -35,7 +35,7 @@ from meshd.control.ca.signing.source import Source
 from meshd.control.replicas.agreement import Agreement, SingleControlPlane
 from meshd.control.state.files import load_state, read_state
 from meshd.control.state.names import AUDIT_LOG, BANS_DIRECTORY, SIGNING_ROOT
-from meshd.disk import files
+from meshd.disk import bounded, files
 from meshd.errors import ConfigError, IdentityError
 from meshd.protocol.messages.proxy import CONTROL_PATH, MAX_PEM_SIZE
 from meshd.reloader import Reloader, classify_pem
@@ -141,7 +141,7 @@ class RevocationLists:
 
     def _read(self, ca: CertificateAuthority) -> str:
         try:
-            text = "\n".join([*list_blocks(read_text(self.path.read_bytes())), ""])
+            text = "\n".join([*list_blocks(read_text(bounded.read_setting(self.path))), ""])
         except NotText as error:
             raise IdentityError("the file is not text: expected PEM") from error
         if len(text) > MAX_PEM_SIZE:

@@ -31,7 +31,7 @@ from meshd.control.sources.files import Store
 from meshd.control.sources.reader import FileReader
 from meshd.control.store.modes import close_files, make_directories, write_staged
 from meshd.control.store.plan import APPLIED_PREFIX, ConcurrentChange, NotWritable, digest_of
-from meshd.disk import files
+from meshd.disk import bounded, files
 from meshd.errors import describe_os_error
 from meshd.net.abc import Work
 from meshd.protocol.snapshot.codec import read_json
@@ -314,7 +314,7 @@ def _save(file: Path, root: Path) -> Path:
         saved.hardlink_to(file)
     except OSError:
         # Some file systems have no hard links, and Linux allows none to the files of other users.
-        return write_staged(file, file.read_bytes(), root)
+        return write_staged(file, bounded.read_file(file), root)
     return saved
 
 

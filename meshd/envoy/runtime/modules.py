@@ -13,6 +13,7 @@ from urllib.parse import urlencode, urljoin
 
 import trio
 
+from meshd.disk import bounded
 from meshd.envoy.patches.extensions import WasmModule
 from meshd.errors import ConfigError
 from meshd.net.abc import Connection
@@ -78,7 +79,7 @@ def _read_module_file(path: Path) -> bytes:
         raise ConfigError("the proxy has no such file")
     if path.stat().st_size > MAX_MODULE_SIZE:
         raise ConfigError(f"its file has more than {MAX_MODULE_SIZE} bytes")
-    return path.read_bytes()
+    return bounded.read_file(path, MAX_MODULE_SIZE)
 
 
 def _verify_sha256(data: bytes, sha256: str) -> None:

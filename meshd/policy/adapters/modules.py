@@ -13,6 +13,7 @@ from importlib.util import spec_from_file_location
 from pathlib import Path
 from types import CodeType
 
+from meshd.disk import bounded
 from meshd.policy.adapters.code import LIBRARIES
 from meshd.policy.adapters.messages import SavedModule
 from meshd.units import MIB
@@ -42,7 +43,7 @@ def save_modules(origin: Path) -> tuple[SavedModule, ...]:
     for name, file in _own_modules(origin).items():
         if file.endswith(".py"):
             with suppress(OSError):
-                source = Path(file).read_bytes()
+                source = bounded.read_file(file)
                 saved.append((name, file, source))
                 size += len(source)
         if size > MAX_SAVED_SIZE:

@@ -18,6 +18,7 @@ from meshd.config.yaml.document import Origin, format_path
 from meshd.config.yaml.document import Path as FieldPath
 from meshd.config.yaml.loader import objects_of
 from meshd.config.yaml.parser import SyntaxProblem, Tree, parse
+from meshd.disk import bounded
 from meshd.protocol.snapshot.regex import full_match
 from meshd.testing import topology
 from meshd.testing.cases.schema import (
@@ -95,7 +96,7 @@ def read_suites(paths: Iterable[Path]) -> ReadResult:
     for path in paths:
         for file in yaml_files(path):
             try:
-                text = file.read_bytes()
+                text = bounded.read_file(file)
             except OSError as failure:
                 reason = f"cannot be read: {failure.strerror}"
                 findings.append(Finding(CANNOT_BE_READ, Level.ERROR, reason, origin=Origin(str(file))))

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshd.cli.files.upload import read_texts
-from meshd.config.documents.input import MAX_INPUT_SIZE
+from meshd.disk.bounded import MAX_INPUT_SIZE
 from meshd.errors import ConfigError
 
 

@@ -11,6 +11,7 @@ from meshd.config.yaml.parser import (
     DEFAULT_LIMITS,
     ParseResult,
     Tree,
+    _File,
     _InvalidDocument,
     _read_document,
     _read_list,
@@ -45,7 +46,7 @@ def whole(text: str) -> ParseResult:
     """The same without the split."""
     trees: list[Tree] = []
     try:
-        trees.extend(_read_document(text, 0, DEFAULT_LIMITS, {}))
+        trees.extend(_read_document(text, 0, DEFAULT_LIMITS, _File(DEFAULT_LIMITS, len(text))))
     except _InvalidDocument as refused:
         return ParseResult(tuple(trees), (refused.problem,))
     return ParseResult(tuple(trees))
@@ -56,7 +57,7 @@ def agrees(text: str) -> bool:
     found, expected = parse(text), whole(text)
     assert found == expected
     assert [list(tree.value) for tree in found.trees] == [list(tree.value) for tree in expected.trees]
-    return not found.problems and _read_list(text, 0, DEFAULT_LIMITS, {}) is not None
+    return not found.problems and _read_list(text, 0, DEFAULT_LIMITS, _File(DEFAULT_LIMITS, len(text))) is not None
 
 
 @pytest.mark.parametrize(

@@ -37,6 +37,7 @@ from meshd.units import MIB
 
 FORMAT: Final = 1
 MANIFEST: Final = "backup.json"
+GZIP_START: Final = b"\x1f\x8b"
 MAX_BACKUP_SIZE: Final = 1024 * MIB
 """The size of all files before compression. They are in memory together."""
 PARTS: Final = ("state", "store", "settings")
@@ -135,7 +136,7 @@ def _read_manifest(data: bytes) -> _Manifest:
 
 
 def _read_members(data: bytes) -> dict[str, bytes]:
-    if not data.startswith(b"\x1f\x8b"):
+    if not data.startswith(GZIP_START):
         raise ConfigError("the file is not a backup" if data else "the file is empty")
     contents, size = {}, 0
     try:

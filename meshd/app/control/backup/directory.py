@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from meshd.app.control.backup.archive import MAX_BACKUP_SIZE, Files
+from meshd.disk import bounded
 from meshd.errors import ConfigError
 from meshd.units import MIB, SECONDS
 
@@ -40,7 +41,7 @@ def read_directory(root: Path, is_wanted: Callable[[Path], bool]) -> dict[str, b
                 origin=str(root),
             )
         with suppress(FileNotFoundError):
-            contents[str(path.relative_to(root))] = path.read_bytes()
+            contents[str(path.relative_to(root))] = bounded.read_file(path, MAX_BACKUP_SIZE)
     return contents
 
 

@@ -21,6 +21,7 @@ from meshd.config.model.discovery.networks import DEFAULT_CLUSTER_NAME
 from meshd.control.sources.kubernetes.events import PodEvents
 from meshd.control.sources.kubernetes.kinds import REGISTRY_KINDS
 from meshd.control.state.files import source_file
+from meshd.disk import bounded
 from meshd.errors import ConfigError, StartError
 from meshd.net.clients.service import Limits, Service
 
@@ -209,7 +210,7 @@ def find_access(named: str, environ: Mapping[str, str], account: Path = SERVICE_
         raise ConfigError("KUBECONFIG has several files: give the one to use, as in kubernetes:///etc/kubeconfig")
     path = Path(paths) if paths else usual
     try:
-        return read_kubeconfig(path.read_text("utf-8", "replace"), path.absolute().parent)
+        return read_kubeconfig(bounded.read_setting(path).decode(errors="replace"), path.absolute().parent)
     except OSError as error:
         hint = "" if paths else "; give a kubeconfig, as in kubernetes:///etc/kubeconfig"
         raise ConfigError(f"{path} cannot be read: {error.strerror}{hint}") from error

@@ -34,7 +34,7 @@ from meshd.certs.x509.parser import KeyAndRequest
 from meshd.control.ca.authority import check_handshake
 from meshd.control.ca.signing.vault import VaultSettings
 from meshd.control.state.files import load_or_set_aside
-from meshd.disk import files
+from meshd.disk import bounded, files
 from meshd.errors import ConfigError, IdentityError, MeshdError
 from meshd.net import clock_jumps
 from meshd.net.backoff import Backoff
@@ -481,7 +481,7 @@ class Vault:
 
 def _read_credential(path: Path) -> str:
     try:
-        text = read_text(path.read_bytes())
+        text = read_text(bounded.read_setting(path))
     except (OSError, NotText) as error:
         raise CredentialFileError(f"the credential file {path} for Vault cannot be read: {error}") from error
     if not text.strip():
