@@ -63,7 +63,7 @@ def open_rollouts(
         mesh=lambda: state.publisher.mesh,
         publish=pipeline.on_rollout,
         may_decide=may_decide,
-        instances=registry.inventory.of,
+        instances=registry.inventory.with_crashed,
         callers=partial(_callers, registry.graph),
         report_interval=lambda: report_interval(len(nodes)),
     )

@@ -111,6 +111,7 @@ class Inventory:
         self._sources: Mapping[InstanceId, _Sources] = {}
         self._instances: Mapping[InstanceId, Instance] = {}
         self._by_service: Mapping[str, Sequence[Instance]] = {}
+        self._crashed: Mapping[str, Sequence[Instance]] = {}
         self._read_mesh: Mesh | None = None
         self._read_inputs: tuple[object, ...] = ()
         self._read_at = -math.inf
@@ -124,6 +125,10 @@ class Inventory:
         known = self._by_service.get(service, ())
         endpoints = () if self._read_mesh is None else read_endpoints(self._read_mesh, service, known)
         return (*known, *endpoints)
+
+    def with_crashed(self, service: str) -> tuple[Instance, ...]:
+        """Also return those that have left after a crash. Nobody lists a process that is not started again."""
+        return (*self.of(service), *self._crashed.get(service, ()))
 
     def all(self) -> Collection[Instance]:
         """Return all pods, containers and processes, also those that are no longer present."""
@@ -175,6 +180,8 @@ class Inventory:
         self._is_settled = all(map(_is_settled, instances.values()))
         present = (instance for instance in instances.values() if instance.is_present)
         self._by_service = grouped((host, each) for each in present for host in each.services or (each.workload,))
+        crashed = (instance for instance in instances.values() if instance.crashes and not instance.is_present)
+        self._crashed = grouped((host, each) for each in crashed for host in each.services)
 
     def _find_sources(
         self, statuses: Mapping[str, Sequence[ContainerStatus]], now: float

@@ -223,7 +223,7 @@ class RolloutDependencies:
     """Builds the mesh again, with ``Rollouts.with_status``."""
     may_decide: Callable[[], bool]
     instances: Callable[[str], Sequence[Instance]]
-    """``Inventory.of``."""
+    """``Inventory.with_crashed``."""
     callers: Callable[[str], set[str]]
     report_interval: Callable[[], float]
 
