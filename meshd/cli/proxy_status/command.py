@@ -65,11 +65,12 @@ def _table_row(row: dict[str, Any], now: float) -> dict[str, Any]:
     instance = row["absent"] or row["trouble"]
     if row["state"]:
         instance = f"{row['state']}: {row['state_reason']}" if row["state_reason"] else row["state"]
+    restarts = format_count(row["restarts"], "restart")
     parts = (
         "" if instance == "serving" else instance,
         # The control plane may refuse the endpoint of an instance that works.
         row["trouble"] if row["trouble"] not in instance and not row["absent"] else "",
-        format_count(row["restarts"], "restart") if row["restarts"] else "",
+        restarts if row["restarts"] and restarts not in instance else "",
         _problems_cell(row, now) if not row["absent"] else "",
     )
     return {**row, "seen": seen, "reason": "; ".join(filter(None, parts))}

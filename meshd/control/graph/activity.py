@@ -102,8 +102,8 @@ class ServiceActivity:
 
     def events(self, service: str) -> tuple[Event, ...]:
         """Return the events of a service within the last hour."""
-        own = self.by_service().get(service, ())
-        events = (*self.mesh_events(service), *instance_events(own))
+        own = {instance.id: instance for instance in (*self.by_service().get(service, ()), *self.instances(service))}
+        events = (*self.mesh_events(service), *instance_events(tuple(own.values())))
         now = self._wall_clock()
         return events_between(events, now - HOUR, now)
 

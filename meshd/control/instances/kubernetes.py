@@ -209,7 +209,7 @@ class _Reader:
         # Some kubelets show the last exit instead of CrashLoopBackOff during their pause.
         is_repeated = problem.restarts and problem.finished - problem.started < BACKOFF_RESET_TIME
         if problem.reason == "CrashLoopBackOff" or is_repeated:
-            reason = f"{instance.reason}; {format_count(problem.restarts, 'restart')}"
+            reason = f"{instance.reason}; {format_count(instance.restarts or problem.restarts, 'restart')}"
             return attrs.evolve(instance, reason=reason, is_in_crash_loop=True)
         if problem.starting_since is None:
             return self.with_crash_loop(instance) if problem.is_about_probe else instance
@@ -226,7 +226,9 @@ class _Reader:
         crash = next((each for each in reversed(last_crashes_of(self.pod)) if _is_in_crash_loop(each, self.now)), None)
         if crash is None:
             return instance
-        reason = f"it runs again after {self.explain(crash)}; {format_count(crash.restarts, 'restart')}"
+        reason = (
+            f"it runs again after {self.explain(crash)}; {format_count(instance.restarts or crash.restarts, 'restart')}"
+        )
         return attrs.evolve(instance, reason=reason, hint=_hint(self.pod, crash), is_in_crash_loop=True)
 
 
