@@ -108,6 +108,15 @@ TOO_HEAVY = frozenset(
 )
 SIDECAR_PARTS = frozenset({"proxy", "agent", "net", "net.http", "protocol.snapshot", "request", "policy", "telemetry"})
 
+INSTANCE_SOURCES = (
+    "meshd.control.registry.status.Node.",
+    "meshd.control.registry.proxies.",
+    "meshd.control.registry.pods.",
+    "meshd.control.sources.kubernetes.",
+    "meshd.protocol.messages.docker.",
+)
+STATUS_READ = re.compile(r"look_up\w*\([\w.]+\.status\b|[\w.]+\.status[.\[]")
+
 # Neither a sidecar nor the list of commands loads these packages, so only a large saving justifies a late import.
 OUTSIDE_THE_START = (
     "meshd.analysis",
@@ -272,6 +281,39 @@ def test_pure_modules_import_nothing_with_side_effects(trees: dict[Path, ast.Mod
 def test_the_parts_that_decide_have_pure_modules(trees: dict[Path, ast.Module]) -> None:
     parts = {part_of(name_of(path)) for path, tree in trees.items() if pure(tree)}
     assert {"protocol.snapshot", "net.http", "request", "policy", "certs", "config.model", "config.compiler"} <= parts
+
+
+def platform_reads(tree: ast.AST) -> Iterator[str]:
+    """The places where a module learns about an instance from its proxy, its container or its pod."""
+    for line, imported in imports(tree):
+        if imported.rpartition(".")[2].startswith("POD_") or f"{imported}.".startswith(INSTANCE_SOURCES):
+            yield f"{line}: imports {imported}"
+    for node in ast.walk(tree):
+        # The status of a call is a number, which nobody searches.
+        if isinstance(node, ast.Attribute | ast.Subscript | ast.Call) and STATUS_READ.match(ast.unparse(node)):
+            yield f"{node.lineno}: {ast.unparse(node)}"
+
+
+@pytest.mark.slow
+def test_rollouts_and_incidents_know_instances_only_from_the_inventory() -> None:
+    paths = (path for name in ("releases", "health/incidents") for path in (PACKAGE / "control" / name).rglob("*.py"))
+    wrong = [f"{path.name}:{read}" for path in paths for read in platform_reads(ast.parse(path.read_bytes()))]
+    assert wrong == [], "add the fact to control/instances/instance.py"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "from meshd.control.registry.status import Node",
+        "from meshd.protocol.messages.docker import ContainerStatus",
+        "from meshd.control.registry.pods import problem_of",
+        "pod.status.get('phase')",
+        "pod.status['phase']",
+        "look_up_text(pod.status, 'phase')",
+    ],
+)
+def test_a_read_of_a_platform_is_found(text: str) -> None:
+    assert list(platform_reads(ast.parse(text)))
 
 
 def test_the_sidecar_path_loads_nothing_heavy(trees: dict[Path, ast.Module]) -> None:

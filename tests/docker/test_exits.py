@@ -1,4 +1,7 @@
-"""``meshd check`` says which containers do not serve and why, and warns about no others."""
+"""``meshd check`` says which containers do not serve and why, and warns about no others.
+
+``test_instances.py`` has the killed containers.
+"""
 
 from __future__ import annotations
 
@@ -22,19 +25,15 @@ x-server: &server
   labels: {sidecar.istio.io/inject: "true"}
   depends_on: [mesh-ready]
 services:
-  killed: *server
   stopped: *server
   local: {<<: *server, command: [httpd, -f, -p, "127.0.0.1:8080"]}
   debugged: {<<: *server, command: [sh, -c, "httpd -p 127.0.0.1:9229; exec httpd -f -p 8080"]}
   looping: {<<: *server, command: [sh, -c, "sleep 12; exit 3"], restart: always}
-  large: {<<: *server, command: [sh, -c, "sleep 5; exec tail /dev/zero"], mem_limit: 16m, memswap_limit: 16m}
   migration: {<<: *server, command: [sleep, "5"], expose: []}
 """
 CHECK = "docker compose exec -T mesh meshd check -o json || true"
 FACTS = {
-    "killed": "it has exited with code 137",
     "stopped": "it was stopped",
-    "large": "it has exited with code 137 (out of memory)",
     "local": "it listens only on loopback (127.0.0.1 or ::1), at port 8080",
     "looping": "restarts, and last exited with code 3",
 }
@@ -69,8 +68,8 @@ def test_check_names_the_containers_that_do_not_serve(tmp_path):
     (tmp_path / "compose.yaml").write_text(COMPOSE)
     with started(tmp_path, RELEASE) as engine:
         engine.run("docker compose up --detach")
-        engine.until("docker compose exec -T mesh meshd proxy-status", "(?s)killed.*stopped")
-        engine.run("docker compose stop stopped; docker compose kill killed")
+        engine.until("docker compose exec -T mesh meshd proxy-status", r"stopped.* SYNCED")
+        engine.run("docker compose stop stopped")
         engine.run("docker compose up --detach --no-deps --force-recreate debugged; docker compose restart debugged")
         assert not re.search("start a proxy|Start a sidecar", json.dumps(wait_facts(engine, FACTS)))
 

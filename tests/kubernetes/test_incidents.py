@@ -1,13 +1,12 @@
 """``meshd check`` names the pods whose calls got worse, and not their callers."""
 
-import json
 import re
 
 import pytest
 
-from tests.kubernetes.workloads import CONTROL, workload
+from tests.kubernetes.workloads import CONTROL, deployment, install
 from tests.support.servers.incidents import REPLICAS, SERVER, VISITOR, Timeline, expect_three_incidents
-from tests.support.servers.node import IMAGE, REASON, blocks, started
+from tests.support.servers.node import REASON, blocks, started
 from tests.support.servers.webhook import PATH, RECEIVER, SEARCH_VISITOR, Webhook, crashing_server
 
 pytestmark = [
@@ -16,24 +15,6 @@ pytestmark = [
     pytest.mark.timeout(900),
     pytest.mark.skipif(bool(REASON), reason=REASON),
 ]
-
-
-def deployment(name, script, replicas=1, **fields):
-    container = {"name": "app", "image": "busybox:local", "command": ["sh", "-c", script], **fields}
-    container["volumeMounts"] = [{"name": "tmp", "mountPath": "/tmp"}]
-    pod = {
-        "metadata": {"labels": {"app": name}, "annotations": {"sidecar.istio.io/proxyCPU": "10m"}},
-        "spec": {"containers": [container], "volumes": [{"name": "tmp", "emptyDir": {}}]},
-    }
-    return workload("Deployment", name, pod, replicas=replicas)
-
-
-def install(node, **control):
-    values = {"image": IMAGE, "control": {"replicas": 1, **control}, "gateway": {"replicas": 1}}
-    (node.directory / "meshd-values.yaml").write_text(json.dumps(values))
-    for step in blocks("install", "2. Install the mesh"):
-        node.run(step)
-    node.run("kubectl label namespace default istio-injection=enabled")
 
 
 def test_three_incidents_at_once(tmp_path):

@@ -6,7 +6,7 @@ import json
 import re
 from pathlib import Path
 
-from tests.support.servers.node import IMAGE
+from tests.support.servers.node import IMAGE, blocks
 
 APPLICATION = Path(__file__).with_name("application.py")
 CONTROL = "kubectl -n meshd-system exec deployment/meshd-control --"
@@ -56,6 +56,24 @@ def workload(kind, name, pod, **spec):
     version = "batch/v1" if kind == "Job" else "apps/v1"
     spec = {"template": pod, **selector, **spec}
     return json.dumps({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec})
+
+
+def deployment(name, script, replicas=1, **fields):
+    container = {"name": "app", "image": "busybox:local", "command": ["sh", "-c", script], **fields}
+    container["volumeMounts"] = [{"name": "tmp", "mountPath": "/tmp"}]
+    pod = {
+        "metadata": {"labels": {"app": name}, "annotations": {"sidecar.istio.io/proxyCPU": "10m"}},
+        "spec": {"containers": [container], "volumes": [{"name": "tmp", "emptyDir": {}}]},
+    }
+    return workload("Deployment", name, pod, replicas=replicas)
+
+
+def install(node, **control):
+    values = {"image": IMAGE, "control": {"replicas": 1, **control}, "gateway": {"replicas": 1}}
+    (node.directory / "meshd-values.yaml").write_text(json.dumps(values))
+    for step in blocks("install", "2. Install the mesh"):
+        node.run(step)
+    node.run("kubectl label namespace default istio-injection=enabled")
 
 
 def root_hash(node):
