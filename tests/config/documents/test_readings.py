@@ -313,7 +313,7 @@ def test_each_removed_instance_has_its_own_wait():
 
 def test_an_instance_overtakes_a_removal_only_after_the_short_rest():
     files = Files(p=P)
-    assert files.at(0, p=None, x=Q + A) == "p"
+    assert files.at(0, p=None, x=ALLOW + A) == "p"
     assert files.at(REST) == "ap"
 
 
