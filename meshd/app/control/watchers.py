@@ -95,7 +95,7 @@ def open_watchers(
         graph, calls.route_reports, activity, clock, downtimes, long_polls=calls.long_polls, scopes=scopes
     )
     log = IncidentLog(incidents.entries)
-    startup.add_jobs(calls.run, guards.run, guards.follow_history, downtimes.run, incidents.run, log.run)
+    startup.add_jobs(calls.run, guards.run, guards.follow_history, incidents.run, log.run)
     return Watchers(releases.control, activity, explainer, calls, guards, incidents)
 
 

@@ -7,16 +7,12 @@ from functools import cache, partial
 from typing import Final
 
 import attrs
-import trio
 
 from meshd.control.graph.builder import CallReports
 from meshd.control.health.incidents.downtime import Downtime, ServiceState, follow_downtimes, service_state
 from meshd.control.instances.instance import Instance, State
 from meshd.control.instances.inventory import Inventory
-from meshd.net.timers import next_tick
 
-INTERVAL: Final = 5.0
-"""Seconds between two rounds."""
 NEW_SILENCE_TIME: Final = 60.0
 """Seconds in which the silence of a proxy can start a downtime. Later, another instance has taken its place."""
 
@@ -30,12 +26,6 @@ class DowntimeWatch:
     _wall_clock: Callable[[], float]
     states: Mapping[str, ServiceState] = attrs.field(factory=dict, init=False)
     downtimes: tuple[Downtime, ...] = attrs.field(default=(), init=False)
-
-    async def run(self) -> None:
-        """Update regularly, until cancelled."""
-        while True:
-            await trio.sleep_until(next_tick(INTERVAL))
-            self.update()
 
     def update(self) -> None:
         """Read the present instances."""

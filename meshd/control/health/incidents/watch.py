@@ -40,8 +40,7 @@ class IncidentWatch:
     _routes: RouteReports
     _activity: ServiceActivity
     _wall_clock: Callable[[], float]
-    downtimes: DowntimeWatch
-    """The creator also runs this."""
+    _downtimes: DowntimeWatch
     _long_polls: Callable[[str], Iterable[str]] = attrs.field(kw_only=True)
     """Returns the paths that a service declares."""
     _scopes: ChangeScopes = attrs.field(kw_only=True)
@@ -59,10 +58,13 @@ class IncidentWatch:
         self._reports.readers.append(self._read)
 
     def entries(self) -> Sequence[Entry]:
-        """Return the incidents that continue, and then those that have ended within the last hour."""
-        self.downtimes.update()
+        """Return the incidents that continue, and then those that have ended within the last hour.
+
+        Each call also follows the downtimes, so it must come every few seconds, as from ``IncidentLog``.
+        """
+        self._downtimes.update()
         entries = incident_entries(self._shown, self._wall_clock())
-        return join_downtimes(entries, self.downtimes.downtimes, self.downtimes.states)
+        return join_downtimes(entries, self._downtimes.downtimes, self._downtimes.states)
 
     def _read(self, report: Report) -> None:
         self._screening.add(report)
