@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 import attrs
 import trio
 
+from meshd.app.control.kubernetes.store import find_access
 from meshd.app.control.kubernetes.tokens import TokenReviewer
 from meshd.app.control.settings import CaFiles, ControlSettings
 from meshd.app.control.startup import Startup, as_start_error
-from meshd.app.kubeconfig import read_kubeconfig
 from meshd.app.pem import read_pem
 from meshd.app.process.runtime import ProcessDependencies
 from meshd.app.settings import has_private_acme
@@ -42,7 +42,6 @@ from meshd.control.ca.signing.vault import VaultSettings
 from meshd.control.ca.tokens import TokenStore
 from meshd.control.state.check import explain_unreadable
 from meshd.control.subscribers import Subscribers
-from meshd.disk import bounded
 from meshd.disk.files import ensure_directory, stamp
 from meshd.errors import ConfigError, IdentityError
 from meshd.net.clients.http import ServiceClient
@@ -203,10 +202,6 @@ class Upstream:
             )
         self.renewal = Renewal(self._vault, state, settings.trust_domain, deps.wall_clock, rng=deps.rng, ttl=ttl)
 
-    def problem(self) -> str:
-        """Why Vault does not sign a new intermediate certificate, "" when it does."""
-        return self.renewal.problem
-
     async def probe(self) -> Exception | None:
         """Ask Vault now. Returns why it does not sign, or would not; None if no reason is visible."""
         if error := await self._vault.probe():
@@ -258,20 +253,16 @@ def _attestation_methods(settings: ControlSettings, deps: ProcessDependencies) -
 
 def _node_reviewer(path: Path, accounts: Iterable[str], deps: ProcessDependencies) -> NodeTokenReview:
     try:
-        access = read_kubeconfig(bounded.read_setting(path).decode(errors="replace"), path.absolute().parent)
-    except OSError as error:
-        raise ConfigError(f"--node-kubernetes {path} cannot be read: {error.strerror}") from error
+        access = find_access(str(path), {})
     except ConfigError as error:
-        raise ConfigError(f"--node-kubernetes {path}: {error}") from error
+        raise ConfigError(f"--node-kubernetes {error}") from error
     return TokenReviewer(access, frozenset(accounts), client_context(deps))
 
 
 def _read_node_ca(path: Path) -> str:
+    roots = read_flag_pem(path, "--node-ca")
     try:
-        roots = read_pem(path)
         split_pem(roots)
-    except OSError as error:
-        raise ConfigError(f"--node-ca {path} cannot be read: {error.strerror}") from error
     except IdentityError as error:
         raise ConfigError(f"--node-ca {path}: {error}") from error
     return roots

@@ -6,7 +6,7 @@ Missing parts of the URL come from the environment variables of the registry's o
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -28,13 +28,7 @@ from meshd.disk import bounded
 from meshd.errors import ConfigError, StartError
 from meshd.net.clients.service import Limits, Service, Trust
 
-SourceFactory = Callable[[RegistryUrl, ControlSettings, ProcessDependencies], Source | None]
-"""Creates the source of a registry.
-
-Its name is the URL. None when another source already has these services.
-
-It raises a ``StartError`` with the name of the flag when the description is not valid.
-"""
+SCHEMES: Final = ("kubernetes", "consul", "nomad")
 TRUE: Final = frozenset({"1", "t", "true"})
 """Go's spellings of true, in lower case."""
 CONSUL_VARIABLES: Final[Mapping[str, str]] = {
@@ -58,38 +52,21 @@ NOMAD_VARIABLES: Final[Mapping[str, str]] = {
 }
 
 
-def _kubernetes_source(
-    url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies, events: PodEvents | None = None
+def _create_source(
+    url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies, events: PodEvents | None
 ) -> Source | None:
-    from meshd.app.control.kubernetes.store import create_registry_source
+    """Return None if another source already has these services."""
+    if url.scheme == "kubernetes":
+        from meshd.app.control.kubernetes.store import create_registry_source
 
-    return create_registry_source(url, settings, deps, events)
-
-
-def _consul_source(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source:
-    agent = _parse_agent(url, parse_consul)
-    file = _registry_file(url, settings, agent)
-    return ConsulSource(str(url), partial(read_service, agent), client_context(deps), agent.datacenter, file=file)
-
-
-def _nomad_source(url: RegistryUrl, settings: ControlSettings, deps: ProcessDependencies) -> Source:
-    agent = _parse_agent(url, parse_nomad)
-    file = _registry_file(url, settings, agent)
-    return NomadSource(
-        str(url), partial(read_service, agent), client_context(deps), agent.namespace, agent.region, file=file
-    )
-
-
-def _registry_file(url: RegistryUrl, settings: ControlSettings, agent: RegistryAgent) -> Path:
-    """The address may come from the environment. Another address is another registry, which has lost nothing."""
-    return source_file(settings.state_directory / "registries", f"{url} {agent.url}")
-
-
-SOURCE_FACTORIES: Final[Mapping[str, SourceFactory]] = {
-    "kubernetes": _kubernetes_source,
-    "consul": _consul_source,
-    "nomad": _nomad_source,
-}
+        return create_registry_source(url, settings, deps, events)
+    agent = _parse_agent(url)
+    service, context = partial(read_service, agent), client_context(deps)
+    # The address may come from the environment. Another address is another registry, which has lost nothing.
+    file = source_file(settings.state_directory / "registries", f"{url} {agent.url}")
+    if url.scheme == "consul":
+        return ConsulSource(str(url), service, context, agent.datacenter, file=file)
+    return NomadSource(str(url), service, context, agent.namespace, agent.region, file=file)
 
 
 def parse(text: str) -> RegistryUrl:
@@ -99,8 +76,8 @@ def parse(text: str) -> RegistryUrl:
         ConfigError: there is no such registry.
     """
     scheme, separator, place = text.partition("://")
-    if not separator or scheme not in SOURCE_FACTORIES:
-        schemes = ", ".join(f"{each}://" for each in SOURCE_FACTORIES)
+    if not separator or scheme not in SCHEMES:
+        schemes = ", ".join(f"{each}://" for each in SCHEMES)
         raise ConfigError(f"{text!r:.200} is not a registry: expected a URL that begins with {schemes}")
     return RegistryUrl(scheme, place)
 
@@ -113,8 +90,7 @@ def create_sources(
     Raises:
         StartError: the description of one is not valid.
     """
-    factories = {**SOURCE_FACTORIES, "kubernetes": partial(_kubernetes_source, events=events)}
-    sources = (factories[url.scheme](url, settings, deps) for url in dict.fromkeys(settings.registries))
+    sources = (_create_source(url, settings, deps, events) for url in dict.fromkeys(settings.registries))
     return tuple(source for source in sources if source is not None)
 
 
@@ -134,8 +110,9 @@ class RegistryAgent:
     region: str = ""
 
 
-def _parse_agent(url: RegistryUrl, parse_agent: Callable[[str, Mapping[str, str]], RegistryAgent]) -> RegistryAgent:
+def _parse_agent(url: RegistryUrl) -> RegistryAgent:
     """The agent of a registry, or a ``StartError`` if its description is not valid."""
+    parse_agent = parse_consul if url.scheme == "consul" else parse_nomad
     try:
         agent = parse_agent(url.place, os.environ)
         read_service(agent)

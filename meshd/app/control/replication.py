@@ -153,7 +153,7 @@ async def initialize_shared_state(
     is_new = shared.copy.mark in (None, INITIAL_MARK)
     try:
         guard = partial(check_no_mesh, settings, state, deps)
-        await initialize_copy(shared.copy, _state_creator(settings, state, deps.wall_clock), guard)
+        await initialize_copy(shared.copy, partial(_create_state, settings, state, deps.wall_clock), guard)
         if cluster is None and not (state / "services.json").exists():
             await _restore_checkpoint(shared.checkpoint, is_new=is_new)
     except BaseException:
@@ -179,12 +179,9 @@ async def _restore_checkpoint(checkpoint: Checkpoint, *, is_new: bool) -> None:
         return
 
 
-def _state_creator(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> Callable[[], None]:
-    def make() -> None:
-        open_signing_authority(settings, state, wall_clock)
-        JwtAuthority(state / JWT_DIRECTORY, settings.trust_domain, wall_clock).reload()
-
-    return make
+def _create_state(settings: ControlSettings, state: Path, wall_clock: Callable[[], float]) -> None:
+    open_signing_authority(settings, state, wall_clock)
+    JwtAuthority(state / JWT_DIRECTORY, settings.trust_domain, wall_clock).reload()
 
 
 def load_state(state: Path, store: Path, key: Path | ServiceAddress) -> int:

@@ -70,7 +70,7 @@ class OpenState:
 
     def signing_problem(self) -> str:
         """The same, also for Vault."""
-        return ("" if self.vault is None else self.vault.problem()) or self.shared_problem()
+        return ("" if self.vault is None else self.vault.renewal.problem) or self.shared_problem()
 
 
 async def open_state(startup: Startup, source: Source | None, extra_sources: Sequence[Source]) -> OpenState:

@@ -4,35 +4,24 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import attrs
 
 from meshd.app.kubeconfig import KubeAccess, read_kubeconfig
-from meshd.config.documents.source import REGISTRY_RANK, Entry, ListedClusters, Source, SourceSet
+from meshd.config.documents.source import Entry, ListedClusters, Source, SourceSet
 from meshd.config.kinds.problems import MissingKind, MissingTarget
 from meshd.config.model.discovery.clusters import RemoteCluster, remote_clusters
 from meshd.config.model.discovery.localities import NETWORK
 from meshd.config.model.findings import Finding
 from meshd.config.yaml.document import Document
 from meshd.control.sources.gateway_dns import GatewayNames
-from meshd.control.sources.kubernetes.events import PodEvents
-from meshd.control.sources.kubernetes.kinds import REMOTE_CLUSTER_KINDS
 from meshd.control.sources.merger import SourceMerger
 from meshd.control.sources.supervisor import State, Supervisor
-from meshd.control.state.files import source_file
-from meshd.disk import files
 from meshd.errors import ConfigError
 from meshd.incremental.persistent import difference
-from meshd.net.abc import Work
 from meshd.telemetry.metrics.prometheus import Registry
-
-if TYPE_CHECKING:
-    from meshd.net.clients.http import ClientContext
-    from meshd.net.clients.service import Service
 
 logger = logging.getLogger(__name__)
 
@@ -232,42 +221,3 @@ class RemoteClusters:
         if name not in self._joined:
             raise ConfigError(f"the cluster {name} has left the mesh")
         return cluster_access(self._joined[name])
-
-
-def create_remote_clusters(
-    home: str,
-    context: ClientContext,
-    service: Callable[[KubeAccess], Service],
-    directory: Path,
-    work: Work,
-    *,
-    sources: Sources,
-    events: PodEvents,
-) -> RemoteClusters:
-    """The remote clusters. ``service`` gives an API server's address, and ``directory`` keeps their last resources."""
-
-    def identity_file(name: str) -> Path:
-        return source_file(directory.with_name(CLUSTER_IDS), source_name(name))
-
-    def forget(name: str) -> None:
-        # If the file stays, the next cluster needs `meshd accept-loss`.
-        with suppress(OSError):
-            files.remove(identity_file(name))
-
-    def make(name: str, access: Callable[[], KubeAccess]) -> Source:
-        from meshd.control.sources.kubernetes.source import ClusterObjectCache, KubernetesSource
-
-        return KubernetesSource(
-            lambda: service(access()),
-            context,
-            name=source_name(name),
-            watched=REMOTE_CLUSTER_KINDS,
-            rank=REGISTRY_RANK,
-            mark=name,
-            cluster=name,
-            memory=ClusterObjectCache(source_file(directory, name), context.wall_clock, work),
-            identity_file=identity_file(name),
-            events=events,
-        )
-
-    return RemoteClusters(home, make, GatewayNames(context.resolver), sources, forget)

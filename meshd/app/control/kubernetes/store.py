@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshd.app.control.kubernetes.remotes import CLUSTER_IDS, RemoteClusters, Sources, create_remote_clusters
+from meshd.app.control.kubernetes.remotes import CLUSTER_IDS, RemoteClusters, Sources, source_name
 from meshd.app.control.settings import ControlSettings, RegistryUrl
 from meshd.app.kubeconfig import KubeAccess, api_server, read_kubeconfig
 from meshd.app.mesh_config import with_settings_of
@@ -18,10 +18,11 @@ from meshd.app.process.runtime import ProcessDependencies
 from meshd.certs.tls.clients import client_context
 from meshd.config.documents.source import REGISTRY_RANK, Source
 from meshd.config.model.discovery.networks import DEFAULT_CLUSTER_NAME
+from meshd.control.sources.gateway_dns import GatewayNames
 from meshd.control.sources.kubernetes.events import PodEvents
-from meshd.control.sources.kubernetes.kinds import REGISTRY_KINDS
+from meshd.control.sources.kubernetes.kinds import REGISTRY_KINDS, REMOTE_CLUSTER_KINDS
 from meshd.control.state.files import source_file
-from meshd.disk import bounded
+from meshd.disk import bounded, files
 from meshd.errors import ConfigError, StartError
 from meshd.net.clients.service import Limits, Service
 
@@ -156,16 +157,30 @@ def open_remote_clusters(
     settings: ControlSettings, deps: ProcessDependencies, sources: Sources, events: PodEvents
 ) -> RemoteClusters:
     """The clusters that Secrets of the store give access to."""
-    service = partial(api_server, limits=LIMITS)
-    return create_remote_clusters(
-        own_cluster_name(settings),
-        client_context(deps),
-        service,
-        settings.state_directory / "clusters",
-        deps.work,
-        sources=sources,
-        events=events,
-    )
+    state, context = settings.state_directory, client_context(deps)
+
+    def forget(name: str) -> None:
+        # If the file stays, the next cluster needs `meshd accept-loss`.
+        with suppress(OSError):
+            files.remove(source_file(state / CLUSTER_IDS, source_name(name)))
+
+    def make(name: str, access: Callable[[], KubeAccess]) -> Source:
+        from meshd.control.sources.kubernetes.source import ClusterObjectCache, KubernetesSource
+
+        return KubernetesSource(
+            lambda: api_server(access(), LIMITS),
+            context,
+            name=source_name(name),
+            watched=REMOTE_CLUSTER_KINDS,
+            rank=REGISTRY_RANK,
+            mark=name,
+            cluster=name,
+            memory=ClusterObjectCache(source_file(state / "clusters", name), deps.wall_clock, deps.work),
+            identity_file=source_file(state / CLUSTER_IDS, source_name(name)),
+            events=events,
+        )
+
+    return RemoteClusters(own_cluster_name(settings), make, GatewayNames(context.resolver), sources, forget)
 
 
 def create_account_reviewer(
