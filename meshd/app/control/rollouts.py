@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from functools import partial
 
 import attrs
@@ -18,12 +18,9 @@ from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
 from meshd.app.control.store_url import is_etcd
 from meshd.config.kinds.problems import Level
-from meshd.config.model.findings import Finding
-from meshd.control.api.context import RolloutControl
-from meshd.control.graph.builder import CallReports, report_interval
+from meshd.control.graph.builder import report_interval
 from meshd.control.kubernetes.rollouts import RolloutReporter
 from meshd.control.releases.causes import CallGraph
-from meshd.control.releases.rises import accounts_by_caller
 from meshd.control.releases.rollout_files import DIRECTORY, ProgressFiles
 from meshd.control.releases.rollouts import RolloutDependencies, Rollouts
 from meshd.grouping import grouped
@@ -31,17 +28,9 @@ from meshd.protocol.messages.rollouts import RolloutRow
 from meshd.telemetry.metrics.prometheus import Registry
 
 
-@attrs.frozen(eq=False)
-class Releases:
-    """The Rollouts, and their functions for operators."""
-
-    rollouts: Rollouts
-    control: RolloutControl
-
-
 def open_rollouts(
     startup: Startup, state: OpenState, ca: Ca, registry: ProxyRegistry, pipeline: ConfigPipeline
-) -> Releases:
+) -> Rollouts:
     """Create the Rollouts, and let the pipeline publish their decisions."""
     settings, clock, nodes, peers = startup.settings, startup.deps.wall_clock, registry.nodes, registry.peers
     # Control planes with a directory as their store know each other only through a common state directory.
@@ -64,7 +53,7 @@ def open_rollouts(
         publish=pipeline.on_rollout,
         may_decide=may_decide,
         instances=registry.inventory.with_crashed,
-        callers=partial(_callers, registry.graph),
+        callers=lambda host: CallGraph.of(registry.graph).callers_of(host),
         report_interval=lambda: report_interval(len(nodes)),
     )
     rollouts = Rollouts(deps)
@@ -73,11 +62,7 @@ def open_rollouts(
     startup.add_jobs(rollouts.run)
     if is_kubernetes(settings.store):
         _report_to_cluster(startup, rollouts, pipeline)
-
-    def rows() -> tuple[RolloutRow, ...]:
-        return _with_findings(rollouts.rows(), pipeline.rollout_findings())
-
-    return Releases(rollouts, RolloutControl(rows, rollouts.command))
+    return rollouts
 
 
 def _report_to_cluster(startup: Startup, rollouts: Rollouts, pipeline: ConfigPipeline) -> None:
@@ -95,13 +80,9 @@ def _report_to_cluster(startup: Startup, rollouts: Rollouts, pipeline: ConfigPip
     startup.add_jobs(partial(pipeline.after_publishing, reporter.run))
 
 
-def _callers(reports: CallReports, host: str) -> set[str]:
-    graph = CallGraph(accounts_by_caller(reports.accounts, reports.nodes), reports.nodes)
-    return graph.services_above(edge for edge in graph.edges if edge[1] == host)
-
-
-def _with_findings(rows: Sequence[RolloutRow], findings: Iterable[Finding]) -> tuple[RolloutRow, ...]:
+def rows_with_findings(rollouts: Rollouts, pipeline: ConfigPipeline) -> tuple[RolloutRow, ...]:
     """Add why a Rollout has no effect. It is no warning of the row, because `meshd check` already shows the finding."""
+    rows, findings = rollouts.rows(), pipeline.rollout_findings()
     codes = CANNOT_SHIFT.code, BYPASSED.code, CANNOT_HOLD.code, REMOVES_OLD_PODS.code
     by_resource = grouped((each.resource, each) for each in findings if each.code in codes) if rows else {}
 

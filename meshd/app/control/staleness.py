@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from meshd.app.control.rollouts import Releases
 from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
 from meshd.control.ca.authority import Authority
@@ -25,10 +24,10 @@ if TYPE_CHECKING:
 
 
 def open_copies(
-    startup: Startup, state: OpenState, authority: Authority, rotation: RootRotation, store: Copy, *, releases: Releases
+    startup: Startup, state: OpenState, authority: Authority, rotation: RootRotation, store: Copy, *, rollouts: Rollouts
 ) -> tuple[Copy, Copy]:
     """Return the copy of the store, and that of the state."""
-    copy = _open_copy(_StateInForce(authority, rotation, releases.rollouts, store, state.replica))
+    copy = _open_copy(_StateInForce(authority, rotation, rollouts, store, state.replica))
     copy.record_version()
     startup.add_jobs(store.run, copy.run)
     return store, copy

@@ -60,8 +60,8 @@ async def open_control_plane(
         orders = _open_orders(startup, state, ca, registry.nodes, pipeline)
 
         # 5. Rollouts, and the other parts that judge calls.
-        releases = open_rollouts(startup, state, ca, registry, pipeline)
-        watchers = open_watchers(startup, state, ca, registry, pipeline, releases=releases)
+        rollouts = open_rollouts(startup, state, ca, registry, pipeline)
+        watchers = open_watchers(startup, state, ca, registry, pipeline, rollouts=rollouts)
 
         # 6. The checks and the notifications.
         health = open_health(
@@ -70,7 +70,7 @@ async def open_control_plane(
 
         # 7. The API, the console, and the work for a Kubernetes cluster.
         context = create_context(startup, state, ca, registry, pipeline, watchers=watchers, health=health)
-        copies = open_copies(startup, state, ca.authority, registry.rotation, pipeline.store_copy, releases=releases)
+        copies = open_copies(startup, state, ca.authority, registry.rotation, pipeline.store_copy, rollouts=rollouts)
         api = open_api(startup, context, ca, copies, pipeline.has_stale_source)
         served = serve_api(startup, ports, api, ca, pipeline)
         _serve_cluster(startup, ports, ca, ClusterInputs(ca.authority, state.publisher, registry.nodes), pipeline)

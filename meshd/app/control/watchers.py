@@ -13,7 +13,7 @@ from meshd.app.control.ca import Ca
 from meshd.app.control.effects import scope_of
 from meshd.app.control.pipeline import ConfigPipeline
 from meshd.app.control.proxies import ProxyRegistry
-from meshd.app.control.rollouts import Releases
+from meshd.app.control.rollouts import rows_with_findings
 from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
 from meshd.config.model.mesh import Mesh
@@ -29,7 +29,7 @@ from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.health.notifications.log import IncidentLog
 from meshd.control.peers.table import Peers
 from meshd.control.releases.guards import ChangeGuards
-from meshd.control.store.apply import ConfigurationChanger
+from meshd.control.releases.rollouts import Rollouts
 from meshd.incremental.lists import ListMapper
 from meshd.masking import is_secret_name
 from meshd.protocol.messages.calls import MAX_SECRET_NAMES, MAX_VALUES, ComparedNames, RecordedCalls
@@ -57,7 +57,7 @@ class Watchers:
 
 
 def open_watchers(
-    startup: Startup, state: OpenState, ca: Ca, registry: ProxyRegistry, pipeline: ConfigPipeline, *, releases: Releases
+    startup: Startup, state: OpenState, ca: Ca, registry: ProxyRegistry, pipeline: ConfigPipeline, *, rollouts: Rollouts
 ) -> Watchers:
     """Create them with the recorded calls of the last run."""
     clock, nodes, graph, inventory = startup.deps.wall_clock, registry.nodes, registry.graph, registry.inventory
@@ -66,7 +66,8 @@ def open_watchers(
         return state.publisher.mesh
 
     history = pipeline.changer.history
-    activity = ServiceActivity(graph, nodes, inventory, clock, lambda: history.recorded.changes, releases.control.rows)
+    control = RolloutControl(partial(rows_with_findings, rollouts, pipeline), rollouts.command)
+    activity = ServiceActivity(graph, nodes, inventory, clock, lambda: history.recorded.changes, control.rows)
     downtimes = DowntimeWatch(inventory, graph, clock)
 
     @cache
@@ -90,35 +91,24 @@ def open_watchers(
     calls = RecordedCallsApi(state.directory / "calls.jsonl", clock, mesh, names, evaluate)
     calls.load()
     scopes = ChangeScopes()
-    guards = _open_guards(state, registry, pipeline.changer, calls, scopes)
+    guards = ChangeGuards(
+        pipeline.changer,
+        graph,
+        state.directory / GUARDS_DIRECTORY,
+        clock,
+        name=lambda: registry.peers.local().name,
+        interval=lambda: report_interval(len(nodes)),
+        scope_of=lambda old, new: scope_of(old, new, mesh(), nodes.local_and_remote, graph),
+        routes=calls.route_reports,
+        record=calls,
+        on_change=scopes.add,
+    )
     incidents = IncidentWatch(
         graph, calls.route_reports, activity, clock, downtimes, long_polls=calls.long_polls, scopes=scopes
     )
     log = IncidentLog(incidents.entries)
     startup.add_jobs(calls.run, guards.run, guards.follow_history, incidents.run, log.run)
-    return Watchers(releases.control, activity, explainer, calls, guards, incidents)
-
-
-def _open_guards(
-    state: OpenState,
-    registry: ProxyRegistry,
-    changer: ConfigurationChanger,
-    calls: RecordedCallsApi,
-    scopes: ChangeScopes,
-) -> ChangeGuards:
-    nodes, graph = registry.nodes, registry.graph
-    return ChangeGuards(
-        changer,
-        graph,
-        state.directory / GUARDS_DIRECTORY,
-        changer.history.wall_clock,
-        name=lambda: registry.peers.local().name,
-        interval=lambda: report_interval(len(nodes)),
-        scope_of=lambda old, new: scope_of(old, new, state.publisher.mesh, nodes.local_and_remote, graph),
-        routes=calls.route_reports,
-        record=calls,
-        on_change=scopes.add,
-    )
+    return Watchers(control, activity, explainer, calls, guards, incidents)
 
 
 async def _evaluate(
