@@ -44,5 +44,5 @@ def test_no_text(tmp_path: Path) -> None:
 
 def test_a_large_file_is_refused_and_not_cut(tmp_path: Path) -> None:
     (tmp_path / "a.pem").write_text(f"{CERTIFICATE}{' ' * MAX_PEM_SIZE}{CERTIFICATE}")
-    with pytest.raises(OSError, match="has more than"):
+    with pytest.raises(OSError, match="larger than the limit"):
         read_pem(tmp_path / "a.pem")

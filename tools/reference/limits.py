@@ -198,10 +198,10 @@ Time and memory grow with the number of resources. With 5,000 services, each wit
 
 Reading the output of `kubectl get -o yaml` takes about 15 times as much memory as the file has bytes, and comments and blank lines take less.
 Denser text takes more, because each value needs up to 600 bytes and each document about 3 KB.
-Small resources in flow style take 30 times their size, and the worst case, a list of empty mappings, takes 150 times.
+Small resources in flow style take 30 times their size, and the worst measured text, a list of empty endpoints, takes 150 times.
 
 The limit for the size also applies to standard input, pipes, and the other documents that commands read.
-The file of one setting, such as a token or a kubeconfig, may have 4 MiB.
+The file of one setting, such as a token or a kubeconfig, may have 4 MiB, and a backup 2 GiB.
 """
 
 
