@@ -64,3 +64,5 @@ def test_all_readers_agree(tmp_path):
         node.until("kubectl get pods -l app=killed-sidecar --no-headers", r"2/2 +Running +1")
         node.until("kubectl get pods -o jsonpath='{..deletionTimestamp}'", r"\A\Z")
         expect(ROWS)
+        # Only an event of the pod has the result of its probe.
+        node.until(f"{CONTROL} meshd status", "never-ready.*: Readiness probe failed")
