@@ -193,11 +193,11 @@ def _names_in(code: CodeType) -> list[str]:
 
 def _add_to_file(path: Path, classes: dict[bytes, bytes], used: list[bytes]) -> None:
     """Add the bytecode of classes. If old releases have filled the file, only the classes in ``used`` stay."""
-    path.parent.mkdir(exist_ok=True)
+    path.parent.mkdir(0o755, exist_ok=True)
     new = path.with_name(f"{path.name}.{os.getpid()}")
     try:
         # The file is opened first, so a process without the right to write does not read the old one.
-        with new.open("wb") as file, contextlib.closing(_CacheFile(path)) as stored:
+        with open(new, "wb", opener=_create) as file, contextlib.closing(_CacheFile(path)) as stored:
             digests = stored.digests()
             if len(digests) + len(classes) > _MAX_CLASSES:
                 digests = used
@@ -205,6 +205,11 @@ def _add_to_file(path: Path, classes: dict[bytes, bytes], used: list[bytes]) -> 
         new.replace(path)
     finally:
         new.unlink(missing_ok=True)
+
+
+def _create(path: str, flags: int) -> int:
+    # As for Python's own bytecode, no umask may let other users write the code that this process runs.
+    return os.open(path, flags, 0o644)
 
 
 def _attrs_globals() -> dict[str, object]:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import meshd
-from meshd.internals.bytecode import Bytecode, _CacheFile
+from meshd.internals.bytecode import Bytecode, _add_to_file, _CacheFile
 from meshd.internals.patterns import create_pattern, translate_pattern
 
 CODE = """
@@ -83,6 +83,15 @@ def test_what_cannot_be_read_is_made_anew(tmp_path: Path, damage) -> None:
     file.write_bytes(damage(good))
     assert start(tmp_path)[0].startswith("True True")
     assert len(file.read_bytes()) == len(good)
+
+
+def test_other_users_cannot_write_the_file_with_any_umask(tmp_path: Path) -> None:
+    file, umask = tmp_path / "bytecode.classes", os.umask(0)
+    try:
+        _add_to_file(file, {bytes(32): b"code"}, [])
+    finally:
+        os.umask(umask)
+    assert not file.stat().st_mode & 0o022
 
 
 @pytest.mark.long
