@@ -7,6 +7,7 @@ both the old and the new one. An edit depends on a change that waits in these ca
 2. One of them is a setting of the mesh or of a namespace, which applies to resources that it does not name.
 3. The edit may allow more in a protection. The removed route may have needed the old rules.
 4. The edit may open a route, and a protection waits. Its new version may belong to that route.
+5. One of them changes a gateway, and the other a backend. An unchanged route between them may connect the two.
 
 An edit that depends on another one that waits, waits too.
 """
@@ -22,16 +23,20 @@ from meshd.config.documents.hold import ROUTE_KINDS, hosts_of, serves_no_more
 from meshd.config.documents.removals import Change, places_of
 from meshd.config.documents.source import Entry, Place
 from meshd.config.documents.text import as_object
+from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.security import Action, AuthorizationPolicy
 from meshd.config.model.discovery.endpoints import ENDPOINT_KINDS, is_endpoint_change
+from meshd.config.model.hosts import DOMAIN, covers
 from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.protections import PROTECTION_KINDS
 from meshd.grouping import grouped
 
 _KINDS_WITH_HOSTS: Final = frozenset({"ServiceEntry", "DestinationRule", *(kind for _, kind in ROUTE_KINDS)})
+_BACKEND_KINDS: Final = frozenset({"Service", "ServiceEntry", "DestinationRule", "WorkloadGroup"})
+"""They decide which workloads get the requests of a route."""
 _KINDS_WITH_LOCAL_EFFECT: Final = frozenset(
     {"Service", "Secret", "WorkloadGroup", "Telemetry", "Rollout"}
-    | (_KINDS_WITH_HOSTS - {"ReferenceGrant"})
+    | (_KINDS_WITH_HOSTS - {"ReferenceGrant", "GatewayClass", "IngressClass"})
     | ENDPOINT_KINDS
     | PROTECTION_KINDS
 )
@@ -51,6 +56,8 @@ class _Effect:
     keys: set[Key] = attrs.Factory(set)
     has_setting: bool = False
     has_protection: bool = False
+    has_gateway: bool = False
+    has_backend: bool = False
     allows_more: bool = False
     opens_route: bool = False
 
@@ -61,11 +68,15 @@ class _Effect:
         self.keys |= other.keys
         self.has_setting |= other.has_setting
         self.has_protection |= other.has_protection
+        self.has_gateway |= other.has_gateway
+        self.has_backend |= other.has_backend
 
     def depends_on(self, waiting: _Effect) -> bool:
         if self.has_setting or waiting.has_setting or self.allows_more:
             return True
         if (self.opens_route and waiting.has_protection) or not self.keys.isdisjoint(waiting.keys):
+            return True
+        if (self.has_gateway and waiting.has_backend) or (self.has_backend and waiting.has_gateway):
             return True
         return self.is_named_by(waiting) or waiting.is_named_by(self)
 
@@ -153,6 +164,8 @@ def _add_resource(effect: _Effect, key: Key, documents: Collection[Document]) ->
     effect.names.add(key.name)
     effect.has_setting |= key.kind not in _KINDS_WITH_LOCAL_EFFECT
     effect.has_protection |= key.kind in PROTECTION_KINDS
+    effect.has_gateway |= key.kind in ("Gateway", "ListenerSet") or any(map(_has_delegate, documents))
+    effect.has_backend |= key.kind in _BACKEND_KINDS
     if not documents and key.kind not in ENDPOINT_KINDS:
         # Its hosts are unknown.
         effect.suffixes.add("")
@@ -160,8 +173,8 @@ def _add_resource(effect: _Effect, key: Key, documents: Collection[Document]) ->
         hosts = hosts_of(document) if key.kind in _KINDS_WITH_HOSTS else set()
         hosts.update(value for name, value in document.labels.items() if name.endswith("/host"))
         if key.kind in ENDPOINT_KINDS:
-            effect.names.update(document.labels.values())
-            effect.names.update(_texts_of(as_object(document).get("spec", {}).get("labels")))
+            values = (*document.labels.values(), *_texts_of(as_object(document).get("spec", {}).get("labels")))
+            effect.names.update(map(str.lower, values))
         for host in hosts:
             names = set(_names_in(host))
             effect.names |= names
@@ -169,6 +182,11 @@ def _add_resource(effect: _Effect, key: Key, documents: Collection[Document]) ->
         content = {name: value for name, value in as_object(document).items() if name not in ("apiVersion", "kind")}
         content["metadata"] = content["metadata"].get("annotations")
         effect.mentions.update(name for text in (*_texts_of(content), *hosts) for name in _names_in(text))
+
+
+def _has_delegate(document: Document) -> bool:
+    """Such a route is the gateway of its delegates, and does not name their backends."""
+    return isinstance(document.resource, VirtualService) and any(rule.delegate for rule in document.resource.http)
 
 
 def _allows_no_more(new: Document, old: Document | None) -> bool:
@@ -194,9 +212,12 @@ def _texts_of(value: Any) -> Iterator[str]:
 
 
 def _names_in(text: str) -> Iterator[str]:
-    """A reference without its namespace and port. ``reviews.shop.svc.cluster.local`` also names ``reviews``."""
+    """A reference without its namespace and port. ``reviews.shop.svc.cluster.local`` also names ``reviews``.
+
+    A wildcard for the domain of services also covers their short names, so it names all hosts.
+    """
     name = text.rpartition("/")[2].partition(":")[0].lower()
     if name:
         yield name
-    if ".svc" in name:
+    if ".svc" in name or covers(name, f"*.svc.{DOMAIN}"):
         yield name.partition(".")[0]

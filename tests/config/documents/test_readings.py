@@ -225,6 +225,7 @@ DEPENDENCY_CASES = {
     "a removed ALLOW rule": (R, ALLOW, policy("q", "2").replace("DENY", "ALLOW"), False),
     "a renamed route": (R, "", route("s", "r.test"), True),
     "a host below a wildcard": (route("r", "*.test"), "", S, True),
+    "a short host below a wildcard": (resource("DestinationRule", "d", "{host: '*.local'}"), "", S, True),
     "a move": (R + P, "", R, True),
     "a route to the service": (service("e"), S, route("s", to="e.test"), True),
     "the subsets of the route": (R, SUBSETS, SUBSETS.replace("v1", "v2"), True),
@@ -250,10 +251,47 @@ def test_which_edit_waits_for_a_removal(removed, before, after, waits):
     assert (files.text_of("y"), list(files.state.published.tree.files)) == (after, ["store/y.yaml"])
 
 
+def selecting(app):
+    return f"---\napiVersion: v1\nkind: Service\nmetadata: {{name: web}}\nspec: {{selector: {{app: {app}}}, ports: [{{port: 80}}]}}\n"
+
+
+WIDER_GATEWAY = GATEWAY.replace("[g.test]", "[g.test, r.test]")
+# The route R leads from the gateway to the service, and does not change.
+ENDS_OF_ROUTE = {
+    "other workloads behind a removed gateway": (WIDER_GATEWAY, selecting("shop"), selecting("admin")),
+    "a new service behind a removed gateway": (WIDER_GATEWAY, "", selecting("admin")),
+    "other subsets behind a removed gateway": (WIDER_GATEWAY, SUBSETS, SUBSETS.replace("v1", "v2")),
+    "other workloads behind a removed root route": (
+        resource("VirtualService", "root", "{hosts: [root.test], gateways: [g], http: [{delegate: {name: r}}]}"),
+        selecting("shop"),
+        selecting("admin"),
+    ),
+    "a new host before a removed service": (selecting("admin"), GATEWAY, WIDER_GATEWAY),
+    "a new gateway before a removed service": (selecting("admin"), "", WIDER_GATEWAY),
+}
+
+
+@pytest.mark.parametrize(("removed", "before", "after"), ENDS_OF_ROUTE.values(), ids=ENDS_OF_ROUTE)
+def test_an_edit_waits_for_a_removal_at_the_other_end_of_a_route(removed, before, after):
+    files = Files(r=R, x=removed, y=before)
+    assert not files.state.published.tree.invalid
+    files.at(0, x=None, y=after)
+    files.at(REST)
+    assert files.text_of("y") == before
+
+
 def test_an_edit_waits_for_an_edit_that_waits():
     files = Files(p=P)
     files.at(0, p=None, s=route("s", to="e.test"), e=service("e"), f=service("f"))
     assert files.at(REST) == "fp"
+
+
+@pytest.mark.parametrize("app", ["admin", "Admin"])
+def test_a_new_selector_waits_for_the_removal_of_an_instance_that_it_selects(app):
+    files = Files(x=instance("a", 1, f"  labels: {{app: {app}}}\n"), y=selecting("shop"))
+    files.at(0, x=None, y=selecting(app))
+    files.at(REST)
+    assert files.text_of("y") == selecting("shop")
 
 
 def test_a_move_between_two_other_files_does_not_wait():
