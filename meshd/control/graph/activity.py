@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 
 import attrs
 
+from meshd.config.model.hosts import namespace_of
 from meshd.control.graph.builder import HOUR, MINUTE, CallReports, Window, complete_window, report_lateness
 from meshd.control.graph.events import change_events, events_between, instance_events, rollout_events
 from meshd.control.graph.served import CallsByProxy, ServedCalls, instance_row
@@ -85,8 +86,12 @@ class ServiceActivity:
         return (*self.rows(self.instances(name)), *(row for row in left if row.rate))
 
     def without_proxies(self, known: Collection[GraphNode]) -> Iterator[GraphNode]:
-        """Yield the services that the graph lacks, because none of their instances has got as far as a proxy."""
+        """Yield the services that the graph lacks, because none of their instances has a proxy."""
         names = {name for node in known for name in (node.id, node.service)}
+        for host in self._inventory.gone():
+            if host not in names:
+                names.add(host)
+                yield GraphNode(host, host, namespace_of(host), "service", host)
         for instance in self._inventory.all():
             if instance.is_in_mesh and instance.is_present and instance.services:
                 if names.isdisjoint((instance.workload, *instance.services)):

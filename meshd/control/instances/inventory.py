@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 import attrs
 import trio
 
+from meshd.config.documents.source import ListedClusters
 from meshd.config.kinds.registry import CORE
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.document import Document
@@ -20,7 +21,7 @@ from meshd.control.graph.builder import HOUR, CallReports, Report
 from meshd.control.instances.docker import Container, container_id, read_container
 from meshd.control.instances.endpoints import read_endpoints
 from meshd.control.instances.instance import Instance, InstanceId, Platform, State, follow_instance
-from meshd.control.instances.kubernetes import EventsOf, pod_id, read_pod, read_unlisted_pod
+from meshd.control.instances.kubernetes import EventsOf, as_last_known, pod_id, read_pod, read_unlisted_pod
 from meshd.control.instances.processes import Demand, read_process
 from meshd.control.instances.sidecars import Proxy, silent_proxy
 from meshd.control.instances.starts import StartHistory, record_starts
@@ -47,6 +48,8 @@ class _Sources(NamedTuple):
     pod: Document | None = None
     container: Container | None = None
     proxy: Proxy | None = None
+    is_current: bool = True
+    """False while the cluster of the pod cannot be read."""
 
     def has_any_label(self, labels: set[tuple[str, str]]) -> bool:
         if not labels:
@@ -63,8 +66,9 @@ class _Reporter:
     node: Node
     history: StartHistory = StartHistory()
     reported_at: float = 0.0
-    called: str = ""
-    """Its service or workload, once it has served a call."""
+    owner: str = ""
+    """Its service, or else its workload."""
+    has_calls: bool = False
 
 
 def _live_pods(documents: Iterable[Document]) -> Iterator[Document]:
@@ -101,7 +105,7 @@ class Inventory:
         self._nodes = nodes
         self._containers = containers
         self._mesh = mesh
-        self._gone = gone
+        self.gone = gone
         self._pod_events = pod_events
         self._wall_clock = wall_clock
         self._reporters: dict[NodeKey, _Reporter] = {}
@@ -145,8 +149,8 @@ class Inventory:
         if reporter is None:
             return
         reporter.node, reporter.reported_at = node or reporter.node, report.now
-        if any(row.way == SERVER or report.reporter.kind == "gateway" for row, _ in report.rows):
-            reporter.called = report.reporter.service or report.reporter.id
+        reporter.owner = report.reporter.service or report.reporter.id
+        reporter.has_calls |= any(row.way == SERVER or report.reporter.kind == "gateway" for row, _ in report.rows)
         if report.starts is not None:
             self._set_history(reporter, record_starts(reporter.history, report.starts, report.now))
 
@@ -160,14 +164,15 @@ class Inventory:
 
     def _update(self) -> None:
         now, mesh, statuses = self._wall_clock(), self._mesh(), self._containers()
-        inputs = (self._nodes.unsaved, self._nodes.interruptions, self._nodes.pods, id(mesh), statuses)
+        nodes, listed = self._nodes, self._nodes.listed_clusters()
+        inputs = (nodes.unsaved, nodes.interruptions, nodes.pods, id(mesh), statuses, listed)
         max_age = MAX_SETTLED_AGE if self._is_settled else MAX_AGE
         if inputs == self._read_inputs and 0 <= now - self._read_at < max_age:
             return
         selectors = _changed_selectors(self._read_mesh, mesh)
         self._read_inputs, self._read_at, self._read_mesh = inputs, now, mesh
-        sources = self._find_sources(statuses, now)
-        demand = Demand({reporter.called for reporter in self._reporters.values()}, frozenset(self._gone()))
+        sources = self._find_sources(statuses, listed, now)
+        demand = self._demand()
         instances = {}
         for instance_id, own in sources.items():
             instance = self._instances.get(instance_id)
@@ -183,10 +188,20 @@ class Inventory:
         crashed = (instance for instance in instances.values() if instance.crashes and not instance.is_present)
         self._crashed = grouped((host, each) for each in crashed for host in each.services)
 
+    def _demand(self) -> Demand:
+        last_starts: dict[str, float] = {}
+        for key, reporter in self._reporters.items():
+            if self._nodes.get(key) or key in self._nodes.remote:
+                last_starts[reporter.owner] = max(last_starts.get(reporter.owner, 0.0), reporter.history.started)
+        called = {reporter.owner for reporter in self._reporters.values() if reporter.has_calls}
+        return Demand(called, frozenset(self.gone()), last_starts)
+
     def _find_sources(
-        self, statuses: Mapping[str, Sequence[ContainerStatus]], now: float
+        self, statuses: Mapping[str, Sequence[ContainerStatus]], listed: ListedClusters, now: float
     ) -> dict[InstanceId, _Sources]:
-        sources = {pod_id(pod): _Sources(pod) for pod in self._pods(self._nodes.documents)}
+        sources = {}
+        for pod in self._pods(self._nodes.documents):
+            sources[pod_id(pod)] = _Sources(pod, is_current=listed.complete or pod.cluster in listed.names)
         for machine, of_machine in statuses.items():
             for status in of_machine:
                 container = Container(machine, status)
@@ -202,7 +217,7 @@ class Inventory:
             if own.proxy is not None:
                 # A container has the name of the one that it has replaced, or a pod has several proxies.
                 instance_id, own = InstanceId(instance_id.platform, proxy.key.spiffe_id, proxy.key.name), _Sources()
-            sources[instance_id] = _Sources(own.pod, own.container, proxy)
+            sources[instance_id] = own._replace(proxy=proxy)
         return sources
 
     def _proxies(self, now: float) -> Iterator[Proxy]:
@@ -242,9 +257,10 @@ def _find_place(proxy: Proxy, pods: PodIndex) -> InstanceId:
 def _read(
     instance_id: InstanceId, sources: _Sources, mesh: Mesh | None, now: float, demand: Demand, *, events: EventsOf
 ) -> Instance:
-    pod, container, proxy = sources
+    pod, container, proxy, is_current = sources
     if pod is not None:
-        return read_pod(pod, proxy, mesh, now, events)
+        instance = read_pod(pod, proxy, mesh, now, events)
+        return instance if is_current else as_last_known(instance)
     if instance_id.platform is Platform.DOCKER:
         return read_container(instance_id, container, proxy, mesh)
     assert proxy is not None
@@ -257,10 +273,14 @@ def _is_settled(instance: Instance) -> bool:
     """Whether it stays the same until one of its sources changes."""
     if instance.is_in_crash_loop:
         return False
-    if instance.state is State.STOPPED:
-        # A process that has failed is present again when its service misses it.
-        return instance.id.platform is not Platform.PROCESS or not instance.crashes
-    return instance.state in (State.SERVING, State.SILENT)
+    if instance.is_pod:
+        # The time limits of a start run out, and events arrive later than the status.
+        return instance.state not in (State.STARTING, State.WAITING, State.FAILED, State.HELD)
+    if instance.id.platform is Platform.PROCESS and instance.crashes and not instance.is_registered:
+        # Whether it is missed depends on the other instances.
+        return False
+    # Nothing announces the end of a start period, or the return of a proxy.
+    return instance.state not in (State.STARTING, State.UNKNOWN)
 
 
 def _changed_selectors(before: Mesh | None, mesh: Mesh | None) -> set[tuple[str, str]]:

@@ -78,7 +78,7 @@ def read_pod(pod: Document, proxy: Proxy | None, mesh: Mesh | None, now: float, 
         hint=_hint(pod),
         created=epoch_seconds(pod.creation_timestamp),
         started=max((crash.running_since or crash.finished for crash in crashes), default=0.0),
-        restarts=sum(crash.number for crash in crashes),
+        restarts=sum(min(crash.number, crash.restarts) for crash in crashes),
         crashes=tuple(Crash(crash.finished, reader.explain(crash)) for crash in crashes),
         host=str(pod.status.get("podIP") or ""),
         machine=pod.name,
@@ -114,6 +114,13 @@ def _is_held(pod: Document, services: Iterable[Service], proxy: Proxy | None) ->
     return (hold == SINCE_START and is_connected) or any(split.unready_reason(pod.labels) for split in splits)
 
 
+def as_last_known(instance: Instance) -> Instance:
+    """Return a pod whose cluster cannot be read now. A known fault stays."""
+    if instance.state is not State.SERVING or instance.is_in_crash_loop:
+        return instance
+    return attrs.evolve(instance, state=State.UNKNOWN, reason="its cluster cannot be read; it was last ready")
+
+
 def read_unlisted_pod(instance_id: InstanceId, proxy: Proxy, mesh: Mesh | None) -> Instance:
     """Return the instance of an injected proxy whose pod the control plane does not know."""
     instance = read_sidecar(instance_id, proxy, mesh)
@@ -137,6 +144,12 @@ def _with_sidecar(instance: Instance, sidecar: Instance) -> Instance:
         is_registered=sidecar.is_registered,
         is_gateway=sidecar.is_gateway,
     )
+    is_probed = instance.pod.has_proxy_container
+    if instance.state is State.SERVING and sidecar.state in (State.SILENT, State.UNKNOWN) and not is_probed:
+        # The readiness of the pod does not include a sidecar that the user has added.
+        return attrs.evolve(
+            instance, state=sidecar.state, reason=sidecar.reason, hint=sidecar.hint, since=sidecar.since
+        )
     if sidecar.state is not State.FAILED or instance.state in (State.HELD, State.STOPPED):
         return instance
     # A sidecar that the user has added probes the application itself.
@@ -192,7 +205,7 @@ class _Reader:
             return self._with_problem(instance, problem)
         if any(look_up_text(condition, "status") == "True" for condition in conditions):
             return self.with_crash_loop(instance)
-        if conditions or self.pod.status.get("phase") == "Pending":
+        if conditions:
             # The saved copy of a cluster may be from a release that has named the reason otherwise.
             return attrs.evolve(instance, state=State.STARTING)
         # The source removes the conditions of a pod that is being deleted.

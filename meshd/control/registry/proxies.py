@@ -86,6 +86,10 @@ class TooManyNodes(MeshdError):
     """The number of proxies has reached a limit."""
 
 
+def _no_clusters() -> ListedClusters:
+    return ListedClusters(complete=True)
+
+
 class Nodes:
     """The registry of all proxies. The API server reports requests to it."""
 
@@ -150,7 +154,7 @@ class Nodes:
         """Called when a proxy has unregistered."""
         self.pods = PodIndex()
         """The pods of the last ``follow_pods``."""
-        self._listed: Callable[[], ListedClusters] = ListedClusters
+        self.listed_clusters: Callable[[], ListedClusters] = _no_clusters
 
     @property
     def duplicates(self) -> tuple[Node, ...]:
@@ -224,7 +228,10 @@ class Nodes:
         return self.pods.documents
 
     def follow_pods(
-        self, resources: Sequence[Document], cluster: str = "", listed: Callable[[], ListedClusters] = ListedClusters
+        self,
+        resources: Sequence[Document],
+        cluster: str = "",
+        listed: Callable[[], ListedClusters] = _no_clusters,
     ) -> None:
         """Give each proxy the present labels of its pod, and remove the injected proxies whose pods are gone.
 
@@ -233,7 +240,7 @@ class Nodes:
             cluster: The name of the control plane's cluster.
             listed: Returns the clusters whose present pods are among the resources.
         """
-        before, self._listed = self.pods, listed
+        before, self.listed_clusters = self.pods, listed
         self.pods = before.updated(resources, cluster)
         if self.pods.has_same_pods(before):
             before = self.pods
@@ -242,7 +249,7 @@ class Nodes:
         self._remove_without_pods(before)
 
     def _remove_without_pods(self, before: PodIndex) -> None:
-        listed, pods = self._listed(), self.pods
+        listed, pods = self.listed_clusters(), self.pods
         if not listed.names:
             return
         # A proxy that sends requests may be newer than the list of pods, so its pod must have been in the list before.

@@ -6,6 +6,7 @@ import hashlib
 import re
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
+from functools import cached_property
 from itertools import islice
 
 import attrs
@@ -184,7 +185,7 @@ class EngineReport:
     omitted: int = 0
     """The number of containers whose statuses do not fit into the report."""
 
-    @property
+    @cached_property
     def all_statuses(self) -> tuple[ContainerStatus, ...]:
         return self.statuses + self.more_statuses
 

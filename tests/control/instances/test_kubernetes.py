@@ -102,10 +102,10 @@ def test_an_event_about_an_earlier_step_explains_nothing():
 @pytest.mark.parametrize(
     ("name", "restarts", "text"),
     [
-        ("crashes", 4, "Error with exit code 1 in the container app"),
-        ("init-crashes", 4, "Error with exit code 3 in the container migrate"),
-        ("native-crashes", 3, "Error with exit code 2 in the container sql"),
-        ("liveness", 4, "Error with exit code 137 in the container app: Liveness probe failed"),
+        ("crashes", 3, "Error with exit code 1 in the container app"),
+        ("init-crashes", 3, "Error with exit code 3 in the container migrate"),
+        ("native-crashes", 2, "Error with exit code 2 in the container sql"),
+        ("liveness", 3, "Error with exit code 137 in the container app: Liveness probe failed"),
     ],
 )
 def test_a_crash_of_any_container_counts_before_its_restart(name, restarts, text):
@@ -126,7 +126,7 @@ def test_a_crash_is_one_fact_from_the_exit_to_the_next_start():
     ):
         status.update(change)
         instance = follow_instance(instance, read(pod), NOW)
-        assert (len(instance.crashes), instance.restarts, instance.is_in_crash_loop) == (1, 4, True)
+        assert (len(instance.crashes), instance.restarts, instance.is_in_crash_loop) == (1, status["restartCount"], True)
 
 
 @pytest.mark.parametrize("has_sandbox_condition", [True, False])
@@ -180,3 +180,30 @@ def test_the_saved_copy_of_an_earlier_release_still_opens():
     status |= {"applicationCrashes": {"count": 1, "last": ""}, "lastCrash": {"reason": "Error"}}
     (pod,) = documents(json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "status": status}))
     assert read_pod(pod, None, None, NOW, events_of).state is State.STARTING
+
+
+def test_a_deleted_pod_that_never_started_is_stopped():
+    pod = recorded("secret")
+    pod["metadata"]["deletionTimestamp"] = "2027-01-05T16:51:00Z"
+    assert read(pod, LATER).state is State.STOPPED
+
+
+def running_pod():
+    pod = recorded("gate")
+    condition(pod, "Ready")["status"] = "True"
+    return pod
+
+
+def test_a_ready_pod_serves_until_its_eviction_begins():
+    pod = running_pod()
+    pod["status"]["conditions"].append({"type": "DisruptionTarget", "status": "True"})
+    assert read(pod).state is State.SERVING
+
+
+def test_old_restarts_of_the_proxy_hide_no_crash_loop():
+    pod = running_pod()
+    for container in (*pod["status"].get("initContainerStatuses", ()), *pod["status"]["containerStatuses"]):
+        container["restartCount"] = 6 if container["name"] == "istio-proxy" else 5
+    end = {"reason": "Error", "exitCode": 1, "startedAt": "2027-01-06T10:00:00Z", "finishedAt": "2027-01-06T10:00:05Z"}
+    application(pod).update(lastState={"terminated": end}, state={"running": {"startedAt": "2027-01-06T10:00:45Z"}})
+    assert read(pod, epoch_seconds("2027-01-06T10:00:50Z")).is_in_crash_loop

@@ -24,8 +24,11 @@ from meshd.protocol.messages.builds import (
     POD_UID,
     SINCE_START,
     TEMPLATE_HASH,
+    epoch_seconds,
 )
 
+MAX_START_DELAY: Final = 600.0
+"""Seconds after the start of the proxy. A later start of a container is not its first one after a reboot."""
 _STARTING_REASONS: Final = frozenset({None, "ContainerCreating", "PodInitializing"})
 _UNKNOWN_ENDS: Final = frozenset({None, "Unknown", "ContainerStatusUnknown"})
 """The kubelet knows no reason for the end of a container in a power failure."""
@@ -117,12 +120,19 @@ def _last_crash(pod: _Pod, container: _Container) -> dict[str, Any]:
     if not _is_crash(pod, container, end):
         return {}
     if container is not pod.proxy:
-        # The kubelet also counts each reboot, which restarts the proxy too.
-        number = max(1, number - int(pod.proxy.fields.get("restartCount") or 0))
+        number = _without_reboots(pod, number, end)
     fields = _describe(end) | {"container": container.name, "number": number, "restarts": restarts}
     if container.running_since and not pod.is_deleted:
         fields["runningSince"] = container.running_since
     return fields | {name: end[name] for name in ("exitCode", "startedAt", "finishedAt") if name in end}
+
+
+def _without_reboots(pod: _Pod, number: int, end: Fields) -> int:
+    """The kubelet also counts each reboot, which restarts the proxy too. The proxy may also have crashed alone."""
+    delay = epoch_seconds(str(end.get("startedAt"))) - epoch_seconds(pod.proxy.running_since)
+    has_crashed_before = bool(pod.proxy.running_since) and delay > MAX_START_DELAY
+    fewest = min(number, 2) if has_crashed_before else 1
+    return max(fewest, number - int(pod.proxy.fields.get("restartCount") or 0))
 
 
 def _is_crash(pod: _Pod, container: _Container, end: Fields) -> bool:
@@ -143,11 +153,13 @@ def _ends_after(end: Fields, moment: str) -> bool:
 
 def _problem(pod: _Pod) -> dict[str, Any]:
     """Return why a pod is not ready. ``startingSince`` is set while that can be a normal part of a start."""
-    if pod.eviction:
+    is_ready = pod.condition("Ready", "True")
+    # An eviction can be called off.
+    if pod.eviction and not is_ready:
         return _describe(pod.eviction) | {"reason": "Evicted"}
     if pod.status.get("reason"):
         return _describe(pod.status)
-    if pod.condition("Ready", "True"):
+    if is_ready:
         return {}
     for container in pod.containers:
         if failure := _container_failure(pod, container):

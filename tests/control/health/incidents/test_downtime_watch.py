@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import attrs
 import pytest
 
-from meshd.config.documents.source import read_entries
+from meshd.config.documents.source import ListedClusters, read_entries
 from meshd.config.model.mesh import Mesh
 from meshd.config.yaml.loader import ObjectLoader
 from meshd.control.graph.builder import CallReports
@@ -21,6 +21,7 @@ from meshd.control.health.incidents.entries import Entry
 from meshd.control.health.incidents.watch import IncidentWatch
 from meshd.control.health.instances import check_instances
 from meshd.control.health.verdict import merge_health
+from meshd.control.instances.instance import State
 from meshd.control.registry.status import NodeKey, workload_of
 from meshd.control.sources.kubernetes.conversion import trim_object
 from meshd.control.sources.sidecars.workloads import Workload
@@ -340,6 +341,65 @@ async def test_the_command_of_meshd_run_fails_again_and_again(mock_clock):
     db.gone = []
     db.wait(60)
     assert db.changes == ["begin", "end"]
+
+
+def run_and_fail(db, process, seconds=5):
+    node = db.register()
+    db.report(node, Starts(process, 1, 0, runs_application=True))
+    db.wait(seconds)
+    db.nodes.remove(node.key)
+    db.report(node, Starts(process, 1, seconds, runs_application=True, exit_code=7))
+
+
+@pytest.mark.parametrize("end", ["replaced", "expired"])
+async def test_a_failed_command_beside_a_working_one(mock_clock, end):
+    db = Cluster(mock_clock)
+    db.report(db.register("db-2"), Starts(9, 1, 100))
+    run_and_fail(db, 1)
+    db.wait(60)
+    assert db.warnings() == [
+        ("db: 1 of 2 instances has a problem", "instance 10.0.0.1:15006: it has exited with code 7")
+    ]
+    if end == "replaced":
+        db.report(db.register("db-3"), Starts(8, 1, 0))
+    else:
+        mock_clock.jump(600)
+    assert (db.changes, db.warnings()) == ([], [])
+
+
+async def test_a_crash_loop_with_pauses_beside_a_working_command_is_one_incident(mock_clock):
+    db = Cluster(mock_clock)
+    for process in range(8):
+        # The other instance is newer each time, so only the loop keeps the failed one listed.
+        run_and_fail(db, process)
+        db.wait(5)
+        db.report(db.register(f"db-{process + 2}"), Starts(9, 1, 0))
+        db.wait(25)
+    assert db.changes == ["begin"]
+
+
+async def test_a_pod_is_not_known_to_work_without_its_cluster_or_its_added_sidecar(mock_clock):
+    db = Cluster(mock_clock)
+    pod = db.running("db-1", proxy="other")
+    db.set_pods(pod)
+    db.nodes.follow_pods((pod,), listed=ListedClusters)
+    assert [instance.state for instance in db.inventory.of(DB)] == [State.UNKNOWN]
+
+    db.set_pods(pod)
+    registration = Registration(service="db", address="10.1.0.1", inbound_port=15006, app_port=80)
+    key = NodeKey("spiffe://cluster.local/ns/default/sa/default", "db.db-1.80")
+    node = db.nodes.register(key, Workload("default", "default", key.name, registration), "cluster.local", 0)
+    assert [instance.state for instance in db.inventory.of(DB)] == [State.SERVING]
+    db.nodes.remove(key)
+    db.nodes.note_lost([node], 30)
+    assert [instance.state for instance in db.inventory.of(DB)] == [State.SILENT]
+
+
+async def test_a_service_that_has_lost_its_proxies_stays_on_the_map(mock_clock):
+    db = Cluster(mock_clock)
+    db.gone = [DB]
+    (summary,) = db.activity.summaries(db.activity.without_proxies(()))
+    assert summary.text == "no instance works"
 
 
 def calls_entry(db, began, last_bad, *, has_ended):
