@@ -99,7 +99,8 @@ def disagreements(platform, host, cell, outputs):
         return is_right and len(rows) == count and _restarts(rows) == (restarts or [0] * count)
 
     if cell.is_loop:
-        has_restarts = all(number >= cell.crashes for number in restarts)
+        # The kubelet counts the last crash only at the next start.
+        has_restarts = all(number >= cell.crashes - 1 for number in restarts)
     else:
         # Nobody has restarted an instance that stays down.
         has_restarts = set(restarts) <= {0 if is_down else cell.crashes}
