@@ -18,6 +18,7 @@ MODULES = {
     "attrs": "attrs",
     "bcrypt": "bcrypt",
     "brotlicffi": "brotlicffi",
+    "cattrs": "cattrs",
     "cryptography": "cryptography.x509",
     "dnspython": "dns.asyncresolver",
     "google-re2": "re2",

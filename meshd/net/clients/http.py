@@ -142,7 +142,7 @@ class ServiceClient:
             "GET" if body is None else "POST", path, headers=headers, body=body or b"", repeatable=repeatable
         )
         on_response(response)
-        # Most sidecars read no JSON responses.
+        # cattrs costs 6 MB, which a sidecar without JSON responses does not need.
         from meshd.net.clients.json import decode_json
 
         try:

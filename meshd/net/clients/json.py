@@ -8,30 +8,25 @@ Missing members are an error. Each error has the path of the wrong value.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator
 from enum import Enum
-from functools import cache, partial
-from types import NoneType, UnionType
-from typing import Any, Final, TypeAlias, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from functools import cache
+from typing import Any, TypeVar, get_args, get_origin
 
 import attrs
+from cattrs import Converter
+from cattrs.cols import homogenous_tuple_structure_factory, mapping_structure_factory
+from cattrs.errors import AttributeValidationNote, BaseValidationError, IterableValidationNote
+from cattrs.gen import make_dict_structure_fn, override
 
-from meshd.errors import ConfigError, MeshdError
+from meshd.errors import ConfigError
 from meshd.text import reject_json_constant
 
 T = TypeVar("T")
-_Read: TypeAlias = Callable[[Any], Any]
-
-_NAMES: Final = {NoneType: "null", bool: "true or false", str: "a string", list: "a list", dict: "an object"}
 
 
-class _InvalidValue(Exception):
-    """A value has the wrong type. Each reader around it adds its step to ``path``."""
-
-    path = ""
-
-    def add_step(self, step: str) -> None:
-        self.path = step + self.path
+class _WrongType(Exception):
+    """A value has the wrong type."""
 
 
 def decode_json(data: bytes, kind: type[T]) -> T:
@@ -50,126 +45,118 @@ def decode_json(data: bytes, kind: type[T]) -> T:
     except (ValueError, RecursionError) as error:
         raise ConfigError("expected JSON") from error
     try:
-        return cast("T", _reader(cast("Any", kind))(value))
-    except _InvalidValue as error:
-        raise ConfigError(str(error), path=error.path.lstrip(".")) from error
+        return _converter().structure(value, kind)
+    except (BaseValidationError, _WrongType) as error:
+        path, message = next(_problems(error, ""))
+        raise ConfigError(message, path=path.lstrip(".")) from error
 
 
-@cache
-def _reader(kind: Any) -> _Read:
-    origin, arguments = get_origin(kind), get_args(kind)
-    if kind is Any:
-        return lambda value: value
-    if kind in {str, bool, int}:
-        return partial(_read_exactly, kind)
-    if kind is float:
-        return _read_number
-    if origin is tuple and arguments[1:] == (Ellipsis,):
-        return partial(_read_list, _reader(arguments[0]))
-    if origin is tuple:
-        return partial(_read_row, tuple(map(_reader, arguments)))
-    if origin in {dict, Mapping} and arguments[0] is str:
-        return partial(_read_mapping, _reader(arguments[1]))
-    if origin in {Union, UnionType} and len(arguments) == 2 and NoneType in arguments:
-        [read] = (_reader(each) for each in arguments if each is not NoneType)
-        return lambda value: None if value is None else read(value)
-    if origin is None and issubclass(kind, Enum):
-        return partial(_read_enum, kind)
-    if origin is None and attrs.has(kind):
-        return _Record(kind).read
-    raise TypeError(f"a response cannot contain {kind}; use tuple[..., ...]")
+def _problems(error: BaseException, path: str) -> Iterator[tuple[str, str]]:
+    """The path of each wrong value, with the problem."""
+    if isinstance(error, KeyError):
+        yield path, f"{error.args[0]!r} is missing"
+    elif not isinstance(error, BaseValidationError):
+        yield path, str(error)
+    else:
+        for each in error.exceptions:
+            yield from _problems(each, path + _path_step(error, each))
 
 
-def _wrong_type(expected: str, value: Any) -> _InvalidValue:
-    return _InvalidValue(f"expected {expected}, found {_NAMES.get(type(value), 'a number')}")
+def _path_step(parent: BaseValidationError, error: BaseException) -> str:
+    """The step from a value to the member that ``error`` is about."""
+    for note in getattr(error, "__notes__", ()):
+        # For a missing member, the path is that of the object without it.
+        if isinstance(note, AttributeValidationNote) and not isinstance(error, KeyError):
+            return f".{attrs.fields_dict(parent.cl)[note.name].alias}"
+        if isinstance(note, IterableValidationNote):
+            return f"[{note.index!r}]"
+    return ""
 
 
-def _read_exactly(kind: type, value: Any) -> Any:
-    if type(value) is not kind:
-        raise _wrong_type(_NAMES.get(kind, "a whole number"), value)
-    return value
+def _exact_hook(kind: type, name: str) -> Callable[[Any, Any], Any]:
+    def structure(value: Any, expected: Any) -> Any:
+        if type(value) is not kind:
+            raise _wrong_type(name, value)
+        # A StrEnum is also a str.
+        return value if expected is kind else _enum_hook(value, expected)
+
+    return structure
 
 
-def _read_number(value: Any) -> float:
+def _number_hook(value: Any, _: Any) -> float:
     """JSON has only one type of number: many programs write ``1.0`` as ``1``."""
     if type(value) not in {int, float}:
         raise _wrong_type("a number", value)
-    try:
-        return float(value)
-    except OverflowError as error:
-        raise _InvalidValue(str(error)) from error
+    return float(value)
 
 
-def _read_enum(kind: type[Enum], value: Any) -> Enum:
-    _read_exactly(int if issubclass(kind, int) else str, value)
+def _wrong_type(expected: str, value: Any) -> _WrongType:
+    names = {type(None): "null", bool: "true or false", str: "a string", list: "a list", dict: "an object"}
+    return _WrongType(f"expected {expected}, found {names.get(type(value), 'a number')}")
+
+
+def _checked_factory(kind: type, name: str, make: Callable[[Any, Converter], Any]) -> Callable[[Any, Converter], Any]:
+    """Create a factory of hooks that first check the type of the value."""
+
+    def factory(expected: Any, converter: Converter) -> Any:
+        inner = make(expected, converter)
+
+        def structure(value: Any, _: Any) -> Any:
+            if type(value) is not kind:
+                raise _wrong_type(name, value)
+            return inner(value, expected)
+
+        return structure
+
+    return factory
+
+
+def _record_hook(kind: type, converter: Converter) -> Any:
+    keys: dict[str, Any] = {
+        each.name: override(rename=each.metadata.get("key", each.alias)) for each in attrs.fields(kind)
+    }
+    return make_dict_structure_fn(kind, converter, **keys)
+
+
+def _row_hook(kind: Any, converter: Converter) -> Any:
+    kinds = get_args(kind)
+
+    def structure(value: list[Any], _: Any) -> tuple[Any, ...]:
+        if len(value) != len(kinds):
+            raise _WrongType(f"expected a list of {len(kinds)} items, found {len(value)}")
+        return tuple(map(converter.structure, value, kinds))
+
+    return structure
+
+
+def _enum_hook(value: Any, kind: type[Enum]) -> Enum:
     for member in kind:
         if member.value == value:
             return member
-    raise _InvalidValue(f"expected one of {', '.join(str(member.value) for member in kind)}")
+    raise _WrongType(f"expected one of {', '.join(str(member.value) for member in kind)}")
 
 
-def _read_list(read: _Read, value: Any) -> tuple[Any, ...]:
-    _read_exactly(list, value)
-    items = []
-    try:
-        for each in value:
-            items.append(read(each))
-    except _InvalidValue as error:
-        error.add_step(f"[{len(items)}]")
-        raise
-    return tuple(items)
+def _reject_type(kind: Any) -> Any:
+    """The default hooks of the converter would accept a string as a list of its letters."""
+    raise TypeError(f"a response cannot contain {kind}; use tuple[..., ...]")
 
 
-def _read_row(readers: tuple[_Read, ...], value: Any) -> tuple[Any, ...]:
-    if len(_read_exactly(list, value)) != len(readers):
-        raise _InvalidValue(f"expected a list of {len(readers)} items, found {len(value)}")
-    return _read_list(lambda pair: pair[0](pair[1]), list(zip(readers, value, strict=True)))
-
-
-def _read_mapping(read: _Read, value: Any) -> dict[str, Any]:
-    members = {}
-    for key, each in _read_exactly(dict, value).items():
-        try:
-            members[key] = read(each)
-        except _InvalidValue as error:
-            error.add_step(f"[{key!r}]")
-            raise
-    return members
-
-
-class _Record:
-    """The reader of an attrs class. A short response has few of the classes that it could contain."""
-
-    def __init__(self, kind: type) -> None:
-        self._kind = kind
-        self._fields: list[tuple[str, str, _Read, bool]] | None = None
-        """For each field: its name in JSON and in the constructor, its reader, and whether it is required."""
-
-    def read(self, value: Any) -> Any:
-        _read_exactly(dict, value)
-        if self._fields is None:
-            types = get_type_hints(self._kind)
-            self._fields = [
-                (
-                    each.metadata.get("key", each.alias),
-                    each.alias,
-                    _reader(types[each.name]),
-                    each.default is attrs.NOTHING,
-                )
-                for each in attrs.fields(self._kind)
-                if each.init
-            ]
-        arguments = {}
-        for key, alias, read, is_required in self._fields:
-            if key in value:
-                try:
-                    arguments[alias] = read(value[key])
-                except _InvalidValue as error:
-                    error.add_step(f".{alias}")
-                    raise
-            elif is_required:
-                raise _InvalidValue(f"{key!r} is missing")
-        try:
-            return self._kind(**arguments)
-        except (ValueError, MeshdError) as error:
-            raise _InvalidValue(str(error)) from error
+@cache
+def _converter() -> Converter:
+    converter = Converter(use_alias=True)
+    for kind, name in ((str, "a string"), (bool, "true or false"), (int, "a whole number")):
+        converter.register_structure_hook(kind, _exact_hook(kind, name))
+    converter.register_structure_hook(float, _number_hook)
+    factories: tuple[tuple[Callable[[Any], bool], Any], ...] = (
+        (lambda kind: get_origin(kind) in {list, set, frozenset}, _reject_type),
+        (lambda kind: get_origin(kind) is tuple, _checked_factory(list, "a list", _row_hook)),
+        (
+            lambda kind: get_origin(kind) is tuple and get_args(kind)[1:] == (Ellipsis,),
+            _checked_factory(list, "a list", homogenous_tuple_structure_factory),
+        ),
+        (lambda kind: get_origin(kind) is dict, _checked_factory(dict, "an object", mapping_structure_factory)),
+        (attrs.has, _checked_factory(dict, "an object", _record_hook)),
+    )
+    for predicate, factory in factories:
+        converter.register_structure_hook_factory(predicate, factory)
+    return converter

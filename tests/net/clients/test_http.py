@@ -286,7 +286,7 @@ async def test_a_kept_connection_that_died_costs_no_try(remote: ServiceNetwork) 
 @pytest.mark.slow
 def test_only_a_structured_answer_loads_what_structures_it() -> None:
     """A sidecar may ask others, but cannot afford the library for that."""
-    program = "import sys, meshd.net.clients; print(sorted({'meshd.net.clients.json', 'cryptography', 'yaml'} & set(sys.modules)))"
+    program = "import sys, meshd.net.clients; print(sorted({'cattrs', 'cryptography', 'yaml'} & set(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
 

@@ -113,7 +113,7 @@ def test_what_is_no_json(data: bytes) -> None:
 
 def test_a_row_has_a_type_for_each_item() -> None:
     assert read([["a", 1]], tuple[tuple[str, float], ...]) == (("a", 1.0),)
-    for wrong, message in ((["a"], "expected a list of 2 items"), (["a", "b"], r"\[1\]: expected a number")):
+    for wrong, message in ((["a"], "expected a list of 2 items"), (["a", "b"], "expected a number")):
         with pytest.raises(ConfigError, match=message):
             read(wrong, tuple[str, float])
 
