@@ -126,7 +126,11 @@ def test_a_crash_is_one_fact_from_the_exit_to_the_next_start():
     ):
         status.update(change)
         instance = follow_instance(instance, read(pod), NOW)
-        assert (len(instance.crashes), instance.restarts, instance.is_in_crash_loop) == (1, status["restartCount"], True)
+        assert (len(instance.crashes), instance.restarts, instance.is_in_crash_loop) == (
+            1,
+            status["restartCount"],
+            True,
+        )
 
 
 @pytest.mark.parametrize("has_sandbox_condition", [True, False])
