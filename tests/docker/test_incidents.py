@@ -70,7 +70,7 @@ def test_the_facts_of_the_engine_need_no_calls(tmp_path):
         others = [line for line in timeline.lines if line["part"] != "incidents" and line["state"] != "ok"]
         assert not re.search("loop|hungry|closed", json.dumps(others))
         assert re.search(r" 0\s+restarts", engine.run(f"{meshd} describe web"))
-        assert re.search(r"store-paused-1\s+on .* was\s+stopped", engine.run(f"{meshd} describe paused"), re.DOTALL)
+        assert re.search(r": stopped\s+\(it\s+was\s+stopped\)", engine.run(f"{meshd} describe paused"))
 
         # Docker's pause grows to a minute.
         timeline.wait(100)
