@@ -7,7 +7,7 @@ both the old and the new one. An edit depends on a change that waits in these ca
 2. One of them is a setting of the mesh or of a namespace, which applies to resources that it does not name.
 3. The edit may allow more in a protection. The removed route may have needed the old rules.
 4. The edit may open a route, and a protection waits. Its new version may belong to that route.
-5. One of them changes a gateway, and the other a backend. An unchanged route between them may connect the two.
+5. One of them changes a gateway, and the other a backend or a route. Unchanged resources may connect the two.
 
 An edit that depends on another one that waits, waits too.
 """
@@ -31,11 +31,12 @@ from meshd.config.yaml.document import Document, Key
 from meshd.config.yaml.protections import PROTECTION_KINDS
 from meshd.grouping import grouped
 
+_GATEWAY_KINDS: Final = frozenset({"Gateway", "ListenerSet"})
 _KINDS_WITH_HOSTS: Final = frozenset({"ServiceEntry", "DestinationRule", *(kind for _, kind in ROUTE_KINDS)})
-_BACKEND_KINDS: Final = frozenset({"Service", "ServiceEntry", "DestinationRule", "WorkloadGroup"})
-"""They decide which workloads get the requests of a route."""
+_BACKEND_KINDS: Final = frozenset({"Service", "WorkloadGroup"}) | (_KINDS_WITH_HOSTS - _GATEWAY_KINDS)
+"""They decide which workloads get the requests of a gateway."""
 _KINDS_WITH_LOCAL_EFFECT: Final = frozenset(
-    {"Service", "Secret", "WorkloadGroup", "Telemetry", "Rollout"}
+    {"Service", "WorkloadGroup", "Telemetry", "Rollout"}
     | (_KINDS_WITH_HOSTS - {"ReferenceGrant", "GatewayClass", "IngressClass"})
     | ENDPOINT_KINDS
     | PROTECTION_KINDS
@@ -164,7 +165,7 @@ def _add_resource(effect: _Effect, key: Key, documents: Collection[Document]) ->
     effect.names.add(key.name)
     effect.has_setting |= key.kind not in _KINDS_WITH_LOCAL_EFFECT
     effect.has_protection |= key.kind in PROTECTION_KINDS
-    effect.has_gateway |= key.kind in ("Gateway", "ListenerSet") or any(map(_has_delegate, documents))
+    effect.has_gateway |= key.kind in _GATEWAY_KINDS or any(map(_has_delegate, documents))
     effect.has_backend |= key.kind in _BACKEND_KINDS
     if not documents and key.kind not in ENDPOINT_KINDS:
         # Its hosts are unknown.

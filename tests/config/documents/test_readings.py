@@ -266,6 +266,8 @@ ENDS_OF_ROUTE = {
         selecting("shop"),
         selecting("admin"),
     ),
+    "a route that a ListenerSet may attach to a removed gateway": (GATEWAY, "", S.replace("[g]", "[other]")),
+    "a Secret that an unchanged policy may use": (S, "", "---\napiVersion: v1\nkind: Secret\nmetadata: {name: x}\n"),
     "a new host before a removed service": (selecting("admin"), GATEWAY, WIDER_GATEWAY),
     "a new gateway before a removed service": (selecting("admin"), "", WIDER_GATEWAY),
 }
