@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 import attrs
@@ -18,6 +18,7 @@ from meshd.app.control.startup import Startup
 from meshd.app.control.state import OpenState
 from meshd.app.control.store_url import is_etcd
 from meshd.config.kinds.problems import Level
+from meshd.config.model.findings import Finding
 from meshd.control.graph.builder import report_interval
 from meshd.control.kubernetes.rollouts import RolloutReporter
 from meshd.control.releases.causes import CallGraph
@@ -80,9 +81,8 @@ def _report_to_cluster(startup: Startup, rollouts: Rollouts, pipeline: ConfigPip
     startup.add_jobs(partial(pipeline.after_publishing, reporter.run))
 
 
-def rows_with_findings(rollouts: Rollouts, pipeline: ConfigPipeline) -> tuple[RolloutRow, ...]:
+def rows_with_findings(rows: Sequence[RolloutRow], findings: Iterable[Finding]) -> tuple[RolloutRow, ...]:
     """Add why a Rollout has no effect. It is no warning of the row, because `meshd check` already shows the finding."""
-    rows, findings = rollouts.rows(), pipeline.rollout_findings()
     codes = CANNOT_SHIFT.code, BYPASSED.code, CANNOT_HOLD.code, REMOVES_OLD_PODS.code
     by_resource = grouped((each.resource, each) for each in findings if each.code in codes) if rows else {}
 

@@ -66,7 +66,7 @@ def open_watchers(
         return state.publisher.mesh
 
     history = pipeline.changer.history
-    control = RolloutControl(partial(rows_with_findings, rollouts, pipeline), rollouts.command)
+    control = RolloutControl(lambda: rows_with_findings(rollouts.rows(), pipeline.rollout_findings()), rollouts.command)
     activity = ServiceActivity(graph, nodes, inventory, clock, lambda: history.recorded.changes, control.rows)
     downtimes = DowntimeWatch(inventory, graph, clock)
 

@@ -108,11 +108,15 @@ FAULTS = frozenset(
 )
 
 
+def _shorten(text: str) -> str:
+    return text[:MAX_PROBLEM_LENGTH]
+
+
 @attrs.frozen
 class ContainerProblem:
     """Something that the agent has found in the labels, the ports or the sidecar of a container."""
 
-    text: str = attrs.field(validator=at_most(MAX_PROBLEM_LENGTH), converter=lambda text: text[:MAX_PROBLEM_LENGTH])
+    text: str = attrs.field(validator=at_most(MAX_PROBLEM_LENGTH), converter=_shorten)
     """It ends with the fix."""
     is_error: bool = False
     is_fatal: bool = False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.analysis.analyzers.meshd.deployments import CANNOT_HOLD
-from meshd.app.control.rollouts import _with_findings
+from meshd.app.control.rollouts import rows_with_findings
 from meshd.cli.rollout import _print_row
 from meshd.config.model.findings import problem_finding
 from meshd.protocol.messages.rollouts import RolloutRow
@@ -15,7 +15,7 @@ def test_the_status_has_the_error_of_a_rollout_that_cannot_hold(capsys):
     (document,) = documents(resource("Rollout", "shop", "{}"))
     finding = problem_finding(CANNOT_HOLD.problem(("spec",), "the pods have no sidecar"), document)
     rows = [RolloutRow(name, "default", name, "stable", "v1 is stable") for name in ("shop", "other")]
-    for row in _with_findings(rows, [finding, finding]):
+    for row in rows_with_findings(rows, [finding, finding]):
         _print_row(row, "table")
     (line,) = capsys.readouterr().err.splitlines()
     assert "error: shop: " in line

@@ -15,7 +15,7 @@ Source: ``EndpointConditions`` of ``discovery.k8s.io`` for the selection of endp
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final
 
@@ -132,7 +132,7 @@ class WorkloadInventory:
         """
         if not selector:
             return self.everything if namespace is None else self.by_namespace.get(namespace, ())
-        candidates = min((self._by_label.get(pair, ()) for pair in selector.items()), key=len)
+        candidates: Sequence[KnownWorkload] = min((self._by_label.get(pair, ()) for pair in selector.items()), key=len)
         if namespace is not None:
             # Many namespaces may have the same labels.
             candidates = min(candidates, self.by_namespace.get(namespace, ()), key=len)
