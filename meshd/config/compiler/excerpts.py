@@ -171,7 +171,8 @@ def separate_excerpt(mesh: Mesh, host: str, visible: Mapping[str, Service], flow
     if not destinations <= visible.keys():
         return None
     # All hosts of VirtualServices are on port 80 as soon as one service has this port. So the excerpt needs one.
-    at_legacy_port = [each for each in change.links.get("port", LEGACY_PORT) if visible.get(each.host) is each]
+    with_legacy_port: Sequence[Service] = change.links.get("port", LEGACY_PORT)
+    at_legacy_port = [each for each in with_legacy_port if visible.get(each.host) is each]
     examples = (each for each in at_legacy_port if _is_plain_http(each, LEGACY_PORT))
     if at_legacy_port:
         if (example := next(examples, None)) is None:

@@ -50,7 +50,8 @@ class RefusedCallers:
         """Count connections that a filter has refused."""
         if not denial.detail.startswith(_POLICY_DETAILS) or not _is_internal(info):
             return
-        caller, port = info.principal or info.peer.host, info.destination_port
+        caller = info.principal or info.peer.host
+        port = info.destination_port
         reason = _POLICY_NAME.sub(r"AuthorizationPolicy \1/\2", denial.reason)
         text = f"{caller} calls port {port}: {reason}"
         self._count(RuntimeProblem(ProblemKind.DENIED_CALLER, caller, text, str(port)), count)
@@ -61,7 +62,8 @@ class RefusedCallers:
             self._forget(key)
 
     def _count(self, problem: RuntimeProblem, count: int = 1) -> None:
-        key, before = problem._replace(text=""), 0
+        key = problem._replace(text="")
+        before = 0
         if key in self._callers:
             before, timer = self._callers[key]
             timer.cancel()
