@@ -11,8 +11,9 @@ from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.app.control.changes import findings_of_change
 from meshd.config.documents.source import read_entries
 from meshd.config.model.mesh import MeshBuilder
-from tests.analysis.analyzers.meshd.test_certificates import DAY, TIME, gateway, secret
+from tests.analysis.analyzers.certificates import TIME, gateway, secret
 from tests.support.builders.documents import LOADER, documents
+from tests.support.builders.pki import DAY
 from tests.support.builders.random_mesh import random_resource
 
 

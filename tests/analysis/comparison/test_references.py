@@ -7,22 +7,11 @@ from pathlib import Path
 import pytest
 
 from meshd.analysis.comparison.changes import broken_references
-from meshd.analysis.comparison.references import Reference, references_of
-from meshd.analysis.comparison.sources import SourceReader
-from meshd.analysis.repository.runner import Surroundings, run_analysis
-from meshd.analysis.repository.selection import Request
-from tests.support.builders.repositories import GIT, write
+from tests.support.builders.references import references
 from tests.support.builders.resources import app_service, deployment, http_gateway, mesh_config, resource
 
 API = "gateway.networking.k8s.io/v1"
 HERE = {"namespace": "shop"}
-
-
-def references(root: Path, files: dict[str, str]) -> list[Reference]:
-    write(root, {**GIT, **files})
-    analysis = run_analysis(Request(paths=(root,), packages=True, complete=False), Surroundings())
-    sources = list(SourceReader("").sources(analysis.content, root))
-    return list(references_of(sources, analysis.contexts, analysis.findings))
 
 
 def broken(root: Path, before: str | dict[str, str], after: str | dict[str, str]) -> list[str]:

@@ -9,7 +9,7 @@ from meshd.control.instances.instance import State
 from meshd.control.instances.summary import instance_statuses, summarize
 from meshd.protocol.messages.proxy import NodesResponse
 from meshd.testing import Mesh
-from tests.control.health.incidents.test_downtime_watch import DB, NO_IMAGE, Cluster
+from tests.control.health.incidents.cluster import DB, NO_IMAGE, Cluster
 from tests.support.builders.instances import instance
 
 STOCK = "stock.default.svc.cluster.local"
