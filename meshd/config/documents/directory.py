@@ -313,9 +313,16 @@ class DirectoryStore:
         """All current documents, whether or not a writer has finished."""
         return self.sources_of(self.scan())
 
-    def scan(self, *, whole: bool = False) -> Tree:
-        """Read the files that have changed. With ``whole``, check all paths despite ``expect``."""
+    def scan(self, *, whole: bool = False, written: Iterable[str] = ()) -> Tree:
+        """Read the files that have changed.
+
+        Args:
+            whole: Check all paths despite ``expect``.
+            written: Further files to check. A command may have written them after ``expect`` was called.
+        """
         expected, self._expected = self._expected, None
+        if expected is not None:
+            expected = {*expected, *(str(Path(path).absolute()) for path in written)}
         scan, self._scan = self._scan, None
         self._failure = ""
         changed = None if scan is None or expected is None or whole else self._read_changed(scan, expected)

@@ -138,8 +138,9 @@ class FileReader:
 
     def _scan(self, state: State) -> Scan:
         began_at = self._clock()
+        digests, self._written = self._written, {}
         # Notifications name only what changes from now on, so they cannot confirm a change that they have missed.
-        tree = self._store.scan(whole=state.wait is not None and state.last_scan.tree.is_whole)
+        tree = self._store.scan(whole=state.wait is not None and state.last_scan.tree.is_whole, written=digests)
         files = changed_keys(state.published.tree.files, tree.files)
         files += (file for _, file in state.published.kept)
         # A vanished file matters most, and one file stands for its directory.
@@ -148,7 +149,6 @@ class FileReader:
         if state.is_starting or len(paths) < len(files):
             paths += self._store.paths
         operation = git.running_operation(paths, self._store.wall_clock())
-        digests, self._written = self._written, {}
         written = {path for path, digest in digests.items() if tree.digest_of(path) == digest and not state.is_starting}
         dropped: set[Place] = set()
         while self._dropped:

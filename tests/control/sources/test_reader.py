@@ -41,8 +41,8 @@ class Process:
 
     def start(self):
         self.memory = LastValidResourceStore(self.home / "state")
-        store = DirectoryStore([self.root], Loader(), wall_clock=lambda: time.time() + self.now)
-        self.reader = FileReader(store, lambda: self.now, memory=self.memory)
+        self.store = DirectoryStore([self.root], Loader(), wall_clock=lambda: time.time() + self.now)
+        self.reader = FileReader(self.store, lambda: self.now, memory=self.memory)
         self.merger = SourceMerger(self._note)
         self.read()
 
@@ -282,6 +282,26 @@ def test_no_error_keeps_what_a_command_deletes(process):
     process.delete("p.yaml")
     process.reader.note_written({f"{process.root}/p.yaml": ""})
     assert process.after(0) == "q"
+
+
+@pytest.mark.parametrize("is_relative", [False, True])
+@pytest.mark.parametrize("notified", [[], [".p.yaml.tmp"]])
+def test_a_reading_of_other_paths_publishes_what_a_command_has_written(process, notified, is_relative, monkeypatch):
+    """Such a reading begins during the write: after a timer, or after the notification about a staged file."""
+    if is_relative:
+        monkeypatch.chdir(process.home)
+        process.root = Path("store")
+        process.start()
+    process.store.expect([str(process.root.absolute() / name) for name in notified])
+    process.delete("p.yaml")
+    process.write("r.yaml", policy("r"))
+    process.reader.note_written(
+        {f"{process.root}/p.yaml": "", f"{process.root}/r.yaml": digest_of(policy("r").encode())}
+    )
+    process.read()
+    process.store.expect([str(process.root.absolute() / name) for name in ("p.yaml", "r.yaml")])
+    assert process.after(0) == "qr"
+    assert process.sources.pending is None
 
 
 def test_a_file_that_cannot_be_read_could_hold_any_resource(process, monkeypatch):
