@@ -23,7 +23,7 @@ from meshd.analysis.explain.routing import RouteSelector, select_with_all_reason
 from meshd.caches import put_or_reset
 from meshd.config.compiler.dataflow import MeshDataflow
 from meshd.config.compiler.policies.authn import EffectiveMtlsMode, effective_mtls_mode, peer_authentications_for
-from meshd.config.compiler.snapshot import compile_for_host, compile_snapshot
+from meshd.config.compiler.snapshot import compile_for_host, compile_snapshot, outbound_host_names
 from meshd.config.compiler.view import ProxyView
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.destination_rule import DestinationRule, Subset
@@ -337,6 +337,10 @@ class MeshConfiguration:
             # A gateway makes the same change.
             snapshot = self._compiled.snapshots[key] = with_listen_ports(snapshot, dict(scope.listen_ports))
         return snapshot
+
+    def host_names(self, scope: ProxyAttributes, port: int) -> list[str]:
+        """See ``outbound_host_names``."""
+        return outbound_host_names(self.mesh, scope, port, self._compiled.flow)
 
     def cluster(self, scope: ProxyAttributes, name: str) -> Cluster | None:
         """A cluster in the snapshot of a proxy."""

@@ -554,8 +554,8 @@ def explain(config: MeshConfiguration, request: ExplainRequest, *, needs_positio
 
     With ``mode``, it is the decision of exactly one proxy. Otherwise the result follows the call to the server.
     If the caller's name means several workloads, it is the worst of their results.
-    Without ``needs_positions``, the step of a virtual host may have another index than in the whole route table. A
-    sidecar's snapshot then needs only the called service.
+    Without ``needs_positions``, the step of a virtual host may have another index than in the whole route table. That
+    saves a look at each service.
 
     Raises:
         InvalidRequestSpec: The call is invalid, or its proxy is unknown.
@@ -586,11 +586,27 @@ def _explain_from(
     if not request.mode:
         proxy, call = map_listen_port(config, proxy, call)
         proxy, call = map_gateway_service_port(config, proxy, call)
-    if host := "" if needs_positions else plain_http_host(config, proxy, call):
+    if host := plain_http_host(config, proxy, call):
         hops = trace_hops(config.for_host(host), proxy, call, further=not request.mode)
         if hops[0].decision.virtual_host == f"{host}:{call.port}" and all(map(_has_its_clusters, hops)):
-            return Explanation(request, hops)
+            first = _with_host_position(config, hops[0]) if needs_positions else hops[0]
+            return Explanation(request, (first, *hops[1:]))
     return Explanation(request, trace_hops(config, proxy, call, further=not request.mode))
+
+
+def _with_host_position(config: MeshConfiguration, hop: Hop) -> Hop:
+    """The hop with the index that its virtual host has in the whole route table."""
+    decision = hop.decision
+    # Only a whole snapshot has a version.
+    if hop.snapshot is None or hop.snapshot.version:
+        return hop
+    names = config.cached(MeshConfiguration.host_names, hop.view.scope, hop.call.port)
+    index = names.index(decision.virtual_host)
+    steps = (
+        attrs.evolve(step, rule=index) if step.at == "virtual_host" and step.rule >= 0 else step
+        for step in decision.steps
+    )
+    return attrs.evolve(hop, decision=attrs.evolve(decision, steps=tuple(steps)))
 
 
 def _has_its_clusters(hop: Hop) -> bool:

@@ -40,6 +40,7 @@ from meshd.config.compiler.policies.ztunnel import as_in_ztunnel
 from meshd.config.compiler.ports import bindable_listeners
 from meshd.config.compiler.process import process_settings
 from meshd.config.compiler.refusals import refusals_for, refuse_traffic, refused_clusters, selects_proxy
+from meshd.config.compiler.routes.hosts import virtual_host_names
 from meshd.config.compiler.telemetry.logs import access_log, compile_access_logs, resolve_collectors
 from meshd.config.compiler.telemetry.metrics import Attributes, compile_measures
 from meshd.config.compiler.telemetry.tracing import add_tracing_to_snapshot, tracing_by_side
@@ -149,6 +150,19 @@ def compile_for_host(mesh: Mesh, scope: ProxyAttributes, host: str, flow: MeshDa
         flow.usage = Usage()
     is_separate = own.half.bound_ports.isdisjoint(shared.bound_ports)
     return merge_halves(own.half.snapshot, shared.snapshot) if is_separate else None
+
+
+def outbound_host_names(mesh: Mesh, scope: ProxyAttributes, port: int, flow: MeshDataflow) -> list[str]:
+    """The virtual hosts of a port in the whole snapshot of a sidecar for which ``compile_for_host`` has a result."""
+    flow.advance_to(mesh)
+    try:
+        own = flow.call(_compile_own_part, flow.mesh, scope, flow)
+        assert own.shared_view is not None
+        view = ProxyView(own.mesh, own.shared_view.scope, flow, own.shared_view)
+        assert view.sidecar is not None
+        return virtual_host_names(view, view.sidecar, port)
+    finally:
+        flow.usage = Usage()
 
 
 def compile_halves(mesh: Mesh, scope: ProxyAttributes, flow: MeshDataflow) -> tuple[SnapshotHalf, SnapshotHalf | None]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from random import Random
 
-import attrs
 import pytest
 
 from meshd.analysis.describe.routing import routes_to_service, sidecar_scope
@@ -23,16 +22,15 @@ def random_config(seed: int) -> MeshConfiguration:
     return MeshConfiguration.of({each.key: each.document for each in entries if each.document}.values(), complete=True)
 
 
-def without_positions(config: MeshConfiguration, request: ExplainRequest, *, needs_positions: bool) -> object:
-    explanation = explain(config, request, needs_positions=needs_positions)
-    steps = [step for hop in explanation.hops for step in hop.decision.steps]
-    hops = [attrs.evolve(hop, decision=attrs.evolve(hop.decision, steps=())) for hop in explanation.hops]
-    return hops, [attrs.evolve(step, rule=-1) if step.at == "virtual_host" else step for step in steps]
+class WholeConfiguration(MeshConfiguration):
+    def for_host(self, host: str) -> MeshConfiguration:
+        return self
 
 
 def compare(seed: int) -> int:
     """Return the number of services that have needed only a part of the mesh."""
-    whole, parts = random_config(seed), random_config(seed)
+    parts = random_config(seed)
+    whole = WholeConfiguration(parts.documents, parts.mesh, complete=True)
     smaller = 0
     for service in whole.mesh.services:
         scope = sidecar_scope(whole, service)
@@ -40,10 +38,12 @@ def compare(seed: int) -> int:
         expected = [(host.domains, route) for host in hosts if host.service == service.host for route in host.routes]
         assert [(each.hosts, each.route) for each in routes_to_service(parts, service)] == expected
         smaller += not parts.for_host(service.host).snapshot(scope).version
+        for table in whole.snapshot(scope).route_tables:
+            if table.name.isdigit() and (names := parts.host_names(scope, int(table.name))):
+                assert names == [host.name for host in table.virtual_hosts]
         for port in service.ports:
             request = ExplainRequest("GET", f"http://{service.host.replace('*', 'x')}:{port.number}/")
-            found = without_positions(parts, request, needs_positions=False)
-            assert found == without_positions(whole, request, needs_positions=True)
+            assert explain(parts, request).hops == explain(whole, request).hops
     return smaller
 
 

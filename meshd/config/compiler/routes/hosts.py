@@ -22,7 +22,7 @@ from meshd.config.compiler.copies import TOO_MANY_ROUTES
 from meshd.config.compiler.routes import http
 from meshd.config.compiler.routes.split import split_route
 from meshd.config.compiler.view import ProxyView
-from meshd.config.kinds.networking.virtual_service import HTTPRetry
+from meshd.config.kinds.networking.virtual_service import HTTPRetry, VirtualService
 from meshd.config.model.discovery.services import NO_ADDRESS, Service
 from meshd.config.model.hosts import NameIndex, address_literals, domains, is_wildcard
 from meshd.config.model.routing.rules import HostIndex, VisibleVirtualService
@@ -45,6 +45,7 @@ LEGACY_PORT: Final = 80
 """The port of the routes for hosts that are not services (Istio)."""
 
 BLOCKED_STATUS: Final = 502
+_SOME_ROUTES: Final[tuple[Route, ...]] = (Route("", RouteMatch(), DirectResponse(BLOCKED_STATUS)),)
 
 
 def compile_tables(
@@ -79,6 +80,15 @@ def compile_tables(
         service_host = by_name.get(names.virtual_host(service.host, number))
         found = () if service_host is None else (view.flow.call(_for_all_domains, service_host),)
         yield RouteTable(names.virtual_host(service.host, number), found)
+
+
+def virtual_host_names(view: ProxyView, scope: SidecarScope, number: int) -> list[str]:
+    """The names in the route table of a port, in its order. Few routes are compiled for this."""
+    egress_hosts = _ports([_EgressHosts(view, egress) for egress in scope.egress]).get(number)
+    if egress_hosts is None:
+        return []
+    hosts = deduplicate_domains(egress_hosts.hosts(number, only_names=True))
+    return sorted(host.name for host in (*hosts, _catch_all(scope.policy)))
 
 
 def external_virtual_hosts(view: ProxyView, scope: SidecarScope) -> list[VirtualHost]:
@@ -174,8 +184,11 @@ class _EgressHosts:
             for index in sorted({index for each in hosts for index in self._positions.overlapping(each)})
         ]
 
-    def hosts(self, number: int) -> Iterator[VirtualHost]:
-        """The virtual hosts of one port, those with the highest priority first."""
+    def hosts(self, number: int, *, only_names: bool = False) -> Iterator[VirtualHost]:
+        """The virtual hosts of one port, those with the highest priority first.
+
+        With ``only_names``, a rule that has routes at every port gets a placeholder for them.
+        """
         view = self.view
         on_port = _PortServices(self._by_port.get(number, {}))
         taken: set[str] = set()
@@ -188,7 +201,10 @@ class _EgressHosts:
             refused = {each.host for each in served if rule.resource.http and view.refuses_routes(rule, each)}
             refusal = (_refusal(str(rule)),) if refused else ()
             needs_routes = number == LEGACY_PORT or not refused or any(each.host not in refused for each in served)
-            routes = view.routes(rule, number) if needs_routes else refusal
+            if only_names and _forwards_the_rest(rule.resource):
+                routes = _SOME_ROUTES
+            else:
+                routes = view.routes(rule, number) if needs_routes else refusal
             for host in unknown if routes else ():
                 yield _counted(view, view.flow.call(_unknown_host, host, number, view.scope.namespace, routes))
             for service in served:
@@ -227,6 +243,11 @@ class _EgressHosts:
     def _most_specific(self, host: str) -> VisibleVirtualService | None:
         """The VirtualService with the most specific host for a service; if there are several, the first one."""
         return next(iter(self._index.first(host.lower())), None)
+
+
+def _forwards_the_rest(rule: VirtualService) -> bool:
+    """Whether its first route without a condition has a destination. It then has routes for all ports and proxies."""
+    return next((bool(each.route) for each in rule.http if not each.match), False)
 
 
 def _refusal(resource: str) -> Route:
