@@ -38,6 +38,10 @@ STAMP_PREFIX: Final = "meshd-"
 _START: Final = re.compile(r"---[ \t]*\n")
 _FIELD: Final = re.compile(r"""["']?\w+["']?:\s*(?:"[^"]*"|'[^']*'|[^\s,{}]*),?[ \t]*""")
 """A one-word field within a line."""
+_PLAIN_HEAD: Final = re.compile(
+    r"(?:#[ -~]*\n|\w+: [\w./-]+\n)*metadata:\n( +)(?:\w+: [\w.-]+\n\1)*(?=name: )", re.ASCII
+)
+"""The usual beginning of a resource, up to its name. No value in it can continue on the next line."""
 
 
 @attrs.frozen
@@ -72,6 +76,10 @@ class WrittenResource:
 
     def with_metadata(self, name: str, value: str) -> str:
         """Its text with another value for a field of its metadata; "" removes the field."""
+        is_new_stamp = name == STAMP and value == self.stamp and STAMP not in _metadata_of(self.value)
+        if is_new_stamp and (head := _PLAIN_HEAD.match(self.text)):
+            # A listing stamps every resource. The general way parses each twice more.
+            return f"{head[0]}{STAMP}: {value}\n{head[1]}{self.text[head.end() :]}"
         fields = {each: old for each, old in _metadata_of(self.value).items() if each != name}
         if value:
             fields[name] = value

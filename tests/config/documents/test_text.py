@@ -15,6 +15,7 @@ from meshd.config.documents.text import (
 from meshd.config.yaml.loader import Loader
 from meshd.config.yaml.writer import to_yaml
 from tests.support.builders.documents import load_paths
+from tests.support.counting import counting_lines
 from tests.support.system.paths import EXAMPLES
 
 BLOCK = """\
@@ -61,6 +62,25 @@ def test_a_field_of_the_metadata_comes_and_goes_and_comments_stay(text: str) -> 
     (stamped,) = written(settled.with_metadata("resourceVersion", one.stamp))
     assert stamped.seen == stamped.stamp == one.stamp
     assert stamped.with_metadata("resourceVersion", "") == settled.text
+
+
+@pytest.mark.parametrize(
+    ("metadata", "parses"),
+    [
+        ("  name: a\n  namespace: b\n", False),
+        ("    namespace: b\n    name: a  # why\n", False),
+        ("  labels:\n    name: b\n  name: a\n", True),
+        ("  resourceVersion: '1'\n  name: a\n", True),
+        ("  name: a\n  resourceVersion: old\n", True),
+        ('  uid: "a\n  name: b"\n  name: a\n', True),
+    ],
+)
+def test_a_plain_text_is_stamped_without_parsing(metadata: str, parses: bool) -> None:
+    (one,) = written(f"# Of the shop.\napiVersion: v1\nkind: ConfigMap\nmetadata:\n{metadata}data:\n  name: c\n")
+    with counting_lines() as lines:
+        text = one.with_metadata("resourceVersion", one.stamp)
+    assert any("config/yaml" in file for file, _ in lines) == parses
+    assert text.replace(one.stamp, "other") == one.with_metadata("resourceVersion", "other")
 
 
 def test_a_text_that_cannot_be_edited_is_written_anew() -> None:
