@@ -16,6 +16,7 @@ from meshd.analysis.describe.subject import describe
 from meshd.analysis.explain.config import MeshConfiguration
 from meshd.analysis.explain.hops import explain
 from meshd.analysis.explain.request import ExplainRequest
+from meshd.analysis.protections.changes import change_findings, next_coverage, next_report
 from meshd.analysis.traffic.comparison import compare
 from meshd.analysis.traffic.proposals.checks import config_pair
 from meshd.analysis.traffic.proposals.registry import propose
@@ -23,7 +24,9 @@ from meshd.config.model.mesh import MeshBuilder
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from tests.analysis.comparison.test_references import references
 from tests.support.builders.documents import documents
+from tests.support.builders.resources import http_gateway, route_to
 from tests.support.counting import counting_lines
+from tests.support.mesh.proxies import GATEWAY
 
 pytestmark = pytest.mark.slow
 
@@ -63,13 +66,27 @@ class Mesh:
         return partial(describe, self.config, self.host, "default")
 
     def explanation(self) -> Callable[[], object]:
-        return partial(explain, self.config, ExplainRequest("GET", f"http://{self.host}:8080/"), needs_positions=False)
+        return partial(explain, self.config, ExplainRequest("GET", f"http://{self.host}:8080/"))
 
     def plan(self) -> Callable[[], object]:
         analysis = IncrementalAnalysis(copy_builder=self.builder.copy)
         analysis.update(self.documents, None, self.config.mesh)
         after = tuple({each.key: each for each in (*self.documents, *self.route)}.values())
         return partial(analysis.plan, self.documents, after)
+
+    def site(self) -> Callable[[], object]:
+        """The checks of ``meshd publish``."""
+        analysis, mesh = IncrementalAnalysis(copy_builder=self.builder.copy), self.config.mesh
+        analysis.update(self.documents, None, mesh)
+        report = next_report(None, self.documents, mesh, (GATEWAY,))
+        routes = route_to("shop", "shop.example.com", self.host, gateway="shop", port=8080, namespace="istio-system")
+        after = (*self.documents, *documents(http_gateway("shop", namespace="istio-system") + routes))
+
+        def check() -> object:
+            coverage = next_coverage(report, after, analysis.plan(self.documents, after).new_mesh, (GATEWAY,))
+            return change_findings(coverage, self.documents, mesh)
+
+        return check
 
 
 def lines_of(question: str, shape: str, size: int, folder: Path) -> Counter[tuple[str, int]]:
@@ -102,3 +119,10 @@ def test_the_first_question_about_one_resource_does_little_for_the_others(questi
     few, many = (lines_of(question, "one-file", size, tmp_path).total() for size in (3, 13))
     # Some indexes have each service. To compile or to analyze it would take over 5,000 lines.
     assert (many - few) / 10 < 2000
+
+
+def test_a_new_site_checks_no_policies_of_other_namespaces(tmp_path: Path) -> None:
+    few, many = (lines_of("site", "many-namespaces", size, tmp_path) for size in (3, 13))
+    checks = ("analyzers/meshd/authz_values.py", "protections/gaps.py", "protections/rules.py")
+    assert any(file.endswith(checks) for file, _ in many)
+    assert not [(file, line) for file, line in many - few if file.endswith(checks)]

@@ -14,6 +14,8 @@ from meshd.analysis.protections.coverage import CompiledProxies, Coverage, selec
 from meshd.analysis.protections.findings import running_findings
 from meshd.config.compiler.policies.selection import protections_of
 from meshd.config.compiler.view import PolicyCandidates
+from meshd.config.kinds.networking.proxies import Gateway
+from meshd.config.kinds.networking.virtual_service import VirtualService
 from meshd.config.kinds.problems import Level
 from meshd.config.model.findings import Finding
 from meshd.config.model.hosts import resolve
@@ -52,8 +54,7 @@ def next_report(
     policies = coverage.policies
     if earlier is not None and earlier.config.proxies:
         moved = set(earlier.config.proxies).symmetric_difference(proxies)
-        removed, added = difference(earlier.config.documents, documents)
-        namespaces = _affected_namespaces(coverage, [*removed, *added], earlier.config.mesh)
+        namespaces = _affected_namespaces(coverage, earlier.config.documents, earlier.config.mesh)
         if namespaces is not None and not any(scope.kind == GATEWAY for scope in moved):
             namespaces.update(scope.namespace for scope in moved)
             reported = {finding.resource for finding in earlier.findings}
@@ -61,12 +62,23 @@ def next_report(
     return ProtectionReport(coverage.config, coverage.compiled, running_findings(coverage, policies))
 
 
-def _affected_namespaces(coverage: Coverage, changed: Sequence[Document], old_mesh: Mesh) -> set[str] | None:
+def _affected_namespaces(coverage: Coverage, before: tuple[Document, ...], old_mesh: Mesh) -> set[str] | None:
     """The namespaces whose policies may have other findings now; None for all."""
     mesh = coverage.mesh
+    changed = [document for side in difference(before, coverage.config.documents) for document in side]
     namespaces = {document.name if document.kind == "Namespace" else document.namespace for document in changed}
-    if mesh.root_namespace in namespaces or (mesh.config, mesh.gateways) != (old_mesh.config, old_mesh.gateways):
+    only_routing = all(isinstance(document.resource, Gateway | VirtualService) for document in changed)
+    has_other_gateways = mesh.gateways != old_mesh.gateways
+    if mesh.config != old_mesh.config:
         return None
+    if not only_routing and (has_other_gateways or mesh.root_namespace in namespaces):
+        return None
+    if has_other_gateways:
+        old = _coverage_before(coverage, before, old_mesh)
+        if _gateway_proxies(old) != _gateway_proxies(coverage):
+            return None
+        published = old.published_hosts ^ coverage.published_hosts
+        namespaces.update(service.namespace for host in published for service in mesh.by_host.get(host, ()))
     removed, added = difference(old_mesh.virtual_services, mesh.virtual_services)
     for routes in (*removed, *added):
         hosts = (resolve(target.host, routes.namespace) for _, target in destinations(routes.resource))
@@ -75,17 +87,26 @@ def _affected_namespaces(coverage: Coverage, changed: Sequence[Document], old_me
     return namespaces | {mesh.root_namespace}
 
 
+def _gateway_proxies(coverage: Coverage) -> object:
+    """Which workloads are gateways. The findings of any policy may depend on that."""
+    return coverage.gateway_selectors, [(proxy.scope, proxy.evidence) for proxy in coverage.gateways]
+
+
+def _coverage_before(coverage: Coverage, before: tuple[Document, ...], old_mesh: Mesh) -> Coverage:
+    return Coverage(coverage.config.changed(before, old_mesh), coverage.compiled)
+
+
 def change_findings(coverage: Coverage, before: tuple[Document, ...], old_mesh: Mesh) -> tuple[Finding, ...]:
     """The findings that are new, or about a changed resource."""
-    removed, added = difference(before, coverage.config.documents)
+    _, added = difference(before, coverage.config.documents)
     changed = {str(document.key) for document in added}
-    namespaces = _affected_namespaces(coverage, [*removed, *added], old_mesh)
+    namespaces = _affected_namespaces(coverage, before, old_mesh)
     affected = (policy for policy in coverage.policies if namespaces is None or policy.namespace in namespaces)
     findings = _warnings(running_findings(coverage, affected))
     others = {finding.resource for finding in findings} - changed
     if not others:
         return findings
-    old = Coverage(coverage.config.changed(before, old_mesh), coverage.compiled)
+    old = _coverage_before(coverage, before, old_mesh)
     old_findings = running_findings(old, (policy for policy in old.policies if str(policy) in others))
     existing = {(finding.code, finding.resource) for finding in old_findings if finding.resource in others}
     return tuple(finding for finding in findings if (finding.code, finding.resource) not in existing)

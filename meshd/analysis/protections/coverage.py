@@ -119,16 +119,15 @@ class Coverage:
         return grouped((proxy.scope.namespace, proxy) for proxy in ordered)
 
     @cached_property
-    def _gateway_selectors(self) -> set[tuple[Label, ...]]:
+    def gateway_selectors(self) -> set[tuple[Label, ...]]:
+        """The labels that make a workload a gateway."""
         selectors = {tuple(gateway.resource.selector.items()) for gateway in self.mesh.gateways}
         return (selectors - {()}) | {(GATEWAY_PROXY,), (("istio", GATEWAY_LABELS["istio"]),)}
 
     @cached_property
     def _gateway_workloads(self) -> list[KnownWorkload]:
         pods = self.config.pods
-        selected = [
-            workload for selector in sorted(self._gateway_selectors) for workload in pods.select(dict(selector))
-        ]
+        selected = [workload for selector in sorted(self.gateway_selectors) for workload in pods.select(dict(selector))]
         return selected + [workload for workload in pods.everything if GATEWAY_NAME in workload.labels]
 
     @cached_property
@@ -205,7 +204,7 @@ class Coverage:
             labels = dict(service.selector)
             if known.has(service.selector) or self.config.pods.select(labels, namespace) or GATEWAY_NAME in labels:
                 continue
-            if not any(selects_labels(selector, labels) for selector in self._gateway_selectors):
+            if not any(selects_labels(selector, labels) for selector in self.gateway_selectors):
                 scope = ProxyAttributes(namespace=namespace, name=service.name, labels=service.selector)
                 yield KnownProxy(scope, Evidence.ASSUMED)
 

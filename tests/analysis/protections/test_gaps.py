@@ -14,7 +14,7 @@ from meshd.cli.check.machine import LocalProxy, SelectingPolicies, local_finding
 from meshd.config.kinds.fields import Map
 from meshd.config.kinds.networking.entries import WorkloadEntry
 from meshd.config.model.discovery.workloads import APP_PORT
-from meshd.config.model.mesh import Mesh
+from meshd.config.model.mesh import Mesh, MeshBuilder
 from meshd.config.yaml.document import Document
 from meshd.control.registry.proxies import RECENTLY_GONE
 from meshd.protocol.messages.operator import FindingRow
@@ -263,6 +263,22 @@ def test_a_change_gets_only_its_own_warnings(app, expected):
     warnings = change_findings(next_coverage(*change), before.documents, before.mesh)
     assert [finding.code for finding in warnings] == expected
     assert set(next_report(*change).findings) == {*report.findings, *warnings}
+
+
+@pytest.mark.parametrize("selector", ["istio: ingressgateway", "app: web", "app: edge"])
+@pytest.mark.parametrize("is_added", [True, False])
+def test_a_gateway_changes_the_findings_of_other_namespaces(selector, is_added):
+    visitors = app_policy("AuthorizationPolicy", "web", f"action: DENY, rules: [{{{BLOCKED_CALLER}}}]")
+    routes = route_to("shop", "shop.example.com", "web", gateway="istio-system/gw", port=80)
+    server = "{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}"
+    without = tuple(documents(WEB + VERSIONS + routes + visitors + selecting("app: edge")))
+    sides = [without, (*without, *documents(gateway(server, namespace="istio-system", selector=selector)))]
+    before, after = sides if is_added else reversed(sides)
+    builder = MeshBuilder()
+    report = next_report(None, before, builder.build(before), (GATEWAY,))
+    expected = next_report(None, after, Mesh.of(after), (GATEWAY,)).findings
+    assert set(next_report(report, after, builder.build(after), (GATEWAY,)).findings) == set(expected)
+    assert selector != "istio: ingressgateway" or set(expected) != set(report.findings)
 
 
 @pytest.mark.parametrize(("path", "count"), [("/mesh", 0), ("/other", 1)])

@@ -223,11 +223,15 @@ def _gateway_servers(
     context: AnalyzerContext, namespace: str, labels: SortedLabels, targets: tuple[Target, ...]
 ) -> tuple[GatewayServerOnPort, ...] | None:
     """The servers of a gateway, which decide its protocols whatever its Service says; None for other workloads."""
-    groups = context.derived(_gateways_by_selector)
-    own_labels = dict(labels)
-    selecting = [each for wanted, group in groups if selects_labels(wanted, own_labels) for each in group]
+    selecting = context.derived(_selecting_gateways, labels)
     servers = tuple(servers_of(selecting, ProxyAttributes("gateway", namespace, labels=labels), targets))
     return servers if servers or not {GATEWAY_PROXY, ("istio", "ingressgateway")}.isdisjoint(labels) else None
+
+
+def _selecting_gateways(context: AnalyzerContext, labels: SortedLabels) -> list[NamedResource[Gateway]]:
+    """A changed Gateway changes this result for few workloads. Only their policies are checked again."""
+    groups, own_labels = context.derived(_gateways_by_selector), dict(labels)
+    return [each for wanted, group in groups if selects_labels(wanted, own_labels) for each in group]
 
 
 def _gateways_by_selector(context: AnalyzerContext) -> list[tuple[SortedLabels, list[NamedResource[Gateway]]]]:
