@@ -18,10 +18,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import attrs
+
+from tests.support.builders.shapes import service_documents
 
 MIB = 1 << 20
 
@@ -59,54 +60,12 @@ class Run:
     status: int
 
 
-def documents(number: int, *, usual: bool, namespaces: int = 20) -> Iterator[str]:
-    """What belongs to one service: six documents."""
-    name, space = f"svc{number}", f"ns{number % namespaces}"
-    head = f"metadata:\n  name: {name}\n  namespace: {space}\n"
-    if not usual:
-        head = f'metadata: {{name: &name "{name}", namespace: {space}, labels: {{app: *name}}}}  # whose it is\n'
-    yield (
-        f"apiVersion: v1\nkind: Service\n{head}spec:\n  selector:\n    app: {name}\n"
-        "  ports:\n  - name: http\n    port: 8080\n    targetPort: 8080\n"
-    )
-    yield (
-        f"apiVersion: networking.istio.io/v1\nkind: VirtualService\n{head}spec:\n  hosts:\n  - {name}\n"
-        f"  - {name}.example.com\n  http:\n"
-        "  - name: tester\n    match:\n    - headers:\n        end-user:\n          exact: jason\n"
-        f"    route:\n    - destination:\n        host: {name}\n        subset: v2\n"
-        "  - name: api\n    match:\n    - uri:\n        prefix: /api/v1/\n    - uri:\n        exact: /api\n"
-        f"    timeout: 5s\n    retries:\n      attempts: 2\n      perTryTimeout: 2s\n"
-        f"    route:\n    - destination:\n        host: {name}\n        subset: v1\n"
-        f"  - name: rest\n    route:\n    - destination:\n        host: {name}\n        subset: v1\n      weight: 80\n"
-        f"    - destination:\n        host: {name}\n        subset: v2\n      weight: 20\n"
-    )
-    yield (
-        f"apiVersion: networking.istio.io/v1\nkind: DestinationRule\n{head}spec:\n  host: {name}\n"
-        "  trafficPolicy:\n    connectionPool:\n      tcp:\n        maxConnections: 100\n"
-        "  subsets:\n  - name: v1\n    labels:\n      version: v1\n  - name: v2\n    labels:\n      version: v2\n"
-    )
-    yield (
-        f"apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\n{head}spec:\n  selector:\n    matchLabels:\n"
-        f"      app: {name}\n  rules:\n  - from:\n    - source:\n        principals:\n"
-        f"        - cluster.local/ns/{space}/sa/svc{number + 1}\n    to:\n    - operation:\n        methods:\n"
-        "        - GET\n        - POST\n        paths:\n        - /api/*\n        ports:\n        - '8080'\n"
-    )
-    for version in ("v1", "v2"):
-        yield (
-            f"apiVersion: apps/v1\nkind: Deployment\n{head.replace(name, f'{name}-{version}')}"
-            f"spec:\n  selector:\n    matchLabels:\n      app: {name}\n      version: {version}\n  template:\n"
-            f"    metadata:\n      labels:\n        app: {name}\n        version: {version}\n    spec:\n"
-            f"      serviceAccountName: {name}\n      containers:\n      - name: app\n        image: app:1\n"
-            "        ports:\n        - containerPort: 8080\n"
-        )
-
-
 def write(folder: Path, services: int, *, usual: bool = True) -> int:
     """Write a mesh, ten services a file; the number of its documents."""
     count = 0
     for start in range(0, services, SERVICES_A_FILE):
         numbers = range(start, min(start + SERVICES_A_FILE, services))
-        texts = [text for number in numbers for text in documents(number, usual=usual)]
+        texts = [text for number in numbers for text in service_documents(number, usual=usual)]
         count += len(texts)
         (folder / f"services-{start:05d}.yaml").write_text("---\n".join(texts), encoding="utf-8")
     return count

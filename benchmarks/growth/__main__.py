@@ -15,9 +15,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.growth.lab import Lab
-from benchmarks.growth.meshes import SHAPES, Inputs
 from benchmarks.growth.rows import NOT_TIMED, ROWS, Row, missing
 from benchmarks.growth.rules import Result, broken_rules
+from tests.support.builders.shapes import SHAPES, Inputs
 
 
 def cell(result: Result) -> str:

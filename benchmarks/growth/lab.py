@@ -19,7 +19,6 @@ from urllib.request import Request, urlopen
 
 import attrs
 
-from benchmarks.growth.meshes import Inputs
 from benchmarks.growth.rows import LIBRARY, PROCESSES, Row
 from benchmarks.growth.rules import Cost, Result
 from benchmarks.lab import free_port, process_seconds
@@ -28,6 +27,7 @@ from benchmarks.pki import Pki
 from benchmarks.startup import MESHD
 from benchmarks.traffic import ready
 from meshd.control import discovery
+from tests.support.builders.shapes import Inputs
 
 ROOT = Path(__file__).parents[2]
 LOOPBACK = "127.0.0.1:0"

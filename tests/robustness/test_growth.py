@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.growth.meshes import SHAPES, Inputs
 from meshd.analysis.analyzers.incremental import IncrementalAnalysis
 from meshd.analysis.describe.subject import describe
 from meshd.analysis.explain.config import MeshConfiguration
@@ -22,9 +21,10 @@ from meshd.analysis.traffic.proposals.checks import config_pair
 from meshd.analysis.traffic.proposals.registry import propose
 from meshd.config.model.mesh import MeshBuilder
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
-from tests.analysis.comparison.test_references import references
 from tests.support.builders.documents import documents
+from tests.support.builders.references import references
 from tests.support.builders.resources import http_gateway, route_to
+from tests.support.builders.shapes import SHAPES, Inputs
 from tests.support.counting import counting_lines
 from tests.support.mesh.proxies import GATEWAY
 

@@ -13,7 +13,6 @@ from pathlib import Path
 
 import attrs
 
-from benchmarks.analysis import documents
 from meshd.protocol.messages.calls import CallKind, RecordedCalls
 from meshd.protocol.messages.proxy import write as encode
 from meshd.telemetry.calls.history import HOUR, SavedCalls
@@ -50,8 +49,50 @@ SHAPES = {
 }
 
 
+def service_documents(number: int, *, usual: bool, namespaces: int = 20) -> Iterator[str]:
+    """What belongs to one service: six documents."""
+    name, space = f"svc{number}", f"ns{number % namespaces}"
+    head = f"metadata:\n  name: {name}\n  namespace: {space}\n"
+    if not usual:
+        head = f'metadata: {{name: &name "{name}", namespace: {space}, labels: {{app: *name}}}}  # whose it is\n'
+    yield (
+        f"apiVersion: v1\nkind: Service\n{head}spec:\n  selector:\n    app: {name}\n"
+        "  ports:\n  - name: http\n    port: 8080\n    targetPort: 8080\n"
+    )
+    yield (
+        f"apiVersion: networking.istio.io/v1\nkind: VirtualService\n{head}spec:\n  hosts:\n  - {name}\n"
+        f"  - {name}.example.com\n  http:\n"
+        "  - name: tester\n    match:\n    - headers:\n        end-user:\n          exact: jason\n"
+        f"    route:\n    - destination:\n        host: {name}\n        subset: v2\n"
+        "  - name: api\n    match:\n    - uri:\n        prefix: /api/v1/\n    - uri:\n        exact: /api\n"
+        f"    timeout: 5s\n    retries:\n      attempts: 2\n      perTryTimeout: 2s\n"
+        f"    route:\n    - destination:\n        host: {name}\n        subset: v1\n"
+        f"  - name: rest\n    route:\n    - destination:\n        host: {name}\n        subset: v1\n      weight: 80\n"
+        f"    - destination:\n        host: {name}\n        subset: v2\n      weight: 20\n"
+    )
+    yield (
+        f"apiVersion: networking.istio.io/v1\nkind: DestinationRule\n{head}spec:\n  host: {name}\n"
+        "  trafficPolicy:\n    connectionPool:\n      tcp:\n        maxConnections: 100\n"
+        "  subsets:\n  - name: v1\n    labels:\n      version: v1\n  - name: v2\n    labels:\n      version: v2\n"
+    )
+    yield (
+        f"apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\n{head}spec:\n  selector:\n    matchLabels:\n"
+        f"      app: {name}\n  rules:\n  - from:\n    - source:\n        principals:\n"
+        f"        - cluster.local/ns/{space}/sa/svc{number + 1}\n    to:\n    - operation:\n        methods:\n"
+        "        - GET\n        - POST\n        paths:\n        - /api/*\n        ports:\n        - '8080'\n"
+    )
+    for version in ("v1", "v2"):
+        yield (
+            f"apiVersion: apps/v1\nkind: Deployment\n{head.replace(name, f'{name}-{version}')}"
+            f"spec:\n  selector:\n    matchLabels:\n      app: {name}\n      version: {version}\n  template:\n"
+            f"    metadata:\n      labels:\n        app: {name}\n        version: {version}\n    spec:\n"
+            f"      serviceAccountName: {name}\n      containers:\n      - name: app\n        image: app:1\n"
+            "        ports:\n        - containerPort: 8080\n"
+        )
+
+
 def resource(version: str, kind: str, name: str, namespace: str, spec: object) -> str:
-    """A document in the style of ``benchmarks.analysis``, with a line for each field or item of its spec."""
+    """A document in the style of ``service_documents``, with a line for each field or item of its spec."""
     assert isinstance(spec, dict)
     lines = [f"apiVersion: {version}", f"kind: {kind}", f"metadata:\n  name: {name}\n  namespace: {namespace}", "spec:"]
     for field, value in spec.items():
@@ -99,7 +140,7 @@ class Inputs:
     def resources(self, number: int) -> list[str]:
         """The documents of a service. The second is its VirtualService."""
         name, namespace = self.name(number), self.namespace(number)
-        written = documents(number, usual=True, namespaces=self.shape.namespaces)
+        written = service_documents(number, usual=True, namespaces=self.shape.namespaces)
         texts = [re.sub(rf"svc{number}\b(?!\.example)", name, text) for text in written]
         if self.shape.grows_one_service and number == self.target:
             texts[1:3] = self._many_subsets(name, namespace)
