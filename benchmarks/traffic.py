@@ -18,11 +18,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.request import Request, urlopen
 
-from benchmarks.analysis import documents, write
+from benchmarks.analysis import write
 from benchmarks.lab import cpu_seconds, free_port
 from meshd.protocol.messages.calls import CallKind
 from meshd.protocol.messages.proxy import write as encode
 from meshd.telemetry.calls.history import HOUR, SavedCalls
+from tests.support.builders.shapes import service_documents
 
 KINDS = 20
 """Of calls to one service."""
@@ -101,7 +102,7 @@ def main() -> None:
                     time.sleep(0.5)
                 before = resident(process.pid)
                 print(f"control plane: {before:.0f} MiB\n{'change':<32}{'seconds':>9}{'processor':>11}{'more MiB':>10}")
-                policy = next(text for text in documents(7, usual=True) if "kind: AuthorizationPolicy" in text)
+                policy = next(text for text in service_documents(7, usual=True) if "kind: AuthorizationPolicy" in text)
                 for label, text in (
                     ("one policy", policy.replace("- GET\n", "- PUT\n")),
                     ("one for the whole mesh", STRICT),
