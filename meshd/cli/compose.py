@@ -9,6 +9,7 @@ from typing import Annotated, Final
 import typer
 
 from meshd.cli.output import print_message
+from meshd.disk.bounded import read_file
 from meshd.errors import ConfigError, describe_os_error
 
 FAILED_OVERRIDE: Final = """\
@@ -51,7 +52,6 @@ def _generate(file: Path) -> str:
     from meshd.app.compose.override import make_override
     from meshd.app.compose.project import USAGE, read_project
     from meshd.config.documents.input import STDIN, standard_input
-    from meshd.disk.bounded import read_file
 
     if str(file) == STDIN and sys.stdin is not None and sys.stdin.isatty():
         raise ConfigError(f"standard input is a terminal: {USAGE}")

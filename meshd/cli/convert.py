@@ -12,6 +12,7 @@ import typer
 from meshd.cli.config.output import NamespaceOption
 from meshd.cli.options import parsers, shared
 from meshd.cli.output import OutputOption, emit, emit_data
+from meshd.disk.bounded import read_file
 from meshd.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -118,7 +119,6 @@ def _read_texts(paths: Sequence[Path]) -> Iterator[Text]:
     from meshd.cli.files.upload import config_files
     from meshd.config.documents.input import STDIN, standard_input
     from meshd.config.migration.converter import Text
-    from meshd.disk.bounded import read_file
 
     for path in paths:
         if str(path) == STDIN:

@@ -97,7 +97,13 @@ async def outcomes(nursery, kind, place, protocol, cases):
 
 
 def contradictions(results):
-    return {case: messages for case, (is_stopped, messages) in results.items() if is_stopped == bool(messages)}
+    wrong = {}
+    for case, (is_stopped, messages) in results.items():
+        # An ALLOW rule for a port that the workload lacks stops all requests, and is a mistake too.
+        gaps = [message for message in messages if not (is_stopped and " serves port " in message)]
+        if is_stopped == bool(gaps):
+            wrong[case] = messages
+    return wrong
 
 
 def test_each_kind_of_policy_has_a_case():
