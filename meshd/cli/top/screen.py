@@ -111,7 +111,6 @@ def alternate_screen() -> Iterator[None]:
     """Within the block, keys are read one by one, and the output uses a separate screen."""
     keyboard = sys.stdin.fileno() if sys.stdin is not None and sys.stdin.isatty() else None
     original_mode = termios.tcgetattr(keyboard) if keyboard is not None else None
-    sys.stdout.write(ENTER_SCREEN)
     try:
         if keyboard is not None:
             # Ctrl-C keeps its meaning. Ctrl-Z would leave a shell on this screen.
@@ -119,6 +118,7 @@ def alternate_screen() -> Iterator[None]:
             mode = termios.tcgetattr(keyboard)
             mode[6][termios.VSUSP] = b"\0"
             termios.tcsetattr(keyboard, termios.TCSANOW, mode)
+        sys.stdout.write(ENTER_SCREEN)
         yield
     finally:
         if keyboard is not None and original_mode is not None:
