@@ -323,7 +323,7 @@ def name_servers(file: Path = Path("/etc/resolv.conf")) -> tuple[str, ...]:
 def ipv6_scopes(file: Path = IPV6_ADDRESSES) -> set[str]:
     """The scopes of the IPv6 addresses that others can reach: ``global`` and ``link``."""
     try:
-        rows = [line.split() for line in file.read_text(encoding="ascii").splitlines()]
+        rows = [line.split() for line in file.read_text(encoding="utf-8").splitlines()]
     except OSError:
         return set()
     # The columns are: address, index, prefix length, scope, flags, interface. The address ::6 is meshd's own.

@@ -43,7 +43,7 @@ class PortReservations:
         """
         ports: list[int] = []
         for port in rng.sample(PORT_RANGE, len(PORT_RANGE)):
-            if self._claim(port) and not bind_problem_at(Address(HOST, port)):
+            if not self._reserve(Address(HOST, port)):
                 ports.append(port)
             if len(ports) == count:
                 return ports
@@ -67,23 +67,26 @@ class PortReservations:
         tries = 1 if listening.explicit and wanted.port else MAX_PORT_ATTEMPTS
         reason = ""
         for port in range(first, min(first + tries, 65536)):
-            reason = bind_problem_at(Address(host, port)) or ("" if self._claim(port) else _CLAIMED)
+            reason = self._reserve(Address(host, port))
             if not reason:
                 return Address(host, port)
         origin = origin or f"--port {wanted}"
         raise StartError(f"{origin}: {reason}")
 
-    def _claim(self, port: int) -> bool:
-        if not IS_LINUX:
-            return True
-        claim = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
-            claim.bind(f"\0meshd-demo-port-{port}")
-        except OSError:
-            claim.close()
-            return False
-        self._reservations.enter_context(claim)
-        return True
+    def _reserve(self, address: Address) -> str:
+        """Return why a port cannot be reserved; "" if it now is."""
+        with contextlib.ExitStack() as reservation:
+            if IS_LINUX:
+                claim = reservation.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+                try:
+                    claim.bind(f"\0meshd-demo-port-{address.port}")
+                except OSError:
+                    return _CLAIMED
+            # The check binds the port for a moment, so it would disturb a process of the launcher that has the claim.
+            problem = bind_problem_at(address)
+            if not problem:
+                self._reservations.push(reservation.pop_all())
+            return problem
 
 
 def bind_problem_at(address: Address) -> str:

@@ -94,6 +94,16 @@ def test_an_address_of_another_machine(port: int) -> None:
 
 
 @needs_linux
+def test_a_port_of_another_launcher_is_not_bound_for_a_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    any_port, checked = ListenAddress(Address("127.0.0.1", 0), explicit=True), []
+    with closing(PortReservations()) as one, closing(PortReservations()) as other:
+        reserved = one.take_address(any_port)
+        monkeypatch.setattr("meshd.app.launcher.ports.bind_problem_at", lambda address: checked.append(address) or "")
+        other.take_address(any_port)
+    assert reserved not in checked
+
+
+@needs_linux
 def test_no_outgoing_connection_or_other_demo_can_take_the_free_port() -> None:
     any_port = ListenAddress(Address("127.0.0.1", 0), explicit=True)
     with closing(PortReservations()) as one, closing(PortReservations()) as other:
