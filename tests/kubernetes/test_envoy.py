@@ -69,16 +69,21 @@ def test_no_forbidden_request_passes(tmp_path):
             (tmp_path / f"change-{serial:03}.json").write_text(text.removesuffix("\n---\n"))
             rejections += is_rejected
         urls = "http://edge/admin http://edge/vault http://edge/other"
+        # The kubelet rotates the log after 10 MiB, and a later `kubectl logs` has only the last part.
         script = f"""
+            kubectl -n shop logs --follow edge -c istio-proxy >edge.log 2>&1 &
+            follower=$!
             {CLIENT} python /application/application.py count {urls} >counts.json &
+            counter=$!
             for file in change-*.json; do kubectl -n shop apply -f $file >/dev/null; sleep 0.7; done
             {CONTROL} meshd wait
             {CLIENT} python -c 'open("/dev/shm/stop", "w")'
-            wait
+            wait $counter
+            kill $follower || true
         """
         done = node.attempt(script, timeout=1200)
         assert done.returncode == 0, done.stdout + done.stderr
-        log = node.run("kubectl -n shop logs edge -c istio-proxy")
+    log = (tmp_path / "edge.log").read_text(errors="replace")
     counts = {url: Counter(answers) for url, answers in json.loads((tmp_path / "counts.json").read_text()).items()}
     print(f"{log.count('configuration applied')} changes, {rejections} rejections: {counts}")  # noqa: T201
     assert log.count("configuration applied") > 0.9 * CHANGES
