@@ -86,7 +86,7 @@ def test_guides_are_short() -> None:
 
 
 def test_notes_on_older_releases_are_on_the_upgrade_and_compatibility_pages() -> None:
-    homes = {"upgrade.md", "backup.md", "compatibility.md", "formats.md"}
+    homes = {"upgrade.md", "changes.md", "backup.md", "compatibility.md", "formats.md"}
     link_to_home = re.compile(rf"\[[^\]]*\]\([./a-z]*(?:{'|'.join(homes)})[^)]*\)")
     note = re.compile(
         r"[ (](0\.[1-9]\d*\.0(?!\.?\d)|meshd 0\.[\d.]*\d|format \d+"
