@@ -361,10 +361,10 @@ class ResponseHead:
 
     ``length``, ``has_length`` and ``secrets`` are as in ``RequestHead``. For a response to HEAD, or a 304, ``length``
     is the declared Content-Length (None without one), although no body follows. ``reason`` is the reason phrase of
-    HTTP/1.1.
+    HTTP/1.1. ``idle_timeout`` is the ``timeout`` of its Keep-Alive header, in seconds; -1 without one.
     """
 
-    __slots__ = ("has_length", "headers", "length", "reason", "secrets", "status", "upgrade", "version")
+    __slots__ = ("has_length", "headers", "idle_timeout", "length", "reason", "secrets", "status", "upgrade", "version")
 
     def __init__(
         self,
@@ -383,6 +383,7 @@ class ResponseHead:
         self.length = length
         self.has_length = has_length
         self.reason = reason
+        self.idle_timeout = -1
         self.version = version
         self.upgrade = upgrade
         self.secrets = secrets

@@ -49,6 +49,8 @@ from meshd.net.http.limits import HttpLimits, InformationalLimit
 from meshd.net.http.validation import TOKEN, alphabet, consists_of, head_too_large, refuse_response_start
 from meshd.net.tcp import SocketConnection, mark_complete, mark_incomplete, receive_briefly
 
+CLOSE_MARGIN: Final = 1.0
+"""Seconds before the end of a server's Keep-Alive timeout in which no request begins (Node.js), or half of a shorter one."""
 _METHOD: Final = alphabet(TOKEN)
 _TARGET: Final = alphabet(rb"[!-~]")
 _AUTHORITY: Final = alphabet(rb"[!-+\--~]")
@@ -145,7 +147,7 @@ class ResponseHeadReader:
         limits: The limits for responses.
     """
 
-    __slots__ = ("_counts_lines", "_limits", "_max_head", "_transport", "arrive_alone")
+    __slots__ = ("_counts_lines", "_limits", "_max_head", "_transport", "arrive_alone", "idle_timeout", "usable_until")
 
     def __init__(self, transport: H1Transport, limits: HttpLimits) -> None:
         self._transport = transport
@@ -155,6 +157,16 @@ class ResponseHeadReader:
         self._counts_lines = limits.max_headers < parser.MAX_HEADERS
         self.arrive_alone = False
         """Whether the server has written a head and its body separately. Then later heads wait briefly for their bodies."""
+        self.idle_timeout = -1
+        """The last Keep-Alive timeout that the server has announced; -1 without one."""
+        self.usable_until = 0.0
+        """With such a timeout, the time after which a request could meet the server's close."""
+
+    def start_idle_timeout(self, head: ResponseHead) -> None:
+        """Count from the head: the server's time begins when it has written the body, which may be read much later."""
+        if head.idle_timeout >= 0:
+            self.idle_timeout = head.idle_timeout
+        self.usable_until = trio.current_time() + self.idle_timeout - min(CLOSE_MARGIN, self.idle_timeout / 2)
 
     def read_ordinary(self, data: bytes, request: RequestHead) -> parser.ParsedResponse | None:
         """The response head at the beginning of ``data``, if it is complete and ordinary.
@@ -346,6 +358,8 @@ class H1ClientStream:
         transport.state = transport.state.respond
         if not keep_alive:
             transport.state = transport.state.closing
+        elif head.idle_timeout >= 0 or self._heads.idle_timeout >= 0:
+            self._heads.start_idle_timeout(head)
         if framing != NO_BODY:
             if not transport.buffer:
                 self._heads.arrive_alone = True
@@ -424,8 +438,11 @@ class H1ClientConnection:
         self._heads = ResponseHeadReader(transport, limits)
 
     def is_available(self) -> bool:
-        """See ``ClientConnection``. A free connection with unexpected data is closed."""
+        """See ``ClientConnection``. A free connection is closed if it has unexpected data, or its server soon closes it."""
         if self._transport.state is not IDLE:
+            return False
+        if self._heads.idle_timeout >= 0 and self._now() >= self._heads.usable_until:
+            self.close()
             return False
         try:
             unexpected = self.connection.receive_nowait()

@@ -72,6 +72,7 @@ _PORT: Final = rb"(?:[0-5]?[0-9]{1,4}|6(?:[0-4][0-9]{3}|5(?:[0-4][0-9]{2}|5(?:[0
 _HOST_PORT: Final = re.compile(rb"(?:[0-9A-Za-z._~-]{1,200}+|\[[0-9A-Fa-f:.]{1,45}+\])(?::" + _PORT + rb")?")
 # Python's own server and many small ones respond with HTTP/1.0.
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.([01]) ([2-9][0-9][0-9])(?> ([\x20-\x7e]*+))?+")
+_IDLE_TIMEOUT: Final = re.compile(rb'(?i)(?:\A|[,; \t])timeout *= *"?([0-9]{1,9})(?![0-9])')
 _PROCESSING: Final = b"HTTP/1.1 102 Processing\r\n\r\n"
 """The heartbeat of a control plane, which every idle sidecar receives."""
 
@@ -85,13 +86,14 @@ _UPGRADE: Final = 6
 _SETTINGS: Final = 7
 _EXPECT: Final = 8
 _TE: Final = 9
-_UNUSUAL: Final = 10
+_KEEP_ALIVE: Final = 10
+_UNUSUAL: Final = 11
 _KINDS: Final = {
     b"host": _HOST,
     b"content-length": _LENGTH,
     b"transfer-encoding": _CODING,
     b"connection": _CONNECTION,
-    b"keep-alive": _DROPPED,
+    b"keep-alive": _KEEP_ALIVE,
     b"proxy-connection": _DROPPED,
     b"upgrade": _UPGRADE,
     b"http2-settings": _SETTINGS,
@@ -132,6 +134,7 @@ class _Status:
 _NAMES: Final[dict[bytes, _Name]] = {}
 _STATUSES: Final[dict[bytes, _Status]] = {}
 _AUTHORITIES: Final[dict[bytes, bytes]] = {}
+_IDLE_TIMEOUTS: Final[dict[bytes, int]] = {}
 
 
 def _add_to_cache(cache: dict[bytes, Cached], text: bytes, value: Cached) -> None:
@@ -171,6 +174,16 @@ def _authority_of(text: bytes) -> bytes:
     return authority
 
 
+def _idle_timeout_of(keep_alive: bytes) -> int:
+    """The seconds in the value of Keep-Alive; -1 if it has none."""
+    seconds = _IDLE_TIMEOUTS.get(keep_alive)
+    if seconds is None:
+        match = _IDLE_TIMEOUT.search(keep_alive)
+        seconds = -1 if match is None else int(match[1])
+        _add_to_cache(_IDLE_TIMEOUTS, keep_alive, seconds)
+    return seconds
+
+
 def _length_of(digits: bytes) -> int:
     """The value of Content-Length; -1 if it is not a plain number."""
     if not 0 < len(digits) <= MAX_LENGTH_DIGITS:
@@ -194,6 +207,7 @@ class _Fields:
         "expects_continue",
         "has_settings",
         "headers",
+        "idle_timeout",
         "keeps_alive",
         "length",
         "offer",
@@ -210,6 +224,7 @@ class _Fields:
         self.chunked = False
         self.closes = False
         self.keeps_alive = False
+        self.idle_timeout = -1
         self.expects_continue = False
         self.offer = b""
         """The value of Upgrade."""
@@ -249,7 +264,9 @@ class _Fields:
         if kind == _LENGTH and self.length < 0 and not self.chunked:
             self.length = _length_of(value)
             return self.length >= 0
-        if kind == _DROPPED:
+        if kind == _KEEP_ALIVE and self.idle_timeout < 0:
+            self.idle_timeout = _idle_timeout_of(value)
+        if kind in (_DROPPED, _KEEP_ALIVE):
             return True
         word = value if value == b"keep-alive" else value.lower()
         if kind == _CODING and self.length < 0 and not self.chunked and word == b"chunked":
@@ -322,6 +339,7 @@ def parse_ordinary_response(raw: bytes, request: RequestHead) -> ParsedResponse 
         return None
     version = "HTTP/1.0" if status.is_http10 else "HTTP/1.1"
     head = ResponseHead(status.code, fields.headers, reason=status.reason, version=version)
+    head.idle_timeout = fields.idle_timeout
     keep_alive = not fields.closes and (fields.keeps_alive or not status.is_http10)
     declared = None if fields.length < 0 else fields.length
     return _with_framing(head, request, declared, chunked=fields.chunked, keep_alive=keep_alive)
@@ -453,6 +471,7 @@ def parse_response_with_h11(raw: bytes, request: RequestHead) -> ParsedResponse:
         version="HTTP/1.0" if is_http10 else "HTTP/1.1",
         upgrade=b",".join(_upgrade_protocols(fields)) if event.status_code == 101 else b"",
     )
+    head.idle_timeout = _idle_timeout_of(b",".join(fields.get(b"keep-alive", ())))
     keep_alive = b"close" not in options and (not is_http10 or b"keep-alive" in options) and framing != UNTIL_CLOSE
     return head, framing, keep_alive
 

@@ -431,3 +431,40 @@ async def test_a_long_request_may_report_its_progress(nursery, autojump_clock, s
 
     nursery.start_soon(work)
     assert (await stream.receive_head()).status == 200
+
+
+@pytest.mark.parametrize("unusual", [b"", b"Connection: keep-alive, x\r\n"], ids=["ordinary", "h11"])
+@pytest.mark.parametrize(
+    ("value", "idle", "is_available"),
+    [
+        (b"timeout=5", 3.9, True),
+        (b"timeout=5", 4.1, False),
+        (b"max=99, Timeout = 5", 4.1, False),
+        (b"max=1\r\nKeep-Alive: timeout=5", 4.1, False),
+        (b"timeout=1", 0.4, True),
+        (b"timeout=1", 0.6, False),
+        (b"timeout=0", 0, False),
+        (b"max=5", 100, True),
+        (b"read-timeout=5, timeout=soon", 100, True),
+    ],
+)
+async def test_no_request_begins_near_the_announced_timeout(autojump_clock, server, unusual, value, idle, is_available):
+    stream = await server.ask()
+    await server.answer(b"HTTP/1.1 204 No Content\r\n%bKeep-Alive: %b\r\n\r\n" % (unusual, value))
+    await stream.receive_head()
+    stream.finish()
+    await trio.sleep(idle)
+    assert server.client.is_available() == is_available
+
+
+async def test_each_response_starts_the_announced_timeout_again(autojump_clock, server):
+    for header in (b"Keep-Alive: timeout=5\r\n", b"", b""):
+        assert server.client.is_available()
+        stream = await server.ask()
+        await server.answer(b"HTTP/1.1 204 No Content\r\n%b\r\n" % header)
+        await stream.receive_head()
+        await trio.sleep(3)
+        stream.finish()
+    # The time in which the response was not read counts too.
+    await trio.sleep(2)
+    assert not server.client.is_available()

@@ -37,7 +37,15 @@ def request_meaning(head: RequestHead) -> tuple[object, ...]:
 
 
 def response_meaning(head: ResponseHead) -> tuple[object, ...]:
-    return (head.status, list(head.headers.items()), head.length, head.reason, head.version, head.upgrade)
+    return (
+        head.status,
+        list(head.headers.items()),
+        head.length,
+        head.reason,
+        head.version,
+        head.upgrade,
+        head.idle_timeout,
+    )
 
 
 def agree_on_request(raw: bytes) -> bool:
