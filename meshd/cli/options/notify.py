@@ -20,8 +20,9 @@ class NotifyFlags(NamedTuple):
         typer.Option(
             "--notify",
             metavar="URL",
-            help="Post incidents and failed Rollouts to this incoming webhook of Slack or Mattermost. The URL is a "
-            "secret, so prefer the environment variable or a file: other users can see a command line.",
+            help="Post incidents and failed Rollouts to this incoming webhook of Slack, Mattermost, Discord, Google "
+            "Chat or Teams. The URL is a secret, so prefer the environment variable or a file: other users can see a "
+            "command line.",
         ),
     ] = ""
     notify_file: Annotated[

@@ -10,6 +10,7 @@ from typing import Final
 
 import attrs
 
+from meshd.control.health.notifications.formats import Format, Message, encode_message, format_of
 from meshd.control.health.notifications.settings import NotifySettings, parse_webhook_url
 from meshd.errors import ConfigError, MeshdError, ProtocolError
 from meshd.net.clients.http import ClientContext, ServiceClient
@@ -23,6 +24,9 @@ LIMITS: Final = Limits(answer=10 * SECONDS, total=10 * SECONDS, body=1 * MIB, tr
 MAX_URL_FILE_SIZE: Final = 8 * KIB
 _ERROR_CODE: Final = re.compile(rb"[a-z_]{1,50}")
 """The body of Slack's errors, such as ``channel_is_archived``."""
+_URL_STATUSES: Final = frozenset({401, 403, 404, 405, 410})
+_URL_ERROR: Final = re.compile(rb"(?i)invalid.webhook|webhook\.invalid|token|api.key|api.version")
+"""Mattermost, Google Chat and Teams respond with 400 to a wrong URL, and to a message that they cannot take."""
 
 
 class PostFailed(MeshdError):
@@ -47,16 +51,18 @@ class Receiver:
             return self.settings.url
         return await run_write(lambda: _read_url_file(path))
 
-    async def post(self, message: bytes) -> None:
+    async def post(self, message: Message) -> None:
         """Send a message once. Raises PostFailed."""
         url = await self.read_url()
+        chat = format_of(url)
+        body = encode_message(message, chat)
         name = f"the receiver at {origin_of(url).host}"
         service = Service(name, url, trust=Trust(self.settings.roots), limits=LIMITS, external=True)
         try:
             with closing(ServiceClient(service, self.context)) as client:
-                await client.request("POST", headers=[("content-type", "application/json")], body=message)
+                await client.request("POST", headers=[("content-type", "application/json")], body=body)
         except ServiceError as error:
-            raise PostFailed(_describe(error, service), error.retry_after) from None
+            raise PostFailed(_describe(error, service, chat), error.retry_after) from None
 
 
 def _read_url_file(path: Path) -> str:
@@ -69,7 +75,7 @@ def _read_url_file(path: Path) -> str:
         raise PostFailed(f"--notify-file {path} has no valid URL: {error}") from None
 
 
-def _describe(error: ServiceError, service: Service) -> str:
+def _describe(error: ServiceError, service: Service, chat: Format) -> str:
     """Leave out what the receiver has sent. Mattermost's errors, many error pages and redirects repeat the path."""
     if isinstance(error.__cause__, ProtocolError):
         return f"{service.name} did not send a valid HTTP response; check the scheme and the port of the URL"
@@ -80,7 +86,10 @@ def _describe(error: ServiceError, service: Service) -> str:
     if _ERROR_CODE.fullmatch(code) and code.decode() not in service.url:
         problem += f": {code.decode()}"
     if error.status in REDIRECTS:
-        return f"{problem}; configure the URL to which it redirects"
+        # Slack redirects a malformed URL to its documentation.
+        return f"{problem}; check the URL and its scheme, because a working webhook does not redirect"
     if error.temporary or error.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
         return problem
-    return f"{problem}; check the URL, and that the webhook and its channel still exist"
+    if error.status in _URL_STATUSES or (error.status == HTTPStatus.BAD_REQUEST and _URL_ERROR.search(error.body)):
+        return f"{problem}; check the URL, and that the webhook and its channel still exist"
+    return f"{problem}; it does not accept the message, which has the format of {chat.name}"

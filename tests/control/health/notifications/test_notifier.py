@@ -218,7 +218,9 @@ async def test_the_file_with_the_url_may_come_later(site, autojump_clock, caplog
         (answer(400, b'{"message": "invalid webhook topsecret"}'), "status 400; check the URL"),
         (answer(403, b"topsecret"), "status 403; check the URL"),
         (answer(410, b"channel_is_archived"), "status 410: channel_is_archived"),
-        (answer(308, headers=[(b"location", f"https://{HOST}{PATH}".encode())]), "to which it redirects"),
+        (answer(308, headers=[(b"location", f"https://{HOST}{PATH}".encode())]), "check the URL and its scheme"),
+        (answer(400, b'Unknown name "x"'), "status 400; it does not accept the message, which has the format of Slack"),
+        (answer(413, b"1 token too many"), "status 413; it does not accept the message"),
         (hang(), "timeout after 10 s"),
     ],
 )
@@ -227,7 +229,7 @@ async def test_no_error_repeats_the_url(site, autojump_clock, behaviour, reason,
     site.webhook.default = behaviour
     receiver = Receiver(NotifySettings(URL), site.context)
     with pytest.raises(PostFailed, match=reason) as raised:
-        await receiver.post(b"{}")
+        await receiver.post([])
     shown = f"{raised.value} {receiver.settings} {[vars(record) for record in caplog.records]}"
     assert "topsecret" not in shown
     assert "private" not in shown
@@ -237,5 +239,5 @@ async def test_the_forward_proxy_is_used(site, autojump_clock):
     context = attrs.evolve(site.context, forward_proxy=ForwardProxy(f"{HOST}:80"))
     site.webhook.default = answer(407)
     with pytest.raises(PostFailed, match="HTTPS_PROXY") as raised:
-        await Receiver(NotifySettings(f"https://chat.test{PATH}"), context).post(b"{}")
+        await Receiver(NotifySettings(f"https://chat.test{PATH}"), context).post([])
     assert "topsecret" not in str(raised.value)
