@@ -25,6 +25,7 @@ from meshd.protocol.messages.problems import HARMLESS_FAULTS, ApplicationFault, 
 from meshd.protocol.messages.validators import at_most, between, matching, one_line, one_of, require
 from meshd.protocol.snapshot.codec import cached_codec, read_json
 from meshd.protocol.snapshot.formats import FORMAT
+from meshd.protocol.snapshot.tunnels import MAX_TUNNELS
 from meshd.text import mask_unprintable
 from meshd.units import KIB, MIB
 
@@ -225,6 +226,16 @@ class Registration:
         default="", validator=[at_most(8 * KIB), require(_are_long_polls, long_polls_problem)]
     )
     """The paths of the application's long polls, as in the annotation ``meshd.dev/long-polls``."""
+    tunnel: bool = False
+    """Whether callers reach this sidecar through its tunnel. Its address and its ports are then only local ones."""
+    tunnel_port: int = attrs.field(default=0, validator=between(0, 65535))
+    """The port at which this gateway takes tunnels. Callers reach it there, at ``address``."""
+    tunnel_host: str = attrs.field(default="", validator=matching(_HOST, "an IP address or host name"))
+    """Where sidecars reach that port; "" for the host at which they reach the control plane."""
+    open_tunnels: tuple[str, ...] | None = attrs.field(
+        default=(), validator=attrs.validators.optional(at_most(MAX_TUNNELS))
+    )
+    """The ``TunnelPermit.host`` of each tunnel that works. None keeps the list of the process before a hot restart."""
 
     @property
     def fault(self) -> ApplicationFault | None:

@@ -30,6 +30,7 @@ from meshd.protocol.snapshot.listener import Listener
 from meshd.protocol.snapshot.merkle import Limits, TreeReader, digest, parse, read_names
 from meshd.protocol.snapshot.root import Probe, ProcessSettings, SecretRef, Snapshot, Telemetry
 from meshd.protocol.snapshot.route import RouteTable, VirtualHost
+from meshd.protocol.snapshot.tunnels import Tunnels
 
 MANIFEST: Final = 1
 """The format of the manifest and its tree. No existing reader accepts another number, so additions to the snapshot never
@@ -70,6 +71,7 @@ BRANCHES: Final[dict[str, Any]] = {
     "routes": RouteTable,
     "secrets": SecretRef,
     "telemetry": Telemetry,
+    "tunnels": Tunnels,
     "virtual_hosts": _HostOfTable,
 }
 
@@ -254,6 +256,7 @@ def _assemble(manifest: _Manifest, version: str, branches: Mapping[str, Branch],
         process=next(iter(every("process")), None),
         concurrency=next(iter(every("concurrency")), 0),
         on_demand=every("packs"),
+        tunnels=next(iter(every("tunnels")), None),
     )
 
 

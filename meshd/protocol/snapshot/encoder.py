@@ -243,6 +243,7 @@ def collections_of(snapshot: Snapshot) -> dict[str, tuple[Any, ...]]:
         "routes": snapshot.route_tables,
         "secrets": snapshot.secrets,
         "telemetry": (snapshot.telemetry,),
+        "tunnels": () if snapshot.tunnels is None else (snapshot.tunnels,),
         "virtual_hosts": snapshot.route_tables,
     }
 
@@ -267,6 +268,7 @@ _LEAVES: Final[Mapping[str, Callable[[tuple[Any, ...]], Leaves]]] = {
     "routes": lambda values: ((each.name, each, attrs.evolve(each, virtual_hosts=())) for each in values),
     "secrets": _named_leaves,
     "telemetry": lambda values: (("telemetry", each, each) for each in values),
+    "tunnels": lambda values: (("tunnels", each, each) for each in values),
     "virtual_hosts": lambda values: (
         (f"{table.name} {host.name}", host, BRANCHES["virtual_hosts"](table.name, host))
         for table in values
@@ -295,7 +297,7 @@ T = TypeVar("T")
 
 OVERLAPPING: Final = frozenset({"clusters", "endpoints", "secrets"})
 """Both halves may contain the same names only in these collections; the shared value is used."""
-NEVER_SHARED: Final = frozenset({"concurrency", "envoy", "probe", "process", "telemetry"})
+NEVER_SHARED: Final = frozenset({"concurrency", "envoy", "probe", "process", "telemetry", "tunnels"})
 """Collections that are never in the shared half."""
 _UPDATED: Final = frozenset({"clusters", "endpoints"})
 """Collections in which a moved endpoint replaces a few values."""

@@ -69,6 +69,17 @@ FEATURES: Final[tuple[Feature, ...]] = (
     Feature("the removal of a password from other paths", 14, "CredentialRemoval", protects=False),
     Feature("redirects to HTTPS before a login page", 14, "HttpsRedirect", protects=False),
     Feature("closed sites at localhost", 14, "LocalSites", protects=False),
+    # A control plane that ignored it would send callers to the private address of the sidecar.
+    Feature("tunnels", 14, "Registration.tunnel", protects=True),
+    Feature(
+        "tunnels",
+        14,
+        "Snapshot.tunnels",
+        "Registration.tunnel_port",
+        "Registration.tunnel_host",
+        "Registration.open_tunnels",
+        protects=False,
+    ),
 )
 
 

@@ -16,6 +16,7 @@ from meshd.protocol.snapshot.differences import Difference
 from meshd.protocol.snapshot.listener import HttpOverrides, Listener
 from meshd.protocol.snapshot.matches import WORKLOAD, single_secrets
 from meshd.protocol.snapshot.route import RouteTable
+from meshd.protocol.snapshot.tunnels import Tunnels
 
 if TYPE_CHECKING:
     from meshd.protocol.snapshot.envoy import EnvoyPatches
@@ -266,6 +267,8 @@ class Snapshot:
     that contain them (``packs.py``). The other collections then have only the rest."""
     envoy: EnvoyPatches | None = None
     """Only a proxy that runs Envoy gets the patches. Others get their translations, or refusals."""
+    tunnels: Tunnels | None = None
+    """Only for a sidecar with a tunnel, and for a gateway that takes tunnels."""
 
     def drain_timeout(self, default: float, *, stopping: bool) -> float:
         """Seconds for running exchanges, when the proxy stops or when a listener or the process is replaced."""
