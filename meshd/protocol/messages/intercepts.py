@@ -1,0 +1,92 @@
+"""The names, marks and messages of ``meshd intercept``. Pure.
+
+The developer's sidecar registers like any other, and this registration is the lease. Its node name says who intercepts
+which service. The serial number of its certificate has a hash of that name, so the certificate is of no use under another
+one, at any control plane.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import Final, NamedTuple
+
+import attrs
+
+from meshd.protocol.messages.validators import at_most, between
+from meshd.units import MINUTES
+
+MARK_NAME: Final = "meshd-intercept-key"
+"""The mark's name in ``baggage``, in a link and in a cookie. All releases mask the values of names that end like this."""
+CLEAR_VALUE: Final = "off"
+"""A link with this in the place of the mark removes the cookie."""
+CERTIFICATE_TTL: Final = 10 * MINUTES
+MAX_INTERCEPTS: Final = 100
+"""For the whole mesh. Each one costs a request with a mark one hash at most."""
+
+_SERIAL_TAG: Final = "494e54"
+_SERIAL_PREFIX_LENGTH: Final = 20
+"""In hexadecimal digits. The other 80 bits of a serial number stay random."""
+_ID_LENGTH: Final = 12
+_NODE_NAME: Final = re.compile(rf"intercept_([^.]+)\.(.+)\.([0-9a-f]{{{_ID_LENGTH}}})")
+
+
+class InterceptName(NamedTuple):
+    """The parts of an intercept's node name."""
+
+    service: str
+    operator: str
+    id: str
+    """The beginning of the mark's digest."""
+
+    @classmethod
+    def of(cls, service: str, operator: str, digest: str) -> InterceptName:
+        """The name for a mark with this digest."""
+        return cls(service, operator, digest[:_ID_LENGTH])
+
+    @classmethod
+    def parse(cls, node: str) -> InterceptName | None:
+        """None for the name of another proxy."""
+        match = _NODE_NAME.fullmatch(node)
+        return None if match is None else cls(*match.groups())
+
+    def __str__(self) -> str:
+        return f"intercept_{self.service}.{self.operator}.{self.id}"
+
+
+def mark_digest(operator: str, mark: bytes) -> str:
+    """What the control plane and the proxies know of a mark. Another operator who copies it gets no requests."""
+    return hashlib.sha256(b"%b %b" % (operator.encode(), mark)).hexdigest()
+
+
+def serial_prefix(node: str) -> str:
+    """The first hexadecimal digits of the serial numbers of an intercept's certificates."""
+    return (_SERIAL_TAG + hashlib.sha256(node.encode()).hexdigest())[:_SERIAL_PREFIX_LENGTH]
+
+
+def is_intercept_serial(serial: str) -> bool:
+    """Whether the certificate with this hexadecimal serial number was issued for an intercept."""
+    return serial.startswith(_SERIAL_TAG)
+
+
+@attrs.frozen
+class InterceptRequest:
+    """``POST /v1/intercept``: asks whether the sender may intercept a service. It changes nothing."""
+
+    service: str = attrs.field(validator=at_most(253))
+    namespace: str = attrs.field(validator=at_most(253))
+    port: int = attrs.field(default=0, validator=between(0, 65535))
+    """A port of the service; 0 for all with HTTP."""
+
+
+@attrs.frozen
+class InterceptPlan:
+    """What the command needs to start."""
+
+    operator: str
+    service_account: str
+    services: tuple[tuple[str, int], ...] = ()
+    """The services of the namespace, each with its main port for HTTP."""
+    sites: tuple[str, ...] = ()
+    """The URLs at which gateways publish services of the namespace."""
+    warnings: tuple[str, ...] = ()
