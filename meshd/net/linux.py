@@ -455,7 +455,13 @@ _SHARED_FILE_SYSTEMS: Final = (
     "beegfs",
     "afs",
     "9p",
+    # The directories that Docker Desktop and other virtual machines share with their host.
     "virtiofs",
+    "fakeowner",
+    "drvfs",
+    "vboxsf",
+    "prl_fs",
+    "vmhgfs",
 )
 
 
@@ -469,8 +475,13 @@ def is_local_directory(path: Path, mounts: Path = Path("/proc/self/mounts")) -> 
     mount_point = max(
         (each for each in points if real.is_relative_to(each)), key=lambda each: len(each.parts), default=None
     )
-    kinds = [kind for point, kind in points.items() if point == mount_point or point.is_relative_to(real)]
-    return bool(kinds) and not any(kind.startswith(_SHARED_FILE_SYSTEMS) for kind in kinds)
+    inside = [point for point in points if point == mount_point or point.is_relative_to(real)]
+    if not inside or any(points[point].startswith(_SHARED_FILE_SYSTEMS) for point in inside):
+        return False
+    # The change of a mounted file is reported only in its original directory.
+    with suppress(OSError):
+        return not any(point.is_file() for point in inside)
+    return False
 
 
 _NET_BIND_SERVICE: Final = 1 << 10

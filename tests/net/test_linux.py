@@ -150,6 +150,11 @@ def test_a_directory_is_local_unless_it_is_on_or_above_a_network_file_system(tmp
     )
     names = ("/no such", "/no such/shared/config", "/no such/shared/own", "/no such/other")
     assert [is_local_directory(Path(each), mounts) for each in names] == [False, False, True, True]
+    mounts.write_text(
+        f"/dev/a / ext4 rw 0 0\n/dev/a {mounts} ext4 rw 0 0\n/run/host_mark/Users /no/mac fakeowner rw 0 0\n"
+    )
+    assert not is_local_directory(tmp_path, mounts)
+    assert not is_local_directory(Path("/no/mac"), mounts)
 
 
 def test_a_short_tcp_info_counts_as_unknown() -> None:

@@ -40,7 +40,6 @@ from meshd.control.store.history import History, HistoryStorage, VersionHistory
 from meshd.control.store.plan import RecordingMemory, StoreContent, WritableStore
 from meshd.control.store.replaced import HIDDEN_REPLACED_FILES, ReplacedFiles
 from meshd.errors import ConfigError, StartError
-from meshd.net.linux import is_local_directory
 from meshd.net.owners import report_resource_bug
 
 FILES = "files"
@@ -123,8 +122,7 @@ def open_store(
         lambda: make_watcher([str(settings.store)]),
         run_sync=deps.work,
         after=saved.save,
-        # Other control planes may write to a network file system, and no notification reports that.
-        expect=store.expect if is_local_directory(settings.store) else lambda _paths: None,
+        directory=store,
         accept_loss=reader.accept_loss,
     )
     return OpenStore(

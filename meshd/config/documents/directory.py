@@ -305,6 +305,16 @@ class DirectoryStore:
         )
         self._uncertain = ChunkCache[Entry, str](uncertain_files)
 
+    @property
+    def path_count(self) -> int:
+        """The number of files and directories that a whole scan checks."""
+        return len(self._tree.files) + len(self._tree.other_files) + len(self._tree.identities)
+
+    @property
+    def may_change_unreported(self) -> bool:
+        """Whether the next scan may have another result although the system reports no change of the directories."""
+        return self._scan is None or self._scan.has_links or bool(self._tree.findings or self._tree.failure)
+
     def expect(self, paths: Collection[str]) -> None:
         """Let the next reading assume that only these absolute paths have changed."""
         self._expected = paths
@@ -338,11 +348,11 @@ class DirectoryStore:
                 changed[path] = _with_present_lines(self._read_file(path, status))
             scan.files = {}
             identities = (*scan.directories.items(), *scan.links.items())
-            is_torn = any(_directory_at(path) != identity for path, identity in identities)
+            is_torn = any(directory_at(path) != identity for path, identity in identities)
         self._scan = scan
         self._tree = attrs.evolve(
             self._tree.with_files(changed),
-            other_files=dict(scan.other_files),
+            other_files=dict(scan.other_files) if is_whole or expected else self._tree.other_files,
             findings=tuple(scan.findings),
             uncertain=tuple(scan.uncertain),
             roots=self._named,
@@ -375,11 +385,12 @@ class DirectoryStore:
 
     def _read_changed(self, scan: _Scan, changed: Collection[str]) -> dict[str, _File | None] | None:
         """The present state of the files at these paths; None if other files may have changed, too."""
-        if len(self.paths) > 1 or scan.findings or (scan.has_links and changed):
+        if scan.findings or (changed and (scan.has_links or len(self.paths) > 1)):
             return None
         root = self.paths[0]
         try:
-            if any(scan.identities.get(path) != _identity_of(path, Path(path).stat()) for path in {root, *scan.shrunk}):
+            directories = {*self.paths, *scan.shrunk}
+            if any(scan.identities.get(path) != _identity_of(path, Path(path).stat()) for path in directories):
                 return None
             bases = (Path(root).resolve(), Path(root).absolute())
             relative_paths = [
@@ -458,7 +469,7 @@ class DirectoryStore:
             scan.empty.add(path)
         for each in children:
             if each.is_symlink() and not has_suffix(each.name):
-                scan.links[each.path.removeprefix("./")] = _directory_at(each.path)
+                scan.links[each.path.removeprefix("./")] = directory_at(each.path)
             if not each.name.startswith("."):
                 scan.has_links |= each.is_symlink()
                 self._add_path(scan, each.path.removeprefix("./"), each.stat, level=level + 1)
@@ -533,7 +544,8 @@ def _stamp_of(status: os.stat_result) -> tuple[int, ...]:
     return status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino
 
 
-def _directory_at(path: str) -> tuple[int, int] | None:
+def directory_at(path: str) -> tuple[int, int] | None:
+    """The device and inode of a directory; None if the path leads to none."""
     try:
         status = Path(path).stat()
     except OSError:

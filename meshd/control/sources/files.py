@@ -6,7 +6,7 @@ import logging
 import math
 import threading
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import NoReturn, Protocol, TypeVar
@@ -14,6 +14,7 @@ from typing import NoReturn, Protocol, TypeVar
 import attrs
 import trio
 
+from meshd.config.documents.directory import DirectoryStore, directory_at
 from meshd.config.documents.removals import is_policy
 from meshd.config.documents.source import Pending, SourceSet
 from meshd.config.documents.version import changes_only_endpoints, pause_after_move
@@ -25,6 +26,7 @@ from meshd.incremental.persistent import difference
 from meshd.internals.watcher import INTERNAL, Notifications
 from meshd.net.abc import Work
 from meshd.net.clients.liveness import MAX_SILENCE, run_first
+from meshd.net.linux import is_local_directory
 from meshd.net.owners import Owner, report_bug
 
 log = logging.getLogger(__name__)
@@ -34,15 +36,18 @@ POLL_INTERVAL = 0.5
 """Seconds between two checks without notifications."""
 
 RESCAN_INTERVAL = 2.0
-"""Seconds between full checks, in case a notification is missing (network file systems, a directory that was created
-again). While notifications arrive, a large store is checked less often (``pause_after_move``)."""
+"""The longest time in seconds between two reads. A read need not check all files: see ``full_check_interval``, and
+``pause_after_move`` while notifications arrive."""
+SECONDS_PER_WATCHED_PATH = 0.02
+"""Checking a path takes about 20 µs, so the full checks of a store with notifications need 0.1 % of a CPU."""
+SECONDS_PER_POLLED_PATH = 0.002
 
 _STEP_MS = 10
 _DEBOUNCE_MS = 60
 """The step for collecting related changes. They are reported after a step without a change, so files that are saved
 together are one change."""
-_TIMEOUT_MS = 1000
-"""The longest time that the watching thread stays in one call."""
+_TIMEOUT_MS = 500
+"""The longest time that the watching thread stays in one call. It then checks whether a directory was replaced."""
 
 T = TypeVar("T")
 
@@ -98,6 +103,9 @@ class NativeWatcher:
     Args:
         directories: The directories to watch with their content.
 
+    Attributes:
+        is_reliable: Whether the system reports each change that is made through these directories.
+
     Raises:
         OSError: the system cannot watch them.
     """
@@ -105,11 +113,19 @@ class NativeWatcher:
     gathers = True
 
     def __init__(self, directories: Sequence[str]) -> None:
-        self._notifications = Notifications(directories)
+        self._directories = directories
+        self._notifications = self._subscribe()
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
         self._paths: set[str] = set()
         self._event = trio.Event()
+
+    def _subscribe(self) -> Notifications:
+        self.is_reliable = False
+        self._identities = [directory_at(each) for each in self._directories]
+        notifications = Notifications(self._directories)
+        self.is_reliable = all(is_local_directory(Path(each)) for each in self._directories)
+        return notifications
 
     async def wait_change(self) -> Collection[str]:
         """Wait until the thread has detected a change."""
@@ -131,10 +147,7 @@ class NativeWatcher:
         """The thread: report every change to the event loop."""
         while not self._stop.is_set():
             try:
-                paths = self._notifications.wait(
-                    self._stop, debounce_ms=_DEBOUNCE_MS, step_ms=_STEP_MS, timeout_ms=_TIMEOUT_MS
-                )
-                if paths:
+                if paths := self._wait_paths():
                     token.run_sync_soon(self._set_changed, paths)
             except trio.RunFinishedError:
                 break
@@ -147,7 +160,23 @@ class NativeWatcher:
             except Exception as error:  # noqa: BLE001 - the files are still polled
                 token.run_sync_soon(report_bug, error, Owner.JOB, "file notifications")
                 break
+        self.is_reliable = False
         self._notifications.close()
+
+    def _wait_paths(self) -> set[str]:
+        """The system watches a directory and not its path, so a new one needs a new subscription."""
+        paths = self._notifications.wait(self._stop, debounce_ms=_DEBOUNCE_MS, step_ms=_STEP_MS, timeout_ms=_TIMEOUT_MS)
+        is_replaced = [directory_at(each) for each in self._directories] != self._identities
+        roots = {str(Path(each).absolute()) for each in self._directories}
+        visible = (path for path in paths if any("/." not in path.removeprefix(root) for root in roots))
+        # A new directory can have the inode of a deleted one, and one that becomes readable is not watched yet.
+        if not is_replaced and not any(map(directory_at, visible)):
+            return paths
+        with suppress(OSError, RuntimeError):
+            old, self._notifications = self._notifications, self._subscribe()
+            old.close()
+        # The old subscription may have had further changes, and a reported directory causes a full check.
+        return roots
 
     def _set_changed(self, paths: set[str]) -> None:
         self._paths |= paths
@@ -168,6 +197,16 @@ def make_watcher(paths: Sequence[str]) -> Watcher:
         reason = str(error)
     log.warning("the system cannot watch the files for changes; they are polled instead", extra={"reason": reason})
     return PollingWatcher()
+
+
+def full_check_interval(paths: int, *, has_notifications: bool) -> float:
+    """Seconds between two checks of all paths of a store that does not change.
+
+    With notifications, the check only finds rare changes, such as a write through a new hard link.
+    """
+    if has_notifications:
+        return max(RESCAN_INTERVAL, paths * SECONDS_PER_WATCHED_PATH)
+    return min(RESCAN_INTERVAL, max(POLL_INTERVAL, paths * SECONDS_PER_POLLED_PATH))
 
 
 class ManualWatcher:
@@ -227,7 +266,7 @@ class FileSource:
         after: The follow-up work some time after a set was published, which saves it.
             It also runs before a set with a changed policy or a new error is published.
             It returns whether it succeeded, otherwise it is repeated.
-        expect: Tells the store that the next read must check only some paths (``DirectoryStore.expect``).
+        directory: The files that ``store`` reads. With it, a read can check only the paths that have changed.
         accept_loss: ``FileReader.accept_loss``.
     """
 
@@ -239,7 +278,7 @@ class FileSource:
         run_sync: Work = trio.to_thread.run_sync,
         rescan: float = RESCAN_INTERVAL,
         after: Callable[[], bool] | None = None,
-        expect: Callable[[Collection[str]], None] = lambda _paths: None,
+        directory: DirectoryStore | None = None,
         accept_loss: Callable[[], bool] = lambda: False,
     ) -> None:
         self.name = store.name
@@ -248,7 +287,7 @@ class FileSource:
         self._run_sync = run_sync
         self._rescan = rescan
         self._after = after
-        self._expect = expect
+        self._directory = directory
         self._accept_loss = accept_loss
         self.pending: Pending | None = None
         """The change that was read, but may not be published yet."""
@@ -262,6 +301,7 @@ class FileSource:
         self._only_moves = True
         self._paths: set[str] | None = None
         self._checked_at = self._trusted_until = -math.inf
+        self._changed_since_check = False
 
     @property
     def refreshing(self) -> bool:
@@ -303,7 +343,7 @@ class FileSource:
         try:
             while True:
                 requested, self._requested, self._idle = self._requested, False, False
-                last, latest = await self._read_or_warn(last, publish)
+                last, latest = await self._read_or_warn(last, publish, watcher)
                 has_waited, pending = self.pending is not None, latest.pending
                 if pending is not None and pending.is_first:
                     self.pending = pending
@@ -357,10 +397,17 @@ class FileSource:
             if await self._wait_change(watcher, IDLE_DELAY):
                 return True
             await self._run_follow_up()
-        return await self._wait_change(watcher, self._rescan)
+        return await self._wait_change(watcher, min(self._rescan, self._check_interval(watcher)))
+
+    def _check_interval(self, watcher: Watcher) -> float:
+        """Seconds between two full checks while nothing changes."""
+        if self._directory is None or not isinstance(watcher, NativeWatcher):
+            return self._rescan
+        has_notifications = watcher.is_reliable and not self._directory.may_change_unreported
+        return full_check_interval(self._directory.path_count, has_notifications=has_notifications)
 
     async def _read_or_warn(
-        self, last: SourceSet | None, publish: Callable[[SourceSet], None]
+        self, last: SourceSet | None, publish: Callable[[SourceSet], None], watcher: Watcher
     ) -> tuple[SourceSet | None, SourceSet]:
         """Read, and add a finding to the last set if that takes too long. Return the published set and the new one."""
 
@@ -375,11 +422,11 @@ class FileSource:
             await trio.sleep_forever()
 
         # A read from a hung network file system cannot be cancelled. Reads without a thread cannot hang.
-        read = partial(self._read, last)
+        read = partial(self._read, last, watcher)
         latest = await (read() if self._run_sync is inline else run_first(read, warn))
         return last, latest
 
-    async def _read(self, last: SourceSet | None) -> SourceSet:
+    async def _read(self, last: SourceSet | None, watcher: Watcher) -> SourceSet:
         """Read the paths that have changed, or everything."""
         paths, self._paths, now = self._paths, set(), trio.current_time()
         if paths and last is not None:
@@ -388,10 +435,15 @@ class FileSource:
         if (paths or self.pending) and trusted_until > self._checked_at:
             # A full check that finds a change must be repeated, so it runs between two changes if it can.
             trusted_until += 2 * RESCAN_INTERVAL
-        if paths is not None and now < trusted_until:
-            self._expect(paths)
+        self._changed_since_check |= bool(paths or self.pending)
+        if isinstance(watcher, NativeWatcher) and not watcher.is_reliable:
+            trusted_until = -math.inf
+        elif isinstance(watcher, NativeWatcher) and not self._changed_since_check:
+            trusted_until = self._checked_at + self._check_interval(watcher)
+        if self._directory is not None and paths is not None and now < trusted_until:
+            self._directory.expect(paths)
         else:
-            self._checked_at, self._trusted_until = now, -math.inf
+            self._checked_at, self._trusted_until, self._changed_since_check = now, -math.inf, False
         return await self._run_sync(self._store.read)
 
     def _note_paths(self, paths: Collection[str] | None) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import os
+import shutil
 import threading
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -373,6 +375,83 @@ async def test_a_watcher_that_fails_says_so_and_ends(tmp_path: Path, caplog: pyt
     assert "the notifications about file changes have stopped" in caplog.text
 
 
+@pytest.mark.parametrize("how", ["link", "rename", "delete"])
+async def test_native_follows_a_replaced_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str) -> None:
+    monkeypatch.setattr(files, "_TIMEOUT_MS", 20)
+    root, old, new = tmp_path / "store", tmp_path / "old", tmp_path / "new"
+    old.mkdir()
+    new.mkdir()
+    _ = root.symlink_to(old) if how == "link" else old.rename(root)
+    with closing(NativeWatcher([str(root)])) as watcher, trio.fail_after(20):
+        if how == "link":
+            (tmp_path / "next").symlink_to(new)
+            (tmp_path / "next").replace(root)
+        elif how == "rename":
+            root.rename(old)
+            new.rename(root)
+        else:
+            shutil.rmtree(root)
+            root.mkdir()
+        assert str(root) in await watcher.wait_change()
+        (root / "a.yaml").touch()
+        while "a.yaml" not in {Path(each).name for each in await watcher.wait_change()}:
+            (root / "a.yaml").touch()
+
+
+class SilentWatcher(NativeWatcher):
+    """The system's watcher without its thread, for virtual time."""
+
+    def __init__(self, *, is_reliable: bool) -> None:
+        self.is_reliable = is_reliable
+
+    async def wait_change(self):
+        await trio.sleep_forever()
+
+    def close(self) -> None:
+        pass
+
+
+@pytest.mark.parametrize("roots", [1, 2])
+async def test_an_idle_store_checks_as_many_files_at_any_size(
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, roots: int
+) -> None:
+    monkeypatch.setattr(files, "SECONDS_PER_WATCHED_PATH", 1.0)
+    checks: list[object] = []
+    read_file = DirectoryStore._read_file
+    monkeypatch.setattr(DirectoryStore, "_read_file", lambda *given: checks.append(given) or read_file(*given))
+    for count in (4, 20):
+        paths = [tmp_path / f"{count}-{number}" for number in range(roots)]
+        for number in range(count):
+            paths[number % roots].mkdir(exist_ok=True)
+            (paths[number % roots] / f"{number}.yaml").touch()
+        store = DirectoryStore(paths, Loader(), wall_clock=lambda: math.inf)
+        source = FileSource(store, lambda: SilentWatcher(is_reliable=True), run_sync=inline, directory=store)
+        checks.clear()
+        with trio.move_on_after(50):
+            await source.run(lambda _sources: None)
+        assert count < len(checks) <= count + 50
+
+
+@pytest.mark.parametrize("cause", ["file system", "symbolic link", "hard link"])
+async def test_an_edit_without_a_notification_applies_within_a_second(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: MockClock, cause: str
+) -> None:
+    (root := tmp_path / "store").mkdir()
+    file = (root if cause == "file system" else tmp_path) / "a.yaml"
+    file.write_text(namespace("a"))
+    if cause != "file system":
+        (os.symlink if cause == "symbolic link" else os.link)(file, root / "a.yaml")
+    store, sets = DirectoryStore([root], Loader(), wall_clock=lambda: math.inf), list[SourceSet]()
+    watcher = SilentWatcher(is_reliable=cause != "file system")
+    source = FileSource(FileReader(store, trio.current_time), lambda: watcher, run_sync=inline, directory=store)
+    nursery.start_soon(source.run, sets.append)
+    await trio.sleep(10)
+    for count in range(2, 6):
+        file.write_text("---\n".join(namespace(f"n{number}" if number else "a") for number in range(count)))
+        await trio.sleep(0.99)
+        assert len(sets[-1].entries) == count
+
+
 def test_a_notified_reading_finds_what_a_full_one_finds(tmp_path: Path) -> None:
     def write(name: str) -> None:
         (tmp_path / name).parent.mkdir(exist_ok=True)
@@ -405,7 +484,7 @@ async def test_a_large_store_is_read_completely_after_a_pause(
 ) -> None:
     monkeypatch.setattr(files, "pause_after_move", lambda _: 30.0)
     store, sets = DirectoryStore([tmp_path], Loader(), wall_clock=lambda: math.inf), list[SourceSet]()
-    source = FileSource(store, ManualWatcher, run_sync=inline, expect=store.expect)
+    source = FileSource(store, ManualWatcher, run_sync=inline, directory=store)
     nursery.start_soon(source.run, sets.append)
     await trio.sleep(1)
     for name in ("a", "unreported"):

@@ -118,7 +118,7 @@ class StaticSource:
         self._node_agent = node_agent
 
         clock = ReadingClock()
-        self._reader, store = _open_store(config, wall_clock, clock)
+        directory, self._reader, store = _open_store(config, wall_clock, clock)
         sources = _read_first(store, clock)
         settled = {sources.name: apply_source_set({}, sources)}
         first = combine_sources(settled.values())
@@ -149,7 +149,9 @@ class StaticSource:
         )
 
         self._merger = SourceMerger(self._on_change, delivered=self._compiler.running, settled=settled)
-        self._files = FileSource(store, lambda: make_watcher(config.paths), accept_loss=self._reader.accept_loss)
+        self._files = FileSource(
+            store, lambda: make_watcher(config.paths), directory=directory, accept_loss=self._reader.accept_loss
+        )
         # Only this proxy reads the files, so the pauses between attempts need no random part.
         self._supervisor = Supervisor((self._files,), self._merger.accept, wall_clock=wall_clock, rng=Random(0))
 
@@ -244,8 +246,10 @@ def _create_certificates(config: StaticConfig, parts: ProxyParts, secrets: MeshS
     return SnapshotCertificates(config.certificates, config.state, parts, lambda: secrets.mesh)
 
 
-def _open_store(config: StaticConfig, wall_clock: Callable[[], float], clock: ReadingClock) -> tuple[FileReader, Store]:
-    """The reader of ``--config``, and the store that adds the resources of the other flags to it."""
+def _open_store(
+    config: StaticConfig, wall_clock: Callable[[], float], clock: ReadingClock
+) -> tuple[DirectoryStore, FileReader, Store]:
+    """The files of ``--config``, their reader, and the store that adds the resources of the other flags."""
     has_acme = config.certificates is not None and config.certificates.acme is not None
     loader = Loader(without_certificate=None if has_acme else Level.ERROR, on_bug=report_resource_bug)
     directory = DirectoryStore(config.paths, loader, wall_clock=wall_clock)
@@ -253,7 +257,7 @@ def _open_store(config: StaticConfig, wall_clock: Callable[[], float], clock: Re
     store: Store = reader
     if config.published:
         store = PublishedStore(store, read_entries(loader, config.published, PUBLISH_FLAG_FILE))
-    return reader, with_settings_of(store, config.mesh_files, clock.now)
+    return directory, reader, with_settings_of(store, config.mesh_files, clock.now)
 
 
 def _read_first(store: Store, clock: ReadingClock) -> SourceSet:
