@@ -79,7 +79,8 @@ def _is_member(name: str, plan: Plan) -> bool:
 
 def shares_sidecar(container: Container, plan: Plan) -> bool:
     """Whether a container uses the network of a member."""
-    return _is_member(container.network_mode.partition("container:")[2], plan)
+    other = container.network_mode.partition("container:")[2]
+    return bool(other) and _is_member(other, plan)
 
 
 def describe_failure(failure: Failure, plan: Plan) -> str:
@@ -116,18 +117,22 @@ def find_gaps(state: EngineState, plan: Plan, machine: MachineState) -> Iterator
         for network in sorted(container.networks.keys() - plan.bridges.keys()):
             yield f"{container.name}: it is open for a moment at each start in the network {network}: use a bridge"
     if state.project is not None:
-        yield from _find_early_gaps([each for each in members if _may_start_first(each, state)], plan, machine)
+        agents = _agent_services(state)
+        yield from _find_early_gaps([each for each in members if _may_start_first(each, state, agents)], plan, machine)
 
 
-def _may_start_first(container: Container, state: EngineState) -> bool:
+def _agent_services(state: EngineState) -> list[str]:
+    labels = (each["Labels"] for each in state.summaries if each["Labels"].get(ROLE) == "agent")
+    return [each.get(COMPOSE_SERVICE) for each in labels if each.get(COMPOSE_PROJECT) == state.project]
+
+
+def _may_start_first(container: Container, state: EngineState, agents: Sequence[str]) -> bool:
     """Whether Docker or Compose can start a container before the agent."""
     if container.starts_at_boot:
         return True
     # The mesh of another project runs all the time.
     if container.is_one_off or not container.project or container.project != state.project:
         return False
-    labels = (each["Labels"] for each in state.summaries if each["Labels"].get(ROLE) == "agent")
-    agents = (each.get(COMPOSE_SERVICE) for each in labels if each.get(COMPOSE_PROJECT) == container.project)
     conditions = containers.dependencies_of(container.labels)
     return READY_SERVICE not in conditions and all(conditions.get(each) != "service_healthy" for each in agents)
 
@@ -168,7 +173,8 @@ def find_notes(
 ) -> Iterator[Note]:
     """The ways past a policy, also if there is none yet, and the limit of ping. ``policies``: those of the captured containers, by ID."""
     members = [(plan.members[key], each) for key, each in policies.items() if key in plan.sidecars]
-    early = [each for each in members if state.project is not None and _may_start_first(each[0], state)]
+    agents = _agent_services(state)
+    early = [each for each in members if state.project is not None and _may_start_first(each[0], state, agents)]
     for is_restricted in (True, False):
         group = (container for container, each in early if (each.allows_egress is False) == is_restricted)
         if names := _list_names(each for each in group if each.starts_at_boot):

@@ -220,8 +220,18 @@ class NodeCapture:
 def _pod_of(process: str) -> str:
     """Return the UID of the pod of a meshd process, or "". These two files never block, and have a small size."""
     try:
-        with _open_descriptor(PROCESSES / process) as directory:
-            return find_pod(_read_file("cgroup", directory)) if _read_file("comm", directory) == b"meshd\n" else ""
+        # The ID may pass to another process between the two reads. ``serve_process`` checks the pod again.
+        if _read_file(f"{PROCESSES}/{process}/comm") != b"meshd\n":
+            return ""
+        return find_pod(_read_file(f"{PROCESSES}/{process}/cgroup"))
+    except OSError:
+        return ""
+
+
+def _last_process_id() -> str:
+    """Return the ID of the newest process or thread, or "". A kernel that does not tell it has 0 in this place."""
+    try:
+        return _read_file(f"{PROCESSES}/loadavg").decode().rpartition(" ")[2].strip().removeprefix("0")
     except OSError:
         return ""
 
@@ -235,9 +245,12 @@ def _open_descriptor(path: Path | str, directory: int | None = None) -> Iterator
         os.close(descriptor)
 
 
-def _read_file(name: str, directory: int) -> bytes:
-    with _open_descriptor(name, directory) as descriptor:
+def _read_file(name: str, directory: int | None = None) -> bytes:
+    descriptor = os.open(name, os.O_RDONLY, dir_fd=directory)
+    try:
         return os.read(descriptor, MAX_COMMAND_LINE_SIZE)
+    finally:
+        os.close(descriptor)
 
 
 def _node_networks() -> frozenset[int]:
@@ -273,9 +286,11 @@ def run(parse: FlagParser, create_event: Callable[[str, str], str]) -> NoReturn:
     logger.info("this node captures the connections of its pods with a sidecar")
     while True:
         now, pause = time.monotonic(), SCAN_INTERVAL  # noqa: TID251 - this program does not use Trio
-        processes = {name for name in os.listdir(PROCESSES) if name.isdigit()}  # noqa: PTH208 - paths cost more
-        capture.pods.forget_others(processes, now)
-        for process in schedule.due(processes, now):
+        if schedule.needs_list(_last_process_id(), now):
+            processes = set(filter(str.isdigit, os.listdir(PROCESSES)))  # noqa: PTH208 - paths cost more
+            schedule.update(processes, now)
+            capture.pods.forget_others(processes, now)
+        for process in schedule.due(now):
             if pod := _pod_of(process):
                 capture.pods.add(pod, process)
         try:

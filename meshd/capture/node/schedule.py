@@ -7,7 +7,8 @@ caused work waits longer each time.
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterable
+from collections.abc import Container
+from collections.abc import Set as AbstractSet
 from enum import StrEnum, auto
 from typing import Final
 
@@ -29,16 +30,33 @@ ATTEMPTS_TTL: Final = 5 * 60.0
 class ProcessSchedule:
     """Decides which processes to look at."""
 
+    _processes: AbstractSet[str] = frozenset()
     _first_seen: dict[str, float] = attrs.field(factory=dict)
+    """Only the new processes."""
+    _last_ids: tuple[str, str] = ("", "")
     _next_full_scan: float = 0.0
 
-    def due(self, processes: Iterable[str], now: float) -> list[str]:
+    def needs_list(self, last_id: str, now: float) -> bool:
+        """Whether the processes must be listed again. ``last_id`` is the kernel's newest ID, or "" if it is unknown.
+
+        A process has its ID shortly before it is listed, so each new ID causes two lists.
+        """
+        earlier_ids, self._last_ids = self._last_ids, (self._last_ids[1], last_id)
+        return not last_id or earlier_ids != (last_id, last_id) or now >= self._next_full_scan
+
+    def update(self, processes: AbstractSet[str], now: float) -> None:
+        """Note a list of all processes."""
+        self._first_seen.update(dict.fromkeys(processes - self._processes, now))
+        self._processes = processes
+
+    def due(self, now: float) -> list[str]:
         """Return the processes that are new, or all of them from time to time."""
-        self._first_seen = {each: self._first_seen.get(each, now) for each in processes}
+        recent = ((each, seen) for each, seen in self._first_seen.items() if now - seen < NEW_PROCESS_AGE)
+        self._first_seen = {each: seen for each, seen in recent if each in self._processes}
         if now >= self._next_full_scan:
             self._next_full_scan = now + FULL_SCAN_INTERVAL
-            return list(self._first_seen)
-        return [each for each, seen in self._first_seen.items() if now - seen < NEW_PROCESS_AGE]
+            return list(self._processes)
+        return list(self._first_seen)
 
 
 class Outcome(StrEnum):

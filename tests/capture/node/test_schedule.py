@@ -6,11 +6,25 @@ from meshd.capture.node.schedule import Outcome, PodSchedule, ProcessSchedule
 
 
 def test_new_processes_are_read_for_a_while_and_all_from_time_to_time():
+    def due(processes, now):
+        schedule.update(set(processes), now)
+        return sorted(schedule.due(now))
+
     schedule = ProcessSchedule()
-    assert schedule.due(["1", "7"], 100) == ["1", "7"]
-    assert schedule.due(["1", "7", "8"], 104) == ["8"]
-    assert schedule.due(["1", "8"], 105) == ["1", "8"]
-    assert schedule.due(["1", "7", "8"], 108) == ["7"], "a number that is used again is a new process"
+    assert due(["1", "7"], 100) == ["1", "7"]
+    assert due(["1", "7", "8"], 104) == ["8"]
+    assert schedule.due(104.5) == ["8"]
+    assert due(["1", "8"], 105) == ["1", "8"]
+    assert due(["1", "7", "8"], 108) == ["7"], "a number that is used again is a new process"
+
+
+def test_processes_are_listed_only_after_a_start_and_for_a_full_scan():
+    schedule = ProcessSchedule()
+    schedule.due(100)
+    ids = ["7", "7", "7", "8", "8", "8", "", "", "", "8", "8", "8"]
+    lists = "".join("x" if schedule.needs_list(each, 101) else "-" for each in ids)
+    assert lists == "xx-xx-xxxxx-"
+    assert schedule.needs_list("8", 105)
 
 
 def test_a_process_with_rules_is_served_once():
